@@ -233,26 +233,3 @@ def container(blobs):
     """A new container, removed afterwards."""
     with blobs.new_container(new_id("c")) as container:
         yield container
-
-
-@pytest.fixture
-def gate(tmp_path):
-    return Gate(tmp_path / "gate")
-
-
-class Gate:
-    """Lets a test decide when its tasks go on.
-
-    The nodes run on this machine, so a task can wait for a file of the test.
-    """
-
-    def __init__(self, path: Path):
-        self.path = path
-
-    @property
-    def wait(self) -> str:
-        """A piece of shell that waits until the gate is opened, for a minute at most."""
-        return f"n=0; while [ ! -e {self.path} ] && [ $n -lt 1200 ]; do sleep 0.05; n=$((n+1)); done"
-
-    def open(self):
-        self.path.touch()

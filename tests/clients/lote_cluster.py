@@ -90,7 +90,14 @@ def _die_with_parent():
 class Cluster:
     """One data folder and, while running, one `lote up` on it."""
 
-    def __init__(self, name: str, workers: int = 2, ports: dict[str, int] | None = None, cores: int | None = None):
+    def __init__(
+        self,
+        name: str,
+        workers: int = 2,
+        ports: dict[str, int] | None = None,
+        cores: int | None = None,
+        variables: dict[str, str] | None = None,
+    ):
         self.home = Path(tempfile.mkdtemp(prefix=f"lote-{name}-"))
         self.data_dir = self.home / "data"
         self.log = self.home / "lote.log"
@@ -98,6 +105,7 @@ class Cluster:
         self.ports = ports or {"batch": 0, "blob": 0, "p2p": 0}
         # What all workers offer together.
         self.cores = cores
+        self.variables = variables or {}
         self.process: subprocess.Popen | None = None
         self.endpoints: Endpoints | None = None
 
@@ -115,7 +123,7 @@ class Cluster:
         assert self.process is None, "it is already running"
         written = self.data_dir / "lote.env"
         written.unlink(missing_ok=True)
-        environment = dict(os.environ, **{CANARY: "leak", "RUST_BACKTRACE": "1"})
+        environment = dict(os.environ, **self.variables, **{CANARY: "leak", "RUST_BACKTRACE": "1"})
         with self.log.open("ab") as log:
             log.write(f"--- {shlex.join(self.command())}\n".encode())
             log.flush()

@@ -192,7 +192,7 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
     steps.run(&format!("bench {script}"), || {
         // Playwright is beside one generation alone.
         let python = clients::environment(if bench == Bench::Console { "py14" } else { "py16" })?;
-        let modules = [root().join("tests/clients"), root().join("tests/cluster")];
+        let modules = ["tests", "tests/clients", "tests/cluster"].map(|folder| root().join(folder));
         let modules = std::env::join_paths(modules).context("the path of the workspace has a colon")?;
         let mut command = Command::new(python);
         command

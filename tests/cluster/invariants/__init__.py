@@ -6,9 +6,12 @@ shows of each that it can fail.
 
 from __future__ import annotations
 
+from harness.promises import INVARIANTS_HOLD, promise
+
 
 def assert_none(*complaints: list[str], limit: int = 20) -> None:
     """Fails with what the checkers found."""
     found = [complaint for some in complaints for complaint in some]
     shown = "\n".join(found[:limit])
-    assert not found, f"{len(found)} violations:\n{shown}"
+    with promise(INVARIANTS_HOLD):
+        assert not found, f"{len(found)} violations:\n{shown}"

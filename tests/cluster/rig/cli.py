@@ -15,7 +15,7 @@ BATCH, BLOB, P2P, JOIN = 11000, 11001, 11010, 11012
 
 _LOG = "warn,lote=info,lote_coordinator=info,lote_worker=info,lote_shared=info"
 ENVIRONMENT = {
-    "LOTE_LOG": os.environ.get("LOTE_LOG", _LOG),
+    "LOTE_LOG": os.environ.get("LOTE_MEMBERS_LOG", _LOG),
     "RUST_BACKTRACE": "1",
     "NO_COLOR": "1",
     # Tasks write into the tests' own folders.

@@ -1,0 +1,1 @@
+"""What keeps end-to-end tests from failing by chance. Both `tests/clients` and `tests/cluster` use it."""
