@@ -7,6 +7,7 @@ import json
 import pytest
 from azure.core.exceptions import HttpResponseError
 from azure.storage.blob import BlobServiceClient
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import Endpoints
 from raw import RawBatch
 from typed import typed
@@ -38,20 +39,24 @@ def test_accounts_know_nothing_of_each_other(own_cluster, tmp_path):
         blobs.create_container("data").upload_blob("file", content)
     for endpoints, content in ((ours, b"ours"), (theirs, b"theirs")):
         blobs = BlobServiceClient.from_connection_string(endpoints.connection_string)
-        assert blobs.get_blob_client("data", "file").download_blob().readall() == content
+        with promise(RIGHTS_ARE_KEPT):
+            assert blobs.get_blob_client("data", "file").download_blob().readall() == content
     trespasser = BlobServiceClient(ours.blob_url, {"account_name": "team1", "account_key": theirs.batch_key})
-    with pytest.raises(HttpResponseError) as refused:
-        trespasser.get_blob_client("data", "file").download_blob()
-    assert refused.value.status_code == 403
+    with promise(RIGHTS_ARE_KEPT):
+        with pytest.raises(HttpResponseError) as refused:
+            trespasser.get_blob_client("data", "file").download_blob()
+        assert refused.value.status_code == 403
 
     # Whoever has another account runs nothing of the cluster.
     raw = RawBatch(theirs)
-    for page in ("accounts", "members", "tokens", "backup/snapshot", "storage"):
-        assert raw.send("GET", f"/lote/{page}").status == 403, page
+    with promise(RIGHTS_ARE_KEPT):
+        for page in ("accounts", "members", "tokens", "backup/snapshot", "storage"):
+            assert raw.send("GET", f"/lote/{page}").status == 403, page
     # However its path is written.
     allowance = {"isAllowed": False}
     for page in ("reimage", "%72eimage"):
-        assert raw.send("POST", f"/lote/nodes/{page}", body=allowance).status == 403, page
+        with promise(RIGHTS_ARE_KEPT):
+            assert raw.send("POST", f"/lote/nodes/{page}", body=allowance).status == 403, page
         assert RawBatch(ours).send("POST", f"/lote/nodes/{page}", body=allowance).status == 200, page
     assert team("status")[0] == 0
     assert team("account", "key", "list")[0] == 0

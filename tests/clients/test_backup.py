@@ -6,6 +6,7 @@ import threading
 import pytest
 
 from blobs import Blobs
+from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
 from test_up import run
@@ -80,16 +81,18 @@ def test_backup_under_load_and_restore(own, tmp_path):
     other = Cluster("restored", workers=1)
     try:
         restored = said_as_json("restore", str(tmp_path / "backup"), "--data-dir", str(other.data_dir))
-        assert (restored["index"], restored["stateHash"]) == (made["index"], made["stateHash"])
+        with promise(NOTHING_IS_LOST):
+            assert (restored["index"], restored["stateHash"]) == (made["index"], made["stateHash"])
         other.start()
         blobs = Blobs(other.endpoints)
-        container = blobs.service.get_container_client("kept")
-        assert container.download_blob("large").readall() == large
-        assert container.download_blob("small").readall() == b"hello"
-        batch = RawBatch(other.endpoints)
-        for name in added[:before]:
-            batch.send("GET", f"/jobs/j/tasks/{name}").expect(200)
-        batch.send("GET", "/pools/p").expect(200)
+        with promise(NOTHING_IS_LOST):
+            container = blobs.service.get_container_client("kept")
+            assert container.download_blob("large").readall() == large
+            assert container.download_blob("small").readall() == b"hello"
+            batch = RawBatch(other.endpoints)
+            for name in added[:before]:
+                batch.send("GET", f"/jobs/j/tasks/{name}").expect(200)
+            batch.send("GET", "/pools/p").expect(200)
         other.stop()
     finally:
         other.remove()
@@ -123,7 +126,8 @@ def test_recover_after_a_damaged_log(own):
     code, said = run("recover", "--data-dir", str(own.data_dir), "--force-single")
     assert code == 0 and "member 2" in said and "damaged at offset" in said
     own.start()
-    RawBatch(own.endpoints).send("GET", "/pools/p").expect(200)
+    with promise(NOTHING_IS_LOST):
+        RawBatch(own.endpoints).send("GET", "/pools/p").expect(200)
     own.stop()
     again = said_as_json("recover", "--data-dir", str(own.data_dir), "--force-single")
     assert again["unchanged"] and again["member"] == 2

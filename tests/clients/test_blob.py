@@ -25,6 +25,7 @@ from azure.storage.blob import (
 )
 
 from blobs import in_an_hour
+from harness.promises import RIGHTS_ARE_KEPT, promise
 
 pytestmark = pytest.mark.once
 
@@ -318,15 +319,15 @@ def test_service_sas(container):
     limited = ContainerClient.from_container_url(container.url("rl"))
     assert [blob.name for blob in limited.list_blobs()] == ["a"]
     assert limited.download_blob("a").readall() == b"content"
-    with refused(403, "AuthorizationPermissionMismatch"):
+    with promise(RIGHTS_ARE_KEPT), refused(403, "AuthorizationPermissionMismatch"):
         limited.upload_blob("b", b"x")
-    with refused(403, "AuthorizationPermissionMismatch"):
+    with promise(RIGHTS_ARE_KEPT), refused(403, "AuthorizationPermissionMismatch"):
         limited.delete_blob("a")
     creator = ContainerClient.from_container_url(container.url("c"))
     creator.upload_blob("b", b"x")
-    with refused(403, "AuthorizationPermissionMismatch"):
+    with promise(RIGHTS_ARE_KEPT), refused(403, "AuthorizationPermissionMismatch"):
         creator.upload_blob("b", b"y", overwrite=True)
-    with refused(403, "AuthorizationPermissionMismatch"):
+    with promise(RIGHTS_ARE_KEPT), refused(403, "AuthorizationPermissionMismatch"):
         list(creator.list_blobs())
     assert container.contents() == {"a": b"content", "b": b"x"}
 
@@ -335,7 +336,8 @@ def test_a_blob_sas_opens_no_other_blob(container):
     container.put("a", "content")
     container.put("b", "secret")
     status, _ = fetch(container.blob_url("a").replace("/a?", "/b?"))
-    assert status == 403
+    with promise(RIGHTS_ARE_KEPT):
+        assert status == 403
 
 
 def test_sas_that_do_not_hold(container):
@@ -351,13 +353,14 @@ def test_sas_that_do_not_hold(container):
         return f"{container.client.url}/a?{sas}"
 
     assert fetch(url())[0] == 200
-    assert fetch(url(expiry=now - hour))[0] == 403
-    assert fetch(url(start=now + hour, expiry=now + 2 * hour))[0] == 403
-    assert fetch(url(key=base64.b64encode(b"x" * 64).decode()))[0] == 403
-    assert fetch(url(protocol="https"))[0] == 403
-    assert fetch(url(ip="10.1.2.3"))[0] == 403
-    assert fetch(url().replace("sp=r", "sp=rw"))[0] == 403
-    assert fetch(f"{container.client.url}/a?")[0] in (401, 403, 404, 409)
+    with promise(RIGHTS_ARE_KEPT):
+        assert fetch(url(expiry=now - hour))[0] == 403
+        assert fetch(url(start=now + hour, expiry=now + 2 * hour))[0] == 403
+        assert fetch(url(key=base64.b64encode(b"x" * 64).decode()))[0] == 403
+        assert fetch(url(protocol="https"))[0] == 403
+        assert fetch(url(ip="10.1.2.3"))[0] == 403
+        assert fetch(url().replace("sp=r", "sp=rw"))[0] == 403
+        assert fetch(f"{container.client.url}/a?")[0] in (401, 403, 404, 409)
 
 
 def test_account_sas(blobs, container):
@@ -382,9 +385,9 @@ def test_account_sas(blobs, container):
     client.delete_blob("b")
     objects = service("o", "r").get_container_client(container.name)
     assert objects.download_blob("a").readall() == b"content"
-    with refused(403, "AuthorizationResourceTypeMismatch"):
+    with promise(RIGHTS_ARE_KEPT), refused(403, "AuthorizationResourceTypeMismatch"):
         list(objects.list_blobs())
-    with refused(403, "AuthorizationPermissionMismatch"):
+    with promise(RIGHTS_ARE_KEPT), refused(403, "AuthorizationPermissionMismatch"):
         objects.delete_blob("a")
 
 
@@ -393,7 +396,7 @@ def test_wrong_key(blobs):
         blobs.endpoints.blob_url,
         credential={"account_name": blobs.endpoints.storage_account, "account_key": base64.b64encode(b"x" * 64).decode()},
     )
-    with refused(403, "AuthenticationFailed"):
+    with promise(RIGHTS_ARE_KEPT), refused(403, "AuthenticationFailed"):
         list(service.list_containers())
 
 

@@ -18,7 +18,8 @@ from azure.storage.blob import (
     generate_container_sas,
 )
 
-from blobs import in_an_hour
+from blobs import Blobs, in_an_hour
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from test_blob import refused
 
 pytestmark = pytest.mark.once
@@ -87,8 +88,6 @@ def test_blocks_from_a_url(container):
 
 def test_a_source_on_another_server(container, own_cluster):
     """Of another cluster, as of any other store."""
-    from blobs import Blobs
-
     cluster = own_cluster("source", workers=1)
     cluster.start()
     with Blobs(cluster.endpoints).new_container("elsewhere") as elsewhere:
@@ -99,7 +98,7 @@ def test_a_source_on_another_server(container, own_cluster):
         assert client.download_blob().readall() == data
         properties = client.get_blob_properties()
         assert properties.metadata == {"k": "v"} and "sig=" not in properties.copy.source
-        with refused(401, "CannotVerifyCopySource"):
+        with promise(RIGHTS_ARE_KEPT), refused(401, "CannotVerifyCopySource"):
             client.start_copy_from_url(f"{elsewhere.client.url}/a")
     cluster.stop()
 
@@ -149,9 +148,10 @@ def test_batch_delete(container, blobs):
     assert container.names() == []
     container.put("kept", "x")
     reader = ContainerClient.from_container_url(container.url("rl"))
-    with pytest.raises(HttpResponseError):
-        reader.delete_blobs("kept")
-    assert container.names() == ["kept"]
+    with promise(RIGHTS_ARE_KEPT):
+        with pytest.raises(HttpResponseError):
+            reader.delete_blobs("kept")
+        assert container.names() == ["kept"]
 
 
 # -- stored access policies -------------------------------------------------------------------------------------------
@@ -171,10 +171,10 @@ def test_stored_access_policies(container):
     )
     by_policy = ContainerClient.from_container_url(f"{container.client.url}?{sas}")
     assert by_policy.download_blob("a").readall() == b"content"
-    with refused(403, "AuthorizationPermissionMismatch"):
+    with promise(RIGHTS_ARE_KEPT), refused(403, "AuthorizationPermissionMismatch"):
         by_policy.delete_blob("a")
     container.client.set_container_access_policy({})
-    with refused(403, "AuthenticationFailed"):
+    with promise(RIGHTS_ARE_KEPT), refused(403, "AuthenticationFailed"):
         by_policy.download_blob("a")
     with refused(409, "PublicAccessNotPermitted"):
         container.client.set_container_access_policy({}, public_access="container")
@@ -194,7 +194,9 @@ def test_checksums_both_ways(container):
     assert part == data[5:105]
 
 
-def test_service_properties(blobs):
+def test_service_properties(own_cluster):
+    # They are settings of the whole account.
+    blobs = Blobs(own_cluster("properties", workers=1).start())
     properties = blobs.service.get_service_properties()
     assert properties["static_website"].enabled is False and properties["cors"] == []
     assert blobs.service.get_account_information()["account_kind"] == "StorageV2"

@@ -5,11 +5,14 @@ from __future__ import annotations
 import base64
 
 import pytest
+from raw import RawBatch
 
 pytestmark = pytest.mark.once
 
 
-def test_certificates_are_listed_and_stay_while_pools_name_them(raw, unique):
+def test_certificates_are_listed_and_stay_while_pools_name_them(own_cluster, unique):
+    # The list of certificates is that of the whole account.
+    raw = RawBatch(own_cluster("certificates", workers=1).start())
     thumbprint, data = "0C" * 20, base64.b64encode(b"public").decode()
     body = {"thumbprint": thumbprint, "thumbprintAlgorithm": "sha1", "data": data, "certificateFormat": "cer"}
     pool = {

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from jobs import ready_nodes
-from lote_cluster import wait_for
+from jobs import Job, ready_nodes
+from raw import RawBatch
+from sdk import load as load_sdk
 
 pytestmark = pytest.mark.once
 
@@ -62,15 +63,19 @@ def test_ports_are_reached_at_the_machine(raw, sdk, unique):
     sdk.delete_pool(id)
 
 
-def test_statistics_of_all_jobs(raw, sdk, pool, make_job):
+def test_statistics_of_all_jobs(own_cluster):
+    # On a shared cluster the tasks of other tests would count as well.
+    endpoints = own_cluster("statistics", workers=1).start()
+    raw, sdk = RawBatch(endpoints), load_sdk(endpoints)
+
     def ends() -> tuple[int, int]:
         stats = raw.send("GET", "/lifetimejobstats").json()
         return int(stats["numSucceededTasks"]), int(stats["numFailedTasks"])
 
-    # The tasks of a job that an earlier test deleted count until the job is gone.
-    wait_for("the end of deletions", lambda: all(job.state != "deleting" for job in sdk.list_jobs()), 60)
     succeeded, failed = ends()
-    job = make_job(pool)
+    sdk.create_pool(sdk.pool("p", nodes=1))
+    sdk.create_job(sdk.job("j", "p"))
+    job = Job(sdk, "j")
     job.run("/bin/true")
     job.run("/bin/false")
     assert ends() == (succeeded + 1, failed + 1)

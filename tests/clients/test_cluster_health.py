@@ -7,6 +7,7 @@ import urllib.error
 import urllib.request
 
 import pytest
+from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import free_ports, wait_for
 from member_processes import Members, voters
 
@@ -108,24 +109,25 @@ def test_the_cluster_of_one_machine_takes_others_with_all_it_has(members: Member
     members.found()
     members.worker("w1", "--join", members.token())
     wait_for("only the new worker", lambda: set(members.members()) >= {"w1"}, 60)
-    assert " done " in members.ok("job", "tasks", "early", "--data-dir", home)
+    with promise(NOTHING_IS_LOST):
+        assert " done " in members.ok("job", "tasks", "early", "--data-dir", home)
     assert members.ok("run", "--data-dir", home, "--", "echo", "grown") == "grown\n"
 
 
-def test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards(members: Members, tmp_path):
+def test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards(members: Members, gate):
     home = str(members.data("c1"))
     members.found()
     token = members.token("--uses", "2")
     members.worker("w1", "--join", token)
     members.ok("pool", "create", "p", "--nodes", "1", "--wait", "--data-dir", home)
-    (gate := tmp_path / "gate").touch()
-    waits = f"while [ -e {gate} ]; do sleep 0.1; done; echo in peace"
+    waits = f"{gate.wait}; echo in peace"
     members.ok("job", "submit", "--id", "long", "--data-dir", home, "--", "sh", "-c", waits)
+    wait_for("the process of the task", gate.waiting)
     wait_for("the task to run", lambda: "running" in members.ok("job", "tasks", "long", "--data-dir", home))
     assert "1 of its nodes still run some" in members.ok("host", "drain", "w1", "--data-dir", home)
     assert members.members()["w1"]["state"] == "draining"
     members.ok("job", "submit", "--id", "more", "--data-dir", home, "--", "echo", "more")
-    gate.unlink()
+    gate.open()
     members.ok("host", "drain", "w1", "--wait", "--data-dir", home)
     assert members.members()["w1"]["state"] == "drained"
     assert members.ok("job", "cat", "long", "--data-dir", home) == "in peace\n"

@@ -10,6 +10,8 @@ import time
 
 import pytest
 from browsing import faults, link, settled, sign_in, submit
+from harness.gates import Gate
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from jobs import ready_nodes, shell
 from lote_cluster import Cluster, free_ports, wait_for
 from member_processes import voters
@@ -37,8 +39,11 @@ def farm():
         line = 'echo "$SAID" >&2; head -c 100000 /dev/zero | tr "\\0" x >&2; exit 1'
         task = sdk.task("t", shell(line), environment={"TOKEN": "hush-hush", "SAID": STRANGE})
         sdk.create_task("strange", task)
-        submit(cluster, "slow", "1-3", "echo begun >&2; sleep 600")
-        yield cluster
+        wait_for("its end", lambda: sdk.get_task("strange", "t").state == "completed")
+        with Gate() as gate:
+            submit(cluster, "slow", "1-3", f"echo begun >&2; {gate.wait}")
+            wait_for("its tasks", lambda: len(gate.waiting()) == 3)
+            yield cluster
     finally:
         cluster.remove()
 
@@ -71,7 +76,9 @@ def test_why_tasks_failed_and_again_in_four_clicks(farm, visit):
     playwright.expect(page.locator("#progress")).to_contain_text("121 failed", timeout=30_000)
 
 
-def test_a_page_keeps_up_until_nobody_looks(farm, visit):
+def test_a_page_keeps_up_until_nobody_looks(farm, visit, gate):
+    submit(farm, "watched", "1-3", f"echo begun >&2; {gate.wait}")
+    wait_for("its tasks", lambda: len(gate.waiting()) == 3)
     page = visit(link(farm))
     streams = set()
     page.on(
@@ -79,7 +86,7 @@ def test_a_page_keeps_up_until_nobody_looks(farm, visit):
     )
     page.on("requestfailed", streams.discard)
     page.on("requestfinished", streams.discard)
-    page.goto(page.base + "/jobs/slow?task=1")
+    page.goto(page.base + "/jobs/watched?task=1")
     playwright.expect(page.locator(".log pre")).to_contain_text("begun")
     playwright.expect(page.locator("#progress")).to_contain_text("3 running")
     # By the keyboard alone.
@@ -174,27 +181,35 @@ def test_who_only_looks_changes_nothing_and_sees_no_secrets(farm, visit):
     page = visit(link(farm, "--read-only"))
     settled(page, "/jobs/strange/t")
     page.get_by_text("All settings").click()
-    assert "TOKEN" in page.content() and "hush-hush" not in page.content()
-    assert page.locator("main form").count() == 0
+    shown = page.content()
+    assert "TOKEN" in shown
+    with promise(RIGHTS_ARE_KEPT):
+        assert "hush-hush" not in shown
+        assert page.locator("main form").count() == 0
     refused = page.request.post(
         f"{page.base}/do",
         form={"what": "delete", "job": "slow"},
         headers={"origin": page.base.removesuffix("/lote/ui")},
     )
-    assert refused.status == 403
+    with promise(RIGHTS_ARE_KEPT):
+        assert refused.status == 403
 
 
 def test_a_link_is_good_once_and_forms_come_from_here(farm, visit, browser):
     once = link(farm)
     page = visit(once)
     second = browser.new_context().new_page()
-    assert second.goto(once).status == 401
+    again = second.goto(once)
+    with promise(RIGHTS_ARE_KEPT):
+        assert again.status == 401
     assert "lote console" in second.inner_text("main")
-    assert second.goto(f"{page.base}/jobs/frames").status == 401
+    unsigned = second.goto(f"{page.base}/jobs/frames")
     foreign = page.request.post(
         f"{page.base}/do", form={"what": "delete", "job": "frames"}, headers={"origin": "http://evil.test"}
     )
-    assert foreign.status == 403
+    with promise(RIGHTS_ARE_KEPT):
+        assert unsigned.status == 401
+        assert foreign.status == 403
     second.context.close()
 
 

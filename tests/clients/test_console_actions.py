@@ -38,9 +38,9 @@ def page(farm, visit):
     return page
 
 
-def test_jobs(farm, page):
+def test_jobs(farm, page, gate):
     sdk = farm.sdk
-    submit(farm, "long", "1-101", "sleep 600")
+    submit(farm, "long", "1-101", gate.wait)
     # A pause takes back what has not started, and these two are needed running below.
     wait_for("its first tasks", lambda: all(sdk.get_task("long", task).state == "running" for task in "12"))
     settled(page, "/jobs/long")
@@ -65,18 +65,21 @@ def test_jobs(farm, page):
     settled(page, "/jobs/long?view=events")
     playwright.expect(page.locator("#events")).to_contain_text("started")
     settled(page, "/jobs/long?view=settings")
-    again = "lote job submit --pool farm --array 1-101 --priority 7 -- /bin/sh -c 'sleep 600'"
+    again = f"lote job submit --pool farm --array 1-101 --priority 7 -- /bin/sh -c '{gate.wait}'"
     assert again in page.inner_text("#settings")
     press(page, "Delete …")
     wait_for("its deletion", lambda: sdk.is_gone(lambda: sdk.get_job("long")))
 
 
-def test_tasks(farm, page):
+def test_tasks(farm, page, gate):
     sdk = farm.sdk
-    submit(farm, "one", "1-2", "sleep 600")
+    submit(farm, "one", "1-2", gate.wait)
+    first = wait_for("both processes", lambda: len(found := set(gate.waiting())) == 2 and found)
     wait_for("it runs", lambda: sdk.get_task("one", "1").state == "running")
     settled(page, "/jobs/one/1")
     assert press(page, "Retry …") == "1 task will run again."
+    # The state alone does not tell the second run from the first.
+    wait_for("its second process", lambda: set(gate.waiting()) - first)
     wait_for("its second run", lambda: sdk.get_task("one", "1").state == "running")
     assert press(page, "Cancel …") == "The task is being cancelled."
     wait_for("its end", lambda: sdk.get_task("one", "1").state == "completed")

@@ -113,10 +113,12 @@ def test_without_javascript(farm, browser):
     page.get_by_text("More", exact=True).click()
     page.get_by_label("Time limit of a task").fill("soon")
     create(page)
-    assert "a quote is not closed" in page.inner_text("main") and "`soon` is no duration" in page.inner_text("main")
+    for wrong in ("a quote is not closed", "`soon` is no duration"):
+        playwright.expect(page.locator("main")).to_contain_text(wrong, use_inner_text=True)
     page.get_by_label("Command").fill("echo 'closed'")
     page.get_by_label("Time limit of a task").fill("5m")
     page.get_by_role("button", name="Show the command").click()
+    playwright.expect(page.locator("#as-command pre")).to_contain_text("echo closed")
     assert page.inner_text("#as-command pre") == "lote job submit --pool farm --time-limit 5m -- echo closed"
     create(page)
     assert written(farm, job_of(page), "1") == "closed\n"
@@ -181,6 +183,8 @@ def test_pools(farm, visit):
     page.wait_for_url(re.compile("/lote/ui/pools/second"))
     ready_nodes(farm.sdk, "second", 1)
     farm.sdk.delete_pool("second")
+    # Other tests rely on the forms offering the only pool.
+    wait_for("its deletion", lambda: farm.sdk.is_gone(lambda: farm.sdk.get_pool("second")))
 
 
 def test_schedules(farm, visit):

@@ -9,6 +9,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 from browsing import link, press, settled, submit
+from harness.gates import Gate
 from jobs import ready_nodes
 from lote_cluster import Cluster, wait_for
 from sdk import load as load_sdk
@@ -36,8 +37,13 @@ def farm():
             cluster, long, "1-30", 'echo "texture not found: /a/long/path/without/any/space.exr" >&2; exit $(({} % 3))'
         )
         wait_for("its end", lambda: '"completed"' in cluster.lote("inspect", "job", long, "--output", "json"), 60)
-        submit(cluster, "slow", "1-20", "sleep 600")
-        yield cluster
+        with Gate() as gate:
+            submit(cluster, "slow", "1-20", gate.wait)
+            # The job's page moves while its tasks start.
+            wait_for(
+                "a task in each slot", lambda: len(gate.waiting()) == sdk.task_counts("slow").task_counts.running == 8
+            )
+            yield cluster
     finally:
         cluster.remove()
 

@@ -15,10 +15,28 @@ from pathlib import Path
 
 import pytest
 from browsing import link
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
 
 pytestmark = pytest.mark.once
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    """Not the shared one: each sign-in adds a token to the account, and a test reads the whole log."""
+    cluster = Cluster("console-rights", workers=1)
+    try:
+        cluster.start()
+        yield cluster
+        cluster.stop()
+    finally:
+        cluster.remove()
+
+
+@pytest.fixture(scope="module")
+def raw(cluster):
+    return RawBatch(cluster.endpoints)
 
 
 class Browser:
@@ -56,18 +74,20 @@ def test_what_opens_the_console_opens_nothing_else(cluster):
     for arguments in ([], ["--read-only"]):
         browser = Browser(cluster, *arguments)
         unused = link(cluster, *arguments).partition("code=")[2]
-        for token in (browser.token, browser.code, unused):
-            bearer = {"Authorization": f"Bearer {token}"}
-            for path in ("/jobs", "/lote/status", "/lote/account/keys", "/subscriptions"):
-                assert raw.send("GET", path, headers=bearer, sign=False).status in (401, 403), path
-            secret = {"X-IDENTITY-HEADER": token}
-            assert raw.send("GET", "/lote/identity/token", headers=secret, sign=False).status == 401
-            storage = http.client.HTTPConnection("127.0.0.1", blob_port, timeout=30)
-            storage.request("GET", "/lote?comp=list", headers={**bearer, "x-ms-version": "2021-12-02"})
-            assert storage.getresponse().status in (401, 403)
+        with promise(RIGHTS_ARE_KEPT):
+            for token in (browser.token, browser.code, unused):
+                bearer = {"Authorization": f"Bearer {token}"}
+                for path in ("/jobs", "/lote/status", "/lote/account/keys", "/subscriptions"):
+                    assert raw.send("GET", path, headers=bearer, sign=False).status in (401, 403), path
+                secret = {"X-IDENTITY-HEADER": token}
+                assert raw.send("GET", "/lote/identity/token", headers=secret, sign=False).status == 401
+                storage = http.client.HTTPConnection("127.0.0.1", blob_port, timeout=30)
+                storage.request("GET", "/lote?comp=list", headers={**bearer, "x-ms-version": "2021-12-02"})
+                assert storage.getresponse().status in (401, 403)
         assert browser.sees()
         browser.cookie = browser.cookie.replace(browser.token, unused)
-        assert not browser.sees(), "a link is to be opened first"
+        with promise(RIGHTS_ARE_KEPT):
+            assert not browser.sees(), "a link is to be opened first"
 
 
 def test_a_view_ends_with_what_it_rests_on(own_cluster):
@@ -76,17 +96,21 @@ def test_a_view_ends_with_what_it_rests_on(own_cluster):
     first, second, third = Browser(cluster), Browser(cluster, "--read-only"), Browser(cluster)
     streams = [browser.watch() for browser in (first, second, third)]
     assert first.ask("POST", "/lote/ui/out").status == 303
-    assert not first.sees(), "the cookie may have been copied"
+    with promise(RIGHTS_ARE_KEPT):
+        assert not first.sees(), "the cookie may have been copied"
     tokens = json.loads(cluster.lote("account", "token", "list", "--output", "json"))["tokens"]
     assert sorted(token["rights"] for token in tokens) == ["all", "read"]
     (looks,) = [token["name"] for token in tokens if token["rights"] == "read"]
     cluster.lote("account", "token", "revoke", looks)
-    assert not second.sees() and third.sees()
+    with promise(RIGHTS_ARE_KEPT):
+        assert not second.sees()
+    assert third.sees()
     (old,) = json.loads(cluster.lote("account", "key", "list", "--output", "json"))["keys"]
     made = json.loads(cluster.lote("account", "key", "add", "--output", "json"))
     wait_for("the new key", lambda: made["key"] in (cluster.data_dir / "lote.env").read_text())
     cluster.lote("account", "key", "remove", old["id"])
-    assert not third.sees()
+    with promise(RIGHTS_ARE_KEPT):
+        assert not third.sees()
     for stream in streams:
         stream.join(20)
         assert not stream.is_alive()
@@ -95,7 +119,9 @@ def test_a_view_ends_with_what_it_rests_on(own_cluster):
 def test_no_link_lies_where_others_read_it(cluster, tmp_path):
     """Neither in logs nor among the arguments of programs."""
     said = cluster.log.read_text()
-    assert f"console   lote console --data-dir {cluster.data_dir}" in said and "code=" not in said
+    assert f"console   lote console --data-dir {cluster.data_dir}" in said
+    with promise(RIGHTS_ARE_KEPT):
+        assert "code=" not in said
     opener = tmp_path / "bin/xdg-open"
     opener.parent.mkdir()
     opener.write_text(
@@ -113,7 +139,8 @@ def test_no_link_lies_where_others_read_it(cluster, tmp_path):
     said = opener.with_name("said")
     wait_for("the opener", said.exists)
     (file,) = said.read_text().splitlines()
-    assert "code=" not in file and stat.S_IMODE(Path(file).stat().st_mode) == 0o600
+    with promise(RIGHTS_ARE_KEPT):
+        assert "code=" not in file and stat.S_IMODE(Path(file).stat().st_mode) == 0o600
     assert f"url={printed.strip()}" in Path(file).read_text()
 
 
@@ -141,7 +168,9 @@ def test_passwords_in_urls_are_not_shown(cluster, raw):
     task = {"id": "t", "commandLine": line, "environmentSettings": [{"name": "FROM", "value": line}]}
     raw.send("POST", "/jobs/veiled/tasks", body=task).expect(201)
     page = Browser(cluster).ask("GET", "/lote/ui/jobs/veiled/t").read().decode()
-    assert page.count("http://…@git.test/a") == 2 and "hush" not in page
+    with promise(RIGHTS_ARE_KEPT):
+        assert "hush" not in page
+    assert page.count("http://…@git.test/a") == 2
     raw.send("DELETE", "/jobs/veiled").expect(202)
 
 

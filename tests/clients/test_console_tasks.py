@@ -57,6 +57,12 @@ def click_task(page, number: int, **how) -> None:
     page.locator("canvas[data-map]").click(position=place_of_task(page, number), **how)
 
 
+def submit_held(farm, job: str, numbers: str, gate) -> None:
+    submit(farm, job, numbers, gate.wait)
+    # Until then a warning stands above the grid, which would move away from the pointer when the warning goes.
+    wait_for("a running task", lambda: farm.sdk.task_counts(job).task_counts.running)
+
+
 def delete_job(farm, page, job: str) -> None:
     # An open page would ask for the deleted job, and the browser would log the 404.
     page.close()
@@ -123,8 +129,8 @@ def test_the_grid_names_what_is_under_the_pointer(farm, visit):
     playwright.expect(page.locator("#picked .log pre")).to_have_text("frame 101\n")
 
 
-def test_a_range_is_cancelled_in_three_clicks_and_one_question(farm, visit):
-    submit(farm, "long", "1-200", "sleep 600")
+def test_a_range_is_cancelled_in_three_clicks_and_one_question(farm, visit, gate):
+    submit_held(farm, "long", "1-200", gate)
     page = visit(link(farm))
     asked = []
     page.on("dialog", lambda dialog: (asked.append(dialog.message), dialog.accept()))
@@ -154,10 +160,8 @@ def test_a_range_is_cancelled_in_three_clicks_and_one_question(farm, visit):
     delete_job(farm, page, "long")
 
 
-def test_news_between_pressing_and_releasing_do_not_swallow_the_click(farm, visit):
-    submit(farm, "slow", "1-40", "sleep 600")
-    # Until then a warning stands above the grid, which would move away from the pointer when the warning goes.
-    wait_for("a running task", lambda: farm.sdk.task_counts("slow").task_counts.running)
+def test_news_between_pressing_and_releasing_do_not_swallow_the_click(farm, visit, gate):
+    submit_held(farm, "slow", "1-40", gate)
     page = visit(link(farm))
     settled(page, "/jobs/slow")
     page.locator("canvas[data-map]").hover(position=place_of_task(page, 30))
@@ -169,8 +173,8 @@ def test_news_between_pressing_and_releasing_do_not_swallow_the_click(farm, visi
     delete_job(farm, page, "slow")
 
 
-def test_a_chosen_range_outlasts_news(farm, visit):
-    submit(farm, "kept", "1-200", "sleep 600")
+def test_a_chosen_range_outlasts_news(farm, visit, gate):
+    submit_held(farm, "kept", "1-200", gate)
     page = visit(link(farm))
     settled(page, "/jobs/kept?state=all")
     click_task(page, 100)
@@ -185,9 +189,9 @@ def test_a_chosen_range_outlasts_news(farm, visit):
     delete_job(farm, page, "kept")
 
 
-def test_a_log_is_followed_from_when_its_task_begins(farm, visit, gate):
+def test_a_log_is_followed_from_when_its_task_begins(farm, visit, gate, second_gate):
     submit(farm, "first", "1-1", gate.wait)
-    submit(farm, "second", "1-1", "echo begun >&2; sleep 300", "--after", "first")
+    submit(farm, "second", "1-1", f"echo begun >&2; {second_gate.wait}", "--after", "first")
     page = settled(visit(link(farm)), "/jobs/second?state=all&task=1")
     follows = page.locator("#picked [data-following]")
     playwright.expect(follows).not_to_be_checked()

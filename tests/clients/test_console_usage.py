@@ -10,7 +10,8 @@ import shutil
 
 import pytest
 from browsing import expect, faults, link, settled, sign_in
-from lote_cluster import Cluster, wait_for
+from harness.unix_users import new_user_id
+from lote_cluster import wait_for
 from member_processes import voters
 from raw import RawBatch
 from test_rights import Person
@@ -19,23 +20,19 @@ pytest.importorskip("playwright.sync_api")
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]
 
 
-@pytest.fixture(scope="module")
-def shared(tmp_path_factory):
-    """Anna has three of four slots and Ben one; two tasks of his wait."""
-    cluster, folder = Cluster("usage", workers=1), tmp_path_factory.mktemp("usage")
-    try:
-        cluster.start()
-        cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
-        anna, ben = Person(cluster, folder, "anna", 5001), Person(cluster, folder, "ben", 5002)
-        for person, name, running in [(anna, "hers", 3), (ben, "his", 1)]:
-            command = ["job", "submit", "--pool", "p", "--id", name, "--array", "1-3", "--", "sleep", "600"]
-            code, _, said = person(*command)
-            assert code == 0, said
-            counts = functools.partial(person.send, "GET", f"/jobs/{name}/taskcounts")
-            wait_for("its tasks", lambda c=counts, r=running: c().json()["taskCounts"]["running"] == r)
-        yield cluster, ben
-    finally:
-        cluster.remove()
+@pytest.fixture
+def shared(own_cluster, tmp_path, gate):
+    """Anna has three of four slots and Ben one; two tasks of his wait. Each test changes that, so each has its own."""
+    cluster = own_cluster("usage", workers=1)
+    cluster.start()
+    cluster.lote("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait")
+    anna, ben = (Person(cluster, tmp_path, name, new_user_id()) for name in ("anna", "ben"))
+    for person, name, running in [(anna, "hers", 3), (ben, "his", 1)]:
+        code, _, said = person("job", "submit", "--pool", "p", "--id", name, "--array", "1-3", "--", *gate.words)
+        assert code == 0, said
+        counts = functools.partial(person.send, "GET", f"/jobs/{name}/taskcounts")
+        wait_for("its tasks", lambda c=counts, r=running: c().json()["taskCounts"]["running"] == r)
+    return cluster, ben
 
 
 def test_who_has_how_much_and_what_waits(shared, visit, browser):
@@ -71,6 +68,9 @@ def test_who_has_how_much_and_what_waits(shared, visit, browser):
 def test_machines_and_jobs_that_need_a_person(shared, visit):
     cluster, _ = shared
     operator = RawBatch(cluster.endpoints)
+    # The tasks below need a free slot.
+    cluster.lote("job", "cancel", "hers")
+    wait_for("all his tasks", lambda: operator.send("GET", "/jobs/his/taskcounts").json()["taskCounts"]["running"] == 3)
     page = visit(link(cluster))
     assert page.locator("#attention li").count() == 0
     for job, pool, tasks in [("bad", "p", ["1", "2"]), ("lost", "none", ["1"])]:
@@ -94,7 +94,7 @@ def test_machines_and_jobs_that_need_a_person(shared, visit):
     assert re.search(r'lote_host_used_ratio\{host="1",resource="disk"\} [01]\.\d', metrics), metrics
 
 
-def test_each_coordinator_shows_the_same_also_after_the_leader_is_lost(members):
+def test_each_coordinator_shows_the_same_also_after_the_leader_is_lost(members, gate):
     members.found()
     token = members.token("--role", "coordinator", "--uses", "2")
     names = ("c1", "c2", "c3")
@@ -104,7 +104,7 @@ def test_each_coordinator_shows_the_same_also_after_the_leader_is_lost(members):
     members.worker("w1", "--join", members.token())
     at = ("--data-dir", str(members.data("c1")))
     members.ok("pool", "create", "p", "--nodes", "1", "--slots", "4", "--wait", *at)
-    members.ok("job", "submit", "--pool", "p", "--array", "1-3", *at, "--", "sleep", "600")
+    members.ok("job", "submit", "--pool", "p", "--array", "1-3", *at, "--", *gate.words)
     looks = {name: look(members.operate("console", "--print", at=name)["link"]) for name in names}
 
     def all_show_it(names: tuple[str, ...]) -> bool:

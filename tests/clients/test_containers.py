@@ -1,5 +1,6 @@
 """Tasks in containers (`pools-and-nodes.md` §14), with podman and with docker."""
 
+import contextlib
 import io
 import json
 import os
@@ -12,6 +13,7 @@ import pytest
 import runtimes
 import sdk as sdk_module
 from blobs import Blobs
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from jobs import Job, failure_of, ready_nodes, shell
 from lote_cluster import Cluster, binary, processes_naming, wait_for
 from raw import RawBatch
@@ -91,18 +93,29 @@ def test_an_image_that_is_nowhere(job):
     assert task.execution_info.container_info.error == task.execution_info.failure_info.message
 
 
-def test_a_container_is_ended_with_its_task(job):
+def containers_at(gate) -> set[str]:
+    """The containers in which a shell polls this gate. They are told by their namespaces, since a shell forks as it polls."""
+    found = set()
+    for id, command in processes_naming(str(gate.closed)).items():
+        if command == f"/bin/sh -c {gate.poll}":
+            with contextlib.suppress(OSError):
+                found.add(os.readlink(f"/proc/{id}/ns/mnt"))
+    return found
+
+
+def test_a_container_is_ended_with_its_task(job, gate):
     """Its processes are; the runtime may still list the container, which did not end by itself."""
-    task = job.add("/bin/sleep 2917", container_settings=job.sdk.container(IMAGE))
+    task = job.add(shell(gate.poll), container_settings=job.sdk.container(IMAGE, volume_of(gate)))
     job.in_state(task, "running", 60)
     info = wait_for("its id", lambda: job.task(task).execution_info.container_info, 30)
     assert info.state == "running"
-    in_container = lambda: [id for id, command in processes_naming("2917").items() if command.startswith("/bin/sleep")]
+    in_container = lambda: containers_at(gate)
     wait_for("the container", in_container, 30)
     job.sdk.terminate_task(job.id, task)
     wait_for("the end of the container", lambda: not in_container(), 30)
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give tasks users of their own")
 def test_a_container_on_a_machine_that_trusts_nobody(runtime):
     """Where tasks have users of their own, the runtime is root and its containers are not to be."""
     with pytest.MonkeyPatch.context() as patch:
@@ -133,7 +146,8 @@ def test_a_container_on_a_machine_that_trusts_nobody(runtime):
             assert blobs.get("file") == b"x\n"
         for option in ("--privileged", "--volume=/:/host", "--pid=host"):
             refused = job.run("/bin/true", container_settings=sdk.container(IMAGE, option), timeout=60)
-            failure_of(refused, "CommandLaunchFailed")
+            with promise(RIGHTS_ARE_KEPT):
+                failure_of(refused, "CommandLaunchFailed")
             assert option.split("=")[0] in refused.execution_info.failure_info.message
     finally:
         cluster.remove()
@@ -170,7 +184,7 @@ def pulled(registry, name):
 
 def volume_of(gate) -> str:
     """The option with which a container sees the gate."""
-    return f"--volume={gate.path.parent}:{gate.path.parent}"
+    return f"--volume={gate.folder}:{gate.folder}"
 
 
 def test_an_image_of_a_registry_with_a_login(job, registry, gate):
@@ -178,10 +192,10 @@ def test_an_image_of_a_registry_with_a_login(job, registry, gate):
     stranger = add(job, "stranger", "/bin/true", pulled(registry, "private"))
     failure_of(job.completed(stranger, 60), "ContainerInvalidImage")
     assert registry.refused > 0 and registry.pulled == 0
-    script = f"{gate.wait}; ls -R $AZ_BATCH_NODE_ROOT_DIR; exit 0"
+    script = f"{gate.poll}; ls -R $AZ_BATCH_NODE_ROOT_DIR; exit 0"
     held = {"registry": login, "containerRunOptions": f"{registry.pull_options} {volume_of(gate)}".strip()}
     reader = add(job, "reader", shell(script), {**pulled(registry, "private"), **held})
-    wait_for("the container", lambda: processes_naming(str(gate.path)), 60)
+    wait_for("the container", lambda: processes_naming(str(gate.closed)), 60)
     # Arguments are there for everybody to see.
     assert processes_naming(registry.address) and not processes_naming("s3cret-word")
     gate.open()
@@ -189,7 +203,8 @@ def test_an_image_of_a_registry_with_a_login(job, registry, gate):
     assert "reader" in printed and "config.json" not in printed and registry.pulled > 0
     shown = job.raw.send("GET", f"/jobs/{job.id}/tasks/{reader}").expect(200)
     assert shown.json()["containerSettings"]["registry"] == {"registryServer": registry.address, "username": "reader"}
-    assert b"s3cret" not in shown.body
+    with promise(RIGHTS_ARE_KEPT):
+        assert b"s3cret" not in shown.body
 
 
 def test_registries_and_start_tasks_of_a_pool(job, registry):
@@ -206,7 +221,9 @@ def test_registries_and_start_tasks_of_a_pool(job, registry):
     machine = shown.json()["virtualMachineConfiguration"]
     assert machine["containerConfiguration"]["containerRegistries"][0]["username"] == "reader"
     assert shown.json()["startTask"]["containerSettings"]["imageName"] == f"{registry.address}/start:1"
-    assert "resourceFiles" not in shown.json()["startTask"] and b"s3cret" not in shown.body
+    assert "resourceFiles" not in shown.json()["startTask"]
+    with promise(RIGHTS_ARE_KEPT):
+        assert b"s3cret" not in shown.body
     (node,) = ready_nodes(job.sdk, "registries", 1)
     assert b"of-the-image" in job.sdk.read_node_file("registries", node.id, "startup/stdout.txt")
     job.sdk.create_job(job.sdk.job("on-registries", "registries"))
@@ -259,16 +276,17 @@ def test_manager_preparation_and_release(job):
         contained(info)
 
 
-def test_one_container_for_coordination_and_command(job, gate):
+def test_one_container_for_coordination_and_command(job, gate, second_gate):
     """What the coordination command leaves in it, files and processes, is there for the command."""
     ready_nodes(job.sdk, "several", 2)
     job.sdk.create_job(job.sdk.job("gang", "several"))
     gang = Job(job.sdk, "gang")
-    coordination = shell("touch /of-the-coordination; sleep 2918 & ls /etc; echo $AZ_BATCH_TASK_SHARED_DIR")
+    coordination = shell(f"touch /of-the-coordination; /bin/sh -c \"{second_gate.poll}\" & ls /etc; echo $AZ_BATCH_TASK_SHARED_DIR")
     several = {"multi_instance_settings": job.sdk.multi_instance(2, coordination)}
-    script = f"ls /of-the-coordination; echo $AZ_BATCH_IS_CURRENT_NODE_MASTER; pwd; {gate.wait}; exit 4"
-    in_container = lambda: [id for id, command in processes_naming("2918").items() if command == "sleep 2918"]
-    id = gang.add_shell(script, container_settings=job.sdk.container(IMAGE, volume_of(gate)), **several)
+    script = f"ls /of-the-coordination; echo $AZ_BATCH_IS_CURRENT_NODE_MASTER; pwd; {gate.poll}; exit 4"
+    in_container = lambda: containers_at(second_gate)
+    volumes = f"{volume_of(gate)} {volume_of(second_gate)}"
+    id = gang.add_shell(script, container_settings=job.sdk.container(IMAGE, volumes), **several)
     wait_for("what coordination leaves", lambda: len(in_container()) == 2, 60)
     gate.open()
     task = gang.completed(id, 60)

@@ -11,6 +11,7 @@ import pytest
 from azure.storage.blob import BlobServiceClient
 
 import sdk as sdk_module
+from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from jobs import Job, ready_nodes
 from lote_cluster import free_ports, wait_for
 from member_processes import voters
@@ -24,7 +25,7 @@ def same_state(members, *names) -> bool:
     return len({(replica["appliedIndex"], replica["stateHash"]) for replica in replicas}) == 1
 
 
-def test_any_of_three_coordinators_may_be_lost(members):
+def test_any_of_three_coordinators_may_be_lost(members, gate):
     ports = free_ports()
     members.found(**{name: f"127.0.0.1:{port}" for name, port in ports.items()})
     token = members.token("--role", "coordinator", "--uses", "2")
@@ -40,7 +41,8 @@ def test_any_of_three_coordinators_may_be_lost(members):
     ready_nodes(sdk, "p", 1)
     sdk.create_job(sdk.job("j", "p"))
     job = Job(sdk, "j")
-    slow = [job.add_shell("sleep 6; echo slow", id=f"slow{n}") for n in range(2)]
+    slow = [job.add_shell(f"{gate.wait}; echo slow", id=f"slow{n}") for n in range(2)]
+    wait_for("their processes", lambda: len(gate.waiting()) == 2, 60)
     wait_for("the tasks to run", lambda: sdk.task_counts("j").task_counts.running == 2, 60)
     content = os.urandom(3 * 1024 * 1024 + 17)
     storage = BlobServiceClient.from_connection_string(third.connection_string)
@@ -53,14 +55,17 @@ def test_any_of_three_coordinators_may_be_lost(members):
     members.kill("c1")
     job.add_shell("echo after", id="after")
     assert sdk.get_task("j", "after").id == "after"
+    gate.open()
     wait_for("all tasks", lambda: sdk.task_counts("j").task_counts.completed == 3, 60)
     for id in [*slow, "after"]:
         task = sdk.get_task("j", id)
+        with promise(NOTHING_RUNS_TWICE):
+            assert (task.execution_info.requeue_count or 0) == 0, f"{id} ran again"
         assert task.execution_info.exit_code == 0
-        assert (task.execution_info.requeue_count or 0) == 0, f"{id} ran again"
-    for endpoints in (second, third):
-        storage = BlobServiceClient.from_connection_string(endpoints.connection_string)
-        assert storage.get_blob_client("data", "b").download_blob().readall() == content
+    with promise(NOTHING_IS_LOST):
+        for endpoints in (second, third):
+            storage = BlobServiceClient.from_connection_string(endpoints.connection_string)
+            assert storage.get_blob_client("data", "b").download_blob().readall() == content
 
     # It comes back and has the same state.
     members.coordinator("c1")
@@ -147,7 +152,8 @@ def test_two_coordinators_are_removed_at_the_same_time(members):
     for name in ("c2", "c3"):
         members.coordinator(name, "--join", token)
     wait_for("three voters", lambda: voters(members, "c1") == {"c1", "c2", "c3"}, 60)
-    status = members.operate("status")
+    # On a busy machine there may be an election just now.
+    status = wait_for("a leader", lambda: (seen := members.operate("status"))["replica"]["leader"] and seen, 60)
     numbers = {member["member"]: member["name"] for member in status["members"]}
     leader = numbers[status["replica"]["leader"]]
     first, second = sorted(set(numbers.values()) - {leader})
@@ -174,9 +180,10 @@ def test_two_coordinators_are_removed_at_the_same_time(members):
     wait_for("one that is left", lambda: set(members.members(at=leader)) == {leader}, 60)
     assert voters(members, leader) == {leader}
     members.kill(first, second)
-    for name, content in files.items():
-        storage = BlobServiceClient.from_connection_string(members.endpoints(leader).connection_string)
-        assert storage.get_blob_client("data", name).download_blob().readall() == content, f"{name} is lost"
+    with promise(NOTHING_IS_LOST):
+        for name, content in files.items():
+            storage = BlobServiceClient.from_connection_string(members.endpoints(leader).connection_string)
+            assert storage.get_blob_client("data", name).download_blob().readall() == content, f"{name} is lost"
     sdk = sdk_module.load(members.endpoints(leader))
     sdk.create_pool(sdk.pool("after", nodes=0, slots=1))
     code, said = remove(leader, leader)

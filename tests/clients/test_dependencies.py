@@ -50,10 +50,10 @@ def test_spec_j_d3_d4_ranges_and_gaps(sdk, make_job, pool):
     assert [(range.start, range.end) for range in shown] == [(1, 3)]
 
 
-def test_spec_j_d5_the_first_of_several_forms_is_enough(sdk, make_job, pool):
+def test_spec_j_d5_the_first_of_several_forms_is_enough(sdk, make_job, pool, gate):
     job = depending(make_job, pool)
     job.add("/bin/true", id="b", depends_on=sdk.depends_on(ranges=[(4, 4)]))
-    job.add("/bin/sleep 60", id="4")
+    job.add(gate.wait, id="4")
     job.in_state("4", "running")
     job.add("/bin/true", id="04")
     job.completed("b")
@@ -115,9 +115,9 @@ def ended(sdk, job):
     return wait_for("the job to end", lambda: (got := sdk.get_job(job.id)).state == "completed" and got, 30)
 
 
-def test_spec_j_d11_a_failed_task_ends_its_job(sdk, make_job, pool):
+def test_spec_j_d11_a_failed_task_ends_its_job(sdk, make_job, pool, gate):
     job = make_job(pool, **sdk.acts_on_failure())
-    job.add("/bin/sleep 60", id="c")
+    job.add(gate.wait, id="c")
     job.in_state("c", "running")
     job.add("/bin/false", id="a")
     assert sdk.terminate_reason(ended(sdk, job)) == "TaskFailed"

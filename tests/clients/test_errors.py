@@ -9,11 +9,23 @@ from email.utils import formatdate
 import pytest
 from azure.core.exceptions import HttpResponseError
 
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from jobs import failure_of
-from lote_cluster import wait_for
-from raw import API_VERSION, authorization
+from lote_cluster import Cluster, wait_for
+from raw import API_VERSION, RawBatch, authorization
 
 TASK = {"id": "t", "commandLine": "/bin/true"}
+
+
+@pytest.fixture(scope="module")
+def raw():
+    """Not on the shared cluster: `unchanged` compares all pools and jobs, and those of other tests change by themselves."""
+    cluster = Cluster("errors", workers=1)
+    try:
+        yield RawBatch(cluster.start())
+        cluster.stop()
+    finally:
+        cluster.remove()
 
 
 @pytest.fixture
@@ -52,40 +64,48 @@ class TestAuthentication:
 
     def test_wrong_key(self, raw, job_id):
         answer = self.add(raw, job_id, key=base64.b64encode(b"x" * 64).decode())
-        answer.expect(403, "AuthenticationFailed")
+        with promise(RIGHTS_ARE_KEPT):
+            answer.expect(403, "AuthenticationFailed")
         assert "MAC" in answer.values["AuthenticationErrorDetail"]
 
     def test_wrong_signature(self, raw, job_id):
         headers = {"Authorization": f"SharedKey {raw.account}:{base64.b64encode(b'x' * 32).decode()}"}
-        self.add(raw, job_id, headers=headers, sign=False).expect(403, "AuthenticationFailed")
+        with promise(RIGHTS_ARE_KEPT):
+            self.add(raw, job_id, headers=headers, sign=False).expect(403, "AuthenticationFailed")
 
     def test_a_signature_of_another_request(self, raw, job_id):
         """The signature of a harmless request does not open another."""
         headers = {"ocp-date": formatdate(usegmt=True)}
         harmless = authorization(raw.account, raw.key, "GET", f"/jobs?api-version={API_VERSION}", headers)
         headers["Authorization"] = harmless
-        raw.send("DELETE", f"/jobs/{job_id}", headers=headers, sign=False).expect(403, "AuthenticationFailed")
+        with promise(RIGHTS_ARE_KEPT):
+            raw.send("DELETE", f"/jobs/{job_id}", headers=headers, sign=False).expect(403, "AuthenticationFailed")
 
     @pytest.mark.parametrize("seconds", [-3600, -16 * 60, 3600])
     def test_old_and_future_dates(self, raw, job_id, seconds):
-        self.add(raw, job_id, date=time.time() + seconds).expect(403, "AuthenticationFailed")
+        with promise(RIGHTS_ARE_KEPT):
+            self.add(raw, job_id, date=time.time() + seconds).expect(403, "AuthenticationFailed")
 
     def test_a_date_that_is_no_date(self, raw, job_id):
         answer = self.add(raw, job_id, headers={"ocp-date": "yesterday"})
-        assert answer.status in (400, 403), answer
+        with promise(RIGHTS_ARE_KEPT):
+            assert answer.status in (400, 403), answer
 
     def test_unknown_account(self, raw, job_id):
-        self.add(raw, job_id, account="nobody").expect(403, "AuthenticationFailed")
+        with promise(RIGHTS_ARE_KEPT):
+            self.add(raw, job_id, account="nobody").expect(403, "AuthenticationFailed")
 
     @pytest.mark.parametrize("value", ["SharedKey", "SharedKey x", "SharedKey a:b:c", "Basic YTpi", "", "SharedKey a:!"])
     def test_malformed_headers(self, raw, job_id, value):
         answer = self.add(raw, job_id, headers={"Authorization": value}, sign=False)
-        assert answer.status in (400, 403), answer
+        with promise(RIGHTS_ARE_KEPT):
+            assert answer.status in (400, 403), answer
         assert answer.code in ("InvalidAuthenticationInfo", "AuthenticationFailed")
 
     def test_no_header(self, raw, job_id):
         answer = self.add(raw, job_id, sign=False)
-        assert answer.status in (400, 403), answer
+        with promise(RIGHTS_ARE_KEPT):
+            assert answer.status in (400, 403), answer
         assert answer.code in ("InvalidAuthenticationInfo", "AuthenticationFailed")
 
     def test_the_account_is_found_in_any_case(self, raw):
@@ -94,7 +114,7 @@ class TestAuthentication:
 
 def test_wrong_key_as_the_sdk_shows_it(sdk, cluster):
     other = type(sdk)(cluster.endpoints, key=base64.b64encode(b"x" * 64).decode())
-    with other.refused(403, "AuthenticationFailed"):
+    with promise(RIGHTS_ARE_KEPT), other.refused(403, "AuthenticationFailed"):
         other.list_pools()
 
 
@@ -230,6 +250,7 @@ def test_old_dates_are_refused_for_storage_as_well(blobs):
         old = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(hours=1)
         request.http_request.headers["x-ms-date"] = old.strftime("%a, %d %b %Y %H:%M:%S GMT")
 
-    with pytest.raises(HttpResponseError) as refused:
-        list(blobs.service.list_containers(raw_request_hook=old_date))
-    assert (refused.value.status_code, refused.value.error_code) == (403, "AuthenticationFailed")
+    with promise(RIGHTS_ARE_KEPT):
+        with pytest.raises(HttpResponseError) as refused:
+            list(blobs.service.list_containers(raw_request_hook=old_date))
+        assert (refused.value.status_code, refused.value.error_code) == (403, "AuthenticationFailed")

@@ -8,6 +8,7 @@ import threading
 import pytest
 from azure.batch import models
 
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from jobs import failure_of, ready_nodes
 from lote_cluster import CANARY, processes_naming, wait_for
 from sdk import Output
@@ -248,10 +249,13 @@ def test_a_resource_file_without_the_right_to_read(sdk, job, container):
     container.put("f", "x")
     url = container.client.get_blob_client("f").url
     task = job.run("/bin/true", resource_files=[sdk.resource_file(http_url=url, file_path="f")])
-    assert task.execution_info.failure_info.code in ("BlobAccessDenied", "BlobNotFound")
+    with promise(RIGHTS_ARE_KEPT):
+        assert task.execution_info.failure_info.code in ("BlobAccessDenied", "BlobNotFound")
     file = sdk.resource_file(http_url=container.blob_url("f", "w"), file_path="f")
-    details = failure_of(job.run("/bin/true", resource_files=[file]), "BlobAccessDenied")
-    assert "sig=" not in str(details)
+    task = job.run("/bin/true", resource_files=[file])
+    with promise(RIGHTS_ARE_KEPT):
+        details = failure_of(task, "BlobAccessDenied")
+        assert "sig=" not in str(details)
 
 
 @pytest.mark.parametrize("path", ["../x", "/etc/x", "a/../../x"])
@@ -383,8 +387,9 @@ def test_spec_e_e8_an_output_container_that_does_not_exist(job, container, uniqu
 
 def test_an_output_without_the_right_to_write(job, container):
     task = job.run_shell("echo 1 > f", outputs=[Output("f", container.url("r"), "f")])
-    failure_of(task, "FileUploadAccessDenied")
-    assert container.names() == []
+    with promise(RIGHTS_ARE_KEPT):
+        failure_of(task, "FileUploadAccessDenied")
+        assert container.names() == []
 
 
 def test_a_large_output(job, container):
@@ -396,11 +401,11 @@ def test_a_large_output(job, container):
 # -- limits ---------------------------------------------------------------------------------------------------------
 
 
-def test_spec_e_e10_the_wall_clock_ends_the_whole_tree(job, container, unique):
+def test_spec_e_e10_the_wall_clock_ends_the_whole_tree(job, container, unique, gate):
     """Children in sessions of their own as well."""
-    marker = unique("sleeper")
+    marker = unique("child")
     script = (
-        f"echo begun; sh -c \"sleep 98 ; echo {marker}\" & setsid sh -c \"sleep 99 ; echo {marker}\" & "
+        f"echo begun; sh -c \"{gate.wait} ; echo {marker}\" & setsid sh -c \"{gate.wait} ; echo {marker}\" & "
         "echo kept > f; wait"
     )
     task = job.run_shell(
@@ -414,9 +419,9 @@ def test_spec_e_e10_the_wall_clock_ends_the_whole_tree(job, container, unique):
     assert container.contents() == {"f": b"kept\n"}
 
 
-def test_nothing_outlives_its_task(job, unique):
+def test_nothing_outlives_its_task(job, unique, gate):
     marker = unique("daemon")
-    script = f"setsid sh -c \"sleep 99 ; echo {marker}\" >/dev/null 2>&1 & echo done"
+    script = f"setsid sh -c \"{gate.wait} ; echo {marker}\" >/dev/null 2>&1 & echo done"
     assert job.succeeded(job.run_shell(script)) == "done\n"
     wait_for("the end of what the task left", lambda: not processes_naming(f"; echo {marker}"), timeout=15)
 
@@ -452,15 +457,17 @@ def test_where_tasks_are_placed(sdk, make_pool, make_job, gate, fill, spread):
     job.all_completed(4)
 
 
-def test_the_job_of_higher_priority_comes_first(sdk, make_pool, make_job, gate):
+def test_the_job_of_higher_priority_comes_first(sdk, make_pool, make_job, gate, second_gate):
     pool = make_pool(nodes=1, slots=1)
     ready_nodes(sdk, pool, 1)
     low, high = make_job(pool), make_job(pool, priority=100)
     low.add_shell(gate.wait, id="first")
     low.in_state("first", "running")
-    low.add_shell("sleep 0.3", id="second")
+    low.add_shell(second_gate.wait, id="second")
     high.add("/bin/true", id="third")
     gate.open()
+    high.completed("third")
+    second_gate.open()
     low.all_completed(2)
     started = [job.completed(id).execution_info.start_time for job, id in ((low, "first"), (high, "third"), (low, "second"))]
     assert started == sorted(started)

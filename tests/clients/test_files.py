@@ -4,6 +4,7 @@ import datetime
 
 import pytest
 
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import wait_for
 
 SCRIPT = (
@@ -137,36 +138,38 @@ def test_delete(sdk, task):
 @pytest.mark.parametrize("path", ["../../../lote.env", "wd/../../other/stdout.txt", "/etc/passwd", "wd\\..\\..\\x"])
 def test_nothing_outside_the_task_is_readable(sdk, task, path):
     job, id = task
-    for call in (lambda: job.read(id, path), lambda: sdk.delete_task_file(job.id, id, path)):
-        try:
-            call()
-        except sdk.errors as error:
-            assert sdk.refusal(error).status in (400, 404)
-        else:
-            raise AssertionError(f"{path} was not refused")
+    with promise(RIGHTS_ARE_KEPT):
+        for call in (lambda: job.read(id, path), lambda: sdk.delete_task_file(job.id, id, path)):
+            try:
+                call()
+            except sdk.errors as error:
+                assert sdk.refusal(error).status in (400, 404)
+            else:
+                raise AssertionError(f"{path} was not refused")
 
 
 def test_a_symbolic_link_out_of_the_node_is_not_followed(sdk, job):
     job.run_shell("ln -s /etc/passwd p; ln -s / root; echo in > f; ln -s f inside")
-    for path in ("wd/p", "wd/root/etc/passwd"):
-        try:
-            job.read("t1", path)
-        except sdk.errors as error:
-            assert sdk.refusal(error).status in (400, 404)
-        else:
-            raise AssertionError(f"{path} was readable")
+    with promise(RIGHTS_ARE_KEPT):
+        for path in ("wd/p", "wd/root/etc/passwd"):
+            try:
+                job.read("t1", path)
+            except sdk.errors as error:
+                assert sdk.refusal(error).status in (400, 404)
+            else:
+                raise AssertionError(f"{path} was readable")
 
 
-def test_a_growing_file(sdk, job, tmp_path):
+def test_a_growing_file(sdk, job, gate, second_gate):
     """stdout is readable while the task runs, also from where the last look ended."""
-    script = f"echo one; while [ ! -e {tmp_path}/two ]; do sleep 0.05; done; echo two; sleep 60"
+    script = f"echo one; {gate.wait}; echo two; {second_gate.wait}"
     id = job.add_shell(script)
     job.in_state(id, "running")
     # A task runs as soon as its node has begun to prepare it, and its files come later.
     wait_for("the file", lambda: not sdk.is_gone(lambda: job.read(id)), interval=0.05)
     wait_for("the first line", lambda: job.read(id) == b"one\n", interval=0.05)
     assert sdk.task_file(job.id, id, "stdout.txt").length == 4
-    (tmp_path / "two").touch()
+    gate.open()
     wait_for("the second line", lambda: job.read(id) == b"one\ntwo\n", interval=0.05)
     assert job.read(id, range="bytes=4-") == b"two\n"
     with sdk.refused(416, "InvalidRange"):

@@ -11,6 +11,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
+from harness.unix_users import new_user_id
 from lote_cluster import Endpoints, binary, processes_naming, wait_for
 
 pytestmark = pytest.mark.once
@@ -81,9 +82,9 @@ def test_logs_are_kept_also_of_what_was_deleted(tmp_path):
     assert "INFO" in log and said.split()[-1] not in log, "it has the account's key"
 
 
-def test_what_a_killed_cluster_has_left_goes_with_the_next(tmp_path):
+def test_what_a_killed_cluster_has_left_goes_with_the_next(tmp_path, gate):
     running = f"{tmp_path}/runs"
-    script = '"$0" job submit -- sh -c "touch $1; exec sleep 1000"; exec sleep 1000'
+    script = f'"$0" job submit -- sh -c "touch $1; exec {gate.wait}"; exec {gate.wait}'
     process = start(tmp_path, "--", "/bin/sh", "-ec", script, str(binary()), running, start_new_session=True)
     try:
         wait_for("the task", Path(running).exists)
@@ -104,7 +105,7 @@ def test_a_clean_up_that_fails_does_not_change_the_outcome():
     home = Path(tempfile.mkdtemp(prefix="clean-up-"))
     try:
         program = shutil.copy(binary(), home / "lote")
-        user = 4711 if os.geteuid() == 0 else os.geteuid()
+        user = new_user_id() if os.geteuid() == 0 else os.geteuid()
         (home / "tmp").mkdir()
         for path in (home, home / "tmp"):
             os.chown(path, user, -1)
@@ -122,8 +123,8 @@ def test_a_clean_up_that_fails_does_not_change_the_outcome():
 
 
 @pytest.mark.parametrize("asked", [signal.SIGTERM, signal.SIGINT])
-def test_who_asks_us_to_stop_asks_the_command(tmp_path, asked):
-    script = "trap 'echo asked; exit 3' TERM INT; echo ready; while :; do sleep 0.05; done"
+def test_who_asks_us_to_stop_asks_the_command(tmp_path, asked, gate):
+    script = f"trap 'echo asked; exit 3' TERM INT; echo ready; {gate.poll}"
     # Not the group that a terminal speaks to, as in CI.
     process = start(tmp_path, "--", "/bin/sh", "-c", script, start_new_session=True)
     assert process.stdout.readline() == "ready\n"

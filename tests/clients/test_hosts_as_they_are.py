@@ -12,6 +12,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
+from harness.promises import NOTHING_IS_LOST, promise
 from jobs import Job, failure_of, ready_nodes, shell
 from lote_cluster import binary, processes_naming, wait_for
 from old_kernel import OPENAT2, PIDFD_OPEN
@@ -30,7 +31,7 @@ def with_a_job(cluster) -> Job:
     return Job(sdk, "j")
 
 
-def test_a_kernel_without_the_newest_calls(own_cluster):
+def test_a_kernel_without_the_newest_calls(own_cluster, gate):
     """Tasks end when they are told to, and have their files and outputs."""
     cluster = own_cluster("old")
     plain = cluster.command()
@@ -47,11 +48,11 @@ def test_a_kernel_without_the_newest_calls(own_cluster):
         job.succeeded(task)
         assert container.contents() == {"d/r.txt": b"42\n", "s": b"42\n"}
     assert job.read(task.id, "wd/s") == b"42\n"
-    endless = job.add(shell("echo begun; exec sleep 7771"))
-    wait_for("its output", lambda: processes_naming("sleep 7771"))
+    endless = job.add(shell(f"echo begun; exec {gate.wait}"))
+    wait_for("its process", gate.waiting)
     job.sdk.terminate_task("j", endless)
     failure_of(job.completed(endless), "TaskEnded")
-    wait_for("the end of its process", lambda: not processes_naming("sleep 7771"))
+    wait_for("the end of its process", lambda: not gate.waiting())
 
 
 def test_nothing_is_acknowledged_into_a_deleted_folder(own_cluster):
@@ -62,7 +63,9 @@ def test_nothing_is_acknowledged_into_a_deleted_folder(own_cluster):
     shutil.rmtree(cluster.data_dir, ignore_errors=True)
     # It may have stopped by itself already.
     with contextlib.suppress(OSError):
-        assert batch.send("POST", "/jobs", body={"id": "gone", "poolInfo": {"poolId": "none"}}).status >= 500
+        answer = batch.send("POST", "/jobs", body={"id": "gone", "poolInfo": {"poolId": "none"}})
+        with promise(NOTHING_IS_LOST):
+            assert answer.status >= 500
     assert cluster.process.wait(30) != 0
     assert "has been deleted under this coordinator" in cluster.log_tail()
     cluster.process = None
@@ -102,10 +105,10 @@ def test_what_comes_for_tasks_does_not_fill_the_disk(small_disk, tmp_path):
     assert job.succeeded(job.run("/bin/echo goes on")) == "goes on\n"
 
 
-def test_a_full_disk_is_named_and_can_be_emptied(small_disk):
+def test_a_full_disk_is_named_and_can_be_emptied(small_disk, gate):
     small_disk.start()
     job = with_a_job(small_disk)
-    job.add(shell("cat /dev/zero > out.bin; sleep 600"), id="fills")
+    job.add(shell(f"cat /dev/zero > out.bin; {gate.wait}"), id="fills")
     command = [str(binary()), "job", "submit", "--pool", "p", "--data-dir", str(small_disk.data_dir), "--", "/bin/true"]
 
     def refused() -> str:
@@ -128,7 +131,7 @@ def test_a_full_disk_is_named_and_can_be_emptied(small_disk):
 
 
 @pytest.mark.parametrize("step", ["before it starts", "while it runs", "before its upload"])
-def test_a_disk_that_is_full_at_any_step_of_a_task(small_disk, step):
+def test_a_disk_that_is_full_at_any_step_of_a_task(small_disk, step, gate, second_gate):
     """It ends once there is room, and is a success only with its result."""
     from blobs import Blobs
 
@@ -142,11 +145,11 @@ def test_a_disk_that_is_full_at_any_step_of_a_task(small_disk, step):
     with Blobs(small_disk.endpoints).new_container("results") as container:
         container.put("input", "input")
         given = job.sdk.resource_file(http_url=container.blob_url("input"), file_path="input")
-        fills_itself = f"cat /dev/zero > {filler}" if step == "before its upload" else "sleep 1"
+        fills_itself = f"cat /dev/zero > {filler}" if step == "before its upload" else gate.wait
         script = f"touch {begun}; cat input > r.txt || exit 1; {fills_itself} 2>/dev/null; exit 0"
         if step == "before it starts":
             # What is asked for has to be written down first.
-            id = job.add(shell(f"while [ ! -e {filler} ]; do sleep 0.1; done"), id="first")
+            id = job.add(second_gate.wait, id="first")
             last = job.add(shell(script), resource_files=[given], outputs=[Output("r.txt", container.url("rcw"))])
             job.sdk.terminate_task("j", id)
             fill()
@@ -156,11 +159,14 @@ def test_a_disk_that_is_full_at_any_step_of_a_task(small_disk, step):
             if step == "while it runs":
                 fill()
         wait_for("the full disk", filler.exists)
+        gate.open()
+        # The disk stays full for a while, so that the task's next steps meet it.
         time.sleep(2)
         filler.unlink()
         task = job.completed(last, 60)
         if task.execution_info.result == "success":
-            assert container.get("r.txt") == b"input"
+            with promise(NOTHING_IS_LOST):
+                assert container.get("r.txt") == b"input"
         else:
             assert task.execution_info.failure_info.message
 

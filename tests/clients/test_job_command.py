@@ -12,6 +12,8 @@ import termios
 
 import pytest
 
+from harness.gates import Gate
+from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
 from test_backup import POOL
@@ -119,7 +121,8 @@ def test_tasks_of_an_array_are_ordinary_tasks(own):
     own.stop()
     own.start()
     batch = RawBatch(own.endpoints)
-    assert (counts()["active"], counts()["failed"]) == (1_191, 1)
+    with promise(NOTHING_IS_LOST):
+        assert (counts()["active"], counts()["failed"]) == (1_191, 1)
     batch.send("POST", "/jobs/array/enable").expect(202)
     code, said = lote(own, "wait", "array")
     assert code != 0 and "1189 succeeded, 3 failed" in said, said
@@ -146,7 +149,7 @@ def test_one_command_is_followed_later(own):
     assert code != 0 and "9 comes after 1" in said, said
 
 
-def test_all_of_it_by_the_command(own, gate):
+def test_all_of_it_by_the_command(own, gate, second_gate):
     """A pool, a job, what it wrote and wrote meanwhile, and their ends, without any other client."""
     folder = ["--data-dir", str(own.data_dir)]
     said = lambda *arguments: run(*arguments, *folder, timeout=120)
@@ -167,19 +170,26 @@ def test_all_of_it_by_the_command(own, gate):
     gate.open()
     assert following.stdout.read() == "two\n" and following.wait(30) == 0
     assert said("job", "cat", "says", "1", "--stderr") == (0, "three\n")
-    odd = 'echo odd > "a b?x"; n=$(cat $AZ_BATCH_NODE_SHARED_DIR/runs 2>/dev/null || echo 0); echo $((n + 1)) > $AZ_BATCH_NODE_SHARED_DIR/runs; echo run $n; sleep 1; echo end $n; test $n = 1'
+    odd = 'echo odd > "a b?x"; n=$(cat $AZ_BATCH_NODE_SHARED_DIR/runs 2>/dev/null || echo 0); echo $((n + 1)) > $AZ_BATCH_NODE_SHARED_DIR/runs; echo run $n; ' + second_gate.wait + '; echo end $n; test $n = 1'
     code, text = lote(own, "submit", "--pool", "own", "--id", "again", "--retries", "1", "--", "/bin/sh", "-c", odd)
     assert code == 0, text
-    assert said("job", "cat", "again", "--follow")[1].endswith("run 1\nend 1\n"), "each attempt is shown from its beginning"
+    following = subprocess.Popen(
+        [str(binary()), "job", "cat", "again", "--follow", *folder], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    )
+    assert "run 0\n" in iter(following.stdout.readline, "")
+    second_gate.open()
+    assert following.stdout.read().endswith("run 1\nend 1\n"), "each attempt is shown from its beginning"
+    following.wait(30)
     assert said("job", "cat", "again", "--file", "wd/a b?x") == (0, "odd\n")
     code, text = said("job", "cat", "says", "2")
     assert code != 0 and "TaskNotFound" in text, text
 
-    code, text = lote(own, "submit", "--pool", "own", "--id", "endless", "--", "/bin/sleep", "600")
-    assert code == 0, text
-    assert said("job", "cancel", "endless") == (0, "job endless ends\n")
-    ended = lambda: re.search(r"^endless +cancelled +own ", said("job", "list")[1], re.M)
-    wait_for("the job to end", ended, 30)
+    with Gate() as endless:
+        code, text = lote(own, "submit", "--pool", "own", "--id", "endless", "--", *endless.words)
+        assert code == 0, text
+        assert said("job", "cancel", "endless") == (0, "job endless ends\n")
+        ended = lambda: re.search(r"^endless +cancelled +own ", said("job", "list")[1], re.M)
+        wait_for("the job to end", ended, 30)
     assert said("job", "list")[1].splitlines()[1].startswith("endless "), "the newest is the first"
     assert said("job", "delete", "endless") == (0, "job endless is being removed\n")
     wait_for("the job to go", lambda: "endless" not in said("job", "list")[1], 30)
@@ -210,12 +220,13 @@ def in_terminal(command: list[str], lines: int, columns: int) -> list[str]:
     return text.decode().splitlines()
 
 
-def test_several_jobs_at_a_time(own):
+def test_several_jobs_at_a_time(own, gate):
     """Each has an answer of its own, and lists show those that are asked for."""
     said = lambda *arguments: run("job", *arguments, "--data-dir", str(own.data_dir), timeout=120)
     for job, after in [("align", []), ("sort", ["--after", "align"]), ("plot", ["--after", "align"])]:
-        code, text = lote(own, "submit", "--pool", "p", "--id", job, *after, "--", "sleep", "600")
+        code, text = lote(own, "submit", "--pool", "p", "--id", job, *after, "--", *gate.words)
         assert code == 0, text
+    wait_for("its process", gate.waiting, 30)
     wait_for("the first job", lambda: "align" in said("list", "--state", "running")[1], 30)
     code, text = said("list", "--state", "waiting")
     assert re.findall(r"^(\w+) +waiting for align +p +1 ", text, re.M) == ["plot", "sort"], text
@@ -234,7 +245,7 @@ def test_several_jobs_at_a_time(own):
     assert code != 0 and "job sort ends\njob plot ends\n" in text and "there is no job nobody" in text, text
     code, text = said("cancel", "align", "nobody")
     assert code != 0 and "`nobody` is neither a task of the job `align` nor a job" in text, text
-    lote(own, "submit", "--pool", "p", "--id", "early", "--after", "align", "--", "sleep", "600")
+    lote(own, "submit", "--pool", "p", "--id", "early", "--after", "align", "--", *gate.words)
     assert said("release", "early")[1] == "job early starts without waiting for the job align\n"
     code, text = said("cancel", "--all")
     assert code == 0 and "job align ends" in text and "job early ends" in text, text

@@ -316,10 +316,10 @@ def test_created_to_terminate_it_waits_for_its_tasks(sdk, pool, make_job, gate):
     in_state(sdk, job.id, "completed")
 
 
-def test_the_wall_clock_of_a_job(sdk, pool, make_job):
+def test_the_wall_clock_of_a_job(sdk, pool, make_job, gate):
     limit = sdk.job_constraints(wall_clock=datetime.timedelta(seconds=3))
     empty, job = make_job(pool, constraints=limit), make_job(pool)
-    job.add("/bin/sleep 60", id="a")
+    job.add(gate.wait, id="a")
     # The time counts from the job's creation, and a task that does not run by its end stays active.
     job.in_state("a", "running")
     sdk.patch_job(job.id, constraints=limit)
@@ -328,9 +328,9 @@ def test_the_wall_clock_of_a_job(sdk, pool, make_job):
     failure_of(job.completed("a"), "TaskEnded")
 
 
-def test_delete_ends_running_tasks_and_frees_the_id(sdk, pool, make_job, tmp_path):
+def test_delete_ends_running_tasks_and_frees_the_id(sdk, pool, make_job, tmp_path, gate):
     job = make_job(pool)
-    job.add_shell(f"echo $$ > {tmp_path}/pid; sleep 60", id="a")
+    job.add_shell(f"echo $$ > {tmp_path}/pid; {gate.wait}", id="a")
     job.in_state("a", "running")
     pid = wait_for("the process", lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text().strip())
     sdk.delete_job(job.id, wait=True)

@@ -13,6 +13,7 @@ from urllib.request import urlopen
 import pytest
 
 import sdk as sdk_module
+from harness.promises import NOTHING_RUNS_TWICE, RIGHTS_ARE_KEPT, promise
 from jobs import Job, ready_nodes
 from lote_cluster import wait_for
 from member_processes import Members
@@ -53,7 +54,8 @@ def test_two_workers_join_and_run_a_job(members, gate):
     assert (seen["c1"]["member"], seen["w1"]["member"], seen["w1"]["cores"]) == (1, None, 4)
     (listed,) = members.operate("token", "list")["tokens"]
     assert (listed["state"], listed["usesLeft"]) == ("valid", 1)
-    assert token not in Path(f"/proc/{members.running['w1'].pid}/cmdline").read_text(), "tasks can read it"
+    with promise(RIGHTS_ARE_KEPT):
+        assert token not in Path(f"/proc/{members.running['w1'].pid}/cmdline").read_text(), "tasks can read it"
 
     sdk = sdk_module.load(endpoints)
     sdk.create_pool(sdk.pool("p", nodes=2, slots=2))
@@ -68,14 +70,16 @@ def test_two_workers_join_and_run_a_job(members, gate):
 
     # A worker that comes back is a member already, whatever token it is given once more, and adopts what ran meanwhile.
     slow = [job.add_shell(f"{gate.wait}; echo late", id=f"slow{n}") for n in range(4)]
+    wait_for("their processes", lambda: len(gate.waiting()) == 4, 30)
     wait_for("the slow tasks to run", lambda: sdk.task_counts("j").task_counts.running == 4, 30)
     members.running["w1"].send_signal(signal.SIGKILL)
     members.running["w1"].wait()
     assert members.worker("w1", "--join", token).poll() is None, members.log("w1")
     gate.open()
     wait_for("the slow tasks", lambda: sdk.task_counts("j").task_counts.completed == 12, 60)
-    for id in slow:
-        assert (sdk.get_task("j", id).execution_info.requeue_count or 0) == 0, f"{id} ran again"
+    with promise(NOTHING_RUNS_TWICE):
+        for id in slow:
+            assert (sdk.get_task("j", id).execution_info.requeue_count or 0) == 0, f"{id} ran again"
 
     # A removed host is cut off; its node comes back on the other one.
     members.operate("host", "remove", "w1")
@@ -87,15 +91,17 @@ def test_two_workers_join_and_run_a_job(members, gate):
     before = len(members.log("w1"))
     members.worker("w1")
     wait_for("w1 to be sent away", lambda: "no session" in members.log("w1")[before:], 30)
-    assert "w1" not in members.members()
+    with promise(RIGHTS_ARE_KEPT):
+        assert "w1" not in members.members()
     status = members.operate("status")
     assert {host["name"]: host["state"] for host in status["hosts"]} == {"w2": "joined"}
     assert {host["software"] for host in status["hosts"]} == {status["software"]}
     with urlopen(f"{endpoints.batch_url}/metrics", timeout=10) as metrics:
         counted = [line for line in metrics.read().decode().splitlines() if line.startswith("lote_hosts{")]
     assert counted == ['lote_hosts{state="joined"} 1']
-    said = members.refused("w1-again", "--join", token)
-    assert "TokenRevoked" in said, "it could come back with what is left of its token"
+    with promise(RIGHTS_ARE_KEPT):
+        said = members.refused("w1-again", "--join", token)
+        assert "TokenRevoked" in said, "it could come back with what is left of its token"
 
 
 def test_a_machine_with_both_has_one_name_and_each_command_means_the_right_one(members):
@@ -150,7 +156,8 @@ def never_two_at_once(log) -> list[str]:
     alive = lives(log)
     ends = [end for _, end in alive.values()]
     starts = [start for start, _ in alive.values()]
-    assert all(end < start for end, start in zip(ends, starts[1:])), alive
+    with promise(NOTHING_RUNS_TWICE):
+        assert all(end < start for end, start in zip(ends, starts[1:])), alive
     return list(alive)
 
 
@@ -207,27 +214,34 @@ def test_a_removed_host_never_runs_what_runs_elsewhere(how):
 def test_who_gets_nothing(members):
     members.found()
     # A stranger has no token; one that is none, or cut short, says so by itself.
-    assert "--join TOKEN" in members.refused("stranger")
-    assert "no join token" in members.refused("stranger", "--join", "let-me-in")
+    with promise(RIGHTS_ARE_KEPT):
+        assert "--join TOKEN" in members.refused("stranger")
+        assert "no join token" in members.refused("stranger", "--join", "let-me-in")
     good = members.token()
-    assert "not copied whole" in members.refused("stranger", "--join", good[:-3])
+    with promise(RIGHTS_ARE_KEPT):
+        assert "not copied whole" in members.refused("stranger", "--join", good[:-3])
     # For the other role.
-    assert "for a coordinator" in members.refused("stranger", "--join", members.token("--role", "coordinator"))
-    code, said = members.run("coordinator", "--data-dir", str(members.data("c2")), "--join", good)
-    assert code != 0 and "the token is for a worker" in said
+    for_a_coordinator = members.token("--role", "coordinator")
+    with promise(RIGHTS_ARE_KEPT):
+        assert "for a coordinator" in members.refused("stranger", "--join", for_a_coordinator)
+        code, said = members.run("coordinator", "--data-dir", str(members.data("c2")), "--join", good)
+        assert code != 0 and "the token is for a worker" in said
     # Expired by the cluster's clock.
     short = members.token("--expires", "1s")
     states = lambda: {token["state"] for token in members.operate("token", "list")["tokens"]}  # noqa: E731
     wait_for("the expiry", lambda: "expired" in states(), 30)
-    assert "TokenExpired" in members.refused("late", "--join", short)
+    with promise(RIGHTS_ARE_KEPT):
+        assert "TokenExpired" in members.refused("late", "--join", short)
     # Revoked.
     made = members.operate("token", "create", "--note", "for nobody")
     members.operate("token", "revoke", made["id"])
-    assert "TokenRevoked" in members.refused("revoked", "--join", made["token"])
+    with promise(RIGHTS_ARE_KEPT):
+        assert "TokenRevoked" in members.refused("revoked", "--join", made["token"])
     # Used up, also by a copy of a folder under another identity.
     members.worker("w1", "--join", good)
     joined(members, "w1")
-    assert "TokenUsedUp" in members.refused("second", "--join", good)
+    with promise(RIGHTS_ARE_KEPT):
+        assert "TokenUsedUp" in members.refused("second", "--join", good)
     # Another cluster's token leads to another cluster.
     other = Members()
     try:
@@ -235,9 +249,10 @@ def test_who_gets_nothing(members):
         foreign = other.token()
         members.running["w1"].send_signal(signal.SIGINT)
         members.running["w1"].wait(60)
-        said = members.refused("w1", "--join", foreign)
-        assert "belongs to cluster" in said
-        assert set(other.members()) == {"c1"}, "whoever is refused by its own folder was not let in"
+        with promise(RIGHTS_ARE_KEPT):
+            said = members.refused("w1", "--join", foreign)
+            assert "belongs to cluster" in said
+            assert set(other.members()) == {"c1"}, "whoever is refused by its own folder was not let in"
     finally:
         other.end()
     assert set(members.members()) == {"c1", "w1"}
