@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import pwd
 import re
+import secrets
 import subprocess
 from pathlib import Path
 
@@ -19,15 +21,17 @@ class Slurm:
         self.home, self.pool = home, pool
         links = home / "bin"
         subprocess.run([binary(), "slurm", "install", links], check=True, capture_output=True)
-        # What another cluster's job would leave.
-        own = {name: value for name, value in os.environ.items() if not name.startswith(("SLURM", "SBATCH"))}
-        self.environment = {
-            **own,
-            "PATH": f"{links}:{own['PATH']}",
+        self.variables = {
+            "PATH": f"{links}:{os.environ['PATH']}",
             "LOTE_DATA_DIR": str(cluster.data_dir),
-            "USER": "root",
+            "USER": pwd.getpwuid(os.getuid()).pw_name,
             "SBATCH_PARTITION": pool,
         }
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """Made for each use, because each test has a home folder of its own."""
+        return {**os.environ, **self.variables}
 
     def call(self, *words, text=None, limit=100, **variables):
         return subprocess.run(
@@ -69,8 +73,9 @@ class Slurm:
         return (self.home / name).read_text()
 
 
-def slurm_on(cluster, tmp_path_factory, pool: str):
+def slurm_on(cluster, tmp_path_factory, kind: str):
     """A user of one partition, made for these tests."""
+    pool = f"{kind}-{secrets.token_hex(3)}"
     cluster.lote("pool", "create", pool, "--nodes", "2", "--slots", "4", "--wait")
     home = tmp_path_factory.mktemp(pool)
     home.chmod(0o755)

@@ -63,10 +63,10 @@ def test_a_one_shot_schedule_is_over_with_its_job(sdk, make_schedule, pool):
         sdk.disable_schedule(id)
 
 
-def test_spec_j_r8_r9_disable_enable_terminate(sdk, make_schedule, pool):
+def test_spec_j_r8_r9_disable_enable_terminate(sdk, make_schedule, pool, gate):
     id = make_schedule(pool, recurrence_interval=10 * MINUTE)
     job = Job(sdk, f"{id}:job-1")
-    job.add("/bin/sleep 60", id="t")
+    job.add(gate.wait, id="t")
     job.in_state("t", "running")
     sdk.disable_schedule(id)
     assert (state_of(sdk, id), sdk.get_job(job.id).state) == ("disabled", "active")

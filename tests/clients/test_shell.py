@@ -11,14 +11,14 @@ import signal
 import socket
 import struct
 import subprocess
-import tempfile
 import termios
 import threading
 import time
 import urllib.request
 
 import pytest
-from lote_cluster import Cluster, binary, processes_naming, wait_for
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from lote_cluster import Cluster, binary, wait_for
 from manual import lines_of
 from test_login import ANN, BOB, machine  # noqa: F401
 from typed import typed
@@ -45,9 +45,7 @@ class Terminal:
     def __init__(self, cluster, *words: str, folder=None, data_dir=None, size=(24, 80), program=None):
         self.ours, theirs = os.openpty()
         self.resize(*size)
-        # The shell must not run the start-up files of the user who tests: they may wait for a lock, as pyenv's do.
-        self.home = tempfile.TemporaryDirectory(prefix="lote-home-", ignore_cleanup_errors=True)
-        environment = {**os.environ, "TERM": "xterm", "HOME": self.home.name}
+        environment = {**os.environ, "TERM": "xterm"}
         if program is None:
             environment["LOTE_DATA_DIR"] = str(data_dir or cluster.data_dir)
         self.process = subprocess.Popen(
@@ -111,10 +109,9 @@ class Terminal:
         self.process.kill()
         self.process.wait()
         os.close(self.ours)
-        self.home.cleanup()
 
 
-def test_a_shell_behaves_as_one_here(home, tmp_path):
+def test_a_shell_behaves_as_one_here(home, tmp_path, gate):
     with Terminal(home, "shell", "--id", "first", folder=tmp_path, size=(31, 97)) as terminal:
         terminal.is_ready()
         terminal.type("stty size; pwd; echo $TERM; tty\r")
@@ -124,8 +121,8 @@ def test_a_shell_behaves_as_one_here(home, tmp_path):
         terminal.sees("ready: ")
         terminal.type("until [ \"$(stty size)\" = '40 111' ]; do sleep 0.1; done; echo resized $?\r")
         terminal.sees("resized 0")
-        terminal.type("sleep 7772\r")
-        wait_for("the command", lambda: processes_naming("sleep 7772"))
+        terminal.type(f"{gate.wait}\r")
+        wait_for("the command", gate.waiting)
         terminal.type("\x03")
         terminal.sees(r"\^C")
         # With the signal, a terminal drops what it has not shown yet, which may be the prompt.
@@ -227,7 +224,7 @@ def test_a_lost_connection_does_not_end_the_shell(home, tmp_path, gate):
     line.door.close()
 
 
-def test_a_terminal_is_needed_and_other_jobs_have_none(home, tmp_path):
+def test_a_terminal_is_needed_and_other_jobs_have_none(home, tmp_path, gate):
     # As the manual has it; this machine has no GPU.
     line, *_ = lines_of("docs/getting-started.md", "lote shell --cores 4")
     with Terminal(home, *shlex.split(line, comments=True)[1:], "--id", "waits") as terminal:
@@ -235,10 +232,10 @@ def test_a_terminal_is_needed_and_other_jobs_have_none(home, tmp_path):
         terminal.type("\x03")
         assert terminal.ends() == 130
     lote = typed(home.data_dir, tmp_path)
-    assert re.search(r"waits +cancelled", lote("job", "list")[1])
+    wait_for("the end of the job", lambda: re.search(r"waits +cancelled", lote("job", "list")[1]))
     code, _, said = lote("shell", "--", "true")
     assert code == 1 and "`lote run` does without" in said
-    assert lote("job", "submit", "--id", "plain", "--", "sleep", "7772")[0] == 0
+    assert lote("job", "submit", "--id", "plain", "--", *gate.words)[0] == 0
     with Terminal(home, "shell", "--attach", "plain") as terminal:
         assert terminal.ends() == 1
         assert "`lote job cat` shows what it writes" in terminal.shown
@@ -247,11 +244,11 @@ def test_a_terminal_is_needed_and_other_jobs_have_none(home, tmp_path):
 
 def test_a_port_of_the_machine_answers_here(home, tmp_path):
     (tmp_path / "page").write_text("from the task")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
     lote = typed(home.data_dir, tmp_path)
-    serve = ["python3", "-m", "http.server", str(port), "--bind", "127.0.0.1", "--directory", str(tmp_path)]
+    # The server chooses its port, because one that is free now may be taken when the task starts.
+    serve = ["python3", "-u", "-m", "http.server", "0", "--bind", "127.0.0.1", "--directory", str(tmp_path)]
     assert lote("job", "submit", "--id", "web", "--", *serve)[0] == 0
+    port = wait_for("its port", lambda: re.search(r" port (\d+) ", lote("job", "cat", "web")[1]), PATIENCE_S)[1]
     options = {"cwd": tmp_path, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     command = [binary(), "forward", "--data-dir", home.data_dir, "web"]
     with subprocess.Popen([*command, f"0:{port}"], text=True, **options) as forward:
@@ -269,12 +266,12 @@ def test_a_port_of_the_machine_answers_here(home, tmp_path):
         forward.terminate()
     request = b"GET /page HTTP/1.0\r\n\r\n"
     through = subprocess.run(
-        [*command, str(port), "--stdio"], input=request, capture_output=True, timeout=PATIENCE_S, check=False
+        [*command, port, "--stdio"], input=request, capture_output=True, timeout=PATIENCE_S, check=False
     )
     assert through.returncode == 0 and through.stdout.endswith(b"\r\n\r\nfrom the task"), through
     lote("job", "cancel", "web")
     lote("job", "wait", "web")
-    code, _, said = lote("forward", "web", str(port), "--stdio")
+    code, _, said = lote("forward", "web", port, "--stdio")
     assert code == 1 and "The task has ended" in said
 
 
@@ -338,8 +335,10 @@ def test_a_shell_is_its_users_alone(machine, own_cluster, monkeypatch):  # noqa:
         terminal.sees(rf"ann\r\n{machine.folder}/ann\r\n\r\nhas a terminal")
         for words in [("shell", "--attach", "anns"), ("forward", "anns", "22", "--stdio")]:
             with Terminal(None, *words, program=of("bob", BOB)) as other:
-                assert other.ends() == 1
-                assert "belongs to `ann`" in other.shown
+                code = other.ends()
+                with promise(RIGHTS_ARE_KEPT):
+                    assert code == 1
+                    assert "belongs to `ann`" in other.shown
         terminal.type("exit\r")
         assert terminal.ends() == 0
     # With her login he gets in, until she revokes it.

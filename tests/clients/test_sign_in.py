@@ -14,6 +14,7 @@ from azure.batch import BatchClient
 from azure.core.exceptions import ClientAuthenticationError, HttpResponseError
 from azure.identity import ClientSecretCredential
 from azure.storage.blob import BlobServiceClient
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import binary
 from typed import typed
 
@@ -101,13 +102,15 @@ def test_tokens_are_good_for_what_they_say(cluster, tmp_path):
     batch, blobs = sign_in(reader.strip())
     assert {job.id for job in batch.list_jobs()} == {"one", "two"}
     assert list(blobs.list_containers()) is not None
-    assert refused(lambda: batch.begin_delete_job("one")) == 403
-    assert refused(lambda: blobs.create_container("new")) == 403
+    with promise(RIGHTS_ARE_KEPT):
+        assert refused(lambda: batch.begin_delete_job("one")) == 403
+        assert refused(lambda: blobs.create_container("new")) == 403
 
     of_job = lote("account", "token", "issue", "helper", "--job", "one")[1].strip()
     batch, _ = sign_in(of_job)
     assert [task.id for task in batch.list_tasks("one")]
-    assert refused(lambda: list(batch.list_tasks("two"))) == 403
+    with promise(RIGHTS_ARE_KEPT):
+        assert refused(lambda: list(batch.list_tasks("two"))) == 403
 
     everything = lote("account", "token", "issue", "program")[1].strip()
     batch, blobs = sign_in(everything)
@@ -117,7 +120,9 @@ def test_tokens_are_good_for_what_they_say(cluster, tmp_path):
     for page in ("/lote/account/keys", "/lote/access", "/lote/tokens", "/lote/backup/snapshot"):
         ask = ["curl", "-sS", "--cacert", str(cluster.data_dir / "ca.pem"), "-o", "/dev/null", "-w", "%{http_code}"]
         ask += ["-H", f"Authorization: Bearer {everything}", f"{url}{page}"]
-        assert subprocess.run(ask, capture_output=True, text=True, check=True).stdout == "403", page
+        status = subprocess.run(ask, capture_output=True, text=True, check=True).stdout
+        with promise(RIGHTS_ARE_KEPT):
+            assert status == "403", page
 
     known = json.loads(lote("account", "token", "list", "--output", "json")[1])["tokens"]
     assert {(token["name"], token["rights"]) for token in known} == {
@@ -128,6 +133,7 @@ def test_tokens_are_good_for_what_they_say(cluster, tmp_path):
     assert lote("account", "token", "issue", "program")[0] == 1, "the name is taken"
     assert lote("account", "token", "revoke", "program")[0] == 0
     # What it was exchanged for ends as well.
-    assert refused(lambda: list(batch.list_jobs())) == 403
-    with pytest.raises(ClientAuthenticationError):
-        list(sign_in(everything)[0].list_jobs())
+    with promise(RIGHTS_ARE_KEPT):
+        assert refused(lambda: list(batch.list_jobs())) == 403
+        with pytest.raises(ClientAuthenticationError):
+            list(sign_in(everything)[0].list_jobs())

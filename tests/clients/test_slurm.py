@@ -85,24 +85,25 @@ def test_jobs_wait_for_others_and_are_held(slurm):
     assert slurm.read("second.txt") == "done\n"
 
 
-def test_scancel_ends_jobs_and_tasks(slurm):
-    job = slurm.submit("-J", "long", "-a", "0-1", "-o", "/dev/null", "--wrap", "sleep 600")
+def test_scancel_ends_jobs_and_tasks(slurm, gate, unique):
+    name = unique("long")
+    job = slurm.submit("-J", name, "-a", "0-1", "-o", "/dev/null", "--wrap", gate.wait)
     wait_for("the tasks", lambda: set(slurm.states(job).values()) == {"RUNNING"})
     assert slurm.run("scancel", f"{job}_1") == ""
     wait_for("the end of one", lambda: slurm.states(job)[f"{job}_1"] == "CANCELLED")
     assert slurm.states(job)[f"{job}_0"] == "RUNNING"
-    assert slurm.run("scancel", "--name", "long") == ""
+    assert slurm.run("scancel", "--name", name) == ""
     assert set(slurm.ended(job).values()) == {"CANCELLED"}
     assert slurm.run("scancel", str(job), "4000000") == "", "those that have ended, or never were"
     assert f"CANCELLED by {os.getuid()}" in slurm.run("sacct", "-n", "-j", str(job), "-o", "State%30")
 
 
 def test_partitions_and_nodes_are_shown(slurm):
-    assert "slurm" in slurm.run("sinfo", "-h", "-o", "%R").split()
+    assert slurm.pool in slurm.run("sinfo", "-h", "-o", "%R").split()
     assert slurm.run("sinfo", "--version") == "slurm 26.05.3\n"
-    host = slurm.run("sinfo", "-hN", "-p", "slurm", "-o", "%N").split()[0]
+    host = slurm.run("sinfo", "-hN", "-p", slurm.pool, "-o", "%N").split()[0]
     assert f"NodeName={host} " in slurm.run("scontrol", "show", "node", host)
-    assert "PartitionName=slurm\n" in slurm.run("scontrol", "show", "partition", "slurm")
+    assert f"PartitionName={slurm.pool}\n" in slurm.run("scontrol", "show", "partition", slurm.pool)
     job = slurm.submit("-o", "/dev/null", "--wrap", "true")
     assert json.loads(slurm.run("squeue", "--json", "-t", "all", "-j", str(job)))["jobs"][0]["job_id"] == job
 
@@ -123,12 +124,13 @@ def work(x):
         raise ValueError("too small")
     return x * x
 
-def rest():
-    import time
-    time.sleep(600)
+def rest(gate):
+    import fcntl
+    with open(gate) as lock:
+        fcntl.flock(lock, fcntl.LOCK_SH)
 
 executor = submitit.SlurmExecutor(folder="submitit")
-executor.update_parameters(time=5, partition="slurm", cpus_per_task=1, mem="100MB")
+executor.update_parameters(time=5, partition=sys.argv[1], cpus_per_task=1, mem="100MB")
 print(executor.submit(work, 7).result())
 jobs = executor.map_array(work, [1, 2, 3])
 print([job.result() for job in jobs])
@@ -136,7 +138,7 @@ try:
     executor.submit(work, -1).result()
 except Exception as error:
     print(type(error).__name__, "too small" in str(error))
-job = executor.submit(rest)
+job = executor.submit(rest, sys.argv[2])
 while job.state != "RUNNING":
     job.get_info(mode="force")
 job.cancel(check=False)
@@ -148,8 +150,8 @@ print(job.state.split()[0])
 
 @programs
 @pytest.mark.timeout(PATIENCE + 100)
-def test_submitit_runs_functions(slurm):
-    said = slurm.run(PYTHON, "-c", SUBMITIT, limit=PATIENCE)
+def test_submitit_runs_functions(slurm, gate):
+    said = slurm.run(PYTHON, "-c", SUBMITIT, slurm.pool, gate.path, limit=PATIENCE)
     assert said.splitlines() == ["49", "[1, 4, 9]", "FailedJobError True", "CANCELLED"]
 
 
@@ -170,7 +172,7 @@ rule sum:
 
 rule endless:
     output: "out/endless.txt"
-    shell: "touch began; sleep 600"
+    shell: "$WAIT_AT_GATE"
 
 rule broken:
     output: "out/broken.txt"
@@ -197,7 +199,7 @@ def snakemake(slurm, folder: str, *words):
         *usual,
     ]
     path = f"{program.parent}:{slurm.environment['PATH']}"
-    return home, command, {"PATH": path, "XDG_CACHE_HOME": str(slurm.home / "cache")}
+    return home, command, {"PATH": path}
 
 
 @programs
@@ -212,13 +214,14 @@ def test_snakemake_runs_a_workflow(slurm, more):
 
 @programs
 @pytest.mark.timeout(PATIENCE + 100)
-def test_snakemake_learns_of_failures_and_cancels(slurm):
+def test_snakemake_learns_of_failures_and_cancels(slurm, gate):
     _, command, variables = snakemake(slurm, "flow-broken", "broken")
     done = slurm.call(*command, limit=PATIENCE, **variables)
     assert done.returncode == 1 and "SLURM status is: 'FAILED'" in done.stderr, done.stderr[-4000:]
-    home, command, variables = snakemake(slurm, "flow-endless", "endless")
+    _, command, variables = snakemake(slurm, "flow-endless", "endless")
+    variables["WAIT_AT_GATE"] = gate.wait
     with subprocess.Popen(command, env={**slurm.environment, **variables}, stderr=subprocess.DEVNULL) as process:
-        wait_for("the job", (home / "began").exists, PATIENCE)
+        wait_for("the job", gate.waiting, PATIENCE)
         process.send_signal(signal.SIGINT)
         process.wait(PATIENCE)
     wait_for("the end of its job", lambda: slurm.run("squeue", "-h", "-p", slurm.pool) == "")
@@ -235,7 +238,7 @@ from parsl.providers import SlurmProvider
 # It starts a program of its own by name.
 os.environ["PATH"] = f"{sys.prefix}/bin:{os.environ['PATH']}"
 provider = SlurmProvider(
-    partition="slurm", init_blocks=1, max_blocks=1, nodes_per_block=1, cores_per_node=2, exclusive=False, walltime="00:10:00",
+    partition=sys.argv[1], init_blocks=1, max_blocks=1, nodes_per_block=1, cores_per_node=2, exclusive=False, walltime="00:10:00",
     launcher=SrunLauncher(), worker_init=f"export PATH={sys.prefix}/bin:$PATH",
 )
 executor = HighThroughputExecutor(label="lote", address="127.0.0.1", max_workers_per_node=2, provider=provider)
@@ -261,6 +264,7 @@ with parsl.load(Config(executors=[executor], run_dir="parsl", strategy="none")):
 @programs
 @pytest.mark.timeout(PATIENCE + 100)
 def test_parsl_runs_functions(slurm):
-    assert slurm.run(PYTHON, "-c", PARSL, limit=PATIENCE).splitlines() == ["[0, 1, 4, 9]", "no luck", "RUNNING"]
+    said = slurm.run(PYTHON, "-c", PARSL, slurm.pool, limit=PATIENCE)
+    assert said.splitlines() == ["[0, 1, 4, 9]", "no luck", "RUNNING"]
     # It cancels its blocks at the end.
     wait_for("the end of its job", lambda: slurm.run("squeue", "-h", "-p", slurm.pool) == "")

@@ -64,19 +64,13 @@ def test_a_step_runs_on_all_hosts_of_its_job(wide):
     assert [wide.read("0.out"), wide.read("1.out"), wide.read("all.out")] == ["2\n", "2\n", "one\n" * 4]
 
 
-def test_ctrl_c_ends_a_step_everywhere(wide, unique):
-    mark = f"98765.{abs(hash(unique('step'))) % 10**9}"
-    words = ["srun", "-N2", "--disable-status", "sleep", mark]
+def test_ctrl_c_ends_a_step_everywhere(wide, gate):
+    words = ["srun", "-N2", "--disable-status", *gate.words]
     step = subprocess.Popen(words, cwd=wide.home, env=wide.environment, stderr=subprocess.PIPE)
-
-    def running() -> int:
-        found = subprocess.run(["pgrep", "-cfx", f"sleep {mark}"], capture_output=True, text=True, check=False)
-        return int(found.stdout)
-
-    wait_for("the tasks", lambda: running() == 2)
+    wait_for("the tasks", lambda: len(gate.waiting()) == 2)
     step.send_signal(signal.SIGINT)
     assert step.wait(60) != 0
-    wait_for("the end of the tasks", lambda: running() == 0)
+    wait_for("the end of the tasks", lambda: not gate.waiting())
 
 
 def test_jobs_choose_their_hosts(wide):

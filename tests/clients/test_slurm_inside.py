@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import time
-from pathlib import Path
 
 import pytest
 from lote_cluster import Cluster, binary, wait_for
@@ -64,12 +63,13 @@ def sbatch(own, tmp_path):
 def test_output_goes_to_files_of_the_user(lote, tmp_path):
     both = ["job", "submit", "--wait", "--here", "--stdout", "log", "--stderr", "log"]
     command = ["--", "sh", "-c", "echo out; echo err >&2"]
-    for more, text in [([], "out\nerr\n"), (["--append"], "out\nerr\nout\nerr\n"), ([], "out\nerr\n")]:
-        code, said, complained = lote(*both, *more, "--id", f"log{len(text)}{len(more)}", *command)
+    runs = [([], "out\nerr\n"), (["--append"], "out\nerr\nout\nerr\n"), ([], "out\nerr\n")]
+    for number, (more, text) in enumerate(runs):
+        code, said, complained = lote(*both, *more, "--id", f"log{number}", *command)
         assert code == 0, said + complained
         assert (tmp_path / "log").read_text() == text
         assert (tmp_path / "log").stat().st_uid == os.getuid()
-        lote("job", "delete", f"log{len(text)}{len(more)}")
+        lote("job", "delete", f"log{number}")
     # Each task of an array has its own file, however many there are.
     (tmp_path / "many").mkdir()
     many = ["job", "submit", "--wait", "--here", "--array", "1-101", "--stdout", "many/{}.out", "--id", "many"]
@@ -98,13 +98,13 @@ def test_lines_of_a_script_name_its_output(lote, tmp_path):
     assert [(tmp_path / f"fit-{n}.out").read_text() for n in (1, 2)] == ["1\nno\n", "2\nno\n"]
 
 
-def test_a_signal_comes_before_the_end(lote, tmp_path):
+def test_a_signal_comes_before_the_end(lote, tmp_path, gate):
     """To the shell alone, or to what it has started too."""
-    catch = "trap 'echo shell >> log; exit 3' USR1; echo > ready; while :; do sleep 0.1; done"
+    catch = f"trap 'echo shell >> log; exit 3' USR1; echo > ready; {gate.poll}"
     limits = ["--wait", "--here", "--time-limit", "30s"]
     code, said, _ = lote("job", "submit", *limits, "--signal", "B:USR1@28", "--", "sh", "-c", catch)
     assert code == 1 and "3" in said and (tmp_path / "log").read_text() == "shell\n"
-    both = "trap 'echo shell >> log' USR1; sh -c 'trap \"echo child >> log; exit\" USR1; while :; do sleep 0.1; done'"
+    both = f"trap 'echo shell >> log' USR1; sh -c 'trap \"echo child >> log; exit\" USR1; {gate.poll}'"
     assert lote("job", "submit", *limits, "--signal", "USR1@28", "--", "sh", "-c", f"{both}; true")[0] == 0
     assert sorted((tmp_path / "log").read_text().split()) == ["child", "shell", "shell"]
 
@@ -160,17 +160,18 @@ def test_srun_without_a_job_makes_one(own, tmp_path):
     assert "task 1: Exited with exit code 5" in done.stderr
 
 
-def test_a_signal_for_steps_spares_the_script(sbatch):
+def test_a_signal_for_steps_spares_the_script(sbatch, gate):
     """As submitit and Lightning have it: the program in the step writes its checkpoint, and the script goes on."""
-    step = """srun sh -c 'trap "echo checkpoint; exit 0" USR1; while :; do sleep 0.1; done'; echo after $?"""
+    step = f"""srun sh -c 'trap "echo checkpoint; exit 0" USR1; {gate.poll}'; echo after $?"""
     # Five seconds, in which `srun` has to start and the step has to set its trap.
     code, said = sbatch(step, "--time=1", "--signal=USR1@55")
     assert code == 0 and said.endswith("checkpoint\nafter 0\n"), said
 
 
-def test_what_a_script_sends_reaches_the_step(sbatch):
-    script = """srun sh -c 'trap "echo got it; exit 7" USR2; echo > ready; while :; do sleep 0.1; done' &
-while [ ! -e ready ]; do sleep 0.1; done; kill -USR2 $!; wait $!; echo code $?"""
+def test_what_a_script_sends_reaches_the_step(sbatch, gate):
+    # Reading the pipe waits until the step has set its trap.
+    script = f"""mkfifo ready; srun sh -c 'trap "echo got it; exit 7" USR2; echo > ready; {gate.poll}' &
+read < ready; kill -USR2 $!; wait $!; echo code $?"""
     code, said = sbatch(script)
     assert code == 0 and "got it\n" in said and said.endswith("code 7\n"), said
 
@@ -186,13 +187,13 @@ def test_a_step_runs_where_its_session_began_outside(own, tmp_path):
     assert (step.returncode, step.stdout) == (3, "runs\n"), step.stderr
 
 
-def test_ctrl_c_asks_once(own, tmp_path):
+def test_ctrl_c_asks_once(own, tmp_path, gate):
     """In a shell of a job, which any folder of a task will do for."""
     environment = {**os.environ, "AZ_BATCH_TASK_DIR": str(tmp_path), "AZ_BATCH_JOB_ID": "j", "LOTE_HOST": "n1"}
-    command = [str(own.home / "slurm" / "srun"), "sh", "-c", "echo > ready; exec sleep 60"]
+    command = [str(own.home / "slurm" / "srun"), *gate.words]
     step = subprocess.Popen(command, cwd=tmp_path, env=environment, stderr=subprocess.PIPE, text=True)
     try:
-        wait_for("the step", lambda: Path(tmp_path / "ready").exists())
+        wait_for("the step", gate.waiting)
         step.send_signal(signal.SIGINT)
         assert "one more within 1 sec" in step.stderr.readline() and "StepId=j.0" in step.stderr.readline()
         assert step.poll() is None

@@ -9,6 +9,7 @@ from slurm_front import slurm_on
 pytestmark = pytest.mark.once
 
 # Name, options of sbatch, lines of the script, and what is in which file at the end; `{job}` is the job's number.
+# In a script, `{poll}` waits at the test's gate.
 SCRIPTS = [
     ("hello", "", "#SBATCH --job-name=hello\nhostname >/dev/null && echo hello", {"slurm-{job}.out": "hello\n"}),
     (
@@ -112,7 +113,7 @@ SCRIPTS = [
         (
             "#SBATCH --signal=B:USR1@30 --open-mode=append\n"
             "saves() { echo saved; scontrol requeue $SLURM_JOB_ID; }\ntrap saves USR1\n"
-            'if [ -n "$SLURM_RESTART_COUNT" ]; then echo "goes on"; exit; fi\necho begins\nwhile true; do sleep 0.1; done'
+            'if [ -n "$SLURM_RESTART_COUNT" ]; then echo "goes on"; exit; fi\necho begins\n{poll}'
         ),
         {"slurm-{job}.out": "begins\nsaved\ngoes on\n"},
     ),
@@ -126,13 +127,13 @@ def desk(cluster, tmp_path_factory):
         (slurm.home / "logs").mkdir()
         (slurm.home / "list.txt").write_text("ann\nben\ncat\n")
         (slurm.home / "all.log").write_text("before\n")
-        slurm.environment |= {"FROM_SHELL": "a b", "BASH_FUNC_module%%": "() { export LOADED=$2; }"}
+        slurm.variables |= {"FROM_SHELL": "a b", "BASH_FUNC_module%%": "() { export LOADED=$2; }"}
         yield slurm
 
 
 @pytest.mark.parametrize(("name", "options", "lines", "files"), SCRIPTS, ids=[script[0] for script in SCRIPTS])
-def test_a_script_writes_what_it_does_on_slurm(desk, name, options, lines, files):
-    script = desk.script(f"{name}.sh", lines)
+def test_a_script_writes_what_it_does_on_slurm(desk, name, options, lines, files, gate):
+    script = desk.script(f"{name}.sh", lines.replace("{poll}", gate.poll))
     job = desk.submit(*options.split(), script, *(["a b", "--mem=1"] if name == "arguments" else []))
     assert set(desk.ended(job).values()) == {"COMPLETED"}
     names = {"job": job, "home": desk.home.name}
@@ -163,6 +164,6 @@ def test_a_job_that_no_machine_could_run_is_refused(desk):
     assert done.returncode == 1 and "Requested node configuration is not available: 99 GPUs" in done.stderr
 
 
-def test_a_job_over_its_time_says_so(desk):
-    job = desk.submit("--time=0:01", "-o", "/dev/null", "--wrap", "sleep 60")
+def test_a_job_over_its_time_says_so(desk, gate):
+    job = desk.submit("--time=0:01", "-o", "/dev/null", "--wrap", gate.wait)
     assert desk.ended(job) == {str(job): "TIMEOUT"}

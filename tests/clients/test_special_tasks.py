@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from jobs import Job, ready_nodes, shell
 from lote_cluster import wait_for
 
@@ -114,11 +115,11 @@ def test_spec_j_t16_ids_of_tasks(sdk, make_job, pool):
         job.add("/bin/true", id="JobPreparation")
 
 
-def test_spec_j_j16_a_deleted_job_is_released_and_leaves_nothing(sdk, unique, own_pool, tmp_path):
+def test_spec_j_j16_a_deleted_job_is_released_and_leaves_nothing(sdk, unique, own_pool, tmp_path, gate):
     job = Job(sdk, unique("job"))
     preparation, release = sdk.job_preparation("/bin/true"), sdk.job_release(shell(f"echo x >> {tmp_path}/released"))
     sdk.create_job(sdk.job(job.id, own_pool, job_preparation_task=preparation, job_release_task=release))
-    job.add("/bin/sleep 60", id="t")
+    job.add(gate.wait, id="t")
     job.in_state("t", "running")
     node = job.task("t").node_info.node_id
     assert any(job.id in file.name for file in sdk.list_node_files(own_pool, node, recursive=True))
@@ -208,20 +209,22 @@ def test_spec_j_s14_a_token_is_good_for_its_job_while_its_attempt_runs(sdk, clus
     assert bearer(cluster, token, "POST", f"/jobs/{job.id}/tasks", task)[0] == 201
     assert bearer(cluster, token, "GET", f"/jobs/{job.id}")[0] == 200
     assert bearer(cluster, token, "GET", f"/jobs/{job.id}/tasks/{id}/files/stdout.txt")[0] == 200
-    for method, path in [
-        ("GET", f"/jobs/{other.id}"),
-        ("GET", "/jobs"),
-        ("GET", "/pools"),
-        ("GET", f"/pools/{own_pool}"),
-        ("GET", "/jobschedules"),
-    ]:
-        assert bearer(cluster, token, method, path) == (403, "InsufficientAccountPermissions"), path
-    assert bearer(cluster, token, "POST", f"/jobs/{other.id}/tasks", task)[0] == 403
-    for wrong in ["x", token[:-1], token.replace("lote1.", "lote1.0"), token + "x"]:
-        assert bearer(cluster, wrong, "GET", f"/jobs/{job.id}") == (403, "AuthenticationFailed"), wrong
+    with promise(RIGHTS_ARE_KEPT):
+        for method, path in [
+            ("GET", f"/jobs/{other.id}"),
+            ("GET", "/jobs"),
+            ("GET", "/pools"),
+            ("GET", f"/pools/{own_pool}"),
+            ("GET", "/jobschedules"),
+        ]:
+            assert bearer(cluster, token, method, path) == (403, "InsufficientAccountPermissions"), path
+        assert bearer(cluster, token, "POST", f"/jobs/{other.id}/tasks", task)[0] == 403
+        for wrong in ["x", token[:-1], token.replace("lote1.", "lote1.0"), token + "x"]:
+            assert bearer(cluster, wrong, "GET", f"/jobs/{job.id}") == (403, "AuthenticationFailed"), wrong
     gate.open()
     job.completed(id)
-    assert bearer(cluster, token, "GET", f"/jobs/{job.id}") == (403, "AuthenticationFailed")
+    with promise(RIGHTS_ARE_KEPT):
+        assert bearer(cluster, token, "GET", f"/jobs/{job.id}") == (403, "AuthenticationFailed")
 
 
 def test_spec_j_s6_an_exclusive_manager_runs_alone(sdk, unique, make_pool, gate):

@@ -7,6 +7,7 @@ import time
 import pytest
 from azure.storage.blob import BlobServiceClient
 
+from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import free_ports, wait_for
 from member_processes import voters
 
@@ -41,11 +42,13 @@ def test_content_without_a_file_goes_and_what_is_met_again_stays(members):
         time.sleep([0.0, 0.5, 2.9, 3.5][rounds % 4])
         name = f"again{rounds}"
         container.upload_blob(name, shared)
-        assert container.download_blob(name).readall() == shared
+        with promise(NOTHING_IS_LOST):
+            assert container.download_blob(name).readall() == shared
         rounds += 1
     time.sleep(5)
-    assert container.download_blob(name).readall() == shared
-    assert container.download_blob("own").readall() == own
+    with promise(NOTHING_IS_LOST):
+        assert container.download_blob(name).readall() == shared
+        assert container.download_blob("own").readall() == own
     # Two chunks of `gone` and its list.
     wait_for("the content of the deleted blob to go", lambda: len(chunk_files(members, "c1")) == before - 3, 30)
     status = members.operate("storage", "status")
@@ -67,7 +70,8 @@ def test_the_space_of_deleted_files_is_freed_on_request(members):
     assert set(chunk_files(members, "c1")) > needed, "without the command it stays for an hour"
     members.ok("storage", "free", "--data-dir", str(members.data("c1")))
     assert set(chunk_files(members, "c1")) == needed
-    assert container.download_blob("stays").readall() == stays
+    with promise(NOTHING_IS_LOST):
+        assert container.download_blob("stays").readall() == stays
 
 
 def test_a_lost_disk_and_a_damaged_chunk_are_repaired(members):
@@ -118,8 +122,11 @@ def test_a_lost_disk_and_a_damaged_chunk_are_repaired(members):
     for name in (left, "c4"):
         storage = BlobServiceClient.from_connection_string(members.endpoints(name).connection_string)
         container = storage.get_container_client("data")
-        for file, content in files.items():
-            assert container.download_blob(file).readall() == content, f"{file} at {name}"
+        # The one that was killed may have led.
+        wait_for(f"an answer of {name}", container.exists, 60)
+        with promise(NOTHING_IS_LOST):
+            for file, content in files.items():
+                assert container.download_blob(file).readall() == content, f"{file} at {name}"
 
 
 def test_an_account_says_on_how_many_coordinators_its_files_lie(members):

@@ -9,6 +9,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import binary
 
 pytestmark = pytest.mark.once
@@ -36,71 +37,74 @@ def files(folder: Path) -> dict[str, bytes]:
     return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
-def test_a_folder_goes_up_and_down(storage):
+def test_a_folder_goes_up_and_down(storage, unique):
+    box = unique("folder-up")
     up = storage.folder / "up"
     (up / "sub").mkdir(parents=True)
     (up / "a").write_text("a")
     (up / "sub/ü b").write_text("b")
-    assert storage("cp", "up", "folder-up/in") == {"files": 2, "bytes": 2, "same": 0}
+    assert storage("cp", "up", f"{box}/in") == {"files": 2, "bytes": 2, "same": 0}
     (up / "a").write_text("changed")
-    assert storage("cp", "./up", "folder-up/in") == {"files": 1, "bytes": 7, "same": 1}
-    assert storage("ls", "folder-up/in") == [
+    assert storage("cp", "./up", f"{box}/in") == {"files": 1, "bytes": 7, "same": 1}
+    assert storage("ls", f"{box}/in") == [
         {"name": "a", "bytes": 7, "files": 1},
         {"name": "sub/", "bytes": 1, "files": 1},
     ]
-    assert storage("cp", "folder-up/in", "./down")["files"] == 2
+    assert storage("cp", f"{box}/in", "./down")["files"] == 2
     assert files(storage.folder / "down") == files(up)
-    assert storage("cp", "folder-up/in", "./down")["same"] == 2
+    assert storage("cp", f"{box}/in", "./down")["same"] == 2
     # A file that is replaced keeps its mode, without the set-user-ID bit, and a link to it stays.
     private, link = storage.folder / "private", storage.folder / "link"
     private.touch()
     private.chmod(0o4600)
     link.symlink_to(private)
-    storage("cp", "folder-up/in/a", "./link")
+    storage("cp", f"{box}/in/a", "./link")
     assert (link.is_symlink(), private.read_text(), private.stat().st_mode & 0o7777) == (True, "changed", 0o600)
-    assert storage("cp", "folder-up/in/sub", "lote:folder-up/again")["files"] == 1
+    assert storage("cp", f"{box}/in/sub", f"lote:{box}/again")["files"] == 1
     for words, said in [
-        (("cp", "folder-up/in", "down"), "`down` could be here or on the cluster"),
-        (("cp", "nothing", "folder-up"), "there is no `nothing`"),
-        (("ls", "folder-up/nothing"), "there is nothing at"),
-        (("rm", "folder-up/nothing"), "there is nothing at"),
+        (("cp", f"{box}/in", "down"), "`down` could be here or on the cluster"),
+        (("cp", "nothing", box), "there is no `nothing`"),
+        (("ls", f"{box}/nothing"), "there is nothing at"),
+        (("rm", f"{box}/nothing"), "there is nothing at"),
     ]:
         assert said in storage(*words, code=1)
-    storage("rm", "folder-up/in")
-    assert [one["name"] for one in storage("ls", "folder-up")] == ["again/"]
-    storage("rm", "folder-up")
-    assert {"name": "folder-up"} not in storage("ls")
+    storage("rm", f"{box}/in")
+    assert [one["name"] for one in storage("ls", box)] == ["again/"]
+    storage("rm", box)
+    assert {"name": box} not in storage("ls")
 
 
-def test_a_large_file_continues_where_it_broke_off(storage):
+def test_a_large_file_continues_where_it_broke_off(storage, unique):
+    box = unique("large-files")
     large, down = storage.folder / "large", storage.folder / "down"
     with large.open("wb") as file:
         file.write(b"begin")
         file.truncate(65 * MIB)
         file.seek(40 * MIB)
         file.write(b"middle")
-    assert storage("cp", "large", "large-files/")["bytes"] == 65 * MIB
-    assert storage("cp", "large", "large-files/")["same"] == 1
+    assert storage("cp", "large", f"{box}/")["bytes"] == 65 * MIB
+    assert storage("cp", "large", f"{box}/")["same"] == 1
     # What an earlier try has left: the rest alone is fetched, and the sum of the whole is checked.
     part = storage.folder / "down.lote-part"
     part.write_bytes(large.read_bytes()[: 30 * MIB])
-    storage("cp", "large-files/large", "./down")
+    storage("cp", f"{box}/large", "./down")
     subprocess.run(["cmp", large, down], check=True)
     assert not part.exists()
     down.unlink()
     part.write_bytes(b"of another file")
-    assert "copy it again" in storage("cp", "large-files/large", "./down", code=1)
-    storage("cp", "large-files/large", "./down")
+    assert "copy it again" in storage("cp", f"{box}/large", "./down", code=1)
+    storage("cp", f"{box}/large", "./down")
     subprocess.run(["cmp", large, down], check=True)
-    storage("rm", "large-files")
+    storage("rm", box)
 
 
-def test_a_link_opens_one_file_until_it_is_revoked(storage):
+def test_a_link_opens_one_file_until_it_is_revoked(storage, unique):
+    box = unique("links-of")
     (storage.folder / "ü b.txt").write_text("hello")
     (storage.folder / "other").write_text("other")
-    storage("cp", "ü b.txt", "links-of/")
-    storage("cp", "other", "links-of/")
-    link = storage("link", "links-of/ü b.txt", "--expires", "1h")["link"]
+    storage("cp", "ü b.txt", f"{box}/")
+    storage("cp", "other", f"{box}/")
+    link = storage("link", f"{box}/ü b.txt", "--expires", "1h")["link"]
 
     def read(link: str) -> str:
         with urllib.request.urlopen(link, timeout=30) as answer:
@@ -108,9 +112,9 @@ def test_a_link_opens_one_file_until_it_is_revoked(storage):
 
     assert read(link) == "hello"
     path, query = link.split("?")
-    with pytest.raises(urllib.error.HTTPError, match="403"):
+    with promise(RIGHTS_ARE_KEPT), pytest.raises(urllib.error.HTTPError, match="403"):
         read(f"{path.rpartition('/')[0]}/other?{query}")
-    storage("link", "links-of", "--revoke")
-    with pytest.raises(urllib.error.HTTPError, match="403"):
+    storage("link", box, "--revoke")
+    with promise(RIGHTS_ARE_KEPT), pytest.raises(urllib.error.HTTPError, match="403"):
         read(link)
-    assert "no file" in storage("link", "links-of/none", code=1)
+    assert "no file" in storage("link", f"{box}/none", code=1)

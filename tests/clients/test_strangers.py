@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from urllib.parse import urlsplit
 
 import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
 
 pytestmark = pytest.mark.once
 # Programs are often started with this, and may have more.
@@ -24,7 +25,8 @@ def test_who_has_no_key_is_refused_before_anything_is_read(cluster):
             head = f"POST {path}?api-version=2024-07-01.20.0 HTTP/1.1\r\nhost: {address.netloc}\r\n"
             stranger.sendall(f"{head}content-type: application/json\r\ncontent-length: 2000000\r\n\r\n{{".encode())
             answer = stranger.recv(4096).decode()
-            assert answer.split()[1] in ("401", "403"), f"{path}: {answer}"
+            with promise(RIGHTS_ARE_KEPT):
+                assert answer.split()[1] in ("401", "403"), f"{path}: {answer}"
             while stranger.recv(65536):
                 pass  # and that ends the connection
         assert time.monotonic() - begun < 8, path

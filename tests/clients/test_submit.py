@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import ClassVar
 
 import pytest
-from lote_cluster import Cluster, binary, processes_naming, wait_for
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from lote_cluster import Cluster, binary, wait_for
 from typed import typed
 
 pytestmark = pytest.mark.once
@@ -108,13 +109,15 @@ def test_a_script_for_slurm_runs_as_its_lines_say(lote, tmp_path):
     assert lote("job", "list")[1].count("fit-") == before.count("fit-")
 
 
-def test_start_tasks_are_lines_of_shell(lote):
+def test_start_tasks_are_lines_of_shell(own, lote):
     start = 'echo tools; mkdir "$AZ_BATCH_NODE_SHARED_DIR/tools"'
     assert lote("pool", "create", "tools", "--nodes", "1", "--start", start, "--wait")[0] == 0
     try:
         assert lote("run", "--pool", "tools", "--", "sh", "-c", "ls -d $AZ_BATCH_NODE_SHARED_DIR/tools")[0] == 0
     finally:
         assert lote("pool", "delete", "tools")[0] == 0
+        # The other tests count on `mine` being the only pool.
+        wait_for("the deletion of the pool", lambda: "tools" not in own.lote("pool", "list"))
 
 
 def test_a_task_for_each_line_and_numbers_with_zeros(lote, tmp_path):
@@ -132,7 +135,7 @@ def test_a_task_for_each_line_and_numbers_with_zeros(lote, tmp_path):
     assert "out/0008.txt" in lote("job", "files", "frames", "0008")[1]
 
 
-def test_failures_say_why(lote):
+def test_failures_say_why(lote, gate):
     """Equal ones are one line."""
     render = "test $1 -eq 4 && kill -9 $$; test $1 -eq 5 && exit 0; echo frame $1: no brick.png >&2; exit 1"
     code, said, _ = lote(
@@ -145,7 +148,7 @@ def test_failures_say_why(lote):
     # It comes a moment after the end.
     wait_for("the signal", lambda: "killed by signal 9" in lote("inspect", "task", "fails", "4")[1])
     assert "killed by" not in lote("inspect", "task", "fails", "3")[1]
-    late = "echo '20 %' >&2; sleep 100"
+    late = f"echo '20 %' >&2; {gate.wait}"
     said = lote("job", "submit", "--time-limit", "1s", "--wait", "--", "sh", "-c", late)[1]
     assert "TaskEnded  The maximum execution time" in said and "20 %" not in said, said
     assert "./nowhere" in lote("job", "submit", "--wait", "--", "./nowhere")[1]
@@ -209,32 +212,29 @@ def test_keys_stay_here_and_ones_own_goes_along(own, lote, tmp_path):
     show = ["--", "sh", "-c", "find . -type f; env"]
     code, said, complained = lote("run", "--export-all", "--folder", ".", *show, env=variables)
     assert code == 0 and "./data.txt\n" in said and "AZURE_STORAGE_SAS_TOKEN=of the cloud\n" in said
-    assert "lote.env" not in said and key not in said and "IDENTITY_HEADER" not in said and str(trust) not in said
+    with promise(RIGHTS_ARE_KEPT):
+        assert "lote.env" not in said and key not in said and "IDENTITY_HEADER" not in said and str(trust) not in said
     assert "team1 stays here" in complained and all(name in complained for name in secret)
 
 
-def test_what_is_brought_replaces_nothing_that_was_changed_here(lote, tmp_path):
+def test_what_is_brought_replaces_nothing_that_was_changed_here(lote, tmp_path, gate):
     """Neither what was sent and came back, nor what somebody wrote meanwhile."""
     for name in ("sent.txt", "both.txt", "result.txt"):
         (tmp_path / name).write_text("first")
-    task = (
-        "mkdir $0.begun; "
-        "until [ -e $0 ]; do sleep 0.1; done; mkdir out; echo 42 > out/a; echo task > both.txt; echo new > result.txt"
-    )
-    gate = tmp_path / "gate"
+    task = f"{gate.wait}; mkdir out; echo 42 > out/a; echo task > both.txt; echo new > result.txt"
 
     def edit():
         # Otherwise `lote run` could upload the edited files.
-        wait_for("the task", gate.with_suffix(".begun").exists)
+        wait_for("the task", gate.waiting)
         for name in ("sent.txt", "both.txt"):
             (tmp_path / name).write_text("hours of work")
-        gate.touch()
+        gate.open()
 
     threading.Thread(target=edit).start()
     files = ["--file", "sent.txt", "--file", "both.txt", "--collect", "*", "--collect", "out", "--collect", "none"]
-    code, _, complained = lote("run", "--id", "brings", *files, "--", "sh", "-c", task, str(gate))
+    code, _, complained = lote("run", "--id", "brings", *files, "--", "sh", "-c", task)
     assert code == 0 and "1 file(s) stay as they are" in complained and "no file matches `none`" in complained
-    read = lambda: {path.name: path.read_text() for path in tmp_path.rglob("*") if path.is_file() and path != gate}
+    read = lambda: {path.name: path.read_text() for path in tmp_path.rglob("*") if path.is_file()}
     expected = {"sent.txt": "hours of work", "both.txt": "hours of work", "result.txt": "new\n", "a": "42\n"}
     assert read() == expected
     # What was brought is replaced by what is brought next, unless somebody has changed it.
@@ -245,19 +245,17 @@ def test_what_is_brought_replaces_nothing_that_was_changed_here(lote, tmp_path):
     assert read() == expected | {"result.txt": "corrected"}
 
 
-def test_jobs_are_steered(lote):
-    code, said, complained = lote("job", "submit", "--id", "long", "--array", "1-3", "--", "sleep", "7773")
+def test_jobs_are_steered(lote, gate):
+    code, said, complained = lote("job", "submit", "--id", "long", "--array", "1-3", "--", *gate.words)
     assert code == 0, complained
-    wait_for("the tasks", lambda: len(processes_naming("sleep 7773")) >= 3)
+    wait_for("the tasks", lambda: len(gate.waiting()) >= 3)
     assert lote("job", "last")[1] == "long\n"
     assert "1 task(s) of job long end" in lote("job", "cancel", "long", "2")[1]
-    wait_for(
-        "the end of one", lambda: "2 running" in lote("job", "list")[1] or len(processes_naming("sleep 7773")) == 2
-    )
+    wait_for("the end of one", lambda: "2 running" in lote("job", "list")[1] or len(gate.waiting()) == 2)
     assert lote("job", "set", "long", "--priority", "7", "--max-parallel", "1")[0] == 0
     assert "give --priority" in lote("job", "set", "long")[2]
     assert lote("job", "cancel", "long")[0] == 0
-    code, said, _ = lote("job", "submit", "--time-limit", "1s", "--wait", "--", "sleep", "60")
+    code, said, _ = lote("job", "submit", "--time-limit", "1s", "--wait", "--", *gate.words)
     assert code == 1 and "TaskEnded" in said
 
 
@@ -354,15 +352,17 @@ def test_a_job_is_made_in_one_request_or_not_at_all(own, lote, tmp_path, is_old)
     assert lote("job", "cancel", f"all-{is_old}")[0] == 0
 
 
-def test_who_is_to_hear_of_the_end_does(lote, tmp_path):
+def test_who_is_to_hear_of_the_end_does(lote, tmp_path, unique):
     """A line of shell, and a chat."""
     heard: list[dict] = []
     seen: list[str] = []
+    # `ps` also shows the processes of other tests.
+    hook = f"/{unique('hook')}"
 
     class Chat(BaseHTTPRequestHandler):
         def do_POST(self):
             running = subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True, check=True).stdout
-            seen.extend(line for line in running.splitlines() if "/hook" in line)
+            seen.extend(line for line in running.splitlines() if hook in line)
             heard.append(json.loads(self.rfile.read(int(self.headers["content-length"]))))
             self.send_response(200)
             self.end_headers()
@@ -372,13 +372,14 @@ def test_who_is_to_hear_of_the_end_does(lote, tmp_path):
 
     with HTTPServer(("127.0.0.1", 0), Chat) as chat:
         threading.Thread(target=chat.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{chat.server_port}/hook"
+        url = f"http://127.0.0.1:{chat.server_port}{hook}"
         ends = ["sh", "-c", "exit $(($LOTE_ARRAY_INDEX % 2))"]
         assert lote("job", "submit", "--id", "told", "--notify", url, "--array", "1-5", "--", *ends)[0] == 0
         wait_for("the word", lambda: heard)
         chat.shutdown()
     assert heard == [{"text": "told: 2 succeeded, 3 failed"}]
-    assert not seen, "whoever knows the URL can write to the chat, and arguments are for all to read"
+    with promise(RIGHTS_ARE_KEPT):
+        assert not seen, "whoever knows the URL can write to the chat, and arguments are for all to read"
     line = 'echo "$PWD $LOTE_AFTER" > heard'
     assert lote("job", "submit", "--here", "--id", "shell", "--notify", line, "--", "true")[0] == 0
     assert lote("job", "last")[1] == "shell\n", "who tells of a job is not the newest"

@@ -198,8 +198,8 @@ def test_terminate_before_it_ran(sdk, make_pool, make_job):
         sdk.terminate_task(job.id, "a")
 
 
-def test_terminate_while_it_runs(sdk, job, tmp_path):
-    job.add_shell(f"echo begun; echo $$ > {tmp_path}/pid; sleep 60", id="a", retries=3)
+def test_terminate_while_it_runs(sdk, job, tmp_path, gate):
+    job.add_shell(f"echo begun; echo $$ > {tmp_path}/pid; {gate.wait}", id="a", retries=3)
     job.in_state("a", "running")
     pid = wait_for("the process", lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text().strip())
     sdk.terminate_task(job.id, "a")
@@ -251,8 +251,8 @@ def test_delete(sdk, job, pool):
     assert job.succeeded(job.completed("t1")) == ""
 
 
-def test_delete_while_it_runs(sdk, job, tmp_path):
-    job.add_shell(f"echo $$ > {tmp_path}/pid; sleep 60", id="a")
+def test_delete_while_it_runs(sdk, job, tmp_path, gate):
+    job.add_shell(f"echo $$ > {tmp_path}/pid; {gate.wait}", id="a")
     job.in_state("a", "running")
     pid = wait_for("the process", lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text().strip())
     sdk.delete_task(job.id, "a")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 import pytest
+from harness.unix_users import new_user_id
 from lote_cluster import wait_for
 from member_processes import voters
 from raw import RawBatch
@@ -15,14 +16,12 @@ pytestmark = pytest.mark.once
 GPUS = 2
 #: `LOTE_SLOW=1`: what one person may have waiting in a busy lab.
 JOBS = 10_000 if os.environ.get("LOTE_SLOW") == "1" else 100
-#: A task runs until the test ends it, so that no GPU becomes free while the newcomer submits.
-COMMAND = "sleep 600"
 
 
 class Person:
-    def __init__(self, members, name: str, user: int):
-        self.members, self.name = members, name
-        asked = {"person": name, "user": user, "seconds": 3600}
+    def __init__(self, members, name: str, command: str):
+        self.members, self.name, self.command = members, name, command
+        asked = {"person": name, "user": new_user_id(), "seconds": 3600}
         self.token = (
             RawBatch(members.endpoints("c1")).send("POST", "/lote/logins", body=asked).expect(200).json()["token"]
         )
@@ -36,7 +35,7 @@ class Person:
             {
                 "job": {"id": name, "poolInfo": {"poolId": "gpus"}},
                 "resources": {"gpus": 1},
-                "tasks": [{"id": "1", "commandLine": COMMAND}],
+                "tasks": [{"id": "1", "commandLine": self.command}],
             }
             for name in names
         ]
@@ -52,7 +51,7 @@ class Person:
         self.send("POST", f"/jobs/{job}/tasks/1/terminate", at=at).expect(204)
 
 
-def test_a_newcomer_gets_the_next_gpu(members, monkeypatch):
+def test_a_newcomer_gets_the_next_gpu(gate, members, monkeypatch):
     monkeypatch.setenv("LOTE_GPUS", str(GPUS))
     members.found()
     token = members.token("--role", "coordinator", "--uses", "2")
@@ -61,7 +60,8 @@ def test_a_newcomer_gets_the_next_gpu(members, monkeypatch):
     wait_for("three voters", lambda: voters(members, "c3") == {"c1", "c2", "c3"}, 60)
     members.worker("w1", "--join", members.token())
     members.ok("pool", "create", "gpus", "--machines", "--wait", "--data-dir", str(members.data("c1")))
-    anna, ben = Person(members, "anna", 5001), Person(members, "ben", 5002)
+    # A task runs until the test ends it, so that no GPU becomes free while the newcomer submits.
+    anna, ben = Person(members, "anna", gate.wait), Person(members, "ben", gate.wait)
     for first in range(0, JOBS, 10):
         ben.submit([f"queued-{number}" for number in range(first, first + 10)])
 

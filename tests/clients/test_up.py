@@ -6,7 +6,8 @@ import subprocess
 
 import pytest
 
-from lote_cluster import binary, free_ports
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from lote_cluster import binary, wait_for
 from raw import RawBatch
 
 pytestmark = pytest.mark.once
@@ -28,13 +29,14 @@ def test_lote_env(cluster):
     assert re.fullmatch(rf"http://127\.0\.0\.1:\d+/{endpoints.storage_account}", endpoints.blob_url)
     assert f"BlobEndpoint={endpoints.blob_url}" in endpoints.connection_string
     assert f"AccountName={endpoints.storage_account};" in endpoints.connection_string
-    assert (cluster.data_dir / "lote.env").stat().st_mode & 0o077 == 0, "the keys are readable by others"
+    with promise(RIGHTS_ARE_KEPT):
+        assert (cluster.data_dir / "lote.env").stat().st_mode & 0o077 == 0, "the keys are readable by others"
     # A shell can read it.
     seen = subprocess.run(
         ["/bin/sh", "-c", f". {cluster.data_dir}/lote.env; echo $AZURE_BATCH_ENDPOINT"], capture_output=True, text=True
     )
     assert seen.stdout.strip() == endpoints.batch_url
-    assert endpoints.batch_url in cluster.log.read_text()
+    wait_for("the address in the log", lambda: endpoints.batch_url in cluster.log.read_text())
 
 
 def test_a_second_up_on_the_same_folder(cluster, raw):
@@ -50,10 +52,9 @@ def test_a_port_that_is_taken(tmp_path):
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         port = taken.getsockname()[1]
-        others = free_ports()
         code, said = run(
-            "up", "--data-dir", str(tmp_path / "d"), f"--batch-port={port}", f"--blob-port={others['blob']}",
-            f"--p2p-port={others['p2p']}",
+            "up", "--data-dir", str(tmp_path / "d"), f"--batch-port={port}", "--blob-port=0",
+            "--p2p-port=0",
         )  # fmt: skip
     assert code != 0
     assert str(port) in said
@@ -83,5 +84,6 @@ def test_two_clusters_side_by_side(cluster, own_cluster):
     assert endpoints.batch_key != cluster.endpoints.batch_key
     raw = RawBatch(endpoints)
     raw.send("GET", "/pools").expect(200)
-    raw.send("GET", "/pools", key=cluster.endpoints.batch_key).expect(403, "AuthenticationFailed")
+    with promise(RIGHTS_ARE_KEPT):
+        raw.send("GET", "/pools", key=cluster.endpoints.batch_key).expect(403, "AuthenticationFailed")
     other.stop()

@@ -7,8 +7,11 @@ import pytest
 
 import sdk as sdk_module
 from blobs import Blobs
+from harness.gates import Gate
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.unix_users import new_user_id
 from jobs import Job, failure_of, ready_nodes
-from lote_cluster import Cluster, processes_naming, wait_for
+from lote_cluster import Cluster, wait_for
 from sdk import Output
 from typed import typed
 
@@ -20,12 +23,9 @@ FIRST = 0x7000_0000
 
 def cluster_of(users):
     """A cluster whose folder other users can reach, as `/var/lib` is."""
-    cluster = Cluster("users", workers=1)
+    cluster = Cluster("users", workers=1, variables={"LOTE_TASK_USERS": users} if users else None)
     cluster.home.chmod(0o711)
-    with pytest.MonkeyPatch.context() as patch:
-        if users:
-            patch.setenv("LOTE_TASK_USERS", users)
-        cluster.start()
+    cluster.start()
     return cluster
 
 
@@ -35,7 +35,7 @@ def job():
     cluster = cluster_of(None)
     try:
         sdk = sdk_module.load(cluster.endpoints)
-        accounts = [sdk.user_account("ann"), sdk.user_account("ben", ids=(2001, 2002))]
+        accounts = [sdk.user_account("ann"), sdk.user_account("ben", ids=(new_user_id(), new_user_id()))]
         start = sdk.start_task("/bin/sh -c 'id -u; echo started > note'")
         sdk.create_pool(sdk.pool("p", nodes=1, slots=4, user_accounts=accounts, start_task=start))
         ready_nodes(sdk, "p", 1)
@@ -64,13 +64,17 @@ def test_root_is_root_where_it_submits(job, tmp_path):
     assert int(lote("run", "--pool", "p", "--", "id", "-u")[1]) >= FIRST
 
 
-def test_nothing_outlives_its_task_by_passing_for_another(job):
-    neighbour = job.add_shell("echo $LOTE_ATTEMPT > $AZ_BATCH_NODE_SHARED_DIR/mark; sleep 2921")
+def test_nothing_outlives_its_task_by_passing_for_another(job, gate, second_gate):
+    neighbour = job.add_shell(f"echo $LOTE_ATTEMPT > $AZ_BATCH_NODE_SHARED_DIR/mark; {gate.wait}")
     job.in_state(neighbour, "running")
+    wait_for("the neighbour's mark", gate.waiting)
     lie = "LOTE_ATTEMPT=$(cat $AZ_BATCH_NODE_SHARED_DIR/mark)"
-    job.succeeded(job.run_shell(f"while [ ! -s $AZ_BATCH_NODE_SHARED_DIR/mark ]; do sleep 0.01; done; setsid env -i {lie} /bin/sleep 2922 & sleep 0.3"))
-    # The numbers alone may be part of a port or an id of any other test.
-    assert processes_naming("sleep 2921") and not processes_naming("sleep 2922")
+    with Gate() as end:
+        liar = job.add_shell(f"setsid env -i {lie} {second_gate.wait} & {end.wait}")
+        wait_for("the process that lies", second_gate.waiting)
+        end.open()
+        job.succeeded(job.completed(liar))
+    assert gate.waiting() and not second_gate.waiting()
     job.sdk.terminate_task(job.id, neighbour)
     job.completed(neighbour)
 
@@ -91,15 +95,22 @@ def test_what_a_task_may_not_do(job):
         assert (folder / place).exists(), place
         kind = "ls" if (folder / place).is_dir() else "cat"
         task = job.run_shell(f"{kind} {folder / place}")
-        assert task.execution_info.exit_code != 0, job.stdout(task.id)
+        with promise(RIGHTS_ARE_KEPT):
+            assert task.execution_info.exit_code != 0, job.stdout(task.id)
     for write in ("/etc/x", "$AZ_BATCH_NODE_ROOT_DIR/workitems/x"):
-        assert job.run_shell(f"echo x >> {write}").execution_info.exit_code != 0
+        task = job.run_shell(f"echo x >> {write}")
+        with promise(RIGHTS_ARE_KEPT):
+            assert task.execution_info.exit_code != 0
     # Nor does any program make more of it than it is.
-    assert job.succeeded(job.run_shell("grep NoNewPrivs /proc/self/status")).split() == ["NoNewPrivs:", "1"]
+    printed = job.succeeded(job.run_shell("grep NoNewPrivs /proc/self/status"))
+    with promise(RIGHTS_ARE_KEPT):
+        assert printed.split() == ["NoNewPrivs:", "1"]
     # The preparation ran as the pool's automatic user: another one reads what it left.
     note, ann = "$AZ_BATCH_JOB_PREP_WORKING_DIR/note", job.sdk.identity("ann")
     assert job.succeeded(job.run_shell(f"cat {note}", user_identity=ann)) == "prepared\n"
-    assert job.run_shell(f"echo x >> {note}", user_identity=ann).execution_info.exit_code != 0
+    task = job.run_shell(f"echo x >> {note}", user_identity=ann)
+    with promise(RIGHTS_ARE_KEPT):
+        assert task.execution_info.exit_code != 0
 
 
 def test_scopes(job):
@@ -114,7 +125,8 @@ def test_scopes(job):
         outcomes[name] = (same, second.execution_info.exit_code)
         assert job.read(first.id, "wd/file") == b"secret\n"
     assert outcomes["shared"] == (True, 0)
-    assert outcomes["own"][0] is False and outcomes["own"][1] != 0
+    with promise(RIGHTS_ARE_KEPT):
+        assert outcomes["own"][0] is False and outcomes["own"][1] != 0
 
 
 def test_accounts_of_the_pool(job):
@@ -127,7 +139,8 @@ def test_accounts_of_the_pool(job):
     assert "`eve`" in unknown.execution_info.failure_info.message
     # Ids of the machine are not for everybody to take.
     ben = job.run_shell("true", user_identity=job.sdk.identity("ben"))
-    failure_of(ben, "CommandLaunchFailed")
+    with promise(RIGHTS_ARE_KEPT):
+        failure_of(ben, "CommandLaunchFailed")
     assert "--task-users machine" in ben.execution_info.failure_info.message
 
 
@@ -144,7 +157,8 @@ def test_files_and_outputs_are_the_tasks(job):
         task = job.run_shell(script, resource_files=files, outputs=outputs)
         assert job.read(task.id, "wd/data/output") == b"from outside\nchanged\n"
         assert container.get("out/output") == b"from outside\nchanged\n"
-        assert "out/stolen" not in container.names()
+        with promise(RIGHTS_ARE_KEPT):
+            assert "out/stolen" not in container.names()
 
 
 def test_a_task_on_several_nodes_is_one_user(job):
@@ -168,20 +182,23 @@ def test_what_a_task_leaves_in_the_way_of_its_logs(job):
         script = "echo x > file; mkfifo ../fileuploadout.txt; ln -s /etc/lote-test ../fileuploaderr.txt"
         task = job.run_shell(script, outputs=outputs)
         assert job.succeeded(task) == "" and container.get("file") == b"x\n"
-        assert b"uploaded" in job.read(task.id, "fileuploadout.txt") and not os.path.exists("/etc/lote-test")
+        assert b"uploaded" in job.read(task.id, "fileuploadout.txt")
+        with promise(RIGHTS_ARE_KEPT):
+            assert not os.path.exists("/etc/lote-test")
 
 
 def test_a_machine_that_trusts_its_pools():
     cluster = cluster_of("machine")
     try:
         sdk = sdk_module.load(cluster.endpoints)
-        accounts = [sdk.user_account("ben", ids=(2001, 2002)), sdk.user_account("root-like", elevation="admin")]
+        uid, gid = new_user_id(), new_user_id()
+        accounts = [sdk.user_account("ben", ids=(uid, gid)), sdk.user_account("root-like", elevation="admin")]
         sdk.create_pool(sdk.pool("p", nodes=1, user_accounts=accounts))
         ready_nodes(sdk, "p", 1)
         sdk.create_job(sdk.job("j", "p"))
         job = Job(sdk, "j")
         run = lambda **identity: job.succeeded(job.run_shell("id -u; id -g", user_identity=sdk.identity(**identity))).split()
-        assert run(account="ben") == ["2001", "2002"]
+        assert run(account="ben") == [str(uid), str(gid)]
         assert run(account="root-like")[0] == run(elevation="admin")[0] == "0"
         assert int(run()[0]) >= FIRST
         sdk.delete_pool("p")

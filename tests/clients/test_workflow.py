@@ -7,7 +7,7 @@ from sdk import Output
 TASKS = 100
 
 
-def test_the_documented_workflow(sdk, blobs, unique):
+def test_the_documented_workflow(sdk, blobs, unique, gate):
     with blobs.new_container(unique("in")) as inputs, blobs.new_container(unique("out")) as outputs:
         # Inputs: one file per task and one that all share.
         expected = {}
@@ -22,7 +22,7 @@ def test_the_documented_workflow(sdk, blobs, unique):
 
         # The tasks may be added before there is a single node.
         script = (
-            "s=0; while read n; do s=$((s+n)); done < number.txt; "
+            f"{gate.wait}; s=0; while read n; do s=$((s+n)); done < number.txt; "
             "echo $AZ_BATCH_TASK_ID $s; mkdir result; echo $s > result/sum.txt; wc -l < words.txt > result/words.txt"
         )
         shared = sdk.resource_file(http_url=inputs.blob_url("words.txt"), file_path="words.txt")
@@ -45,6 +45,9 @@ def test_the_documented_workflow(sdk, blobs, unique):
         assert sorted(result.task_id for result in results) == sorted(expected)
         assert {result.status for result in results} == {"success"}
         assert all(result.location and sdk.etag(result) for result in results)
+        # Otherwise the first node could finish all tasks before the second is there.
+        wait_for("a task in each slot of both nodes", lambda: len(gate.waiting()) == 4, timeout=60)
+        gate.open()
 
         def finished():
             found = sdk.list_tasks(job)

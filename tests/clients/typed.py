@@ -15,8 +15,7 @@ def typed(data_dir: Path, folder: Path) -> Callable[..., tuple[int, str, str]]:
     """`lote(…)` in a folder of one's own: exit code, what it printed, what it complained."""
 
     def call(*arguments: str, **options: Any) -> tuple[int, str, str]:
-        own = {"LOTE_DATA_DIR": str(data_dir), "XDG_STATE_HOME": str(folder.with_name("state"))}
-        environment = {**os.environ, **own, **options.pop("env", {})}
+        environment = {**os.environ, "LOTE_DATA_DIR": str(data_dir), **options.pop("env", {})}
         options = {"cwd": folder, "stdin": subprocess.DEVNULL} | options
         if "input" in options:
             del options["stdin"]

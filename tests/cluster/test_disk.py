@@ -6,6 +6,7 @@ import pytest
 from azure.core.exceptions import HttpResponseError
 from azure.storage.blob import BlobServiceClient
 
+from harness.promises import NOTHING_RUNS_TWICE, promise
 from invariants.no_rerun_because_of_a_coordinator import Loss
 from lote_cluster import wait_for
 from rig import cli, clock
@@ -127,4 +128,5 @@ def test_one_of_three_disks_is_full(lote_cluster, folder, name):
     assert restarts == [], "it went on by itself"
     assert not load.failures, load.failures
     trial.verdict()
-    assert trial.log().repeated() == {}
+    with promise(NOTHING_RUNS_TWICE):
+        assert trial.log().repeated() == {}

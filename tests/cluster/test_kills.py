@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from harness.promises import NOTHING_RUNS_TWICE, promise
 from lote_cluster import wait_for
 from rig import balancer, cli, faults
 from rig.trial import Trial
@@ -52,7 +53,8 @@ def test_only_coordinators_are_killed(lote_cluster, folder):
     for fault in plan:
         faults.carry_out(cluster, fault)
     trial.verdict()
-    assert trial.log().repeated() == {}
+    with promise(NOTHING_RUNS_TWICE):
+        assert trial.log().repeated() == {}
 
 
 @pytest.mark.timeout(300)
@@ -75,4 +77,5 @@ def test_behind_a_load_balancer_a_failover_is_only_latency(lote_cluster, folder)
         leader.wait_until_ready()
     assert not load.failures, load.failures
     trial.verdict()
-    assert trial.log().repeated() == {}
+    with promise(NOTHING_RUNS_TWICE):
+        assert trial.log().repeated() == {}

@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from harness.promises import NOTHING_RUNS_TWICE, promise
 from lote_cluster import wait_for
 from rig import cli, clock, faults, names
 from invariants.no_rerun_because_of_a_coordinator import Loss
@@ -116,7 +117,8 @@ def test_a_worker_that_is_back_within_the_lease(lote_cluster, folder):
     for worker in cluster.workers.values():
         worker.start()
     trial.verdict()
-    assert trial.log().repeated() == {}
+    with promise(NOTHING_RUNS_TWICE):
+        assert trial.log().repeated() == {}
 
 
 @pytest.mark.timeout(240 + 10 * ODD_MOMENTS)

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from harness.promises import NOTHING_RUNS_TWICE, RIGHTS_ARE_KEPT, promise
 from lote_cluster import wait_for
 from rig import cli
 from rig.client import Client
@@ -31,7 +32,8 @@ def test_from_one_coordinator_to_three_and_back(lote_cluster, folder):
     before = len(trial.history.acknowledged())
     wait_for("further writes", lambda: len(trial.history.acknowledged()) > before + 20, 60)
     trial.verdict()
-    assert trial.log().repeated() == {}
+    with promise(NOTHING_RUNS_TWICE):
+        assert trial.log().repeated() == {}
 
 
 def test_the_leader_is_removed_and_a_lost_coordinator_replaced(lote_cluster, folder):
@@ -54,7 +56,8 @@ def test_the_leader_is_removed_and_a_lost_coordinator_replaced(lote_cluster, fol
     wait_for("further writes", lambda: len(trial.history.acknowledged()) > before + 20, 60)
     assert not load.failures, load.failures
     trial.verdict()
-    assert trial.log().repeated() == {}
+    with promise(NOTHING_RUNS_TWICE):
+        assert trial.log().repeated() == {}
 
 
 def test_all_machines_have_moved(lote_cluster, network, folder):
@@ -126,9 +129,13 @@ def asked(lote_cluster):
     return cluster, join
 
 
-def refused(worker, timeout=30.0) -> str:
+def refused(cluster, worker, timeout=30.0) -> str:
     """The worker has to end by itself with an error; gives what it said."""
-    wait_for(f"{worker} to give up", lambda: not worker.process.is_running(), timeout)
+    name = worker.host.name
+    wait_for(f"{worker} to give up", lambda: not worker.process.is_running() or name in host_names(cluster), timeout)
+    hosts = host_names(cluster)
+    with promise(RIGHTS_ARE_KEPT):
+        assert name not in hosts
     assert worker.process.exit_code() not in (0, None)
     return worker.process.log_tail()
 
@@ -144,14 +151,14 @@ def test_tokens_that_do_not_hold(asked):
     used = cluster.token("worker", uses=1)
     first = join(used)
     wait_for("the first host", lambda: first.host.name in host_names(cluster), 60)
-    refused(join(used))
+    refused(cluster, join(used))
     expired = cluster.token("worker", expires="1s")
     time.sleep(1.5)  # its life is what is tested
-    refused(join(expired))
-    refused(join(cluster.token("coordinator")))
+    refused(cluster, join(expired))
+    refused(cluster, join(cluster.token("coordinator")))
     good = cluster.token("worker")
     middle = len(good) // 2
-    refused(join(good[:middle] + ("A" if good[middle] != "A" else "B") + good[middle + 1 :]))
+    refused(cluster, join(good[:middle] + ("A" if good[middle] != "A" else "B") + good[middle + 1 :]))
     assert host_names(cluster) == {"w1", first.host.name}
 
 
@@ -163,7 +170,7 @@ def test_a_stranger_with_the_address_gets_nothing(asked, folder):
     # Without a token it has nobody to ask.
     stranger = cluster.new_worker()
     stranger.start()
-    refused(stranger)
+    refused(cluster, stranger)
     assert stranger.host.name not in host_names(cluster)
     (only,) = cluster.coordinators.values()
     with stranger.host.entered():
@@ -173,4 +180,6 @@ def test_a_stranger_with_the_address_gets_nothing(asked, folder):
             capture_output=True,
             text=True,
         )
-    assert "HTTP Error 401" in answer.stderr or "HTTP Error 403" in answer.stderr, answer
+    assert "timed out" not in answer.stderr, answer
+    with promise(RIGHTS_ARE_KEPT):
+        assert "HTTP Error 401" in answer.stderr or "HTTP Error 403" in answer.stderr, answer

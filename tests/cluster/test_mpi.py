@@ -8,6 +8,7 @@ import pytest
 
 from blobs import Blobs
 from conftest import note
+from harness.promises import NOTHING_RUNS_TWICE, promise
 from jobs import Job, ready_nodes, shell
 from lote_cluster import wait_for
 from rig.client import connect
@@ -68,15 +69,15 @@ def _command(pid: int) -> bytes:
 
 
 @pytest.mark.timeout(300)
-def test_spec_e_m6_a_host_is_lost_in_the_run(lote_cluster, folder):
+def test_spec_e_m6_a_host_is_lost_in_the_run(gate, lote_cluster, folder):
     cluster = lote_cluster(coordinators=1, workers=4, cores=1)
     runs = folder / "runs"
     with cluster.client.entered():
         sdk, job = gang(cluster, 4)
         # The first run never ends by itself.
-        script = f"echo x >> {runs}; [ $(wc -l < {runs}) -gt 1 ] || sleep 600"
+        script = f"echo x >> {runs}; [ $(wc -l < {runs}) -gt 1 ] || {gate.wait}"
         id = job.add_shell(script, multi_instance_settings=sdk.multi_instance(3, "/bin/true"))
-        wait_for("the first run", runs.exists, 60)
+        wait_for("the first run", gate.waiting, 60)
         used = {subtask.id: subtask.node_info.node_id for subtask in sdk.subtasks("mpi", id)}
         addresses = {node.id: node.ip_address for node in sdk.list_nodes("several")}
         (lost,) = (w for w in cluster.workers.values() if w.host.address == addresses[used[1]])
@@ -86,4 +87,5 @@ def test_spec_e_m6_a_host_is_lost_in_the_run(lote_cluster, folder):
         assert (task.execution_info.retry_count, task.execution_info.requeue_count) == (0, 0)
         again = {subtask.node_info.node_id for subtask in sdk.subtasks("mpi", id)} | {task.node_info.node_id}
         assert len(again) == 3 and used[1] not in again
-    assert runs.read_text() == "x\nx\n"
+    with promise(NOTHING_RUNS_TWICE):
+        assert runs.read_text() == "x\nx\n"

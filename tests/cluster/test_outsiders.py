@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import wait_for
 from rig import cli, clock
 from rig.cluster import Worker
@@ -69,7 +70,8 @@ def test_a_copied_identity_gets_no_work(lote_cluster, folder):
     trial.add([f"t{n}" for n in range(8)], seconds=1)
     trial.wait_for_starts(8)
     trial.verdict()
-    assert {attempt.host for attempts in trial.log().attempts.values() for attempt in attempts} == {"w1"}
+    with promise(RIGHTS_ARE_KEPT):
+        assert {attempt.host for attempts in trial.log().attempts.values() for attempt in attempts} == {"w1"}
     assert host_states(cluster) == {"w1": "joined"}
 
 
@@ -96,5 +98,6 @@ def test_a_removed_host_gets_nothing(lote_cluster, folder):
     wait_for("it to be sent away again", lambda: said_since(removed, before, "no session"), 60)
     trial.verdict()
     later = [a for attempts in trial.log().attempts.values() for a in attempts if a.start > at + 1]
-    assert {attempt.host for attempt in later} == {other.host.name}
+    with promise(RIGHTS_ARE_KEPT):
+        assert {attempt.host for attempt in later} == {other.host.name}
     assert host_states(cluster) == {"w2": "joined"}

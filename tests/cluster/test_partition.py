@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from invariants.no_rerun_because_of_a_coordinator import Loss
 from lote_cluster import wait_for
 from rig import cli, clock
@@ -43,7 +44,8 @@ def test_the_leader_is_cut_off_with_a_host(lote_cluster, folder):
             client.add_one(JOB, client.sdk.task("from-the-captive", trial.tasks.command(0.1)))
             time.sleep(0.1)
     accepted = [call for call in trial.history.calls("add", OK) if call.client == "captive"]
-    assert accepted == [], "the minority accepted a write"
+    with promise(NOTHING_IS_LOST):
+        assert accepted == [], "the minority accepted a write"
 
     majority = [c.endpoints() for c in rest]
     with cluster.client.entered():
@@ -79,7 +81,8 @@ def test_the_leader_is_cut_off_from_the_other_coordinators_only(lote_cluster, fo
     cluster.network.heal()
     wait_for("its step back", lambda: (status := old.status()) and not cli.is_leader(status), 60)
     trial.verdict()
-    assert trial.log().repeated() == {}
+    with promise(NOTHING_RUNS_TWICE):
+        assert trial.log().repeated() == {}
 
 
 def test_followers_that_are_cut_off_answer_that_they_are_busy(lote_cluster, folder):
@@ -120,4 +123,5 @@ def test_a_frozen_leader_is_replaced_and_comes_back_as_a_follower(lote_cluster, 
     old.thaw()
     wait_for("its step back", lambda: (status := old.status()) and not cli.is_leader(status), 30)
     trial.verdict()
-    assert trial.log().repeated() == {}
+    with promise(NOTHING_RUNS_TWICE):
+        assert trial.log().repeated() == {}

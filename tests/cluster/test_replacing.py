@@ -8,6 +8,7 @@ import threading
 import pytest
 from azure.core.exceptions import AzureError
 from azure.storage.blob import BlobServiceClient
+from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import wait_for
 from rig import cli
 from rig.figures import tell
@@ -74,18 +75,21 @@ def test_each_disk_is_replaced_as_soon_as_that_is_safe(lote_cluster):
         asked = random.choice(cluster.running())
         said = cli.wait_until_safe(asked.host, asked.data_dir)
         tell(f"{new} for {name}, said {asked}: {said}")
+    wait_for("enough uploads", lambda: len(uploads.acknowledged) > 20, 60)
     uploads.end()
+    for coordinator in cluster.running():
+        coordinator.wait_until_ready()
 
     def sound(name: str) -> bool:
         data = container(random.choice(cluster.running())).download_blob(name).readall()
         return hashlib.sha256(data).hexdigest() == uploads.acknowledged[name]
 
     with cluster.client.entered():
-        assert len(uploads.acknowledged) > 20
         lost = []
         for name in uploads.acknowledged:
             try:
                 assert sound(name), name
             except (AzureError, AssertionError) as error:
                 lost.append(f"{name}: {error}")
-        assert not lost, f"{len(lost)} of {len(uploads.acknowledged)} files are lost: {lost[:3]}"
+        with promise(NOTHING_IS_LOST):
+            assert not lost, f"{len(lost)} of {len(uploads.acknowledged)} files are lost: {lost[:3]}"

@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from blobs import Blobs
+from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import wait_for
 from rig import cli
 from rig.client import Client
@@ -36,7 +37,8 @@ def test_a_backup_under_load_becomes_a_cluster_on_fresh_machines(lote_cluster, n
 
     fresh = LoteCluster.restored(network, folder, folder / "backup", lease=10)
     (first,) = fresh.coordinators.values()
-    assert (fresh.made["index"], fresh.made["stateHash"]) == (made["index"], made["stateHash"])
+    with promise(NOTHING_IS_LOST):
+        assert (fresh.made["index"], fresh.made["stateHash"]) == (made["index"], made["stateHash"])
     first.start()
     first.wait_until_ready()
     joined = {fresh.add_coordinator().host.name for _ in range(2)}
@@ -53,10 +55,12 @@ def test_a_backup_under_load_becomes_a_cluster_on_fresh_machines(lote_cluster, n
     with cluster.client.entered():
         for coordinator in fresh.coordinators.values():
             kept = Blobs(coordinator.endpoints()).service.get_container_client("kept")
-            assert {name: kept.download_blob(name).readall() for name in contents} == contents, coordinator
+            with promise(NOTHING_IS_LOST):
+                assert {name: kept.download_blob(name).readall() for name in contents} == contents, coordinator
         client = Client("afterwards", fresh.endpoints(), trial.history)
         found = client.insist(lambda: client.list(JOB), 60).seen
-        assert before <= set(found), "what was acknowledged before the backup is there"
+        with promise(NOTHING_IS_LOST):
+            assert before <= set(found), "what was acknowledged before the backup is there"
         # The pool fills with nodes of the new hosts, and the work goes on there.
         task = client.sdk.task("afterwards", trial.tasks.command(0.2))
         client.insist(lambda: client.add_one(JOB, task), 60)

@@ -163,11 +163,11 @@ def test_slow(network):
 
 
 TICKER = "import time, sys\nwhile True: print(time.monotonic(), flush=True); time.sleep(0.01)"
-#: Starts a child with a session of its own, and a further one every 20 ms, as keepers start tasks.
+#: Starts a child with a session of its own, and a further one every 20 ms, as keepers start tasks. Its arguments are their command.
 FAMILY = (
-    "import subprocess, time\n"
-    "subprocess.Popen(['sleep', '1000'], start_new_session=True)\n"
-    "while True: subprocess.Popen(['sleep', '1000']); time.sleep(0.02)"
+    "import subprocess, sys, time\n"
+    "subprocess.Popen(sys.argv[1:], start_new_session=True)\n"
+    "while True: subprocess.Popen(sys.argv[1:]); time.sleep(0.02)"
 )
 
 
@@ -198,10 +198,10 @@ def test_freeze_one_process(network, folder):
     assert process.exit_code() == -signal.SIGKILL
 
 
-def test_freeze_and_crash_a_host(network, folder):
+def test_freeze_and_crash_a_host(gate, network, folder):
     """Everything on the host, sessions of their own included, and nothing on another one."""
     a, b = network.add("a"), network.add("b")
-    Process(a, [sys.executable, "-c", FAMILY], folder / "family.log")
+    Process(a, [sys.executable, "-c", FAMILY, *gate.words], folder / "family.log")
     other = Process(b, [sys.executable, "-c", TICKER], folder / "ticker.log")
     wait_for("some children", lambda: len(a.pids()) > 5)
     freeze_host(a)
@@ -209,7 +209,7 @@ def test_freeze_and_crash_a_host(network, folder):
     before = ticks(other)
     time.sleep(0.3)
     assert sorted(a.pids()) == frozen and {state_of(pid) for pid in frozen} == {"T"}
-    assert ticks(other) > before
+    wait_for("ticks on the other host", lambda: ticks(other) > before)
     thaw_host(a)
     wait_for("further children", lambda: len(a.pids()) > len(frozen))
     crash_host(a)
@@ -244,17 +244,17 @@ network = Network().__enter__()
 folder = names.temporary_folder() / network.prefix
 folder.mkdir()
 Disk(folder / "data", mib=1)
-process = Process(network.add("a"), ["sleep", "1000"], folder / "sleep.log")
+process = Process(network.add("a"), sys.argv[1:], folder / "waiting.log")
 print(network.prefix, process.pid, flush=True)
 os.kill(os.getpid(), 9)
 """
 
 
-def test_the_sweep_removes_what_a_crashed_run_left(network):
+def test_the_sweep_removes_what_a_crashed_run_left(gate, network):
     mine = network.add("a")
     path = os.pathsep.join(entry for entry in sys.path if entry)
     crashed = subprocess.run(
-        [sys.executable, "-c", CRASHING], env={**os.environ, "PYTHONPATH": path}, capture_output=True, text=True
+        [sys.executable, "-c", CRASHING, *gate.words], env={**os.environ, "PYTHONPATH": path}, capture_output=True, text=True
     )
     assert crashed.returncode == -signal.SIGKILL, crashed.stderr
     prefix, pid = crashed.stdout.split()

@@ -12,6 +12,8 @@ from datetime import datetime
 from pathlib import Path
 
 import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.unix_users import new_user_id
 from lote_cluster import binary, wait_for
 from manual import lines_of
 from rig import cli
@@ -20,7 +22,7 @@ from rig.process import Process
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(180)]
 
-PEOPLE = {"anna": 4811, "ben": 4812, "cleo": 4813}
+PEOPLE = ("anna", "ben", "cleo")
 #: A machine of its own: its name, its id, its users, and the place where they are known to the cluster.
 MACHINE = """
 mount -t tmpfs tmpfs /run && mkdir /run/lote && mount --bind "$1/run" /run/lote
@@ -30,8 +32,8 @@ hostname "$2" && shift 2 && exec "$@"
 
 
 class Machine:
-    def __init__(self, host: Host, folder: Path, home: Path):
-        self.host, self.home = host, home
+    def __init__(self, host: Host, folder: Path, home: Path, ids: dict[str, int]):
+        self.host, self.home, self.ids = host, home, ids
         self.etc = folder / f"{host.name}-etc"
         (self.etc / "run").mkdir(parents=True)
         (self.etc / "machine-id").write_text(f"{uuid.uuid4().hex}\n")
@@ -39,7 +41,7 @@ class Machine:
             ("passwd", "{name}:x:{id}:{id}::{home}:/bin/sh\n"),
             ("group", "{name}:x:{id}:\n"),
         ]:
-            lines = [more.format(name=name, id=number, home=home) for name, number in PEOPLE.items()]
+            lines = [more.format(name=name, id=number, home=home) for name, number in ids.items()]
             (self.etc / name).write_text(Path(f"/etc/{name}").read_text() + "".join(lines))
         hosts = "".join(f"{other.address} {other.name}\n" for other in host.network.hosts.values())
         (self.etc / "hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
@@ -52,7 +54,7 @@ class Machine:
 
     def shell(self, lines: str, user: str | None = None, environment: dict[str, str] | None = None):
         """Runs lines of shell as a user, or as root."""
-        number = str(PEOPLE[user]) if user else "0"
+        number = str(self.ids[user]) if user else "0"
         become = ["setpriv", "--reuid", number, "--regid", number, "--clear-groups"]
         variables = {"PATH": os.environ["PATH"], "HOME": str(self.home), "LANG": "C.UTF-8", **(environment or {})}
         with self.host.entered():
@@ -75,7 +77,8 @@ class Lab:
         home.mkdir()
         home.chmod(0o777)
         hosts = [network.add("node1"), network.add("node2")]
-        self.machines = [Machine(host, folder, home) for host in hosts]
+        ids = {name: new_user_id() for name in PEOPLE}
+        self.machines = [Machine(host, folder, home, ids) for host in hosts]
         self.operator = {"PATH": f"{folder}/bin:{os.environ['PATH']}", "LOTE_LOG": "warn"}
         token = ""
         for line in lines_of("docs/sharing.md", "lote init"):
@@ -151,10 +154,12 @@ def test_people_share_two_machines(lab):
     assert lab.person("ben", "lote job cat bens", machine=0)[1] == "secret\n"
     jobs = json.loads(lab.person("cleo", "lote job list --output json")[1])["jobs"]
     (of_ben,) = [job for job in jobs if job["id"] == "bens"]
-    assert of_ben["owner"] == "ben" and "secret" not in json.dumps(of_ben)
+    with promise(RIGHTS_ARE_KEPT):
+        assert of_ben["owner"] == "ben" and "secret" not in json.dumps(of_ben)
     for line in ("lote job cat bens", "lote job delete bens", "lote pool create own --machines"):
         code, said, complained = lab.person("cleo", line)
-        assert code != 0 and "secret" not in said and ("`ben`" in complained or "operators" in complained), line
+        with promise(RIGHTS_ARE_KEPT):
+            assert code != 0 and "secret" not in said and ("`ben`" in complained or "operators" in complained), line
     assert lab.person("ben", "lote job set bens --share true")[0] == 0
     assert lab.person("cleo", "lote job cat bens")[1] == "secret\n"
     assert "bens" in lab.operate("lote job list --owner ben")

@@ -7,6 +7,7 @@ from azure.core.exceptions import HttpResponseError
 from azure.storage.blob import AccessPolicy, ContainerClient, ContainerSasPermissions, generate_container_sas
 
 from blobs import Blobs, in_an_hour
+from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
 
@@ -30,8 +31,9 @@ def test_copies_and_policies_at_every_coordinator(lote_cluster):
             client.get_blob_client(f"copy-{number}").start_copy_from_url(f"{ends[number].blob_url}/cont/source")
         assert all(chunks(coordinator) > 0 for coordinator in cluster.coordinators.values())
         container.delete_blob("source")
-        for client in at:
-            assert all(client.download_blob(f"copy-{number}").readall() == data for number in range(3))
+        with promise(NOTHING_IS_LOST):
+            for client in at:
+                assert all(client.download_blob(f"copy-{number}").readall() == data for number in range(3))
 
         policy = AccessPolicy(ContainerSasPermissions(read=True), in_an_hour(), None)
         container.set_container_access_policy({"reader": policy})
@@ -43,6 +45,7 @@ def test_copies_and_policies_at_every_coordinator(lote_cluster):
         # Taken away at one, it is good at none.
         container.set_container_access_policy({})
         for reader in readers:
-            with pytest.raises(HttpResponseError) as refused:
-                reader.download_blob("copy-0")
-            assert refused.value.error_code == "AuthenticationFailed"
+            with promise(RIGHTS_ARE_KEPT):
+                with pytest.raises(HttpResponseError) as refused:
+                    reader.download_blob("copy-0")
+                assert refused.value.error_code == "AuthenticationFailed"
