@@ -29,8 +29,9 @@ class Machine:
             os.chown(folder / name, id, id)
         own = f"mount --bind {folder}/run /run/lote && mount --bind {folder}/passwd /etc/passwd"
         ready = folder / "ready"
-        script = f"{own} && touch {ready} && exec sleep infinity"
-        self.holder = subprocess.Popen(["unshare", "--mount", "sh", "-c", script])
+        # The mounts last as long as this process, which ends with its input even if the test is killed.
+        script = f"{own} && touch {ready} && exec cat"
+        self.holder = subprocess.Popen(["unshare", "--mount", "sh", "-c", script], stdin=subprocess.PIPE)
         wait_for("the machine", lambda: ready.exists() or self.holder.poll() is not None)
         assert self.holder.poll() is None, "no mounts of its own"
         self.enter = ["nsenter", f"--mount=/proc/{self.holder.pid}/ns/mnt"]
@@ -56,5 +57,5 @@ class Machine:
 
     def end(self) -> None:
         self.holder.kill()
-        self.holder.wait()
+        self.holder.communicate()
         shutil.rmtree(self.folder)

@@ -9,6 +9,7 @@ import stat
 import subprocess
 
 import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import Endpoints, binary, wait_for
 from sdk import load as load_sdk
 
@@ -31,7 +32,7 @@ def test_keys_change_with_no_pause(members):
     assert newest["id"] == made["id"]
     members.operate("account", "key", "remove", oldest["id"])
     load_sdk(new).list_pools()
-    with before.refused(403, "AuthenticationFailed"):
+    with promise(RIGHTS_ARE_KEPT), before.refused(403, "AuthenticationFailed"):
         before.list_pools()
     # Whoever starts again has it, too.
     members.kill("c2")
@@ -40,20 +41,25 @@ def test_keys_change_with_no_pause(members):
     load_sdk(Endpoints.read(told[1])).list_pools()
 
 
-def test_copies_of_the_key_are_for_their_owner(cluster, tmp_path):
+def test_copies_of_the_key_are_for_their_owner(own_cluster, tmp_path):
     """Whatever the umask is."""
+    cluster = own_cluster("copies", workers=1)
+    cluster.start()
     destination, restored = tmp_path / "backup", tmp_path / "restored"
     for arguments in (
         ["backup", destination, "--data-dir", cluster.data_dir],
         ["restore", destination, "--data-dir", restored],
     ):
         subprocess.run([binary(), *arguments], check=True, umask=0, timeout=60, stdout=subprocess.DEVNULL)
-    for folder in (destination, restored, restored / "coordinator"):
-        assert stat.S_IMODE(folder.stat().st_mode) == 0o700, folder
-    assert stat.S_IMODE((destination / "state.snapshot").stat().st_mode) == 0o600
+    with promise(RIGHTS_ARE_KEPT):
+        for folder in (destination, restored, restored / "coordinator"):
+            assert stat.S_IMODE(folder.stat().st_mode) == 0o700, folder
+        assert stat.S_IMODE((destination / "state.snapshot").stat().st_mode) == 0o600
 
 
-def test_git_takes_no_notice_of_a_data_folder(cluster):
+def test_git_takes_no_notice_of_a_data_folder(own_cluster):
+    cluster = own_cluster("git", workers=1)
+    cluster.start()
     git = ["git", "-C", str(cluster.home)]
     subprocess.run([*git, "init", "-q"], check=True)
     seen = subprocess.run([*git, "add", "--all", "--dry-run", "."], check=True, capture_output=True, text=True).stdout

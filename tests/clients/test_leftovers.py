@@ -3,6 +3,7 @@
 import pytest
 
 import sdk as sdk_module
+from harness.promises import NOTHING_IS_LOST, promise
 from jobs import Job, ready_nodes
 from lote_cluster import wait_for
 
@@ -26,7 +27,9 @@ def test_a_host_that_was_away_removes_what_nobody_knows_any_more(members):
     sdk.delete_task("j", "goes")
     members.worker("w1")
     wait_for("the directory to go", lambda: directories() == ["stays"], 30)
-    assert job.read("stays", "wd/file") == b"here\n"
+    ready_nodes(sdk, "p", 1)
+    with promise(NOTHING_IS_LOST):
+        assert job.read("stays", "wd/file") == b"here\n"
 
 
 def test_small_directories_are_packed_once_their_job_has_ended(members):
@@ -48,6 +51,7 @@ def test_small_directories_are_packed_once_their_job_has_ended(members):
     on_disk = lambda id: sorted(path.name for path in (workitems / id / "job-1").iterdir())
     wait_for("the pack", lambda: on_disk("ended") == [".packs", "large"], 120, interval=1)
     assert len(on_disk("active")) == 40
-    assert served() == before and job.stdout("7") == "7\n" and job.read("39", "wd/file") == b"made\n"
+    with promise(NOTHING_IS_LOST):
+        assert served() == before and job.stdout("7") == "7\n" and job.read("39", "wd/file") == b"made\n"
     sdk.delete_job("ended")
     wait_for("the job's directory to go", lambda: not (workitems / "ended").exists(), 30)

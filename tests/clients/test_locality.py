@@ -25,7 +25,7 @@ def own():
         cluster.remove()
 
 
-def test_tasks_go_where_their_input_lies(own):
+def test_tasks_go_where_their_input_lies(own, gate):
     batch = RawBatch(own.endpoints)
     batch.send("POST", "/pools", body={**POOL, "targetDedicatedNodes": 3, "taskSlotsPerNode": 1}).expect(201)
     batch.send("POST", "/jobs", body={"id": "j", "poolInfo": {"poolId": "p"}}).expect(201)
@@ -68,7 +68,7 @@ def test_tasks_go_where_their_input_lies(own):
     assert run("still-usual") == usual
     assert [run(f"near-{n}", **inputs) for n in range(3)] == [far] * 3
     # The node is busy: the task does not wait for it, and then two hold the file.
-    task(batch, "busy", "/bin/sleep 60", affinityInfo={"affinityId": f"TVM:{far}"})
+    task(batch, "busy", gate.wait, affinityInfo={"affinityId": f"TVM:{far}"})
     wait_for("it to run", lambda: batch.send("GET", "/jobs/j/tasks/busy").json()["state"] == "running", timeout=30)
     other = run("elsewhere", **inputs)
     assert other != far

@@ -9,12 +9,14 @@ import tempfile
 from pathlib import Path
 
 import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.unix_users import new_user_id
 from lote_cluster import wait_for
 from machine import Machine
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.getuid() != 0, reason="other users are root's to become")]
 
-ANN, BOB = 4711, 4712
+ANN, BOB = new_user_id(), new_user_id()
 
 
 @pytest.fixture
@@ -37,7 +39,8 @@ def test_an_operator_lets_the_users_of_a_machine_in(machine, members):
     members.worker("w1", "--join", members.token())
     asks = ["whoami", "--output", "json"]
     refused = machine.run("ann", *asks)
-    assert refused.returncode == 1 and "`lote host trust w1`" in refused.stderr, refused.stderr
+    with promise(RIGHTS_ARE_KEPT):
+        assert refused.returncode == 1 and "`lote host trust w1`" in refused.stderr, refused.stderr
     assert members.members()["w1"]["isTrusted"] is False
 
     members.ok("host", "trust", "w1", "--data-dir", str(members.data("c1")))
@@ -47,7 +50,8 @@ def test_an_operator_lets_the_users_of_a_machine_in(machine, members):
     assert machine.run("ann", "job", "list").returncode == 0
     # A key is for operators, and so is what they do.
     refused = machine.run("ann", "host", "distrust", "w1")
-    assert refused.returncode == 1 and "InsufficientAccountPermissions" in refused.stderr
+    with promise(RIGHTS_ARE_KEPT):
+        assert refused.returncode == 1 and "InsufficientAccountPermissions" in refused.stderr
 
     # To another machine, where Bob's folder is hers: one line is enough.
     printed = machine.run("ann", "login", "--token", "--expires", "2h")
@@ -61,9 +65,11 @@ def test_an_operator_lets_the_users_of_a_machine_in(machine, members):
 
     members.ok("host", "distrust", "w1", "--data-dir", str(members.data("c1")))
     refused = machine.run("ann", *asks)
-    assert refused.returncode == 1 and "`lote host trust w1`" in refused.stderr, refused.stderr
+    with promise(RIGHTS_ARE_KEPT):
+        assert refused.returncode == 1 and "`lote host trust w1`" in refused.stderr, refused.stderr
     refused = machine.run("bob", *asks)
-    assert refused.returncode == 1 and "does not accept the login of ann" in refused.stderr, refused.stderr
+    with promise(RIGHTS_ARE_KEPT):
+        assert refused.returncode == 1 and "does not accept the login of ann" in refused.stderr, refused.stderr
     assert machine.run("bob", "logout").returncode == 0 and not login.exists()
 
 
@@ -91,7 +97,8 @@ def test_the_users_of_its_machine_use_a_lote_up(machine, own_cluster, monkeypatc
         taken = machine.run("bob", "login", input=printed)
         assert taken.returncode == 0, taken.stderr
         end()
-        assert "has ended" in machine.run("bob", *asks).stderr
+        with promise(RIGHTS_ARE_KEPT):
+            assert "has ended" in machine.run("bob", *asks).stderr
         machine.run("bob", "logout")
     # Her token is renewed by itself when its key is gone, and so is one that is about to end.
     (kept,) = (machine.folder / "ann/.config/lote").iterdir()
@@ -112,12 +119,14 @@ def test_the_users_of_its_machine_use_a_lote_up(machine, own_cluster, monkeypatc
     cluster.lote("account", "add", "team", "--to", team)
     inside = {"env": {"LOTE_ACCOUNT": "team"}}
     refused = machine.run("ann", *asks, **inside)
-    assert refused.returncode == 1 and "`lote account allow team ann`" in refused.stderr, refused.stderr
+    with promise(RIGHTS_ARE_KEPT):
+        assert refused.returncode == 1 and "`lote account allow team ann`" in refused.stderr, refused.stderr
     cluster.lote("account", "allow", "team", "ann")
     assert json.loads(machine.run("ann", *asks, **inside).stdout)["account"] == "team"
     assert json.loads(machine.run("ann", *asks).stdout)["account"] == "lote"
     cluster.lote("account", "disallow", "team", "ann")
-    assert "`lote account allow team ann`" in machine.run("ann", *asks, **inside).stderr
+    with promise(RIGHTS_ARE_KEPT):
+        assert "`lote account allow team ann`" in machine.run("ann", *asks, **inside).stderr
 
     # An operator makes one for somebody without such a machine.
     operator = [str(machine.lote), "login", "--token", "--person", "bob", "--data-dir", str(cluster.data_dir)]

@@ -45,7 +45,7 @@ def shell(folder: Path, environment: dict[str, str]):
 
 
 @pytest.fixture
-def person(tmp_path):
+def person(tmp_path, gate):
     """Somebody at a shell, whose `lote up` runs."""
     cluster = Cluster("manual")
     try:
@@ -53,7 +53,8 @@ def person(tmp_path):
         folder = tmp_path / "work"
         folder.mkdir()
         (folder / "render.sh").write_text(
-            '#!/bin/sh\ncase "$1" in *13) echo "no texture" >&2; exit 1;; 0500) sleep 600;; esac\necho "$1" > out.png\n'
+            f'#!/bin/sh\ncase "$1" in *13) echo "no texture" >&2; exit 1;; 0500) {gate.wait};; esac\n'
+            'echo "$1" > out.png\n'
         )
         (folder / "render.sh").chmod(0o755)
         environment = {
@@ -117,7 +118,8 @@ def test_from_the_shell(person):
         person(line)
     person("lote pool delete machine")
     (create,) = lines_of("docs/azure-batch.md", "--containers input:read")
-    person(f"until {create}; do sleep 0.2; done")
+    # The new pool can be refused while the old one is being deleted.
+    wait_for("the new pool", lambda: person(f"if {create}; then echo made; fi").endswith("made\n"), 100)
     for line in lines_of("docs/console.md", "lote console"):
         assert "/lote/ui/in?code=" in person(line)
 
@@ -167,7 +169,7 @@ def test_two_thousand_frames(person):
     wait_for(
         "all but one", lambda: len(person(running).splitlines()) == 2 and "0500" in person(running), 90, interval=1
     )
-    assert "no texture" in person(failures)
+    wait_for("the failures", lambda: "no texture" in person(failures))
     person(cancel)
     # Some have failed, as this says.
     person(wait, code=1)

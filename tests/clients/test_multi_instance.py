@@ -4,17 +4,12 @@ All nodes are on this machine and have its address; what needs machines of their
 `tests/cluster/test_mpi.py`, what needs faults in the core's own tests.
 """
 
-from pathlib import Path
-
 import pytest
 
 from conftest import new_id
 from jobs import failure_of, ready_nodes, shell
 from lote_cluster import wait_for
 from test_up import run
-
-# What the coordination command leaves running, known by its arguments.
-DAEMON = "sleep 98765.{mark}"
 
 
 @pytest.fixture(scope="module")
@@ -36,19 +31,6 @@ def gang(sdk, make_job, several):
 def on(sdk, nodes, script="true", **more):
     """Members of a task that runs on so many nodes, with this coordination."""
     return {"multi_instance_settings": sdk.multi_instance(nodes, shell(script), **more)}
-
-
-def processes(command: str) -> int:
-    """How many run with exactly these arguments."""
-    found = 0
-    for folder in Path("/proc").iterdir():
-        if folder.name.isdigit():
-            try:
-                arguments = (folder / "cmdline").read_bytes().split(b"\0")[:-1]
-            except OSError:
-                continue
-            found += b" ".join(arguments).decode(errors="replace") == command
-    return found
 
 
 def inspected(cluster, job, id) -> str:
@@ -120,39 +102,39 @@ def test_spec_e_m4_a_coordination_that_fails(sdk, gang, tmp_path):
     failure_of(gang.completed(missing), "CommandProgramNotFound")
 
 
-def test_spec_e_m5_what_coordination_leaves_lives_until_the_end(sdk, gang, gate, unique):
-    daemon = DAEMON.format(mark=abs(hash(unique("daemon"))) % 10**9)
+def test_spec_e_m5_what_coordination_leaves_lives_until_the_end(sdk, gang, gate, second_gate):
+    daemon = second_gate.wait
     id = gang.add_shell(gate.wait, **on(sdk, 3, f"setsid {daemon} > /dev/null 2>&1 &"))
-    wait_for("the daemons", lambda: processes(daemon) == 3)
+    wait_for("the daemons", lambda: len(second_gate.waiting()) == 3)
     gang.in_state(id, "running")
     # It runs from its coordination on, but has no stdout.txt before its own command starts.
     wait_for("the task's command", lambda: not sdk.is_gone(lambda: gang.read(id)))
     assert gang.read(id) == b""
-    assert processes(daemon) == 3
+    assert len(second_gate.waiting()) == 3
     gate.open()
     gang.succeeded(gang.completed(id))
-    wait_for("the end of the daemons", lambda: processes(daemon) == 0)
+    wait_for("the end of the daemons", lambda: len(second_gate.waiting()) == 0)
 
 
-def test_spec_e_m7_the_primarys_exit_code_ends_them_all(sdk, gang, unique):
-    daemon = DAEMON.format(mark=abs(hash(unique("daemon"))) % 10**9)
+def test_spec_e_m7_the_primarys_exit_code_ends_them_all(sdk, gang, second_gate):
+    daemon = second_gate.wait
     id = gang.add_shell("exit 5", **on(sdk, 3, f"{daemon} &"))
     task = gang.completed(id)
     failure_of(task, "FailureExitCode")
     assert task.execution_info.exit_code == 5
-    wait_for("the end of what hung", lambda: processes(daemon) == 0)
+    wait_for("the end of what hung", lambda: len(second_gate.waiting()) == 0)
 
 
-def test_spec_e_m8_terminate(sdk, gang, unique):
-    daemon = DAEMON.format(mark=abs(hash(unique("daemon"))) % 10**9)
-    id = gang.add("/bin/sleep 600", **on(sdk, 3, f"{daemon} &"))
-    wait_for("the task's command", lambda: processes(daemon) == 3 and gang.task(id).state == "running")
+def test_spec_e_m8_terminate(sdk, gang, gate, second_gate):
+    daemon = second_gate.wait
+    id = gang.add(gate.wait, **on(sdk, 3, f"{daemon} &"))
+    wait_for("the task's command", lambda: len(second_gate.waiting()) == 3 and gang.task(id).state == "running")
     sdk.terminate_task(gang.id, id)
     task = gang.task(id)
     assert task.state == "completed"
     failure_of(task, "TaskEnded")
-    wait_for("the end of the subtasks", lambda: processes(daemon) == 0)
-    assert {subtask.state for subtask in subtasks(sdk, gang, id)} == {"completed"}
+    wait_for("the end of the subtasks", lambda: len(second_gate.waiting()) == 0)
+    wait_for("the subtasks to be completed", lambda: {subtask.state for subtask in subtasks(sdk, gang, id)} == {"completed"})
     # The nodes are free for the next one.
     gang.succeeded(gang.run("/bin/true", **on(sdk, 3)))
 

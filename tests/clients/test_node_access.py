@@ -9,8 +9,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from jobs import Job, ready_nodes
-from lote_cluster import processes_naming, wait_for
+from lote_cluster import free_ports, processes_naming, wait_for
 from raw import RawBatch
 from sdk import load as load_sdk
 
@@ -42,7 +43,7 @@ def test_a_deallocated_node_gives_up_its_machine_until_it_is_started(raw, sdk, u
     sdk.delete_pool(pool)
 
 
-def test_logs_go_to_a_container(raw, sdk, blobs, make_job, make_pool):
+def test_logs_go_to_a_container(raw, sdk, blobs, unique, make_job, make_pool):
     pool = make_pool(nodes=1)
     (node,) = ready_nodes(sdk, pool, 1)
     job = make_job(pool)
@@ -50,7 +51,7 @@ def test_logs_go_to_a_container(raw, sdk, blobs, make_job, make_pool):
     job.run("/bin/sh -c 'rm -f ../stdout.txt; ln -s /etc/passwd ../stdout.txt'")
     at = f"/pools/{pool}/nodes/{node.id}/uploadbatchservicelogs"
     since = (datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(hours=1)).isoformat()
-    with blobs.new_container("logs") as container:
+    with blobs.new_container(unique("logs")) as container:
         wanted = {"containerUrl": container.url("racwl"), "startTime": since}
         said = raw.send("POST", at, body=wanted).json()
         wait_for("all of them", lambda: len(container.names()) == said["numberOfFilesUploaded"])
@@ -60,7 +61,8 @@ def test_logs_go_to_a_container(raw, sdk, blobs, make_job, make_pool):
         of_task = [name for name in logs if f"/{task.id}/" in name]
         assert sorted(logs[name] for name in of_task) == [b"odd\n", b"seen\n"]
         assert f"task {task.id} of job {job.id} begins" in logs["node.log"].decode()
-        assert not any(b"root:" in text for text in logs.values())
+        with promise(RIGHTS_ARE_KEPT):
+            assert not any(b"root:" in text for text in logs.values())
         later = {**wanted, "startTime": "2999-01-01T00:00:00Z", "endTime": "2999-01-02T00:00:00Z"}
         assert raw.send("POST", at, body=later).json()["numberOfFilesUploaded"] == 1
         reads = {**wanted, "containerUrl": container.url("rl")}
@@ -70,9 +72,15 @@ def test_logs_go_to_a_container(raw, sdk, blobs, make_job, make_pool):
 
 def test_what_pools_have_used(raw, pool):
     time = {"starttime": "2020-01-01T00:00:00Z", "endtime": "2999-01-01T00:00:00Z"}
-    used = raw.send("GET", "/poolusagemetrics", time).json()
-    (of_pool,) = [one for one in used["value"] if one["poolId"] == pool]
-    assert of_pool["totalCoreHours"] > 0
+
+    def hours() -> list[float]:
+        used = raw.send("GET", "/poolusagemetrics", time).json()
+        return [one["totalCoreHours"] for one in used["value"] if one["poolId"] == pool]
+
+    # The pool may have been made a moment ago.
+    wait_for("the pool's usage", lambda: any(hours()))
+    (of_pool,) = hours()
+    assert of_pool > 0
     assert raw.send("GET", "/lifetimepoolstats").json()["usageStats"]["dedicatedCoreTime"].startswith("P")
     assert "usageStats" in raw.send("GET", f"/pools/{pool}", {"$expand": "stats"}).json()["stats"]
 
@@ -80,11 +88,12 @@ def test_what_pools_have_used(raw, pool):
 def test_nobody_logs_in_where_the_operator_has_not_allowed_it(raw, pool):
     (node, *_) = raw.send("GET", f"/pools/{pool}/nodes").json()["value"]
     at = f"/pools/{pool}/nodes/{node['id']}"
-    for answer in (
-        raw.send("POST", f"{at}/users", body={"name": "ann", "password": "x"}),
-        raw.send("GET", f"{at}/remoteloginsettings"),
-    ):
-        assert "--node-users" in answer.expect(409, "OperationNotValidOnNode").json()["message"]["value"]
+    with promise(RIGHTS_ARE_KEPT):
+        for answer in (
+            raw.send("POST", f"{at}/users", body={"name": "ann", "password": "x"}),
+            raw.send("GET", f"{at}/remoteloginsettings"),
+        ):
+            assert "--node-users" in answer.expect(409, "OperationNotValidOnNode").json()["message"]["value"]
 
 
 @pytest.fixture
@@ -96,7 +105,7 @@ def open_cluster(own_cluster, tmp_path):
         pytest.skip("there is no SSH server")
     cluster = own_cluster("open", workers=1)
     cluster.home.chmod(0o711)
-    port = 20_000 + os.getpid() % 10_000
+    port = free_ports()["p2p"]
     etc, key = cluster.home / "etc", cluster.home / "host_key"
     subprocess.run(["cp", "-a", "/etc", str(etc)], check=True)
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(key)], check=True)
@@ -149,11 +158,15 @@ def test_somebody_logs_in_to_a_node(open_cluster, tmp_path):
 
     # What is said anew takes the place of what was: now there is a password alone.
     raw.send("PUT", f"{at}/users/Ann_1", body={"password": "s3cret:with,signs"}).expect(200)
-    assert "Permission denied" in log_in("true").stderr
+    refused = log_in("true")
+    with promise(RIGHTS_ARE_KEPT):
+        assert "Permission denied" in refused.stderr
     raw.send("PUT", f"{at}/users/Ann_1", body={"sshPublicKey": public}).expect(200)
     assert log_in("true").returncode == 0
     raw.send("DELETE", f"{at}/users/Ann_1").expect(200)
-    assert "Permission denied" in log_in("true").stderr
+    refused = log_in("true")
+    with promise(RIGHTS_ARE_KEPT):
+        assert "Permission denied" in refused.stderr
     raw.send("DELETE", f"{at}/users/Ann_1").expect(404, "NodeUserNotFound")
     raw.send("DELETE", f"{at}/users/root").expect(404, "NodeUserNotFound")
     assert "Ann_1" not in (open_cluster.home / "etc/passwd").read_text()

@@ -4,7 +4,9 @@ import os
 
 import pytest
 
-from jobs import failure_of, ready_nodes
+import sdk as sdk_module
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from jobs import Job, failure_of, ready_nodes
 from lote_cluster import wait_for
 
 
@@ -78,12 +80,13 @@ def test_node_files(sdk, make_pool, make_job):
 @pytest.mark.parametrize("path", ["../../lote.env", "shared/../../../lote.env", "/etc/passwd", "workitems/nothing"])
 def test_nothing_outside_the_node_is_readable(sdk, pool, path):
     (node, _) = ready_nodes(sdk, pool, 2)
-    try:
-        sdk.read_node_file(pool, node.id, path)
-    except sdk.errors as error:
-        assert sdk.refusal(error).status in (400, 404)
-    else:
-        raise AssertionError(f"{path} was readable")
+    with promise(RIGHTS_ARE_KEPT):
+        try:
+            sdk.read_node_file(pool, node.id, path)
+        except sdk.errors as error:
+            assert sdk.refusal(error).status in (400, 404)
+        else:
+            raise AssertionError(f"{path} was readable")
 
 
 # -- start tasks ----------------------------------------------------------------------------------------------------
@@ -197,29 +200,29 @@ def test_spec_e_f5_a_disabled_node_finishes_its_task(sdk, make_pool, make_job, g
         sdk.enable_node(id, node.id)
 
 
-def test_what_becomes_of_tasks_of_a_disabled_node(sdk, make_pool, make_job):
+def test_what_becomes_of_tasks_of_a_disabled_node(sdk, make_pool, make_job, gate):
     id = make_pool(nodes=2)
     first, second = ready_nodes(sdk, id, 2)
     job = make_job(id)
     # Requeued is what happens if nothing is said: it runs on the other node.
     sdk.disable_node(id, second.id)
-    moves = job.add_shell("test $AZ_BATCH_NODE_ID = " + second.id + " || sleep 300")
+    moves = job.add_shell("test $AZ_BATCH_NODE_ID = " + second.id + " || " + gate.wait)
     job.in_state(moves, "running")
     sdk.enable_node(id, second.id)
     sdk.disable_node(id, first.id)
     moved = job.completed(moves)
     assert (moved.execution_info.requeue_count, moved.execution_info.retry_count) == (1, 0)
     assert moved.node_info.node_id == second.id
-    ends = job.add("/bin/sleep 300")
+    ends = job.add(gate.wait)
     job.in_state(ends, "running")
     sdk.disable_node(id, second.id, "terminate")
     failure_of(job.completed(ends), "TaskEnded")
     in_state(sdk, id, second.id, "offline")
 
 
-def test_spec_n6_a_node_starts_anew_with_its_files(sdk, make_pool, make_job, gate):
+def test_spec_n6_a_node_starts_anew_with_its_files(sdk, make_pool, make_job, gate, second_gate):
     """Its task runs again, services of the start task end, and the pool's new start task runs; what jobs prepared stays."""
-    start = "/bin/sh -c 'echo {} >> $AZ_BATCH_NODE_SHARED_DIR/started; sleep 300 > /dev/null 2>&1 & echo $! > $AZ_BATCH_NODE_SHARED_DIR/service'"
+    start = "/bin/sh -c 'echo {} >> $AZ_BATCH_NODE_SHARED_DIR/started; " + second_gate.wait + " > /dev/null 2>&1 & echo $! > $AZ_BATCH_NODE_SHARED_DIR/service'"
     id = make_pool(nodes=1, start_task=sdk.start_task(start.format("old")))
     (node,) = ready_nodes(sdk, id, 1)
     prepares = sdk.job_preparation(
@@ -229,7 +232,7 @@ def test_spec_n6_a_node_starts_anew_with_its_files(sdk, make_pool, make_job, gat
     done = job.run_shell("echo done")
     service = int(sdk.read_node_file(id, node.id, "shared/service"))
     assert os.path.exists(f"/proc/{service}")
-    busy = job.add_shell("test -e $AZ_BATCH_NODE_SHARED_DIR/second || { touch $AZ_BATCH_NODE_SHARED_DIR/second; sleep 300; }")
+    busy = job.add_shell("test -e $AZ_BATCH_NODE_SHARED_DIR/second || { touch $AZ_BATCH_NODE_SHARED_DIR/second; " + second_gate.wait + "; }")
     job.in_state(busy, "running")
     wait_for("the task's mark", lambda: not sdk.is_gone(lambda: sdk.node_file(id, node.id, "shared/second")))
     sdk.patch_pool(id, start_task=sdk.start_task(start.format("new")))
@@ -256,20 +259,24 @@ def test_spec_n6_a_node_starts_anew_with_its_files(sdk, make_pool, make_job, gat
 
 def test_users_cannot_reimage(sdk, pool):
     (node, _) = ready_nodes(sdk, pool, 2)
-    with sdk.refused(409, "OperationNotValidOnNode"):
+    with promise(RIGHTS_ARE_KEPT), sdk.refused(409, "OperationNotValidOnNode"):
         sdk.reimage_node(pool, node.id)
     with sdk.refused(404, "NodeNotFound"):
         sdk.reimage_node(pool, "tvm-0_0-20200101t000000z")
 
 
-def test_spec_e_pr7_a_reimaged_node_is_empty_and_prepared_again(sdk, cluster, make_pool, make_job):
+def test_spec_e_pr7_a_reimaged_node_is_empty_and_prepared_again(own_cluster, gate):
     """By the operator, who always may; then by a user who was allowed to."""
-    id = make_pool(nodes=1, start_task=sdk.start_task("/bin/sh -c 'date +%N > $AZ_BATCH_NODE_SHARED_DIR/started'"))
+    cluster = own_cluster("reimage", workers=1)
+    sdk = sdk_module.load(cluster.start())
+    id = "p"
+    sdk.create_pool(sdk.pool(id, nodes=1, start_task=sdk.start_task("/bin/sh -c 'date +%N > $AZ_BATCH_NODE_SHARED_DIR/started'")))
     (node,) = ready_nodes(sdk, id, 1)
     prepares = sdk.job_preparation(
         "/bin/sh -c 'echo p >> $AZ_BATCH_NODE_SHARED_DIR/prepared'", rerun_on_node_reboot_after_success=False
     )
-    job = make_job(id, job_preparation_task=prepares)
+    sdk.create_job(sdk.job("j", id, job_preparation_task=prepares))
+    job = Job(sdk, "j")
     count = "cat $AZ_BATCH_NODE_SHARED_DIR/prepared"
     assert job.succeeded(job.run_shell(f"touch $AZ_BATCH_NODE_SHARED_DIR/kept; {count}")) == "p\n"
     assert job.succeeded(job.run_shell(count)) == "p\n"
@@ -291,7 +298,7 @@ def test_spec_e_pr7_a_reimaged_node_is_empty_and_prepared_again(sdk, cluster, ma
 
     cluster.lote("node", "allow-reimage", "yes")
     try:
-        busy = job.add("/bin/sleep 300")
+        busy = job.add(gate.wait)
         job.in_state(busy, "running")
         sdk.reimage_node(id, node.id, "terminate")
         failure_of(job.completed(busy), "TaskEnded")

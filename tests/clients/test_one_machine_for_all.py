@@ -8,6 +8,7 @@ import subprocess
 import time
 
 import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from jobs import Job, ready_nodes
 from lote_cluster import Cluster, binary, wait_for
 from sdk import load as load_sdk
@@ -62,7 +63,8 @@ def test_what_stands_in_the_place_of_a_stream(job):
     assert job.succeeded(job.run_shell("echo goes on")) == "goes on\n"
     failures = lambda: json.loads(job.cluster.lote("job", "failures", "j", "--output", "json"))
     told = wait_for("their last words", lambda: (found := failures())["groups"] and found)
-    assert "LOTE_DATA_DIR" in key.read_text() and "LOTE_DATA_DIR" not in json.dumps(told), told
+    with promise(RIGHTS_ARE_KEPT):
+        assert "LOTE_DATA_DIR" in key.read_text() and "LOTE_DATA_DIR" not in json.dumps(told), told
 
 
 def test_half_a_restore_is_no_cluster(job, tmp_path):
@@ -97,6 +99,7 @@ def test_one_task_that_fills_the_disk(members, monkeypatch):
         wait_for("the full node", lambda: members.operate("node", "list", "p")["nodes"][0]["state"] == "unusable")
         # The node may be seen to be full before the task has ended.
         wait_for("the failure", lambda: members.operate("job", "failures", "j")["groups"])
+        # No other task may fail in this time.
         time.sleep(1)
         (group,) = members.operate("job", "failures", "j")["groups"]
         assert (group["count"], group["tasks"]) == (1, ["20"])

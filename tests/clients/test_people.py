@@ -12,32 +12,36 @@ from pathlib import Path
 
 import pytest
 from azure.storage.blob import BlobServiceClient
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.unix_users import new_user_id
 from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
 from typed import typed
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.getuid() != 0, reason="other users are root's to become")]
 
-ANN, BOB = 4711, 4712
 SOCKETS = Path("/run/lote")
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    os.environ["LOTE_TASK_USERS"] = "people"
-    cluster = Cluster("people", workers=1)
+    cluster = Cluster("people", workers=1, variables={"LOTE_TASK_USERS": "people"})
     cluster.home.chmod(0o755)
     try:
         cluster.start()
         cluster.lote("pool", "create", "mine", "--nodes", "1", "--slots", "4", "--wait")
         yield cluster
     finally:
-        del os.environ["LOTE_TASK_USERS"]
         cluster.remove()
 
 
 @pytest.fixture
-def folder():
+def ann() -> int:
+    return new_user_id()
+
+
+@pytest.fixture
+def folder(ann):
     """One that is Ann's alone, as those on the disk of a farm are."""
     home = Path(tempfile.mkdtemp(prefix="lote-ann-"))
     # The program has to be where she may go.
@@ -46,14 +50,14 @@ def folder():
     shutil.copy(binary(), program / "lote")
     (home / "data.txt").write_text("one\ntwo\n")
     for path in (home / "data.txt", home):
-        os.chown(path, ANN, ANN)
+        os.chown(path, ann, ann)
     home.chmod(0o700)
     yield home
     shutil.rmtree(home)
     shutil.rmtree(program)
 
 
-def lote(cluster, folder: Path, user: int, *arguments: str, **options) -> subprocess.CompletedProcess:
+def lote(cluster, folder: Path, user: int, *arguments: str, groups=(), **options) -> subprocess.CompletedProcess:
     settings = (cluster.data_dir / "lote.env").read_text()
     environment = {"PATH": os.environ["PATH"], "HOME": str(folder)}
     for line in settings.splitlines():
@@ -67,7 +71,7 @@ def lote(cluster, folder: Path, user: int, *arguments: str, **options) -> subpro
         env=environment,
         user=user,
         group=user,
-        extra_groups=[27, 4712],
+        extra_groups=[27, *groups],
         capture_output=True,
         text=True,
         timeout=60,
@@ -76,33 +80,37 @@ def lote(cluster, folder: Path, user: int, *arguments: str, **options) -> subpro
     )
 
 
-def test_who_submits_is_who_runs(cluster, folder):
-    ran = lote(cluster, folder, ANN, "run", "--here", "--", "sh", "-c", "id; wc -l < data.txt | tee result.txt")
+def test_who_submits_is_who_runs(cluster, folder, ann):
+    team = new_user_id()
+    count = ["sh", "-c", "id; wc -l < data.txt | tee result.txt"]
+    ran = lote(cluster, folder, ann, "run", "--here", "--", *count, groups=[team])
     assert ran.returncode == 0, ran.stderr
     # Groups of the system are the machine's to give, and its list has her in none.
     groups = [group.split("(")[0] for group in ran.stdout.split("groups=")[1].split()[0].split(",")]
-    assert f"uid={ANN}" in ran.stdout and "4712" in groups and "27" not in groups, ran.stdout
+    with promise(RIGHTS_ARE_KEPT):
+        assert f"uid={ann}" in ran.stdout and str(team) in groups and "27" not in groups, ran.stdout
     result = folder / "result.txt"
-    assert (result.read_text().strip(), result.stat().st_uid) == ("2", ANN)
-    bound = lote(cluster, folder, ANN, "run", "--here", "--", "grep", "NoNewPrivs", "/proc/self/status")
-    assert bound.stdout.split() == ["NoNewPrivs:", "1"], "no set-user-ID program makes her task root"
+    assert (result.read_text().strip(), result.stat().st_uid) == ("2", ann)
+    bound = lote(cluster, folder, ann, "run", "--here", "--", "grep", "NoNewPrivs", "/proc/self/status")
+    with promise(RIGHTS_ARE_KEPT):
+        assert bound.stdout.split() == ["NoNewPrivs:", "1"], "no set-user-ID program makes her task root"
     # By standard input, for each number, and with variables: none of it goes by files that others could change.
     script = "#!/usr/bin/env python3\nimport os\nprint(os.getuid(), os.environ['A'], 'LOTE_TEXT' in os.environ)\n"
-    assert lote(cluster, folder, ANN, "run", "--here", "--env", "A=b", input=script).stdout == f"{ANN} b False\n"
+    assert lote(cluster, folder, ann, "run", "--here", "--env", "A=b", input=script).stdout == f"{ann} b False\n"
     many = ["job", "submit", "--here", "--id", "many", "--array", "1-300", "--wait"]
-    done = lote(cluster, folder, ANN, *many, "--", "sh", "-c", "touch $LOTE_ARRAY_INDEX")
+    done = lote(cluster, folder, ann, *many, "--", "sh", "-c", "touch $LOTE_ARRAY_INDEX")
     assert "300 succeeded" in done.stdout, done.stderr
-    assert {path.stat().st_uid for path in folder.glob("[0-9]*")} == {ANN}
+    assert {path.stat().st_uid for path in folder.glob("[0-9]*")} == {ann}
 
 
-def test_files_go_along_and_nobody_changes_them_on_the_way(cluster, folder):
+def test_files_go_along_and_nobody_changes_them_on_the_way(cluster, folder, ann):
     (folder / "sent.txt").write_text("mine\n")
     show = ["--", "sh", "-c", 'id -u; cat "$AZ_BATCH_TASK_WORKING_DIR/sent.txt"']
-    sent = lote(cluster, folder, ANN, "run", "--here", "--file", "sent.txt", *show)
-    assert sent.stdout == f"{ANN}\nmine\n", sent.stderr
+    sent = lote(cluster, folder, ann, "run", "--here", "--file", "sent.txt", *show)
+    assert sent.stdout == f"{ann}\nmine\n", sent.stderr
     # This one waits for its pool, and another holder of the key uses the time.
     submit = ["job", "submit", "--here", "--id", "changed", "--pool", "later", "--file", "sent.txt"]
-    assert lote(cluster, folder, ANN, *submit, *show).returncode == 0
+    assert lote(cluster, folder, ann, *submit, *show).returncode == 0
     job = RawBatch(cluster.endpoints).send("GET", "/jobs/changed").json()
     (container,) = [item["value"] for item in job["metadata"] if item["name"] == "lote-files"]
     storage = BlobServiceClient.from_connection_string(cluster.endpoints.connection_string)
@@ -110,33 +118,36 @@ def test_files_go_along_and_nobody_changes_them_on_the_way(cluster, folder):
     cluster.lote("pool", "create", "later", "--nodes", "1")
     task = lambda: RawBatch(cluster.endpoints).send("GET", "/jobs/changed/tasks/1").json()
     ended = wait_for("the task", lambda: (one := task())["state"] == "completed" and one, timeout=60)
-    assert ended["executionInfo"]["exitCode"] == 126
+    with promise(RIGHTS_ARE_KEPT):
+        assert ended["executionInfo"]["exitCode"] == 126
     said = RawBatch(cluster.endpoints).send("GET", "/jobs/changed/tasks/1/files/stderr.txt")
     assert b"changed on their way" in said.body
     cluster.lote("pool", "delete", "later")
     wait_for("its end", lambda: RawBatch(cluster.endpoints).send("GET", "/pools/later").status == 404)
 
 
-def test_without_here_it_is_a_user_of_the_pool(cluster, tmp_path):
+def test_without_here_it_is_a_user_of_the_pool(cluster, tmp_path, ann):
     code, said, complained = typed(cluster.data_dir, tmp_path)("run", "--", "id", "-u")
-    assert code == 0 and int(said) not in (0, ANN), complained
+    assert code == 0 and int(said) not in (0, ann), complained
 
 
-def test_what_others_wrote_runs_as_who_retries_only_on_demand(cluster, folder):
+def test_what_others_wrote_runs_as_who_retries_only_on_demand(cluster, folder, ann):
     """Whoever has the account's key can lay out a job and have it fail."""
+    bob = new_user_id()
     folder.chmod(0o755)
     run = ["run", "--here", "--id", "theirs", "--", "sh", "-c", "id -u; exit 1"]
-    assert lote(cluster, folder, ANN, *run).returncode == 1
+    assert lote(cluster, folder, ann, *run).returncode == 1
     retry = ["job", "retry", "theirs", "--wait"]
-    asked = lote(cluster, folder, BOB, *retry)
-    assert asked.returncode == 1 and "id -u; exit 1" in asked.stderr and "--as-me" in asked.stderr
-    assert "theirs-retry" not in cluster.lote("job", "list")
-    for number, (user, more) in enumerate([(BOB, ["--as-me"]), (ANN, [])], 1):
+    asked = lote(cluster, folder, bob, *retry)
+    with promise(RIGHTS_ARE_KEPT):
+        assert asked.returncode == 1 and "id -u; exit 1" in asked.stderr and "--as-me" in asked.stderr
+        assert "theirs-retry" not in cluster.lote("job", "list")
+    for number, (user, more) in enumerate([(bob, ["--as-me"]), (ann, [])], 1):
         lote(cluster, folder, user, *retry, *more)
         assert cluster.lote("job", "cat", f"theirs-retry-{number}") == f"{user}\n"
 
 
-def test_nobody_is_believed_who_only_says_who_they_are(cluster, folder):
+def test_nobody_is_believed_who_only_says_who_they_are(cluster, folder, ann):
     """A voucher is good for the request and the person that it was given for."""
     batch = RawBatch(cluster.endpoints)
     peers = [host["peer"] for host in json.loads(cluster.lote("status", "--output", "json"))["hosts"]]
@@ -148,10 +159,11 @@ def test_nobody_is_believed_who_only_says_who_they_are(cluster, folder):
         given = json.loads(b"".join(iter(lambda: stream.recv(65536), b"")))
     assert given["person"]["user"] == 0, "we are root here, whom nothing runs as"
     request = "vouched\n" + json.dumps({"value": [{"id": "1", "commandLine": "id -u"}]})
-    ann = {**given["person"], "user": ANN, "name": "ann"}
-    for voucher in (given, {**given, "person": ann}):
+    forged = {**given["person"], "user": ann, "name": "ann"}
+    for voucher in (given, {**given, "person": forged}):
         refused = batch.send("POST", "/lote/jobs/vouched/vouched", body={"request": request, "voucher": voucher})
-        assert refused.status == 403 and b"not signed" in refused.body
+        with promise(RIGHTS_ARE_KEPT):
+            assert refused.status == 403 and b"not signed" in refused.body
     # A name in a request is that of an account of the pool.
     named = {"id": "2", "commandLine": "id -u", "userIdentity": {"username": "ann"}}
     batch.send("POST", "/jobs/vouched/tasks", body=named).expect(201)
@@ -160,19 +172,18 @@ def test_nobody_is_believed_who_only_says_who_they_are(cluster, folder):
     assert "no user account `ann`" in group["said"]
 
 
-def test_a_worker_of_somebody_else_is_named(folder):
+def test_a_worker_of_somebody_else_is_named(folder, ann):
     """Whoever types `--here` means themselves, and not whose worker it is."""
-    environment = {key: value for key, value in os.environ.items() if key != "LOTE_TASK_USERS"}
     data = folder / "own"
     up = [str(folder.with_name(folder.name + "-bin") / "lote"), "up", "--data-dir", str(data)]
     ports = ["--batch-port=0", "--blob-port=0", "--ready-file", str(folder / "ready"), "--workers=1"]
-    process = subprocess.Popen([*up, *ports], user=ANN, group=ANN, extra_groups=[], env=environment, cwd=folder)
+    process = subprocess.Popen([*up, *ports], user=ann, group=ann, extra_groups=[], cwd=folder)
     try:
         wait_for("the cluster", (folder / "ready").exists)
         lote = typed(data, folder)
         assert lote("pool", "create", "mine", "--nodes", "1", "--wait")[0] == 0
         code, _, complained = lote("run", "--here", "--", "true")
-        assert code == 1 and f"run tasks as {ANN}, not as you" in complained
+        assert code == 1 and f"run tasks as {ann}, not as you" in complained
     finally:
         process.terminate()
         process.wait()

@@ -29,7 +29,7 @@ def batch():
         cluster.remove()
 
 
-def test_spec_j_s2_a_willing_job_gives_way(batch, gate):
+def test_spec_j_s2_a_willing_job_gives_way(batch, gate, second_gate):
     for job, more in {"low": {"allowTaskPreemption": True}, "high": {"priority": 100}}.items():
         batch.send("POST", "/jobs", body={"id": job, "poolInfo": {"poolId": "p"}, **more}).expect(201)
 
@@ -46,7 +46,7 @@ def test_spec_j_s2_a_willing_job_gives_way(batch, gate):
     # Taken first, as the task may start before the answer is here.
     begun = time.monotonic()
     # It ends by itself the second time.
-    add("low", "long", "/bin/sh -c 'test -e $AZ_BATCH_NODE_SHARED_DIR/second && exit 0; touch $AZ_BATCH_NODE_SHARED_DIR/second; sleep 300'")
+    add("low", "long", f"/bin/sh -c 'test -e $AZ_BATCH_NODE_SHARED_DIR/second && exit 0; touch $AZ_BATCH_NODE_SHARED_DIR/second; {second_gate.wait}'")
     in_state("low", "long", "running", 60)
     started = time.monotonic()
     add("high", "urgent", shell(gate.wait))
@@ -62,21 +62,21 @@ def test_spec_j_s2_a_willing_job_gives_way(batch, gate):
     assert (ended["result"], ended["retryCount"], ended["requeueCount"]) == ("success", 0, 1), ended
 
 
-def test_spec_n10_a_low_priority_node_gives_way_and_comes_back(members):
+def test_spec_n10_a_low_priority_node_gives_way_and_comes_back(members, gate):
     sdk = sdk_module.load(members.found())
     members.worker("w1", "--join", members.token())
     sdk.create_pool(sdk.pool("spare", nodes=0, target_low_priority_nodes=4, slots=1))
     before = {node.id for node in ready_nodes(sdk, "spare", 4)}
     sdk.create_job(sdk.job("long", "spare"))
     job = Job(sdk, "long")
-    tasks = [job.add_shell("test -e $AZ_BATCH_NODE_SHARED_DIR/mark || sleep 600") for _ in range(4)]
+    tasks = [job.add_shell(f"test -e $AZ_BATCH_NODE_SHARED_DIR/mark || {gate.wait}") for _ in range(4)]
     wait_for("all of them to run", lambda: sdk.task_counts("long").task_counts.running == 4, 30)
 
     sdk.create_pool(sdk.pool("urgent", nodes=1, slots=1))
     ready_nodes(sdk, "urgent", 1)
-    (gone,) = [node for node in sdk.list_nodes("spare") if node.state == "preempted"]
+    (gone,) = wait_for("a preempted node", lambda: [node for node in sdk.list_nodes("spare") if node.state == "preempted"])
     assert gone.id in before and gone.is_dedicated is False
-    (waits,) = [task for task in map(job.task, tasks) if task.state == "active"]
+    (waits,) = wait_for("its task to wait", lambda: [task for task in map(job.task, tasks) if task.state == "active"])
     assert not waits.execution_info or not waits.execution_info.requeue_count, "nobody asked for it"
     pool = sdk.get_pool("spare")
     current = pool.current_low_priority_nodes

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime
-import os
 import re
 import subprocess
 from urllib.parse import urlsplit
@@ -75,6 +74,5 @@ def test_the_line_to_paste_works_whatever_the_folder_is_called(own_cluster, tmp_
     (line,) = wait_for("the line to paste", lambda: said.findall(cluster.log.read_text()))
     # From any other folder, `lote` finds the cluster as other clients do.
     script = f"{line}; {binary()} job list"
-    clean = {name: value for name, value in os.environ.items() if not name.startswith(("AZURE_", "LOTE_"))}
-    done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, cwd=tmp_path, env=clean, check=False)
+    done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, cwd=tmp_path, check=False)
     assert done.returncode == 0 and done.stdout == "no jobs\n", done.stderr

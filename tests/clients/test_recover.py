@@ -7,6 +7,7 @@ import signal
 import pytest
 
 import sdk as sdk_module
+from harness.promises import NOTHING_IS_LOST, promise
 from jobs import Job, ready_nodes
 from lote_cluster import Cluster, wait_for
 from test_up import run
@@ -54,6 +55,9 @@ def test_the_last_of_three_coordinators_goes_on_alone_and_grows_again(members):
     assert (made["member"], made["unchanged"], made["flaws"]) == (4, False, [])
     # Its old port: there the worker looks for it.
     sdk = sdk_module.load(members.coordinator("c3"))
+    wait_for("c3 to lead", lambda: members.operate("status", at="c3")["leadership"]["isOurs"], 60)
+    with promise(NOTHING_IS_LOST):
+        assert [task.state for task in sdk.list_tasks("j")] == ["completed"] * 4
     assert numbers(members, "c3") == {"c3": 4}, "the state names no dead coordinator, and the number that Raft has"
     status = members.operate("status", at="c3")
     assert (status["replica"]["member"], status["leadership"]["isOurs"]) == (4, True)
@@ -136,6 +140,8 @@ def test_an_embedded_cluster_is_recovered_and_restored_with_its_workers(folders,
     said_as_json("restore", str(tmp_path / "backup"), "--data-dir", str(second.data_dir))
     sdk = sdk_module.load(second.start())
     assert coordinators(second) == [2]
+    with promise(NOTHING_IS_LOST):
+        assert [task.state for task in sdk.list_tasks("j")] == ["completed"] * 4
     ready_nodes(sdk, "p", 2)
     runs_tasks(sdk)
     listed = said_as_json("host", "list", "--data-dir", str(second.data_dir))["members"]

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-from pathlib import Path
 
 import pytest
 from lote_cluster import Cluster, wait_for
@@ -12,17 +10,16 @@ from typed import typed
 
 pytestmark = pytest.mark.once
 
-# Takes so many MiB, at some speed, and stays for a while, or until the file UNTIL is there.
+# Takes so many MiB, at some speed, and keeps them until the gate opens whose lock is named by GATE.
 TAKE = """
-import os, sys, time
+import fcntl, os, sys, time
 taken = []
 for _ in range(int(sys.argv[1])):
     taken.append(b"1" * (1 << 20))
     time.sleep(0.001)
 print("has", len(taken), flush=True)
-time.sleep(float(sys.argv[2]))
-while "UNTIL" in os.environ and not os.path.exists(os.environ["UNTIL"]):
-    time.sleep(0.05)
+if "GATE" in os.environ:
+    fcntl.flock(open(os.environ["GATE"]), fcntl.LOCK_SH)
 """
 # Four processes that use the same memory, as those of a pool of workers do.
 SHARE = """
@@ -36,14 +33,12 @@ print(taken.count(b"1") >> 20)
 
 @pytest.fixture(scope="module")
 def own():
-    cluster = Cluster("resources", workers=2)
-    os.environ["LOTE_GPUS"] = "2"
+    cluster = Cluster("resources", workers=2, variables={"LOTE_GPUS": "2"})
     try:
         cluster.start()
         cluster.lote("pool", "create", "mine", "--nodes", "2", "--slots", "4", "--wait")
         yield cluster
     finally:
-        del os.environ["LOTE_GPUS"]
         cluster.remove()
 
 
@@ -62,7 +57,7 @@ def test_who_is_over_its_memory_ends_alone_and_says_so(lote, tmp_path, gate):
     (tmp_path / "sizes").write_text("20\n400\n")
     ask = ["--id", "eats", "--memory", "100M", "--file", "take.py", "--each", "sizes"]
     # Memory is measured now and then, so both stay until the large one is found.
-    assert lote("job", "submit", *ask, "--env", f"UNTIL={gate.path}", "--", "python3", "take.py", "{}", "0")[0] == 0
+    assert lote("job", "submit", *ask, "--env", f"GATE={gate.path}", "--", "python3", "take.py", "{}")[0] == 0
     wait_for("the end of the large one", lambda: tasks_of_state(lote, "eats", "completed"), 60)
     gate.open()
     code, said, _ = lote("job", "wait", "eats")
@@ -71,10 +66,11 @@ def test_who_is_over_its_memory_ends_alone_and_says_so(lote, tmp_path, gate):
     assert tasks_of(lote, "eats")["1"]["executionInfo"]["exitCode"] == 0
 
 
-def test_run_names_the_limit_that_ended_its_command(lote):
-    code, _, complained = lote("run", "--memory", "100M", "--file", "take.py", "--", "python3", "take.py", "400", "60")
+def test_run_names_the_limit_that_ended_its_command(lote, gate):
+    ask = ["--memory", "100M", "--file", "take.py", "--env", f"GATE={gate.path}"]
+    code, _, complained = lote("run", *ask, "--", "python3", "take.py", "400")
     assert code == 137 and "over its 100 MiB of memory" in complained
-    code, _, complained = lote("run", "--time-limit", "1s", "--", "sleep", "60")
+    code, _, complained = lote("run", "--time-limit", "1s", "--", *gate.words)
     assert code == 143 and "maximum execution time" in complained
     code, _, complained = lote("run", "--", "false")
     assert code == 1 and "exit code" not in complained
@@ -83,7 +79,7 @@ def test_run_names_the_limit_that_ended_its_command(lote):
 def test_it_begins_anew_with_more_if_that_is_wanted(lote, gate):
     ask = ["--id", "grows", "--memory", "100M", "--retry-memory", "x2", "--file", "take.py"]
     # Memory is measured now and then, so an attempt that ends at once may never be found over its limit.
-    assert lote("job", "submit", *ask, "--env", f"UNTIL={gate.path}", "--", "python3", "take.py", "300", "0")[0] == 0
+    assert lote("job", "submit", *ask, "--env", f"GATE={gate.path}", "--", "python3", "take.py", "300")[0] == 0
     wait_for("the third attempt", lambda: "over its 200 MiB" in lote("inspect", "task", "grows", "1")[1], 60)
     gate.open()
     assert lote("job", "wait", "grows")[0] == 0
@@ -97,10 +93,14 @@ def test_memory_that_processes_share_counts_once(lote):
     assert (code, set(said.split())) == (0, {"60"}), complained
 
 
-def test_cores_gpus_and_numbers_are_nobody_elses(lote, tmp_path):
-    show = 'echo "$LOTE_SLOT $CUDA_VISIBLE_DEVICES $(nproc) $(date +%s%N)"; sleep 0.3; date +%s%N'
+def test_cores_gpus_and_numbers_are_nobody_elses(lote, gate):
+    show = f'echo "$LOTE_SLOT $CUDA_VISIBLE_DEVICES $(nproc) $(date +%s%N)"; {gate.wait}; sleep 0.3; date +%s%N'
     ask = ["--id", "gpus", "--gpus", "1", "--cores", "1", "--array", "1-6"]
-    assert lote("job", "submit", *ask, "--wait", "--", "sh", "-c", show)[0] == 0
+    assert lote("job", "submit", *ask, "--", "sh", "-c", show)[0] == 0
+    # Tasks that happen to run one after the other could all get the same GPU.
+    wait_for("two tasks at once", lambda: len(gate.waiting()) >= 2)
+    gate.open()
+    assert lote("job", "wait", "gpus")[0] == 0
     seen = []
     for task in "123456":
         first, last = lote("job", "cat", "gpus", task)[1].splitlines()
@@ -121,9 +121,6 @@ def test_a_limit_holds_for_all_jobs(lote, tmp_path):
     there = tmp_path / "there"
     there.mkdir()
     there.chmod(0o777)
-    for folder in [tmp_path, *tmp_path.parents]:
-        if folder != Path("/") and folder.stat().st_uid == os.getuid():
-            folder.chmod(folder.stat().st_mode | 0o011)
     command = ["--needs", "arnold", "--array", "1-6", "--", "sh", "-c", render, "-", str(there)]
     for job in ("one", "two"):
         assert lote("job", "submit", "--id", job, *command)[0] == 0
@@ -162,30 +159,29 @@ def test_pools_can_be_for_where_people_stand(own, tmp_path):
     assert lote("run", "--pool", "stand", "--", "pwd")[1] == f"{tmp_path}\n"
     (tmp_path / "sent").touch()
     assert lote("run", "--pool", "stand", "--file", "sent", "--", "ls")[1] == "sent\n", "what is sent runs elsewhere"
-    hosts = json.loads(lote("host", "list", "--output", "json")[1])["members"]
-    assert all("2 GPUs" in host["free"] for host in hosts if host["role"] == "worker")
+    hosts = lambda: json.loads(lote("host", "list", "--output", "json")[1])["members"]
+    wait_for("free GPUs", lambda: all("2 GPUs" in host["free"] for host in hosts() if host["role"] == "worker"))
     assert lote("pool", "delete", "stand")[0] == 0
+    # The other tests name no pool, so theirs has to be the only one.
+    wait_for("the end of the pool", lambda: "stand " not in own.lote("pool", "list"))
 
 
-def test_two_thousand_frames(own, tmp_path):
+def test_two_thousand_frames(own, tmp_path, gate):
     """Some fail, one hangs, one is too large: found, explained and run again by a command each."""
     scene = tmp_path / "my scene"
     scene.mkdir()
     lote = typed(own.data_dir, scene)
-    for folder in [scene, *scene.parents]:
-        if folder != Path("/") and folder.stat().st_uid == os.getuid():
-            folder.chmod(folder.stat().st_mode | 0o055)
     out = scene / "out put"
     out.mkdir()
     out.chmod(0o777)
     (scene / "take.py").write_text(TAKE)
     (scene / "render.sh").write_text(
-        """#!/bin/sh
+        f"""#!/bin/sh
 case $1 in
-  *0250) test -e brick.png || { echo "frame $1: no brick.png" >&2; exit 1; } ;;
-  0500) test -e fast || sleep 7774 ;;
+  *0250) test -e brick.png || {{ echo "frame $1: no brick.png" >&2; exit 1; }} ;;
+  0500) test -e fast || {gate.wait} ;;
   # Memory is measured now and then, so the first attempt stays until it is found.
-  1000) stay=60; test -z "$LOTE_RESTARTS" || stay=0; python3 take.py 150 $stay || exit 1 ;;
+  1000) test -n "$LOTE_RESTARTS" || export GATE={gate.path}; python3 take.py 150 || exit 1 ;;
 esac
 echo "$1" > "out put/$1.exr"
 """

@@ -17,6 +17,7 @@ import pytest
 import sdk as sdk_module
 from blobs import Blobs
 from conftest import new_id
+from harness.promises import NOTHING_IS_LOST, NOTHING_RUNS_TWICE, promise
 from jobs import Job, ready_nodes
 from lote_cluster import free_ports, wait_for
 
@@ -165,13 +166,14 @@ def kill_and_go_on(cluster, directory, round):
     assert set(acknowledged_before) <= set(adder.acknowledged)
 
     # Nothing that was acknowledged is missing, and what was completed stays so.
-    found = states(client, job)
-    assert set(found) == {f"t{n:04}" for n in range(TASKS)}
-    for id, task in done_before.items():
-        assert found[id].state == "completed", f"{id} was completed before the kill and is {found[id].state}"
-        assert found[id].execution_info.end_time == task.execution_info.end_time
-    assert store.download_blob("before").readall() == b"written before the kill"
-    assert store.download_blob("last").readall() == b"written at the last moment"
+    with promise(NOTHING_IS_LOST):
+        found = states(client, job)
+        assert set(found) == {f"t{n:04}" for n in range(TASKS)}
+        for id, task in done_before.items():
+            assert found[id].state == "completed", f"{id} was completed before the kill and is {found[id].state}"
+            assert found[id].execution_info.end_time == task.execution_info.end_time
+        assert store.download_blob("before").readall() == b"written before the kill"
+        assert store.download_blob("last").readall() == b"written at the last moment"
 
     Job(client, job).all_completed(TASKS, timeout=240)
     final = states(client, job)
@@ -185,9 +187,10 @@ def kill_and_go_on(cluster, directory, round):
     written = Log(log)
     assert set(written.starts) == set(final)
     assert all(written.ends[id] for id in final), "a task is called completed that never ended"
-    written.check_no_overlap()
-    for id in done_before:
-        assert len(written.starts[id]) == starts_before[id], f"{id} ran again after it was completed"
+    with promise(NOTHING_RUNS_TWICE):
+        written.check_no_overlap()
+        for id in done_before:
+            assert len(written.starts[id]) == starts_before[id], f"{id} ran again after it was completed"
     assert len(written.boots) == 1
     print(
         f"round {round} of {ROUNDS}, seed {seed}: killed after {len(done_before)} completed and "
@@ -202,7 +205,7 @@ def kill_and_go_on(cluster, directory, round):
 
 
 @pytest.mark.once
-def test_an_orderly_stop_ends_tasks_and_the_next_start_runs_them_again(own_cluster, tmp_path):
+def test_an_orderly_stop_ends_tasks_and_the_next_start_runs_them_again(own_cluster, tmp_path, gate):
     """Stopping is no fault of the task: it is not counted as a retry."""
     cluster = own_cluster("stop", ports=free_ports())
     cluster.start()
@@ -213,14 +216,13 @@ def test_an_orderly_stop_ends_tasks_and_the_next_start_runs_them_again(own_clust
     job = Job(client, id)
     job.add("/bin/echo done", id="done")
     job.completed("done")
-    gate = tmp_path / "gate"
-    job.add_shell(f"echo x >> {tmp_path}/runs; while [ ! -e {gate} ]; do sleep 0.05; done; echo end", id="long")
+    job.add_shell(f"echo x >> {tmp_path}/runs; {gate.wait}; echo end", id="long")
     job.in_state("long", "running")
-    wait_for("the first run", lambda: (tmp_path / "runs").exists())
+    wait_for("the first run", gate.waiting)
     before = client.get_task(id, "done")
     cluster.stop()  # it also looks that no process is left
 
-    gate.touch()
+    gate.open()
     cluster.start()
     client = sdk_module.load(cluster.endpoints)
     job = Job(client, id)
@@ -229,15 +231,16 @@ def test_an_orderly_stop_ends_tasks_and_the_next_start_runs_them_again(own_clust
     assert job.succeeded(task) == "end\n"
     assert task.execution_info.retry_count == 0
     assert (tmp_path / "runs").read_text() == "x\nx\n"
-    after = client.get_task(id, "done")
-    assert after.execution_info.end_time == before.execution_info.end_time
-    assert client.etag(after) == client.etag(before)
+    with promise(NOTHING_IS_LOST):
+        after = client.get_task(id, "done")
+        assert after.execution_info.end_time == before.execution_info.end_time
+        assert client.etag(after) == client.etag(before)
     assert job.stdout("done") == "done\n"
     cluster.stop()
 
 
 @pytest.mark.once
-def test_tasks_run_on_while_the_service_is_away(own_cluster, tmp_path):
+def test_tasks_run_on_while_the_service_is_away(own_cluster, tmp_path, gate):
     """A killed `lote up` finds its running tasks again; they are neither ended nor started a second time."""
     cluster = own_cluster("away", ports=free_ports())
     cluster.start()
@@ -246,8 +249,7 @@ def test_tasks_run_on_while_the_service_is_away(own_cluster, tmp_path):
     client.create_pool(client.pool(pool, nodes=1))
     client.create_job(client.job(id, pool))
     job = Job(client, id)
-    gate = tmp_path / "gate"
-    script = f"echo $$ >> {tmp_path}/pids; while [ ! -e {gate} ]; do sleep 0.05; done; echo end"
+    script = f"echo $$ >> {tmp_path}/pids; {gate.wait}; echo end"
     job.add_shell(script, id="long")
     job.in_state("long", "running")
     pid = wait_for("the process", lambda: (tmp_path / "pids").exists() and (tmp_path / "pids").read_text().strip())
@@ -257,8 +259,11 @@ def test_tasks_run_on_while_the_service_is_away(own_cluster, tmp_path):
     cluster.start()
     client = sdk_module.load(cluster.endpoints)
     job = Job(client, id)
-    assert job.in_state("long", "running").execution_info.requeue_count == 0
-    gate.touch()
+    task = job.in_state("long", "running")
+    with promise(NOTHING_RUNS_TWICE):
+        assert task.execution_info.requeue_count == 0
+    gate.open()
     assert job.succeeded(job.completed("long")) == "end\n"
-    assert (tmp_path / "pids").read_text() == f"{pid}\n"
+    with promise(NOTHING_RUNS_TWICE):
+        assert (tmp_path / "pids").read_text() == f"{pid}\n"
     cluster.stop()

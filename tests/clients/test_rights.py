@@ -13,7 +13,9 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from lote_cluster import binary, wait_for
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.unix_users import new_user_id
+from lote_cluster import Cluster, binary, wait_for
 from raw import Answer, RawBatch
 
 pytestmark = pytest.mark.once
@@ -24,6 +26,7 @@ class Person:
 
     def __init__(self, cluster, folder: Path, name: str, user: int):
         self.raw, self.folder = RawBatch(cluster.endpoints), folder / name
+        self.user = user
         (self.folder / "config").mkdir(parents=True)
         made = self.raw.send("POST", "/lote/logins", body={"person": name, "user": user, "seconds": 3600}).expect(200)
         self.token = made.json()["token"]
@@ -34,13 +37,12 @@ class Person:
         assert code == 0, complaint
 
     def __call__(self, *arguments: str, given: str = "") -> tuple[int, str, str]:
-        kept = {name: value for name, value in os.environ.items() if not name.startswith(("LOTE_", "AZURE_"))}
         at = {"HOME": str(self.folder), "XDG_CONFIG_HOME": str(self.folder / "config")}
         command = [str(binary()), *arguments]
         done = subprocess.run(
             command,
             cwd=self.folder,
-            env=kept | at,
+            env=os.environ | at,
             input=given,
             capture_output=True,
             text=True,
@@ -59,17 +61,20 @@ class Person:
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory):
-    """A cluster with a pool, and two people."""
-    from lote_cluster import Cluster
-
-    cluster, folder = Cluster("rights", workers=1), tmp_path_factory.mktemp("rights")
+def with_a_pool():
+    cluster = Cluster("rights", workers=1)
     try:
         cluster.start()
         cluster.lote("pool", "create", "p", "--nodes", "1", "--wait")
-        yield cluster, Person(cluster, folder, "anna", 5001), Person(cluster, folder, "ben", 5002)
+        yield cluster
     finally:
         cluster.remove()
+
+
+@pytest.fixture
+def shared(with_a_pool, tmp_path):
+    """A cluster with a pool, and two people who are new to it."""
+    return with_a_pool, *(Person(with_a_pool, tmp_path, name, new_user_id()) for name in ("anna", "ben"))
 
 
 def job(person, name: str, **members) -> None:
@@ -111,25 +116,29 @@ def test_each_cell_by_rest(shared):
         (in_list,) = person.send("GET", f"/jobs/{name}/tasks").json()["value"]
         for one in (shown, listed):
             assert (one["owner"], one["executionInfo"]["poolId"]) == (owner, "p")
-            assert ("secret" in json.dumps(one)) == may_read, one
+            with promise(RIGHTS_ARE_KEPT):
+                assert ("secret" in json.dumps(one)) == may_read, one
         for one in (task, in_list):
             assert one["state"] == "completed"
-            assert ("secret" in json.dumps(one)) == may_read, one
+            with promise(RIGHTS_ARE_KEPT):
+                assert ("secret" in json.dumps(one)) == may_read, one
         assert person.send("GET", f"/jobs/{name}/taskcounts").expect(200).json()["taskCounts"]["succeeded"] == 1
-        assert person.send("GET", f"/lote/jobs/{name}/failures").status == (200 if may_read else 403)
-        for path in READS:
-            answer = person.send("GET", f"/jobs/{name}{path}")
-            assert answer.status == (200 if may_read else 403), path
-            if not may_read:
-                assert "belongs to `anna`" in answer.message and "lote job set hers --share true" in answer.message
+        with promise(RIGHTS_ARE_KEPT):
+            assert person.send("GET", f"/lote/jobs/{name}/failures").status == (200 if may_read else 403)
+            for path in READS:
+                answer = person.send("GET", f"/jobs/{name}{path}")
+                assert answer.status == (200 if may_read else 403), path
+                if not may_read:
+                    assert "belongs to `anna`" in answer.message and "lote job set hers --share true" in answer.message
 
     # Only the owner and operators change it; a program with a token of the account does not.
     made = operator.send("POST", "/lote/access", body={"name": "ci", "rights": "all", "days": 1}).expect(200).json()
     ci = {"Authorization": f"Bearer {made['token']}"}
-    for method, path, body in CHANGES:
-        refused = anna.send(method, f"/jobs/his{path}", body).expect(403, "InsufficientAccountPermissions")
-        assert "belongs to `ben`" in refused.message
-        assert operator.send(method, f"/jobs/his{path}", body=body, headers=ci, sign=False).status == 403, path
+    with promise(RIGHTS_ARE_KEPT):
+        for method, path, body in CHANGES:
+            refused = anna.send(method, f"/jobs/his{path}", body).expect(403, "InsufficientAccountPermissions")
+            assert "belongs to `ben`" in refused.message
+            assert operator.send(method, f"/jobs/his{path}", body=body, headers=ci, sign=False).status == 403, path
     assert operator.send("GET", "/jobs/his/tasks/t/files/stdout.txt", headers=ci, sign=False).status == 200
     for method, path, body in CHANGES:
         assert ben.send(method, f"/jobs/his{path}", body).status < 300, path
@@ -137,7 +146,8 @@ def test_each_cell_by_rest(shared):
 
     # No one can give a job to another person.
     named = {"id": "other", "poolInfo": {"poolId": "p"}, "owner": "ben"}
-    assert anna.send("POST", "/jobs", named).status == 400
+    with promise(RIGHTS_ARE_KEPT):
+        assert anna.send("POST", "/jobs", named).status == 400
 
 
 def test_only_operators_run_the_cluster(shared):
@@ -153,13 +163,15 @@ def test_only_operators_run_the_cluster(shared):
         ("GET", f"/pools/p/nodes/{node}/files", None),
         ("POST", "/jobs", urgent),
     ]
-    for method, path, body in refused:
-        answer = anna.send(method, path, body).expect(403, "InsufficientAccountPermissions")
-        assert "are for operators" in answer.message
-    for page in ("members", "accounts", "access", "account/keys", "backup/snapshot"):
-        assert anna.send("GET", f"/lote/{page}").status == 403, page
+    with promise(RIGHTS_ARE_KEPT):
+        for method, path, body in refused:
+            answer = anna.send(method, path, body).expect(403, "InsufficientAccountPermissions")
+            assert "are for operators" in answer.message
+        for page in ("members", "accounts", "access", "account/keys", "backup/snapshot"):
+            assert anna.send("GET", f"/lote/{page}").status == 403, page
     anna.send("POST", "/jobs", {**urgent, "priority": -5}).expect(201)
-    assert anna.send("PATCH", "/jobs/urgent", {"priority": 1}).status == 403
+    with promise(RIGHTS_ARE_KEPT):
+        assert anna.send("PATCH", "/jobs/urgent", {"priority": 1}).status == 403
     operator.send("PATCH", "/jobs/urgent", body={"priority": 7}).expect(200)
     # What an operator has allowed may be sent back as it was read.
     anna.send("PATCH", "/jobs/urgent", {"priority": 7}).expect(200)
@@ -174,7 +186,8 @@ def test_a_schedule_makes_jobs_for_its_owner(shared):
     anna.send("POST", "/jobschedules", plan).expect(201)
     jobs = wait_for("a job", lambda: anna.send("GET", "/jobschedules/nightly/jobs").json()["value"])
     assert jobs[0]["owner"] == "anna"
-    assert ben.send("POST", "/jobschedules/nightly/disable").status == 403
+    with promise(RIGHTS_ARE_KEPT):
+        assert ben.send("POST", "/jobschedules/nightly/disable").status == 403
     anna.send("PATCH", "/jobschedules/nightly", {"jobSpecification": plan["jobSpecification"]}).expect(200)
     assert anna.send("GET", "/jobschedules/nightly").json()["jobSpecification"]["owner"] == "anna"
     anna.send("DELETE", "/jobschedules/nightly").expect(202)
@@ -191,12 +204,14 @@ def test_containers_belong_to_people(shared):
         ("PUT", "/hers/file", b"mine"),
         ("DELETE", "/hers?restype=container", None),
     ]:
-        refused = ben.store(method, path, content, **(block if content else {}))
-        assert refused.status == 403 and b"belongs to `anna`" in refused.body, (method, path, refused.body)
+        with promise(RIGHTS_ARE_KEPT):
+            refused = ben.store(method, path, content, **(block if content else {}))
+            assert refused.status == 403 and b"belongs to `anna`" in refused.body, (method, path, refused.body)
     assert ben.store("PUT", "/his?restype=container").status == 201
     source = {"x-ms-copy-source": f"http://{ben.storage.address.netloc}/{ben.raw.account}/hers/file"}
-    assert ben.store("PUT", "/his/copy", **source).status in (401, 403, 404)
-    assert b"<Name>hers</Name>" not in ben.store("GET", "/?comp=list").body
+    with promise(RIGHTS_ARE_KEPT):
+        assert ben.store("PUT", "/his/copy", **source).status in (401, 403, 404)
+        assert b"<Name>hers</Name>" not in ben.store("GET", "/?comp=list").body
 
     # Who makes a link lets others in.
     link = anna("storage", "link", "hers/file")[1].strip()
@@ -204,16 +219,18 @@ def test_containers_belong_to_people(shared):
         assert answer.read() == b"secret"
     for words in (["hers/file"], ["hers", "--revoke"]):
         code, _, complaint = ben("storage", "link", *words)
-        assert code == 1 and "belongs to `anna`" in complaint, complaint
+        with promise(RIGHTS_ARE_KEPT):
+            assert code == 1 and "belongs to `anna`" in complaint, complaint
     assert anna("storage", "link", "hers", "--revoke")[0] == 0
-    with pytest.raises(urllib.error.HTTPError, match="403"):
+    with promise(RIGHTS_ARE_KEPT), pytest.raises(urllib.error.HTTPError, match="403"):
         urllib.request.urlopen(link, timeout=30)
 
     # Sharing lets others read, and changes nothing about whose it is.
     shares = {"x-ms-meta-lote_share": "true"}
     assert anna.store("PUT", "/hers?restype=container&comp=metadata", **shares).status == 200
     assert ben.store("GET", "/hers/file").body == b"secret"
-    assert ben.store("PUT", "/hers/file", b"mine", **block).status == 403
+    with promise(RIGHTS_ARE_KEPT):
+        assert ben.store("PUT", "/hers/file", b"mine", **block).status == 403
     assert ben.store("PUT", "/his/copy", **source).status == 202
     assert b"<Name>hers</Name>" in ben.store("GET", "/?comp=list").body
 
@@ -227,7 +244,8 @@ def test_packages_belong_to_people(shared):
     assert code == 0, complaint
     for arguments in (["package", "add", "tool", "2", "tool.zip"], ["package", "delete", "tool", "1"]):
         code, _, complaint = ben("app", *arguments)
-        assert code != 0 and "belongs to `anna`" in complaint, complaint
+        with promise(RIGHTS_ARE_KEPT):
+            assert code != 0 and "belongs to `anna`" in complaint, complaint
 
     def uses(person, name):
         person.send("POST", "/jobs", {"id": name, "poolInfo": {"poolId": "p"}}).expect(201)
@@ -238,9 +256,12 @@ def test_packages_belong_to_people(shared):
         return wait_for("the task", ended)["executionInfo"]
 
     assert uses(anna, "with-hers")["exitCode"] == 0
-    assert "belongs to another person" in json.dumps(uses(ben, "without")["failureInfo"])
+    without = uses(ben, "without")
+    with promise(RIGHTS_ARE_KEPT):
+        assert "belongs to another person" in json.dumps(without["failureInfo"])
     shares = {"x-ms-meta-lote_share": "true"}
-    assert anna.store("PUT", "/lote-applications-5001?restype=container&comp=metadata", **shares).status == 200
+    packages = f"/lote-applications-{anna.user}"
+    assert anna.store("PUT", f"{packages}?restype=container&comp=metadata", **shares).status == 200
     assert uses(ben, "with-shared")["exitCode"] == 0
     cluster.lote("app", "package", "delete", "tool", "1")
 
@@ -259,7 +280,8 @@ def test_each_cell_by_command(shared):
     assert jobs["fit"]["owner"] == "anna"
     for arguments in (["cat", "fit"], ["files", "fit"]):
         code, _, complaint = ben("job", *arguments)
-        assert code != 0 and "belongs to `anna`" in complaint, (arguments, complaint)
+        with promise(RIGHTS_ARE_KEPT):
+            assert code != 0 and "belongs to `anna`" in complaint, (arguments, complaint)
     changes = (
         ["set", "fit", "--max-parallel", "2"],
         ["hold", "fit"],
@@ -269,14 +291,17 @@ def test_each_cell_by_command(shared):
     )
     for arguments in changes:
         code, _, complaint = ben("job", *arguments)
-        assert code != 0 and "belongs to `anna`" in complaint, (arguments, complaint)
+        with promise(RIGHTS_ARE_KEPT):
+            assert code != 0 and "belongs to `anna`" in complaint, (arguments, complaint)
     for arguments in (["pool", "create", "q", "--nodes", "1"], ["job", "submit", "--priority", "5", "--", "true"]):
         code, _, complaint = anna(*arguments)
-        assert code != 0 and "for operators" in complaint, (arguments, complaint)
+        with promise(RIGHTS_ARE_KEPT):
+            assert code != 0 and "for operators" in complaint, (arguments, complaint)
     code, _, complaint = anna("job", "set", "fit", "--share", "true")
     assert code == 0, complaint
     assert ben("job", "cat", "fit")[1] == "hers\n"
-    assert ben("job", "delete", "fit")[0] != 0
+    with promise(RIGHTS_ARE_KEPT):
+        assert ben("job", "delete", "fit")[0] != 0
     cluster.lote("job", "delete", "fit")
 
 
@@ -294,9 +319,10 @@ def test_the_console_offers_what_each_may_do(shared):
     hers, his = visit(anna), visit(ben)
     assert "anna" in hers("") and "seen" in his(""), "everyone sees all jobs, with their owners"
     assert "Delete …" in hers("/jobs/seen") and "owner anna" in hers("/jobs/seen")
-    assert "Delete …" not in his("/jobs/seen") and "belongs to `anna`" in his("/jobs/seen")
-    for page in ("/jobs/seen/t", "/jobs/seen?view=settings", "/file/seen/t/stdout.txt?whole=yes", "/zip/seen"):
-        assert "secret" not in his(page) and "belongs to `anna`" in his(page), page
+    with promise(RIGHTS_ARE_KEPT):
+        assert "Delete …" not in his("/jobs/seen") and "belongs to `anna`" in his("/jobs/seen")
+        for page in ("/jobs/seen/t", "/jobs/seen?view=settings", "/file/seen/t/stdout.txt?whole=yes", "/zip/seen"):
+            assert "secret" not in his(page) and "belongs to `anna`" in his(page), page
     assert "secret" in hers("/file/seen/t/stdout.txt?whole=yes")
     assert "Start task" not in hers("/pools/p")
     assert ben.send("POST", "/lote/console", {"readOnly": True}).status == 400
@@ -318,5 +344,6 @@ def test_the_audit_log_has_who_did_what(shared):
         ("person", "anna", "delete job"),
     ]
     assert "anna: delete job noted" in cluster.lote("events", "--audit")
-    assert "noted" not in ben("events", "--audit")[1], "others see what they did, and what was done to their jobs"
+    with promise(RIGHTS_ARE_KEPT):
+        assert "noted" not in ben("events", "--audit")[1], "others see what they did, and what was done to their jobs"
     assert "delete job noted" in anna("events", "--audit")[1]

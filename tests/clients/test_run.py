@@ -13,26 +13,33 @@ from typed import typed
 pytestmark = pytest.mark.once
 
 
-@pytest.fixture(scope="module")
-def fresh():
-    """Just started, and without a pool."""
-    cluster = Cluster("run", workers=1)
+def start_in_a_project(cluster: Cluster) -> Cluster:
     cluster.data_dir = cluster.home / "project" / ".lote"
     (cluster.home / "project" / "deep").mkdir(parents=True)
+    cluster.start()
+    return cluster
+
+
+@pytest.fixture(scope="module")
+def used():
+    """After its first command, which says more than later ones because it makes the pool."""
+    cluster = Cluster("run", workers=1)
     try:
-        cluster.start()
+        start_in_a_project(cluster)
+        code, _, complaint = typed(cluster.data_dir, cluster.home / "project")("run", "--", "true")
+        assert code == 0, complaint
         yield cluster
     finally:
         cluster.remove()
 
 
 @pytest.fixture
-def shell(fresh, tmp_path):
+def shell(used, tmp_path):
     """A line of bash, in a folder of one's own; what it printed, both streams in one."""
 
     def call(line: str, folder=tmp_path, **environment: str) -> str:
         path = f"{binary().parent}:{os.environ['PATH']}"
-        settings = {"PATH": path, "LOTE_DATA_DIR": str(fresh.data_dir)} | environment
+        settings = {"PATH": path, "LOTE_DATA_DIR": str(used.data_dir)} | environment
         command = ["bash", "-c", line]
         options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         return subprocess.run(
@@ -42,21 +49,21 @@ def shell(fresh, tmp_path):
     return call
 
 
-def test_the_first_command_works(fresh, shell):
+def test_the_first_command_works(own_cluster, shell):
     """Without a pool, from a subfolder, with a script and its data."""
+    fresh = start_in_a_project(own_cluster("first", workers=1))
     deep = fresh.home / "project" / "deep"
     (deep / "train.py").write_text("import sys; print(len(open(sys.argv[1]).read()))\n")
     (deep / "data.csv").write_text("1,2\n")
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("LOTE_")}
     command = [str(binary()), "run", "--", "python3", "train.py", "data.csv"]
     options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
-    done = subprocess.run(command, cwd=deep, env=environment, check=False, **options)
+    done = subprocess.run(command, cwd=deep, check=False, **options)
     assert (done.returncode, done.stdout) == (0, "4\n"), done.stderr
     assert "made the pool `machine`" in done.stderr
-    assert shell("lote run -- pwd", deep) == f"{deep}\n", "and says nothing more"
+    assert shell("lote run -- pwd", deep, LOTE_DATA_DIR=str(fresh.data_dir)) == f"{deep}\n", "and says nothing more"
 
 
-def test_standard_input_is_the_commands_unless_a_loop_reads_it(fresh, shell, tmp_path):
+def test_standard_input_is_the_commands_unless_a_loop_reads_it(used, shell, tmp_path):
     (tmp_path / "list").write_text("a\nb\nc\n")
     assert shell("seq 300 | lote run -- wc -l") == "300\n"
     assert shell("timeout 60 lote run -- cat <list") == "a\nb\nc\n"
@@ -65,16 +72,16 @@ def test_standard_input_is_the_commands_unless_a_loop_reads_it(fresh, shell, tmp
     assert shell(f"while read f; do {body}; done <list") == "got a\ngot b\ngot c\n"
     assert shell(f"cat list | while read f; do {body}; done") == "got a\ngot b\ngot c\n"
     assert shell("echo lost | lote run -n -- cat") == ""
-    lote = typed(fresh.data_dir, tmp_path)
+    lote = typed(used.data_dir, tmp_path)
     assert lote("run", "--", "wc", "-c", input="abc")[:2] == (0, "3\n"), "of a program"
-    with subprocess.Popen([binary(), "run", "--", "true"], stdin=subprocess.PIPE, cwd=fresh.home / "project") as idle:
+    with subprocess.Popen([binary(), "run", "--", "true"], stdin=subprocess.PIPE, cwd=used.home / "project") as idle:
         assert idle.wait(30) == 0, "a program may leave it open"
 
 
-def test_what_ends_lote_run_ends_the_command(fresh, tmp_path):
-    command = [binary(), "run", "--id", "ends", "--data-dir", fresh.data_dir, "--"]
-    # No other test may sleep for this long: the process is looked for on the whole machine.
-    script = "trap 'sleep 0.7; echo ended; exit 3' TERM; echo started; sleep 7775 & wait"
+def test_what_ends_lote_run_ends_the_command(used, gate):
+    command = [binary(), "run", "--id", "ends", "--data-dir", used.data_dir, "--"]
+    # The command takes its time to end, so that `lote run` has to wait for it.
+    script = f"trap 'sleep 0.7; echo ended; exit 3' TERM; echo started; {gate.wait} & wait"
     process = subprocess.Popen(
         [*command, "bash", "-c", script],
         stdin=subprocess.DEVNULL,
@@ -84,9 +91,10 @@ def test_what_ends_lote_run_ends_the_command(fresh, tmp_path):
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
     )
     assert process.stdout.readline() == "started\n"
+    wait_for("the command's child", gate.waiting)
     process.send_signal(signal.SIGINT)
     assert (process.stdout.read(), process.wait(30)) == ("ended\n", 128 + signal.SIGINT)
-    wait_for("the end of all that it began", lambda: not processes_naming("sleep 7775"))
+    wait_for("the end of all that it began", lambda: not processes_naming(str(gate.path)))
 
 
 def test_files_and_folders_as_the_shell_hands_them_over(shell, tmp_path):
