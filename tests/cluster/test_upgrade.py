@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.promises import INVARIANTS_HOLD, NOTHING_RUNS_TWICE, promise
 from lote_cluster import wait_for
 from rig import cli
 from rig.figures import tell
@@ -36,10 +37,10 @@ def next_build(folder) -> Path:
 WRITTEN = Path(os.environ.get("LOTE_COMPAT", Path(__file__).parents[3] / "shared" / "compat"))
 
 
-@pytest.fixture
-def released(folder) -> Path:
-    """The program of the last release."""
-    packed = WRITTEN / "430dd06" / "lote.xz"
+@pytest.fixture(params=["430dd06", "8974e15"])
+def released(folder, request) -> Path:
+    """The program of a release."""
+    packed = WRITTEN / request.param / "lote.xz"
     if not packed.exists():
         pytest.skip(f"{packed} is not there")
     program = folder / "released-lote"
@@ -84,7 +85,8 @@ def wait_for_same_state(one, other) -> None:
         return {index for index in seen[0] if index in seen[1]}
 
     for index in wait_for(f"an index at which {one} and {other} were both seen", same, 60, interval=0):
-        assert seen[0][index] == seen[1][index], f"at index {index} {one} and {other} have another state"
+        with promise(INVARIANTS_HOLD):
+            assert seen[0][index] == seen[1][index], f"at index {index} {one} and {other} have another state"
 
 
 @pytest.mark.timeout(600)
@@ -147,7 +149,8 @@ def test_rolling_upgrade_and_back_under_load(lote_cluster, folder, next_build):
 
     assert not load.failures, load.failures
     tell("an upgrade, back, and again under load: " + trial.verdict())
-    assert trial.log().repeated() == {}
+    with promise(NOTHING_RUNS_TWICE):
+        assert trial.log().repeated() == {}
     for other in ("c2", "c3"):
         wait_for_same_state(first, cluster.coordinators[other])
 
@@ -185,12 +188,15 @@ def test_upgrade_from_the_last_release_under_load(lote_cluster, folder, released
         wait_for_sessions(cluster)
         wait_for("further writes", lambda: len(trial.history.acknowledged()) > written, 60)
         assert not load.failures, load.failures
-    wait_for_version(cluster, present + 1)
+    newest = wait_for("the versions of this build", lambda: (status := first.status()) and cli.builds(status)["c1"])
+    assert newest >= max(present, 10)
+    wait_for_version(cluster, newest)
     written = len(trial.history.acknowledged())
     wait_for("further writes", lambda: len(trial.history.acknowledged()) > written + 10, 60)
 
     assert not load.failures, load.failures
     tell("an upgrade from the last release: " + trial.verdict())
-    assert trial.log().repeated() == {}
+    with promise(NOTHING_RUNS_TWICE):
+        assert trial.log().repeated() == {}
     for other in ("c2", "c3"):
         wait_for_same_state(cluster.coordinators["c1"], cluster.coordinators[other])

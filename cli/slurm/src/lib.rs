@@ -16,6 +16,8 @@ mod manual;
 pub mod order;
 mod pattern;
 mod record;
+#[cfg(test)]
+mod released;
 mod sacct;
 mod sbatch;
 mod scancel;

@@ -6,7 +6,7 @@ use crate::{VERSION, interactive, sacct, sbatch, scancel, scontrol, sinfo, squeu
 use lote_cli::submit::getopt::Does;
 use std::fmt::Write;
 
-const COMMANDS: [&Command; 8] = [
+pub const COMMANDS: [&Command; 8] = [
     &sbatch::COMMAND,
     &interactive::COMMAND,
     &squeue::COMMAND,

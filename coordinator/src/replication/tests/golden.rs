@@ -44,7 +44,7 @@ const ENTRY_BYTES: usize = 1024 * 1024;
 /// The newest version that has a recorded log.
 const RECORDED: ClusterVersion = ClusterVersion::V10;
 /// Commits of the builds that users have.
-const RELEASES: [&str; 2] = ["07d097f", "430dd06"];
+const RELEASES: [&str; 3] = ["07d097f", "430dd06", "8974e15"];
 
 fn folder(version: u32) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/version-{version}"))
