@@ -84,6 +84,7 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
         name.clone()
     } else {
         let people = people(&client, retry, &failed).await?;
+        let resources = resources(&client, name).await?;
         if let Some(changes) = changes.as_mut().filter(|_| !is_as_sent) {
             let (before, now) = (changes.container().to_owned(), changes.send(&client).await?);
             std::iter::once(&mut old).chain(&mut failed).for_each(|of| rename(of, &before, &now));
@@ -92,10 +93,17 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
         if let (Some(changes), Some(container)) = (&changes, files::of_job(&old)) {
             changes.remember(&client, &job, container);
         }
-        if let Err(error) = copy(&client, &job, &failed, &people).await {
+        let filled = async {
+            if !resources.is_null() {
+                client.post(&format!("/lote/jobs/{}/resources", part(&job)), &resources).await?;
+            }
+            let copied = copy(&client, &job, &failed, &people).await;
+            copied.context("copying the tasks; passwords are not among what can be read of them")
+        };
+        if let Err(error) = filled.await {
             // Of no use without them.
             let _ = client.delete(&format!("/jobs/{job}")).await;
-            return Err(error.context("copying the tasks; passwords are not among what can be read of them"));
+            return Err(error);
         }
         job
     };
@@ -163,6 +171,17 @@ async fn people(client: &Client, retry: &Retry, failed: &[Value]) -> anyhow::Res
         retry.job
     );
     Ok(people)
+}
+
+/// The cores, memory, GPUs and limits that each task of the job asks for; `null` if it asks only for slots.
+async fn resources(client: &Client, job: &str) -> anyhow::Result<Value> {
+    match client.get(&format!("/lote/jobs/{}/resources", part(job))).await {
+        Err(error) if code_of(&error) == "InvalidUri" => bail!(
+            "the coordinator is older than this `lote` and cannot say which cores, memory and GPUs the job {job} asked for; \
+             upgrade the coordinator, or submit the job again"
+        ),
+        answer => answer,
+    }
 }
 
 /// The script or input that a task has in a variable.

@@ -4,21 +4,26 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 /// What the new job has of the old one, and its tasks of theirs.
-const OF_JOB: [&str; 12] = [
+const OF_JOB: [&str; 16] = [
     "allowTaskPreemption",
     "commonEnvironmentSettings",
     "constraints",
     "displayName",
+    "hosts",
     "jobPreparationTask",
     "jobReleaseTask",
+    "keep",
     "maxParallelTasks",
     "metadata",
+    "networkConfiguration",
     "onTaskFailure",
     "poolInfo",
     "priority",
+    "share",
     "usesTaskDependencies",
 ];
-const OF_TASK: [&str; 16] = [
+const OF_TASK: [&str; 17] = [
+    "affinityInfo",
     "applicationPackageReferences",
     "authenticationTokenSettings",
     "commandLine",
@@ -53,7 +58,8 @@ pub fn name(job: &str, number: u32) -> String {
     format!("{kept}-retry-{number}")
 }
 
-/// A job like the old one, without its name and tasks.
+/// A job like the old one, without its name and tasks. The Batch interface does not show the job's request for cores, memory, GPUs and
+/// limits, so the caller copies that before it adds a task.
 pub fn job_like(old: &Value) -> Map<String, Value> {
     only(old, &OF_JOB)
 }
@@ -119,6 +125,22 @@ fn among(numbers: &BTreeSet<i64>, range: &Value) -> Vec<(i64, i64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::batch::schema::schema;
+
+    /// A new member of jobs or tasks fails this test until a retry copies it, or it is listed here.
+    #[test]
+    fn a_retry_copies_every_member_but_those_listed() {
+        let others = |model: &str, copied: &[&str]| -> Vec<&str> {
+            schema().model(model).unwrap().keys().copied().filter(|name| !copied.contains(name)).collect()
+        };
+        // The retry starts now, has a name of its own, has the manager as an ordinary task, and ends with its tasks.
+        assert_eq!(
+            others("BatchJobCreateOptions", &OF_JOB),
+            ["enableAt", "id", "jobManagerTask", "onAllTasksComplete"]
+        );
+        // Dependencies are rewritten, and no terminal is connected to a retry.
+        assert_eq!(others("BatchTaskCreateOptions", &OF_TASK), ["dependsOn", "terminal"]);
+    }
 
     #[test]
     fn copies_are_what_can_be_added_and_wait_only_for_each_other() {

@@ -109,6 +109,7 @@ async fn copy(
     let mut first = Some(like(ask, job, &tasks[..PAGE.min(tasks.len())], &ids).await?);
     let name = make_job(ask, job, again::job_like(old)).await?;
     let filled = async {
+        copy_request(ask, meant.job, &name).await?;
         for page in tasks.chunks(PAGE) {
             let copies = match first.take() {
                 Some(copies) => copies,
@@ -125,6 +126,17 @@ async fn copy(
         return Err(error);
     }
     Ok((name, tasks.len()))
+}
+
+/// Makes the new job ask for the cores, memory, GPUs and limits of the old one.
+async fn copy_request(ask: &PageRequest, old: JobKey, new: &str) -> Result<(), Error> {
+    let engine = &ask.console.api.engine;
+    let request = engine.read(|cluster| cluster.job(old).map(|job| job.spec.request.clone()));
+    if let Some(request) = request.ok_or(Code::JobNotFound)? {
+        let job = JobId::new(new).map_err(|_| Code::JobNotFound)?;
+        engine.propose(ask.visitor.caller.account, Action::JobRequest { job, request }).await??;
+    }
+    Ok(())
 }
 
 /// New tasks like these.

@@ -9,22 +9,23 @@ use crate::state::Action;
 use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_shared::model::{AccountId, JobId, ResourceRequest, Resources};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Registers the pages; before anything that takes every path.
 pub fn service(config: &mut web::ServiceConfig) {
     config
+        .page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/resources", asked)
         .page(For::May(Right::Change), Method::POST, "/lote/jobs/{job}/resources", ask)
         .page(For::May(Right::See), Method::GET, "/lote/limits", list)
         .page(For::Operator, Method::POST, "/lote/limits/{name}", set)
         .page(For::Operator, Method::DELETE, "/lote/limits/{name}", remove);
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(super) struct ResourcesBody {
+pub(crate) struct ResourcesBody {
     cores: u32,
     #[serde(rename = "memoryMiB")]
     memory_mib: u64,
@@ -37,6 +38,14 @@ impl From<ResourcesBody> for ResourceRequest {
     fn from(asked: ResourcesBody) -> ResourceRequest {
         let ResourcesBody { cores, memory_mib, gpus, memory_growth, limits } = asked;
         ResourceRequest { resources: Resources { cores, memory_mib, gpus }, memory_growth, limits }
+    }
+}
+
+impl From<&ResourceRequest> for ResourcesBody {
+    fn from(request: &ResourceRequest) -> ResourcesBody {
+        let ResourceRequest { resources, memory_growth, limits } = request.clone();
+        let Resources { cores, memory_mib, gpus } = resources;
+        ResourcesBody { cores, memory_mib, gpus, memory_growth, limits }
     }
 }
 
@@ -70,6 +79,26 @@ pub(super) async fn propose(api: &BatchApi, account: AccountId, action: Action, 
     }
 }
 
+/// Answers with the body that would make this request for another job, or with `null` if the job asks only for slots.
+async fn asked(request: HttpRequest, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+    let account = match batch::admit(&request, &api) {
+        Ok(account) => account,
+        Err(refusal) => return *refusal,
+    };
+    let found = api.engine.read(|cluster| {
+        let job = cluster.job_by_id(account, &JobId::new(&job).ok()?)?;
+        Some(job.spec.request.as_deref().map(ResourcesBody::from))
+    });
+    match found {
+        Some(body) => HttpResponse::Ok().json(body),
+        None => refuse(&no_job(&job)),
+    }
+}
+
+fn no_job(id: &str) -> Error {
+    Error::new(Code::JobNotFound).because(format!("There is no job `{id}`."))
+}
+
 async fn ask(
     request: HttpRequest,
     job: web::Path<String>,
@@ -81,7 +110,7 @@ async fn ask(
         Err(refusal) => return *refusal,
     };
     let Ok(id) = JobId::new(&job) else {
-        return refuse(&Error::new(Code::JobNotFound).because(format!("There is no job `{job}`.")));
+        return refuse(&no_job(&job));
     };
     let action = Action::JobRequest { job: id, request: Box::new(asked.into()) };
     propose(&api, account, action, json!({ "job": *job })).await

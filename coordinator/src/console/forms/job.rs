@@ -6,6 +6,7 @@ use crate::api::batch::Caller;
 use crate::api::batch::errors::Error;
 use crate::api::batch::operations::Operation;
 use crate::api::made;
+use crate::api::ops::resources::ResourcesBody;
 use crate::api::ops::submit;
 use crate::auth::rights::Right;
 use crate::console::PageRequest;
@@ -326,11 +327,7 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
     let (mut new, mut rest) = (json!({ "job": job.job() }), Vec::new());
     new["job"]["id"] = json!(id);
     if job.request != ResourceRequest::default() {
-        let ResourceRequest { resources, memory_growth, limits } = &job.request;
-        new["resources"] = json!({
-            "cores": resources.cores, "memoryMiB": resources.memory_mib, "gpus": resources.gpus,
-            "memoryGrowth": memory_growth, "limits": limits,
-        });
+        new["resources"] = json!(ResourcesBody::from(&job.request));
     }
     match tasks {
         Tasks::Array(array) => new["array"] = array,

@@ -17,7 +17,8 @@ use serde_json::Value;
 const TASKS_MAX: usize = 1_000;
 
 /// Job properties that the job form has no field for. `MORE_OF_TASK` is the same list for tasks.
-const MORE_OF_JOB: [&str; 5] = [
+const MORE_OF_JOB: [&str; 6] = [
+    "hosts",
     "jobManagerTask",
     "jobPreparationTask",
     "jobReleaseTask",
