@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import tarfile
+import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -34,7 +35,7 @@ class Runtime:
     pull_options: str
 
     def call(self, *arguments: str) -> subprocess.CompletedProcess:
-        environment = {"HOME": "/root", **self.environment}
+        environment = {"HOME": os.environ["HOME"], **self.environment}
         command = [shutil.which(self.name, path=environment["PATH"]), *arguments]
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
 
@@ -77,15 +78,20 @@ def podman(folder: Path):
     """Podman with the first of its helpers that works here."""
     only("podman", folder)
     wrong = "there is neither runc nor crun"
-    for oci in filter(shutil.which, ("runc", "crun")):
-        settings = folder / f"{oci}.conf"
-        settings.write_text(PODMAN_SETTINGS + f'runtime = "{oci}"\n')
-        runtime = Runtime("podman", {"PATH": PATH, "CONTAINERS_CONF": str(settings)}, "--tls-verify=false")
-        wrong = runtime.import_image(folder)
-        if not wrong:
-            yield runtime
-            runtime.call("rmi", "--force", "--all")
-            return
+    # A store of its own keeps the machine's images out of reach. Podman refuses a `runroot` of more than 50 characters.
+    with tempfile.TemporaryDirectory(prefix="lote-podman-", ignore_cleanup_errors=True) as store:
+        storage = folder / "storage.conf"
+        storage.write_text(f'[storage]\ndriver = "vfs"\ngraphroot = "{store}/graph"\nrunroot = "{store}/run"\n')
+        for oci in filter(shutil.which, ("runc", "crun")):
+            settings = folder / f"{oci}.conf"
+            settings.write_text(PODMAN_SETTINGS + f'runtime = "{oci}"\n')
+            environment = {"PATH": PATH, "CONTAINERS_CONF": str(settings), "CONTAINERS_STORAGE_CONF": str(storage)}
+            runtime = Runtime("podman", environment, "--tls-verify=false")
+            wrong = runtime.import_image(folder)
+            if not wrong:
+                yield runtime
+                runtime.call("rmi", "--force", "--all")
+                return
     raise Unusable(wrong)
 
 

@@ -16,13 +16,12 @@ from machine import Machine
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.getuid() != 0, reason="other users are root's to become")]
 
-ANN, BOB = new_user_id(), new_user_id()
-
 
 @pytest.fixture
 def machine(monkeypatch):
+    users = {name: new_user_id() for name in ("ann", "bob")}
     # pytest's own folders are closed to others.
-    machine = Machine(Path(tempfile.mkdtemp(prefix="lote-machine-")), {"ann": ANN, "bob": BOB})
+    machine = Machine(Path(tempfile.mkdtemp(prefix="lote-machine-")), users)
     monkeypatch.setenv("LOTE_BIN", str(machine.lote))
     yield machine
     machine.end()

@@ -20,7 +20,7 @@ import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import Cluster, binary, wait_for
 from manual import lines_of
-from test_login import ANN, BOB, machine  # noqa: F401
+from test_login import machine  # noqa: F401
 from typed import typed
 
 pytestmark = pytest.mark.once
@@ -322,11 +322,12 @@ def test_a_shell_is_its_users_alone(machine, own_cluster, monkeypatch):  # noqa:
     cluster.start()
     cluster.lote("pool", "create", "main", "--nodes", "1", "--wait")
 
-    def of(name: str, id: int) -> list[str]:
+    def of(name: str) -> list[str]:
+        id = machine.users[name]
         become = ["setpriv", f"--reuid={id}", f"--regid={id}", "--clear-groups", "env", f"HOME={machine.folder / name}"]
         return [*machine.enter, *become, "sh", "-c", 'cd && exec "$0" "$@"', str(machine.program)]
 
-    with Terminal(None, "shell", "--here", "--id", "anns", program=of("ann", ANN)) as terminal:
+    with Terminal(None, "shell", "--here", "--id", "anns", program=of("ann")) as terminal:
         terminal.is_ready()
         terminal.type("grep NoNewPrivs /proc/self/status\r")
         terminal.sees(r"NoNewPrivs:\s+1")
@@ -334,7 +335,7 @@ def test_a_shell_is_its_users_alone(machine, own_cluster, monkeypatch):  # noqa:
         terminal.type("id -un; pwd; echo > /dev/tty && echo has a terminal\r")
         terminal.sees(rf"ann\r\n{machine.folder}/ann\r\n\r\nhas a terminal")
         for words in [("shell", "--attach", "anns"), ("forward", "anns", "22", "--stdio")]:
-            with Terminal(None, *words, program=of("bob", BOB)) as other:
+            with Terminal(None, *words, program=of("bob")) as other:
                 code = other.ends()
                 with promise(RIGHTS_ARE_KEPT):
                     assert code == 1
@@ -343,7 +344,7 @@ def test_a_shell_is_its_users_alone(machine, own_cluster, monkeypatch):  # noqa:
         assert terminal.ends() == 0
     # With her login he gets in, until she revokes it.
     assert machine.run("bob", "login", input=machine.run("ann", "login", "--token").stdout).returncode == 0
-    with Terminal(None, "shell", "--id", "lent", program=of("bob", BOB)) as other:
+    with Terminal(None, "shell", "--id", "lent", program=of("bob")) as other:
         other.is_ready()
         assert machine.run("ann", "logout", "--everywhere").returncode == 0
         other.sees("does not accept the login of ann")

@@ -28,12 +28,12 @@ ODD_MOMENTS = 60 if os.environ.get("LOTE_SLOW") == "1" else 6
 
 
 @pytest.fixture
-def trial(lote_cluster, folder):
+def trial(lote_cluster, folder, gate):
     """One long task on each of two hosts, and a third host that is free to take them over."""
     # A core each, so that no host carries two of the nodes.
     cluster = lote_cluster(coordinators=3, workers=3, lease=LEASE, cores=1)
     trial = Trial(cluster, folder, nodes=3, slots=1)
-    trial.add(["long-1", "long-2"], seconds=6)
+    trial.add(["long-1", "long-2"], seconds=6, gate=gate)
     trial.wait_for_starts(2)
     return trial
 
@@ -44,8 +44,9 @@ def victim(trial):
     return trial.cluster.workers[attempt.host]
 
 
-def started_again(trial, at: float, how: str) -> None:
+def started_again(trial, gate, at: float, how: str) -> None:
     """Waits for the second start of the task that was lost, and tells how long it took."""
+    gate.open()
     log = wait_for("the next attempt", lambda: (log := trial.log()).repeated() and log, GENEROUS, interval=0.02)
     (attempts,) = log.repeated().values()
     took = attempts[1].start - at
@@ -54,66 +55,67 @@ def started_again(trial, at: float, how: str) -> None:
     assert took < GENEROUS
 
 
-def test_a_host_that_is_gone(trial):
+def test_a_host_that_is_gone(trial, gate):
     worker, at = victim(trial), clock.now()
     worker.crash()
     trial.losses.append(Loss(worker.host.name, at))
-    started_again(trial, at, "gone")
+    started_again(trial, gate, at, "gone")
     trial.verdict()
 
 
-def test_a_host_that_stands_still(trial):
+def test_a_host_that_stands_still(trial, gate):
     """It comes back after its task was given away: the keeper ends the old attempt at once."""
     worker, at = victim(trial), clock.now()
     worker.freeze_all()
     trial.losses.append(Loss(worker.host.name, at))
-    started_again(trial, at, "frozen")
+    started_again(trial, gate, at, "frozen")
     trial.freezes.append(Freeze(worker.host.name, at, clock.now()))
     worker.thaw_all()
     trial.verdict()
 
 
-def test_spec_e_f3_a_host_that_is_cut_off(trial):
+def test_spec_e_f3_a_host_that_is_cut_off(trial, gate):
     """Its own clock goes on: the keeper ends the attempt before another one may start."""
     worker, at = victim(trial), clock.now()
     trial.cluster.network.cut(worker.host)
     trial.losses.append(Loss(worker.host.name, at))
-    started_again(trial, at, "cut off")
+    started_again(trial, gate, at, "cut off")
     trial.cluster.network.heal()
     trial.verdict()
 
 
 @pytest.mark.slow
-def test_a_host_that_can_send_but_not_hear(trial):
+def test_a_host_that_can_send_but_not_hear(trial, gate):
     """One way is not enough for a lease."""
     worker, at = victim(trial), clock.now()
     for coordinator in trial.cluster.coordinators.values():
         trial.cluster.network.cut_one_way(coordinator.host, worker.host)
     trial.losses.append(Loss(worker.host.name, at))
-    started_again(trial, at, "deaf")
+    started_again(trial, gate, at, "deaf")
     trial.cluster.network.heal()
     trial.verdict()
 
 
-def test_a_worker_that_is_frozen_without_its_keeper(trial):
+def test_a_worker_that_is_frozen_without_its_keeper(trial, gate):
     """The keeper goes on and holds the deadline: no two live attempts, whoever stands still."""
     worker, at = victim(trial), clock.now()
     worker.freeze()
     trial.losses.append(Loss(worker.host.name, at))
-    started_again(trial, at, "without its worker process")
+    started_again(trial, gate, at, "without its worker process")
     worker.thaw()
     trial.verdict()
 
 
-def test_a_worker_that_is_back_within_the_lease(lote_cluster, folder):
+def test_a_worker_that_is_back_within_the_lease(lote_cluster, folder, gate):
     """Nothing is ended and nothing is run again: it finds its tasks through the keeper."""
     # A long lease, so that a loaded machine has time to start a process.
     cluster = lote_cluster(coordinators=1, workers=2, lease=30)
     trial = Trial(cluster, folder, nodes=2)
-    trial.add([f"t{n}" for n in range(4)], seconds=6)
+    trial.add([f"t{n}" for n in range(4)], seconds=6, gate=gate)
     trial.wait_for_starts(4)
     for worker in cluster.workers.values():
         worker.kill()
+    gate.open()
     for worker in cluster.workers.values():
         worker.start()
     trial.verdict()
@@ -156,19 +158,20 @@ def test_halves_of_hosts_stand_still_at_odd_moments(lote_cluster, folder):
     tell(f"{ODD_MOMENTS} workers, keepers or hosts stood still: {trial.verdict()}")
 
 
-def test_a_host_that_is_gone_while_nothing_can_be_written(lote_cluster, folder):
+def test_a_host_that_is_gone_while_nothing_can_be_written(lote_cluster, folder, gate):
     """The state cannot be told that it is lost: it is told as soon as the disk has room again."""
     disk = Disk(folder / "c1", 64)
     cluster = lote_cluster(coordinators=1, workers=2, lease=LEASE, cores=1)
     trial = Trial(cluster, folder, nodes=2, slots=1)
-    trial.add(["long-1"], seconds=6)
+    trial.add(["long-1"], seconds=6, gate=gate)
     trial.wait_for_starts(1)
     worker, at = victim(trial), clock.now()
     disk.fill()
     worker.crash()
     trial.losses.append(Loss(worker.host.name, at))
+    gate.open()
     time.sleep(2 * ALLOWED)
     assert trial.log().repeated() == {}, "it was to have no room for that"
     disk.free()
-    started_again(trial, at, "gone while the disk was full")
+    started_again(trial, gate, at, "gone while the disk was full")
     trial.verdict()

@@ -31,29 +31,30 @@ def test_lote_up_is_killed_at_random(machine, folder):
     assert cli.keepers(machine.client)
 
 
-def crashed_in_the_middle(machine, folder) -> tuple[Trial, float]:
+def crashed_in_the_middle(machine, folder, gate) -> tuple[Trial, float]:
     """A trial whose only host crashed while tasks ran, and is back; and when that was."""
     trial = Trial(machine, folder, nodes=2)
-    trial.add([f"t{n}" for n in range(4)], seconds=4)
+    trial.add([f"t{n}" for n in range(4)], seconds=0.1, gate=gate)
     trial.wait_for_starts(4)
     at = clock.now()
     (member,) = machine.coordinators.values()
     member.crash()
+    gate.open()
     member.start()
     member.wait_until_ready()
     wait_for("the tasks to start again", lambda: trial.log().repeated(), 60)
     return trial, at
 
 
-def test_a_host_that_crashed_excuses_what_runs_again(machine, folder):
-    trial, at = crashed_in_the_middle(machine, folder)
+def test_a_host_that_crashed_excuses_what_runs_again(machine, folder, gate):
+    trial, at = crashed_in_the_middle(machine, folder, gate)
     trial.losses.append(Loss("up", at))
     assert "4 attempts repeated" in trial.verdict()
 
 
-def test_the_verdict_sees_what_ran_again_without_a_cause(machine, folder):
+def test_the_verdict_sees_what_ran_again_without_a_cause(machine, folder, gate):
     """The same without the excuse: the whole chain, from the task's shell to the checker, can fail."""
-    trial, _ = crashed_in_the_middle(machine, folder)
+    trial, _ = crashed_in_the_middle(machine, folder, gate)
     with pytest.raises(AssertionError, match="4 violations:\nno_rerun_because_of_a_coordinator: t. started"):
         trial.verdict()
 

@@ -75,17 +75,18 @@ def test_a_copied_identity_gets_no_work(lote_cluster, folder):
     assert host_states(cluster) == {"w1": "joined"}
 
 
-def test_a_removed_host_gets_nothing(lote_cluster, folder):
+def test_a_removed_host_gets_nothing(lote_cluster, folder, gate):
     """Its session ends, it is let in no more, neither as it is nor after a restart, and its tasks run elsewhere."""
     cluster = lote_cluster(coordinators=3, workers=2, lease=4, cores=1)
     trial = Trial(cluster, folder, nodes=2, slots=1)
-    trial.add(["long-1", "long-2"], seconds=6)
+    trial.add(["long-1", "long-2"], seconds=6, gate=gate)
     trial.wait_for_starts(2)
     removed, other = cluster.workers["w1"], cluster.workers["w2"]
     at, before = clock.now(), mark(removed)
     leader = cluster.leader()
     cli.remove(leader.host, leader.data_dir, "w1")
     trial.losses.append(Loss("w1", at))
+    gate.open()
     wait_for("it to be sent away", lambda: said_since(removed, before, "no session"), 60)
     members = {member["name"] for member in leader.status()["members"]}
     assert members == {"c1", "c2", "c3", "w2"}

@@ -20,11 +20,11 @@ LEASE = 10
 LONG = 14
 
 
-def test_the_leader_is_cut_off_with_a_host(lote_cluster, folder):
+def test_the_leader_is_cut_off_with_a_host(lote_cluster, folder, gate):
     """Its side accepts no write and keeps no lease alive; the other side goes on, and all heals by itself."""
     cluster = lote_cluster(coordinators=3, workers=3, lease=LEASE, cores=1)
     trial = Trial(cluster, folder, nodes=3, slots=1)
-    trial.add([f"long-{n}" for n in range(3)], seconds=LONG)
+    trial.add([f"long-{n}" for n in range(3)], seconds=LONG, gate=gate)
     trial.wait_for_starts(3)
     old = cluster.leader()
     alone = cluster.workers["w1"]
@@ -33,6 +33,7 @@ def test_the_leader_is_cut_off_with_a_host(lote_cluster, folder):
     captive = cluster.network.add("captive")
     at = clock.now()
     cluster.network.part([old.host, alone.host, captive])
+    gate.open()
     # Of all the tasks only that of the host beside the old leader may run again.
     trial.losses.append(Loss(alone.host.name, at))
 
@@ -63,16 +64,17 @@ def test_the_leader_is_cut_off_with_a_host(lote_cluster, folder):
 
 
 @pytest.mark.slow
-def test_the_leader_is_cut_off_from_the_other_coordinators_only(lote_cluster, folder):
+def test_the_leader_is_cut_off_from_the_other_coordinators_only(lote_cluster, folder, gate):
     """Its hosts still hear it, but what it says is worth nothing: they go to the new leader with all their tasks."""
     cluster = lote_cluster(coordinators=3, workers=2, lease=LEASE)
     trial = Trial(cluster, folder, nodes=2)
-    trial.add([f"long-{n}" for n in range(4)], seconds=LONG)
+    trial.add([f"long-{n}" for n in range(4)], seconds=LONG, gate=gate)
     trial.wait_for_starts(4)
     old = cluster.leader()
     rest = cluster.followers()
     for other in rest:
         cluster.network.cut(old.host, other.host)
+    gate.open()
     with cluster.client.entered():
         client = Client("majority", [c.endpoints() for c in rest], trial.history)
         task = client.sdk.task("from-the-majority", trial.tasks.command(0.1))
@@ -105,7 +107,7 @@ def test_followers_that_are_cut_off_answer_that_they_are_busy(lote_cluster, fold
     trial.verdict()
 
 
-def test_a_frozen_leader_is_replaced_and_comes_back_as_a_follower(lote_cluster, folder):
+def test_a_frozen_leader_is_replaced_and_comes_back_as_a_follower(lote_cluster, folder, gate):
     cluster = lote_cluster(coordinators=3, workers=2, lease=LEASE)
     trial = Trial(cluster, folder, nodes=2)
     trial.start_load(limit=100_000, chunk=4, pause=0.5)
@@ -113,9 +115,10 @@ def test_a_frozen_leader_is_replaced_and_comes_back_as_a_follower(lote_cluster, 
     old = cluster.leader()
     # Their hosts have to find the new leader before their leases end.
     long = {"long-0", "long-1"}
-    trial.add(sorted(long), seconds=LONG)
+    trial.add(sorted(long), seconds=LONG, gate=gate)
     wait_for("the long tasks to start", lambda: long <= set(trial.log().attempts), 60)
     old.freeze()
+    gate.open()
     before = len(trial.history.acknowledged())
     wait_for("further writes", lambda: len(trial.history.acknowledged()) > before + 30, 90)
     new = cluster.leader()

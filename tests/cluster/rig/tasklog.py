@@ -19,9 +19,11 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from harness.gates import Gate
+
 SCRIPT = """\
 #!/bin/sh
-# attempt.sh DIRECTORY BEATS: one attempt of a task, which lasts BEATS times 50 ms.
+# attempt.sh DIRECTORY BEATS [FILE]: one attempt of a task, which lasts as long as FILE exists, and then BEATS times 50 ms.
 directory=$1
 task=$AZ_BATCH_TASK_ID
 read -r attempt < /proc/sys/kernel/random/uuid
@@ -37,7 +39,7 @@ flock -n 9 || say overlap
 beats=$2
 while [ "$beats" -gt 0 ]; do
     sleep 0.05
-    beats=$((beats - 1))
+    [ -e "$3" ] || beats=$((beats - 1))
     [ "$beats" -gt 0 ] && say beat
 done
 say end
@@ -105,9 +107,10 @@ class TaskFolder:
         self.path = folder / "log"
         self.path.touch()
 
-    def command(self, seconds: float) -> str:
-        """The command line of a task that lasts this long."""
-        return f"/bin/sh {self.script} {self.folder} {max(1, round(seconds / 0.05))}"
+    def command(self, seconds: float, gate: Gate | None = None) -> str:
+        """The command line of a task that lasts this long, counted from when the gate opens if there is one."""
+        command = f"/bin/sh {self.script} {self.folder} {max(1, round(seconds / 0.05))}"
+        return f"{command} {gate.closed}" if gate else command
 
     def read(self, hosts=()) -> TaskLog:
         """What has been written so far; `hosts` of the network give the attempts' hosts their names."""

@@ -52,10 +52,10 @@ class Trial:
         self.load = Load(self.cluster, self.history, self.tasks, JOB, limit=limit, **more).start()
         return self.load
 
-    def add(self, ids: list[str], seconds: float) -> None:
+    def add(self, ids: list[str], seconds: float, gate=None) -> None:
         """Adds these tasks at once."""
         with self.cluster.client.entered():
-            tasks = [self.client.sdk.task(id, self.tasks.command(seconds)) for id in ids]
+            tasks = [self.client.sdk.task(id, self.tasks.command(seconds, gate)) for id in ids]
             call = self.client.insist(lambda: self.client.add(JOB, tasks), PATIENCE)
         assert call.outcome == OK, call
 
