@@ -17,6 +17,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 import sdk as sdk_module  # noqa: E402
 from blobs import Blobs  # noqa: E402
 from browsing import sign_in  # noqa: E402
+from harness.shared_cluster import settings_of  # noqa: E402
 from jobs import Job, ready_nodes  # noqa: E402
 from lote_cluster import Cluster, wait_for  # noqa: E402
 from member_processes import Members  # noqa: E402
@@ -28,6 +29,7 @@ if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
 
 _numbers = itertools.count(1)
 _clusters: list[Cluster] = []
+_settings: dict[Cluster, dict] = {}
 
 
 # -- which tests run ------------------------------------------------------------------------------------------------
@@ -73,11 +75,22 @@ def cluster():
     _clusters.append(cluster)
     try:
         cluster.start()
+        _settings[cluster] = settings_of(cluster)
         yield cluster
         cluster.stop()
     finally:
+        _settings.pop(cluster, None)
         _clusters.remove(cluster)
         cluster.remove()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def settings_stay():
+    """Fails the file whose tests changed a setting of the shared cluster, rather than the tests that come after it."""
+    yield
+    for cluster, before in list(_settings.items()):
+        _settings[cluster] = settings_of(cluster)
+        assert _settings[cluster] == before, "a test of this file changed the shared cluster: give it `own_cluster`"
 
 
 @pytest.fixture

@@ -1,8 +1,9 @@
-"""Tells xtask which tests failed, and which of them may get a second try (`xtask/src/pytest.rs`)."""
+"""Tells xtask which tests failed or were skipped, and which may get a second try (`xtask/src/pytest.rs`)."""
 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -51,18 +52,26 @@ class Recorder:
         self.path = path
         #: For each failed test, why it gets no second try; None if it gets one.
         self.failed: dict[str, str | None] = {}
+        #: How many tests were skipped, by reason.
+        self.skipped: Counter[str] = Counter()
         self.finished = 0
 
     def pytest_runtest_logreport(self, report):
         if report.failed:
             test = _without_group(report.nodeid)
             self.failed[test] = self.failed.get(test) or getattr(report, "final", None)
+        elif report.skipped and not hasattr(report, "wasxfail"):
+            self.skipped[report.longrepr[2].removeprefix("Skipped: ")] += 1
         # xdist makes up the phase of a test whose process crashed.
         self.finished += report.when not in ("setup", "call")
 
+    def pytest_collectreport(self, report):
+        if report.failed:
+            self.failed[report.nodeid] = "pytest could not collect it"
+
     def pytest_sessionfinish(self, session):
         is_complete = self.finished >= session.testscollected
-        self.path.write_text(json.dumps({"is_complete": is_complete, "failed": self.failed}))
+        self.path.write_text(json.dumps({"is_complete": is_complete, "failed": self.failed, "skipped": self.skipped}))
 
 
 def _without_group(test: str) -> str:

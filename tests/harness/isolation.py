@@ -7,19 +7,16 @@ from pathlib import Path
 
 import pytest
 
-#: `lote`, Azure's clients and Slurm's commands read variables that begin with these. xtask removes the same.
-PREFIXES = ("LOTE_", "AZURE_", "AZ_BATCH_", "SLURM", "SBATCH_", "SQUEUE_", "SACCT_", "SINFO_", "CUDA_", "XDG_")
 
-
-def settings() -> set[str]:
-    """The names of the variables that configure the tests themselves."""
-    lines = Path(__file__).with_name("settings.txt").read_text().splitlines()
-    return {line.split()[0] for line in lines if line.startswith("LOTE_")}
+def _listed(verb: str) -> tuple[str, ...]:
+    lines = Path(__file__).with_name("variables.txt").read_text().splitlines()
+    return tuple(line.split()[1] for line in lines if line.startswith(f"{verb} "))
 
 
 def pytest_configure():
-    for name in os.environ.keys() - settings():
-        if name.startswith(PREFIXES):
+    dropped = _listed("drop")
+    for name in os.environ.keys() - _listed("keep"):
+        if name.startswith(dropped):
             del os.environ[name]
     # These tools keep themselves in the caller's home, which the tests do not get.
     for name, folder in {"CARGO_HOME": ".cargo", "RUSTUP_HOME": ".rustup"}.items():

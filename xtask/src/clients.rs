@@ -3,64 +3,76 @@
 //! Each generation of azure-batch has a virtual environment of its own below `target/clients/`, made from a file
 //! that pins every package in it. An environment is used again as long as that file and the Python are the same.
 
-use crate::conformance;
-use crate::package;
+use crate::pytest::Pytest;
 use crate::steps::Steps;
 use crate::workspace::{self, cargo, root, target};
+use crate::{conformance, gate, package};
 use anyhow::{Context, Result, bail};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-const GENERATIONS: [&str; 2] = ["py14", "py16"];
-
+/// The oldest generation. Its environment also has the packages of all tests that need no generation.
+pub const OLDEST: &str = "py14";
+const NEWEST: &str = "py16";
 /// Between the two, and hardly different from the later one: the documented workflow is enough.
 const BETWEEN: &str = "py15";
 
-/// pytest's exit code when it ran nothing; a failure unless somebody asked for a few tests only.
-pub const NO_TESTS: i32 = 5;
+const WORKFLOW: &str = "test_workflow.py";
 
-/// Builds `lote` and runs the tests once with each generation; `more` goes to pytest.
-pub fn run(steps: &mut Steps, more: &[String]) {
-    if !steps.run("build of lote", || workspace::build_lote(&[])) {
-        return;
-    }
-    let lote = target().join("debug/lote");
-    let mut others = Others::find(steps);
-    // They take half a minute, and are there for the tests of their own alone.
-    if more.is_empty() || more.iter().any(|word| word.contains("packages")) {
-        let made = package::run(steps, Some(&target().join("debug")));
-        others.packages = made.then(|| target().join("packages"));
-    }
-    for generation in GENERATIONS.into_iter().chain([BETWEEN]) {
-        let more = match generation {
-            BETWEEN if !more.is_empty() => continue,
-            BETWEEN => &["test_workflow.py".to_owned()][..],
-            _ => more,
-        };
-        let mut python = PathBuf::new();
-        let made = steps.run(&format!("packages of {generation}"), || {
-            python = environment(generation)?;
-            Ok(())
-        });
-        if made {
-            steps.run(&format!("clients with {generation}"), || {
-                pytest(&python, &lote, &others, generation, more)
-            });
+/// Runs all tests with each generation, or those that `more` selects; `more` goes to pytest.
+pub fn run(steps: &mut Steps, others: &Others, more: &[String]) {
+    for generation in [OLDEST, NEWEST] {
+        match more {
+            [] => run_for_conformance(steps, generation, others, Vec::new()),
+            _ => run_some(steps, generation, others, &[], more),
         }
     }
+    if more.is_empty() {
+        run_some(steps, BETWEEN, others, &[WORKFLOW.to_owned()], &[]);
+    }
+}
+
+/// Runs the tests that belong to the gate.
+pub fn gate(steps: &mut Steps) {
+    let others = Others::of_the_gate(steps);
+    let long = gate::LONG_CLIENT_TESTS.iter().map(|test| format!("--deselect={test}"));
+    run_for_conformance(steps, OLDEST, &others, long.collect());
+    run_for_conformance(steps, NEWEST, &others, gate::NEWEST_SDK_TESTS.map(str::to_owned).into());
 }
 
 /// The documented workflow alone, and what `lote` does by command.
 pub fn quick(steps: &mut Steps) {
-    if steps.run("build of lote", || workspace::build_lote(&[])) {
-        steps.run("workflow", || {
-            let none = Others { javascript: None, rust: None, packages: None, slurm: None };
-            let tests =
-                ["test_workflow.py", "test_job_command.py", "test_fresh_cluster.py"].map(str::to_owned);
-            pytest(&environment(GENERATIONS[0])?, &target().join("debug/lote"), &none, GENERATIONS[0], &tests)
-        });
+    let tests = [WORKFLOW, "test_job_command.py", "test_fresh_cluster.py"].map(str::to_owned);
+    run_some(steps, OLDEST, &Others::default(), &tests, &[]);
+}
+
+fn run_some(steps: &mut Steps, generation: &str, others: &Others, files: &[String], more: &[String]) {
+    if let Some(pytest) = pytest(steps, generation, others) {
+        pytest.more(more).run(steps, &format!("clients with {generation}"), files);
     }
+}
+
+/// Runs tests side by side, and keeps their results for the conformance page.
+fn run_for_conformance(steps: &mut Steps, generation: &str, others: &Others, mut selection: Vec<String>) {
+    let Some(pytest) = pytest(steps, generation, others) else { return };
+    let run = format!("clients-{generation}");
+    selection.push(format!("--junitxml={}", conformance::results(&run).display()));
+    let second_tries =
+        pytest.side_by_side("loadgroup").run(steps, &format!("clients with {generation}"), &selection);
+    if let Err(error) = conformance::keep_second_tries(&run, &second_tries) {
+        steps.run("results for the conformance page", || Err(error));
+    }
+}
+
+fn pytest(steps: &mut Steps, generation: &str, others: &Others) -> Option<Pytest> {
+    let python = python(steps, generation)?;
+    Some(others.offer_to(Pytest::new(python, root().join("tests/clients"))))
+}
+
+/// Like [`environment`], as a step of its own.
+pub fn python(steps: &mut Steps, generation: &str) -> Option<PathBuf> {
+    steps.make(&format!("packages of {generation}"), || environment(generation))
 }
 
 /// The Python of the virtual environment of this generation, made if it is not there.
@@ -110,7 +122,8 @@ fn version_of(python: &str) -> Result<String> {
 }
 
 /// What tests need beside `lote` and the Python packages. What the machine lacks is left out, and noted, so that nobody takes silence for success.
-struct Others {
+#[derive(Debug, Default)]
+pub struct Others {
     /// The folder with the JavaScript package.
     javascript: Option<PathBuf>,
     /// The program with Microsoft's crate.
@@ -122,34 +135,47 @@ struct Others {
 }
 
 impl Others {
-    fn find(steps: &mut Steps) -> Others {
-        let (mut javascript, mut rust) = (None, None);
-        if is_here("npm") && has_node() {
-            steps.run("packages of JavaScript", || {
-                javascript = Some(javascript_packages()?);
-                Ok(())
-            });
-        } else {
+    /// Only what is quick to install.
+    fn of_the_gate(steps: &mut Steps) -> Others {
+        if !(is_here("npm") && has_node()) {
             steps.note(
                 "the tests with the JavaScript package were NOT RUN: there is no npm with Node.js 20 or newer",
             );
+            return Others::default();
         }
+        Others { javascript: steps.make("packages of JavaScript", javascript_packages), ..Others::default() }
+    }
+
+    /// Everything that the tests which `more` selects may need.
+    pub fn all(steps: &mut Steps, more: &[String]) -> Others {
+        let javascript = Others::of_the_gate(steps).javascript;
         if !is_here("rclone") {
             steps.note("the tests with rclone were NOT RUN: there is no rclone (Debian: rclone)");
         }
         if !is_here("terraform") {
             steps.note("the test with Terraform was NOT RUN: there is no terraform (conda-forge: terraform)");
         }
-        steps.run("build of the client in Rust", || {
-            rust = Some(rust_client()?);
-            Ok(())
-        });
-        let mut slurm = None;
-        steps.run("packages of programs for Slurm", || {
-            slurm = Some(environment("slurm")?);
-            Ok(())
-        });
-        Others { javascript, rust, packages: None, slurm }
+        let rust = steps.make("build of the client in Rust", rust_client);
+        let slurm = steps.make("packages of programs for Slurm", || environment("slurm"));
+        // They take half a minute, and only their own tests use them.
+        let has_packages = (more.is_empty() || more.iter().any(|word| word.contains("packages")))
+            && package::run(steps, Some(&target().join("debug")));
+        Others { javascript, rust, slurm, packages: has_packages.then(|| target().join("packages")) }
+    }
+
+    /// Tells the tests where these are.
+    pub fn offer_to(&self, mut pytest: Pytest) -> Pytest {
+        for (name, path) in [
+            ("LOTE_JS", &self.javascript),
+            ("LOTE_RUST_CLIENT", &self.rust),
+            ("LOTE_PACKAGES", &self.packages),
+            ("LOTE_SLURM_PYTHON", &self.slurm),
+        ] {
+            if let Some(path) = path {
+                pytest = pytest.variable(name, path);
+            }
+        }
+        pytest
     }
 }
 
@@ -202,40 +228,4 @@ fn javascript_packages() -> Result<PathBuf> {
     ]))?;
     fs::write(&stamp, pinned).with_context(|| format!("could not write {}", stamp.display()))?;
     Ok(folder)
-}
-
-fn pytest(python: &Path, lote: &Path, others: &Others, generation: &str, more: &[String]) -> Result<()> {
-    let mut command = Command::new(python);
-    if let Some(folder) = &others.javascript {
-        command.env("LOTE_JS", folder);
-    }
-    if let Some(program) = &others.rust {
-        command.env("LOTE_RUST_CLIENT", program);
-    }
-    if let Some(folder) = &others.packages {
-        command.env("LOTE_PACKAGES", folder);
-    }
-    if let Some(python) = &others.slurm {
-        command.env("LOTE_SLURM_PYTHON", python);
-    }
-    command
-        .current_dir(root().join("tests/clients"))
-        .args(["-m", "pytest", "-q", "-p", "no:cacheprovider"])
-        .args(more)
-        .env("LOTE_BIN", lote)
-        .env("PYTHONDONTWRITEBYTECODE", "1")
-        .env("PYTHONUNBUFFERED", "1");
-    if more.is_empty() {
-        command.arg("--junitxml").arg(conformance::results(&format!("clients-{generation}"))?);
-        // Mostly they wait for processes.
-        command.args(["--dist", "loadgroup", "--numprocesses", &(2 * workspace::cores()).to_string()]);
-    }
-    match workspace::run_for_code(&mut command)? {
-        0 => Ok(()),
-        NO_TESTS if !more.is_empty() => {
-            println!("nothing of this selection is for this generation");
-            Ok(())
-        }
-        code => bail!("pytest ended with {code}"),
-    }
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The page that this module writes.
 const PAGE: &str = "docs/development/conformance.md";
@@ -24,22 +24,27 @@ const SCENARIOS: &str = include_str!("../scenarios.txt");
 /// The runs whose results count.
 const RUNS: [&str; 3] = ["unit", "clients-py14", "clients-py16"];
 
-fn folder() -> PathBuf {
-    target().join("conformance")
-}
-
 /// Where a run is to leave its results.
-pub fn results(run: &str) -> Result<PathBuf> {
-    let folder = folder();
-    fs::create_dir_all(&folder).with_context(|| format!("could not make {}", folder.display()))?;
-    Ok(folder.join(format!("{run}.xml")))
+pub fn results(run: &str) -> PathBuf {
+    target().join(format!("conformance/{run}.xml"))
 }
 
-/// Keeps what nextest just left, which the next run would replace.
-pub fn keep_nextest(run: &str) -> Result<()> {
-    let from = target().join("nextest/default/junit.xml");
-    fs::copy(&from, results(run)?).with_context(|| format!("could not keep {}", from.display()))?;
-    Ok(())
+fn keep(file: &Path, text: &str) -> Result<()> {
+    fs::create_dir_all(target().join("conformance"))
+        .and_then(|()| fs::write(file, text))
+        .with_context(|| format!("could not write {}", file.display()))
+}
+
+/// Keeps what nextest just left for this profile, which the next run would replace.
+pub fn keep_nextest(profile: &str) -> Result<()> {
+    let from = target().join("nextest").join(profile).join("junit.xml");
+    let text = fs::read_to_string(&from).with_context(|| format!("could not read {}", from.display()))?;
+    keep(&results("unit"), &text)
+}
+
+/// Records the tests of a run that failed in its results and passed at their second try.
+pub fn keep_second_tries(run: &str, tests: &[String]) -> Result<()> {
+    keep(&results(run).with_extension("second-tries"), &tests.join("\n"))
 }
 
 /// Writes the page anew.
@@ -60,10 +65,12 @@ pub fn check() -> Result<()> {
 fn page_of_results() -> Result<String> {
     let mut seen: BTreeMap<String, BTreeMap<String, bool>> = BTreeMap::new();
     for run in RUNS {
-        let file = results(run)?;
+        let file = results(run);
         let text = fs::read_to_string(&file)
             .with_context(|| format!("there are no results of `{run}`: run `cargo xtask test` first"))?;
+        let second_tries = fs::read_to_string(file.with_extension("second-tries")).unwrap_or_default();
         for (name, passed) in test_cases(&text) {
+            let passed = passed || second_tries.lines().any(|test| bare_name(test) == name);
             for row in rows(&name) {
                 let all = seen.entry(row).or_default().entry(name.clone()).or_insert(true);
                 *all &= passed;
@@ -80,13 +87,17 @@ fn test_cases(junit: &str) -> Vec<(String, bool)> {
         // Not that of its class.
         let named = text.strip_prefix("name=\"").or_else(|| Some(text.split_once(" name=\"")?.1))?;
         let (name, _) = named.split_once('"')?;
-        // What pytest says of parameters, and nextest of modules, is not part of the name.
-        let name = name.split('[').next().unwrap_or_default().rsplit("::").next().unwrap_or_default();
+        let name = bare_name(name);
         let body = text.split("</testcase>").next().unwrap_or_default();
         let failed = ["<failure", "<error", "<skipped"].iter().any(|word| body.contains(word));
         Some((name.to_owned(), !failed))
     };
     cases.filter_map(case).collect()
+}
+
+/// A test's name without its file, modules and parameters.
+fn bare_name(test: &str) -> &str {
+    test.split(['[', '@']).next().unwrap_or_default().rsplit("::").next().unwrap_or_default()
 }
 
 /// The rows that a test names.

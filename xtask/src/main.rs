@@ -8,18 +8,24 @@ mod clients;
 mod cluster;
 mod conformance;
 mod dist;
+mod gate;
+mod isolation;
 mod package;
+mod pytest;
 mod released;
 mod site;
 mod steps;
+mod suites;
 mod tidy;
+mod unit;
 mod workspace;
 
 use anyhow::Result;
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use steps::Steps;
+use suites::Suite;
 
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", about = "Test, measure and check Lote")]
@@ -32,7 +38,7 @@ struct Arguments {
 enum Task {
     /// Runs the tests.
     Test {
-        #[arg(value_enum, default_value = "all")]
+        #[arg(value_enum, default_value = "gate")]
         suite: Suite,
         /// Handed on to the test runner: `cargo xtask test clients -- -k blob`.
         #[arg(last = true)]
@@ -69,29 +75,11 @@ enum Task {
     Fix,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Suite {
-    /// Unit tests of every crate, and house rules.
-    Unit,
-    /// The simulator's runs.
-    Sim,
-    /// End-to-end, with the real Python packages.
-    Clients,
-    /// Several hosts as network namespaces, and what goes wrong between them; needs root.
-    Cluster,
-    /// What worked with the release: its own client tests, and folders that it has written.
-    Released,
-    /// What is worth a look before each commit: unit tests, and the workflow with real clients.
-    Quick,
-    /// All of them, the long ones in a short form.
-    All,
-}
-
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let mut steps = Steps::default();
     match &arguments.task {
-        Task::Test { suite, more } => test(&mut steps, *suite, more),
+        Task::Test { suite, more } => suites::run(&mut steps, *suite, more),
         Task::Bench { name, recorded, more } => bench::run(&mut steps, *name, *recorded, more),
         Task::Dist => drop(dist::run(&mut steps)),
         Task::Package { programs } => drop(package::run(&mut steps, programs.as_deref())),
@@ -102,56 +90,6 @@ fn main() -> ExitCode {
         Task::Fix => fix(&mut steps),
     }
     steps.finish()
-}
-
-fn test(steps: &mut Steps, suite: Suite, more: &[String]) {
-    let wanted = |one| suite == one || suite == Suite::All;
-    if suite == Suite::Quick {
-        return quick(steps);
-    }
-    if wanted(Suite::Unit) {
-        steps.run("unit tests of every crate", || unit(more));
-    }
-    if wanted(Suite::Sim) {
-        steps.run("simulator", || simulator(more));
-    }
-    if wanted(Suite::Clients) {
-        clients::run(steps, more);
-    }
-    if wanted(Suite::Cluster) {
-        cluster::run(steps, more);
-    }
-    if wanted(Suite::Released) {
-        released::run(steps, more);
-    }
-    if suite == Suite::All && more.is_empty() {
-        match workspace::has_cargo_command("nextest") {
-            true => drop(steps.run("conformance", conformance::check)),
-            false => {
-                steps.note("docs/development/conformance.md was not compared: cargo-nextest is not installed")
-            }
-        }
-    }
-}
-
-fn quick(steps: &mut Steps) {
-    steps.run("unit tests of every crate", || {
-        workspace::run_tests(workspace::Crates::AllBut("lote-simulations"), &[])
-    });
-    clients::quick(steps);
-}
-
-/// Every crate but the simulator. House rules are tests of this crate, so they run here as well.
-fn unit(more: &[String]) -> Result<()> {
-    workspace::run_tests(workspace::Crates::AllBut("lote-simulations"), more)?;
-    match workspace::has_cargo_command("nextest") && more.is_empty() {
-        true => conformance::keep_nextest("unit"),
-        false => Ok(()),
-    }
-}
-
-fn simulator(more: &[String]) -> Result<()> {
-    workspace::run_tests(workspace::Crates::Only("lote-simulations"), more)
 }
 
 fn verify(steps: &mut Steps) {

@@ -1,23 +1,23 @@
 //! What a release promised: programs written against it work with every later build, and what users stored with it opens.
 //!
 //! The release's own client tests run here as they were, where today's are others. Folders that released builds have
-//! written are not in the repository; where `../shared/compat` holds some, its `check.py` opens them.
+//! written are not in the repository; where `LOTE_COMPAT` or else `../shared/compat` holds some, its `check.py` opens them.
 
-use crate::clients;
+use crate::clients::{self, Others};
+use crate::isolation;
+use crate::pytest::Pytest;
 use crate::steps::Steps;
 use crate::workspace::{self, root, target};
 use anyhow::{Context, Result, bail, ensure};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
 const TESTS: &str = "tests/clients";
-/// pytest's word for tests that ran and failed.
-const FAILED: i32 = 1;
 
 /// What `check.py` listens on.
 const CHECK_PORTS: [u16; 2] = [41_733, 41_734];
@@ -26,15 +26,17 @@ const PORTS_WAIT_S: u32 = 120;
 /// A build that users have.
 struct Release {
     commit: &'static str,
-    /// Tests of this release that are left out as well, and why: most hold it to something wrong.
+    /// Whether a worker of this release that was root ran tasks as root. Its tests count on that (`tests/released/before_task_users.py`).
+    is_before_task_users: bool,
+    /// Tests of this release that are left out, and why: most hold it to something wrong.
     corrected: &'static [(&'static str, &'static str)],
 }
 
 /// Scripts read `--output json`, which stays.
 const TEXT: &str = "what `lote` prints for people may change";
 
-/// What is left out of the tests of each release.
-const CORRECTED: [(&str, &str); 6] = [
+/// Also left out of the tests of 07d097f and 430dd06.
+const CORRECTED_IN_BOTH: [(&str, &str); 6] = [
     (
         "test_join.py::test_two_workers_join_and_run_a_job",
         "`lote status` no longer shows a worker that was removed",
@@ -46,12 +48,14 @@ const CORRECTED: [(&str, &str); 6] = [
     ),
     ("test_job_command.py::test_all_of_it_by_the_command", TEXT),
     ("test_job_command.py::test_what_goes_wrong_names_the_next_step", TEXT),
-    ("test_users.py", "tasks run as the worker's own user here, see AS_ROOT"),
+    ("test_users.py", "tasks run as the worker's own user here"),
 ];
 
-const RELEASES: [Release; 2] = [
+/// Oldest first.
+const RELEASES: [Release; 3] = [
     Release {
         commit: "07d097f",
+        is_before_task_users: true,
         corrected: &[
             (
                 "test_blob_more.py::test_a_source_on_another_server",
@@ -62,6 +66,7 @@ const RELEASES: [Release; 2] = [
     },
     Release {
         commit: "430dd06",
+        is_before_task_users: true,
         corrected: &[
             ("test_cluster_health.py::test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards", TEXT),
             ("test_cluster_health.py::test_the_cluster_of_one_machine_takes_others_with_all_it_has", TEXT),
@@ -81,35 +86,28 @@ const RELEASES: [Release; 2] = [
             ),
         ],
     },
+    Release { commit: "8974e15", is_before_task_users: false, corrected: &[] },
 ];
 
-/// The folders of these tests are closed to other users, and a worker that is root no longer runs tasks as root unasked.
-const AS_ROOT: (&str, &str) = ("LOTE_TASK_USERS", "worker");
-
-pub fn run(steps: &mut Steps, more: &[String]) {
-    let lote = target().join("debug/lote");
-    if !steps.run("build of lote", || workspace::build_lote(&[])) {
-        return;
-    }
-    for release in &RELEASES {
-        let commit = release.commit;
-        let known = Command::new("git").current_dir(root()).args(["cat-file", "-e", commit]).output();
-        if known.is_ok_and(|output| output.status.success()) {
-            steps.run(&format!("client tests of {commit}"), || tests(release, &lote, more));
-        } else {
+/// Opens the folders that each release has written.
+pub fn folders(steps: &mut Steps) {
+    let written =
+        std::env::var_os("LOTE_COMPAT").map_or_else(|| root().join("../shared/compat"), PathBuf::from);
+    for Release { commit, .. } in RELEASES {
+        if !written.join(commit).exists() {
+            let place = written.display();
             steps.note(format!(
-                "the client tests of {commit} were NOT RUN: this clone does not have that commit"
+                "the folders of {commit} were NOT OPENED: they are not in {place} (LOTE_COMPAT)"
             ));
+            continue;
         }
-        let written = root().join("../shared/compat");
-        if written.join(commit).exists() {
-            steps.run(&format!("folders that {commit} has written"), || {
-                wait_for_ports()?;
-                let mut check = Command::new("python3");
-                check.arg(written.join("check.py")).arg(commit);
-                workspace::run(check.env("LOTE", &lote).env(AS_ROOT.0, AS_ROOT.1))
-            });
-        }
+        steps.run(&format!("folders that {commit} has written"), || {
+            wait_for_ports()?;
+            let mut check = isolation::isolated(Command::new("python3"));
+            check.arg(written.join("check.py")).arg(commit);
+            // The archives do not keep the owners of files.
+            workspace::run(check.env("LOTE", workspace::lote()).env("LOTE_TASK_USERS", "worker"))
+        });
     }
 }
 
@@ -125,76 +123,86 @@ fn wait_for_ports() -> Result<()> {
     bail!("one of the ports {CHECK_PORTS:?} of loopback, which `check.py` needs, is taken")
 }
 
-/// It may fail by chance, and then runs once more: its log has a line without a time if the end of a task hits `date`.
-const BY_CHANCE: &str = "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere";
-/// Below the tests.
-const CACHE: &str = ".last";
-
-/// Whether no other test failed, by what pytest noted.
-fn failed_by_chance(tests: &Path) -> Result<bool> {
-    let noted = fs::read(tests.join(CACHE).join("v/cache/lastfailed"))?;
-    let failed: BTreeMap<String, bool> = serde_json::from_slice(&noted)?;
-    Ok(!failed.is_empty() && failed.keys().all(|test| test.starts_with(BY_CHANCE)))
-}
-
 /// It signs in by packages that are newer than the ones used here, and runs every day with those.
 const NEWER: &str = "test_sign_in.py";
 
-/// Those files of the release that have changed since; the others are what runs every day.
-fn tests(release: &Release, lote: &Path, more: &[String]) -> Result<()> {
-    let python = clients::environment("py14")?;
+/// Runs each form of a test file once: not if it is today's form, or that of a later release. `more` goes to pytest.
+pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
+    let Some(python) = clients::python(steps, clients::OLDEST) else { return };
+    let mut forms = BTreeSet::new();
+    for release in RELEASES.iter().rev() {
+        let commit = release.commit;
+        if git(&["cat-file", "-e", commit]).is_err() {
+            steps.note(format!(
+                "the client tests of {commit} were NOT RUN: this clone does not have that commit"
+            ));
+            continue;
+        }
+        let unpacked = steps.make(&format!("files of {commit}"), || {
+            Ok((unpack(commit)?, changed_files(commit, &mut forms)?))
+        });
+        let Some((folder, mut selection)) = unpacked.filter(|(_, files)| !files.is_empty()) else { continue };
+        let modules = [root().join("tests"), root().join("tests/released")];
+        let mut pytest = Pytest::new(python.clone(), folder.join(TESTS))
+            .variable("PYTHONPATH", std::env::join_paths(modules).unwrap_or_default())
+            // Today's tests carry 5 GiB with the same clients.
+            .variable("LOTE_LARGE_FILE_MIB", "300")
+            .plugin("harness.isolation")
+            .plugin("harness.failures")
+            .side_by_side("loadfile");
+        let mut corrected = release.corrected.to_vec();
+        if release.is_before_task_users {
+            pytest = pytest.plugin("before_task_users");
+            corrected.extend(CORRECTED_IN_BOTH);
+        } else {
+            pytest = others.offer_to(pytest);
+        }
+        for (test, right) in corrected {
+            println!("left out: {test}, since {right}");
+            selection.push(format!("--deselect={test}"));
+        }
+        pytest.more(more).run(steps, &format!("client tests of {commit}"), &selection);
+    }
+}
+
+/// Unpacks the tree of a release, and gives its folder.
+fn unpack(commit: &str) -> Result<PathBuf> {
     let folder = target().join("clients/released");
     if folder.exists() {
         fs::remove_dir_all(&folder).with_context(|| format!("could not remove {}", folder.display()))?;
     }
     fs::create_dir_all(&folder)?;
-    let archive = folder.join("tests.tar");
-    let git = |arguments: &[&str]| {
-        let mut command = Command::new("git");
-        command.current_dir(root()).args(arguments);
-        command
-    };
-    workspace::run(git(&["archive", "--output"]).arg(&archive).arg(release.commit))?;
+    let archive = folder.join("tree.tar");
+    git(&["archive", &format!("--output={}", archive.display()), commit])?;
     workspace::run(
         Command::new("tar").arg("--extract").arg("--file").arg(&archive).arg("--directory").arg(&folder),
     )?;
-    let changed = git(&["diff", "--name-only", "--diff-filter=MD", release.commit, "--", TESTS]).output()?;
-    ensure!(changed.status.success(), "{}", String::from_utf8_lossy(&changed.stderr).trim());
-    let changed = String::from_utf8(changed.stdout)?;
+    Ok(folder)
+}
+
+/// The test files of a release that differ from today's and whose form is not in `forms` yet. Adds their forms.
+fn changed_files(commit: &str, forms: &mut BTreeSet<String>) -> Result<Vec<String>> {
+    let changed = git(&["diff", "--name-only", "--no-renames", "--diff-filter=MD", commit, "--", TESTS])?;
     let names = changed.lines().filter_map(|path| path.strip_prefix(TESTS)?.strip_prefix('/'));
-    let names: Vec<PathBuf> =
-        names.filter(|name| name.starts_with("test_") && *name != NEWER).map(PathBuf::from).collect();
-    if names.is_empty() {
-        println!("today's are the same");
-        return Ok(());
+    let mut files = Vec::new();
+    for name in names.filter(|name| name.starts_with("test_") && *name != NEWER) {
+        if forms.insert(git(&["rev-parse", &format!("{commit}:{TESTS}/{name}")])?) {
+            files.push(name.to_owned());
+        }
     }
-    let tests = folder.join(TESTS);
-    let mut command = Command::new(python);
-    command
-        .current_dir(&tests)
-        .args(["-m", "pytest", "-q", &format!("--override-ini=cache_dir={CACHE}")])
-        .args(["-p", "of_a_release"])
-        .env("PYTHONPATH", root().join("tests/released"))
-        .env("LOTE_BIN", lote)
-        .env(AS_ROOT.0, AS_ROOT.1)
-        // Today's tests carry 5 GiB with the same clients.
-        .env("LOTE_LARGE_FILE_MIB", "300")
-        .env("PYTHONDONTWRITEBYTECODE", "1");
-    for (test, right) in CORRECTED.iter().chain(release.corrected) {
-        println!("left out: {test}, since {right}");
-        command.args(["--deselect", test]);
-    }
-    command.args(names).args(more);
-    let together =
-        ["--dist", "loadfile", "--numprocesses", &(2 * workspace::cores()).to_string()].map(str::to_owned);
-    let mut code = workspace::run_for_code(command.args(together))?;
-    if code == FAILED && failed_by_chance(&tests)? {
-        println!("{BY_CHANCE} runs once more");
-        code = workspace::run_for_code(command.args(["--last-failed", "--numprocesses", "0"]))?;
-    }
-    match code {
-        0 => Ok(()),
-        clients::NO_TESTS if !more.is_empty() => Ok(()),
-        code => bail!("a program written against {} breaks: pytest ended with {code}", release.commit),
-    }
+    println!("{} test files run in the form of {commit}", files.len());
+    Ok(files)
+}
+
+/// What git prints.
+fn git(arguments: &[&str]) -> Result<String> {
+    let output =
+        Command::new("git").current_dir(root()).args(arguments).output().context("could not start git")?;
+    ensure!(
+        output.status.success(),
+        "git {}: {}",
+        arguments[0],
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(String::from_utf8(output.stdout)?)
 }

@@ -21,6 +21,11 @@ struct Step {
 impl Steps {
     /// Runs one step. Gives whether it passed, for steps that make no sense after a failure.
     pub fn run(&mut self, name: &str, step: impl FnOnce() -> Result<()>) -> bool {
+        self.make(name, step).is_some()
+    }
+
+    /// Runs one step, and gives what it made if it passed.
+    pub fn make<T>(&mut self, name: &str, step: impl FnOnce() -> Result<T>) -> Option<T> {
         println!("\n=== {name}");
         let begun = clock();
         let outcome = step();
@@ -29,7 +34,7 @@ impl Steps {
             println!("=== {name} FAILED: {error:#}");
         }
         self.done.push(Step { name: name.to_owned(), took, passed: outcome.is_ok() });
-        outcome.is_ok()
+        outcome.ok()
     }
 
     /// Something that the summary must not keep to itself.
@@ -49,6 +54,8 @@ impl Steps {
         }
         let passed = self.done.iter().filter(|step| step.passed).count();
         let failed = self.done.len() - passed;
+        let took: Duration = self.done.iter().map(|step| step.took).sum();
+        println!("all steps took {:.0} s", took.as_secs_f64());
         println!("steps: {passed} passed, {failed} failed");
         if failed == 0 && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }

@@ -4,6 +4,7 @@
 //! would add, so they skip `target/` and `.lote/`.
 
 mod manual;
+mod races;
 
 use crate::workspace::root;
 use anyhow::{Context, Result, bail};
@@ -70,6 +71,8 @@ pub fn check() -> Result<()> {
         manual::links,
         manual::plain_words,
         manual::quoted_errors,
+        races::sleeps,
+        races::sharing,
     ];
     let complaints: Vec<String> = rules.iter().flat_map(|rule| rule(&files)).collect();
     if complaints.is_empty() {

@@ -53,6 +53,11 @@ pub fn build_lote(more: &[&str]) -> Result<()> {
         .args(more))
 }
 
+/// The program that [`build_lote`] builds.
+pub fn lote() -> PathBuf {
+    target().join("debug/lote")
+}
+
 /// Runs a command to its end, its output going where ours goes.
 pub fn run(command: &mut Command) -> Result<()> {
     match run_for_code(command)? {
@@ -67,45 +72,6 @@ pub fn run_for_code(command: &mut Command) -> Result<i32> {
     println!("$ {line}");
     let status = command.status().with_context(|| format!("could not start `{line}`"))?;
     status.code().with_context(|| format!("`{line}` ended with {status}"))
-}
-
-/// Whose tests are to run.
-#[derive(Debug, Clone, Copy)]
-pub enum Crates {
-    Only(&'static str),
-    AllBut(&'static str),
-}
-
-/// The tests of some crates, by nextest where it is installed; what passes is not listed.
-///
-/// nextest gets the whole workspace and a filter, because cargo builds other variants of the dependencies for each
-/// selection of crates.
-pub fn run_tests(crates: Crates, more: &[String]) -> Result<()> {
-    let mut command = cargo();
-    if has_cargo_command("nextest") {
-        command.args(["nextest", "run", "--no-fail-fast", "--show-progress", "none", "--cargo-quiet"]);
-        command.args(["--status-level", "slow", "--final-status-level", "slow", "--workspace"]);
-        match crates {
-            // The simulator's, which never wait.
-            Crates::Only(name) => command.arg("--filterset").arg(format!("package({name})")),
-            // Half of the time these wait for disks, processes and clocks.
-            Crates::AllBut(name) => command
-                .arg("--filterset")
-                .arg(format!("not package({name})"))
-                .args(["--test-threads", &(2 * cores()).to_string()]),
-        };
-        command.args(more);
-    } else {
-        command.args(["test", "--no-fail-fast", "--quiet", "--lib", "--bins", "--tests"]);
-        match crates {
-            Crates::Only(name) => command.args(["--package", name]),
-            Crates::AllBut(name) => command.args(["--workspace", "--exclude", name]),
-        };
-        if !more.is_empty() {
-            command.arg("--").args(more);
-        }
-    }
-    run(&mut command)
 }
 
 pub fn cores() -> usize {

@@ -1,4 +1,4 @@
-"""A pytest plugin for the client tests of a release, which `xtask/src/released.rs` runs against the current build."""
+"""A pytest plugin for the client tests of 07d097f and 430dd06, which `xtask/src/released.rs` runs against the current build."""
 
 import importlib
 import os
@@ -6,14 +6,11 @@ import time
 
 import pytest
 
-#: The value at the start of the run.
-TASK_USERS = os.environ["LOTE_TASK_USERS"]
 
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup():
-    # `test_people.py` of 430dd06 deletes this variable, which breaks later tests in the same process.
-    os.environ.setdefault("LOTE_TASK_USERS", TASK_USERS)
+@pytest.hookimpl(trylast=True)
+def pytest_configure():
+    # The folders of these tests are closed to other users, and a worker that is root no longer runs tasks as root unasked.
+    os.environ["LOTE_TASK_USERS"] = "worker"
 
 
 @pytest.fixture(autouse=True)

@@ -1,0 +1,39 @@
+//! Keeps the caller's variables from the tests. With `LOTE_DATA_DIR` exported, for example, a test would reach the caller's cluster.
+
+use std::process::Command;
+
+/// The rules, which the Python tests read too.
+const VARIABLES: &str = include_str!("../../tests/harness/variables.txt");
+
+/// The command without the variables that tests must not inherit. Variables that are set on it afterwards stay.
+pub fn isolated(mut command: Command) -> Command {
+    for (name, _) in std::env::vars_os() {
+        if is_dropped(&name.to_string_lossy()) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+fn is_dropped(name: &str) -> bool {
+    listed("drop ").any(|prefix| name.starts_with(prefix)) && listed("keep ").all(|kept| kept != name)
+}
+
+fn listed(verb: &str) -> impl Iterator<Item = &'static str> {
+    VARIABLES.lines().filter_map(move |line| line.strip_prefix(verb)?.split(' ').next())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tests_get_their_own_settings_and_none_of_the_product() {
+        for name in ["LOTE_DATA_DIR", "LOTE_LOG", "LOTE_SLOWER", "AZURE_BATCH_ENDPOINT", "SLURM_JOB_ID"] {
+            assert!(is_dropped(name), "{name}");
+        }
+        for name in ["LOTE_SLOW", "LOTE_BIN", "PATH", "HOME"] {
+            assert!(!is_dropped(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Runs end-to-end tests, and gives those that fail a second try, each alone.
+//!
+//! Among 1 600 tests with real processes, one may lose a race on a busy machine. The summary names each second try, so that the race
+//! gets mended. `tests/harness/failures.py` decides which failures are final.
+
+use crate::isolation;
+use crate::steps::Steps;
+use crate::workspace::{self, target};
+use anyhow::{Context, Result, bail, ensure};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// pytest's exit code when tests ran and some failed.
+const FAILED: i32 = 1;
+/// pytest's exit code when it ran nothing.
+const NO_TESTS: i32 = 5;
+/// The exit code of `tests/cluster/conftest.py` on a machine that cannot run its tests.
+const NOT_HERE: i32 = 77;
+
+/// More failures in one run are not chance.
+const SECOND_TRIES_MAX: usize = 5;
+
+/// How pytest is started in one folder of tests.
+#[derive(Debug)]
+pub struct Pytest {
+    python: PathBuf,
+    folder: PathBuf,
+    plugins: Vec<&'static str>,
+    variables: Vec<(&'static str, OsString)>,
+    /// How xdist deals out the tests; none if they run one at a time.
+    dealing: Option<&'static str>,
+    /// The caller's own arguments for pytest. They may select no test at all.
+    more: Vec<String>,
+}
+
+/// What `tests/harness/failures.py` writes.
+#[derive(Debug, Default, Deserialize)]
+struct Report {
+    /// Whether every test that was selected has run.
+    is_complete: bool,
+    /// Each failed test, with the reason if it gets no second try.
+    failed: BTreeMap<String, Option<String>>,
+    /// How many tests were skipped, by reason.
+    skipped: BTreeMap<String, u32>,
+}
+
+impl Pytest {
+    pub fn new(python: PathBuf, folder: PathBuf) -> Pytest {
+        Pytest { python, folder, plugins: Vec::new(), variables: Vec::new(), dealing: None, more: Vec::new() }
+    }
+
+    pub fn variable(mut self, name: &'static str, value: impl Into<OsString>) -> Pytest {
+        self.variables.push((name, value.into()));
+        self
+    }
+
+    pub fn plugin(mut self, module: &'static str) -> Pytest {
+        self.plugins.push(module);
+        self
+    }
+
+    pub fn more(self, more: &[String]) -> Pytest {
+        Pytest { more: more.to_vec(), ..self }
+    }
+
+    /// Runs two tests on each core, as they mostly wait for processes. `dealing` is a value of xdist's `--dist`.
+    pub fn side_by_side(self, dealing: &'static str) -> Pytest {
+        Pytest { dealing: Some(dealing), ..self }
+    }
+
+    /// Runs the tests that the arguments in `selection` choose, as one step. Returns those that passed at their second try.
+    pub fn run(&self, steps: &mut Steps, name: &str, selection: &[String]) -> Vec<String> {
+        let (mut notes, mut passed) = (Vec::new(), Vec::new());
+        steps.run(name, || {
+            let report = self.first_try(selection, &mut notes)?;
+            let mut failed = Vec::new();
+            for test in report.second_tries()? {
+                println!("\n--- second try: {test}");
+                let has_passed = self.second_try(test)?;
+                notes.push(second_try_note(test, has_passed, count_second_try(test)?));
+                if has_passed { &mut passed } else { &mut failed }.push(test.to_owned());
+            }
+            ensure!(failed.is_empty(), "these tests failed twice: {}", failed.join(", "));
+            Ok(())
+        });
+        notes.into_iter().for_each(|note| steps.note(format!("{name}: {note}")));
+        passed
+    }
+
+    fn first_try(&self, selection: &[String], notes: &mut Vec<String>) -> Result<Report> {
+        let mut arguments = [selection, &self.more].concat();
+        if let Some(dealing) = self.dealing {
+            arguments
+                .extend([format!("--dist={dealing}"), format!("--numprocesses={}", 2 * workspace::cores())]);
+        }
+        let (code, report) = self.start(&arguments)?;
+        notes.extend(fs::read_to_string(scratch("notes.txt")).unwrap_or_default().lines().map(str::to_owned));
+        notes.extend(report.skipped.iter().map(|(reason, count)| format!("{count} skipped: {reason}")));
+        match code {
+            0 | NOT_HERE => {}
+            FAILED if !report.failed.is_empty() => {}
+            NO_TESTS if !self.more.is_empty() => notes.push("the selection matches no test".to_owned()),
+            code => bail!("pytest ended with {code}"),
+        }
+        Ok(report)
+    }
+
+    /// Whether the test passes alone. A test that is skipped now has not passed.
+    fn second_try(&self, test: &str) -> Result<bool> {
+        let (code, report) = self.start(&[test.to_owned()])?;
+        Ok(code == 0 && report.skipped.is_empty())
+    }
+
+    fn start(&self, arguments: &[String]) -> Result<(i32, Report)> {
+        let (report, notes) = (scratch("report.json"), scratch("notes.txt"));
+        for file in [&report, &notes] {
+            fs::write(file, "").with_context(|| format!("could not write {}", file.display()))?;
+        }
+        let mut command = isolation::isolated(Command::new(&self.python));
+        command
+            .current_dir(&self.folder)
+            .args(["-m", "pytest", "-q", "-p", "no:cacheprovider"])
+            .args(self.plugins.iter().flat_map(|module| ["-p", module]))
+            .arg(format!("--failures={}", report.display()))
+            .args(arguments)
+            .envs(self.variables.iter().cloned())
+            .env("LOTE_BIN", workspace::lote())
+            .env("LOTE_NOTES", notes)
+            .env("PYTHONDONTWRITEBYTECODE", "1")
+            .env("PYTHONUNBUFFERED", "1");
+        let code = workspace::run_for_code(&mut command)?;
+        Ok((code, Report::read(&report)?))
+    }
+}
+
+impl Report {
+    /// The file is empty if pytest ended before it collected tests.
+    fn read(file: &Path) -> Result<Report> {
+        let text = fs::read_to_string(file).with_context(|| format!("could not read {}", file.display()))?;
+        if text.is_empty() { Ok(Report::default()) } else { Ok(serde_json::from_str(&text)?) }
+    }
+
+    /// The tests that run once more; an error if the run has failed for good.
+    fn second_tries(&self) -> Result<Vec<&str>> {
+        if let Some((test, Some(why))) = self.failed.iter().find(|(_, why)| why.is_some()) {
+            bail!("{test} failed and gets no second try: {why}");
+        }
+        let tests: Vec<&str> = self.failed.keys().map(String::as_str).collect();
+        let (count, names) = (tests.len(), tests.join(", "));
+        ensure!(self.is_complete || count == 0, "pytest stopped early, after these tests failed: {names}");
+        ensure!(count <= SECOND_TRIES_MAX, "{count} tests failed, too many for a second try: {names}");
+        Ok(tests)
+    }
+}
+
+/// A file beside the virtual environments.
+fn scratch(name: &str) -> PathBuf {
+    target().join("clients").join(name)
+}
+
+/// Adds a test to the list of all second tries in this target folder, and returns how many it has had.
+fn count_second_try(test: &str) -> Result<usize> {
+    let file = scratch("second-tries.txt");
+    let list = fs::OpenOptions::new().create(true).append(true).open(&file);
+    list.and_then(|mut list| writeln!(list, "{test}"))
+        .with_context(|| format!("could not write {}", file.display()))?;
+    Ok(fs::read_to_string(&file)?.lines().filter(|line| *line == test).count())
+}
+
+fn second_try_note(test: &str, has_passed: bool, count: usize) -> String {
+    match (has_passed, count) {
+        (false, _) => format!("SECOND TRY failed too: {test}"),
+        (true, 1) => format!("SECOND TRY passed: {test}"),
+        (true, _) => {
+            format!("SECOND TRY passed: {test}. It has needed {count} in this target folder: mend its race")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(is_complete: bool, failed: &[(&str, Option<&str>)]) -> String {
+        let failed = failed.iter().map(|(test, why)| ((*test).to_owned(), why.map(str::to_owned))).collect();
+        let report = Report { is_complete, failed, ..Report::default() };
+        report.second_tries().map_or_else(|error| error.to_string(), |tests| tests.join(" "))
+    }
+
+    #[test]
+    fn only_a_few_ordinary_failures_of_a_whole_run_get_a_second_try() {
+        assert_eq!(check(true, &[]), "");
+        assert_eq!(check(true, &[("a", None), ("b", None)]), "a b");
+        assert_eq!(
+            check(true, &[("a", None), ("b", Some("it broke a promise"))]),
+            "b failed and gets no second try: it broke a promise"
+        );
+        assert_eq!(check(false, &[("a", None)]), "pytest stopped early, after these tests failed: a");
+        assert_eq!(
+            check(true, &["a", "b", "c", "d", "e", "f"].map(|test| (test, None))),
+            "6 tests failed, too many for a second try: a, b, c, d, e, f"
+        );
+    }
+}
