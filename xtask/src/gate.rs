@@ -1,5 +1,66 @@
-//! Which end-to-end tests the gate runs. The long run has all of them.
+//! Which tests the gate runs. The long run has all of them.
+//!
+//! The gate keeps some tests of every kind, and every test that the conformance page names. It has to end within 15 minutes on two cores.
 
-pub const LONG_CLIENT_TESTS: &[&str] = &["test_packages.py"];
-pub const NEWEST_SDK_TESTS: [&str; 1] = ["test_workflow.py"];
-pub const CLUSTER_TESTS: [&str; 1] = ["test_kills.py"];
+/// Unit tests and runs of the simulator that only the long run has, by a part of their names.
+pub const LONG_UNIT_TESTS: &[&str] = &[
+    "random_histories_reach_",
+    "damage_is_harmless_or_refused_and_what_is_refused_can_be_recovered",
+    "three_members_outlive_damage_and_older_copies",
+    // The simulator runs the other half of these seeds in the gate.
+    "odd_seeds_are_clean",
+    "seeds_5_to_8_finish_10_000_tasks",
+];
+
+/// Files and tests of `tests/clients` that only the long run has, by the start of their names.
+pub const LONG_CLIENT_TESTS: &[&str] = &[
+    // They carry gigabytes.
+    "test_blob_large.py",
+    "test_blob_others.py",
+    "test_storage_command.py::test_a_large_file_continues_where_it_broke_off",
+    "test_hosts_as_they_are.py::test_what_comes_for_tasks_does_not_fill_the_disk",
+    // They need packages, Terraform or workflow engines.
+    "test_packages.py",
+    "test_terraform.py",
+    "test_slurm.py::test_parsl",
+    "test_slurm.py::test_snakemake",
+    "test_slurm.py::test_submitit",
+    // They run thousands of tasks.
+    "test_job_command.py::test_tasks_of_an_array_are_ordinary_tasks",
+    "test_manual_runs.py::test_two_thousand_frames",
+    "test_pipeline.py",
+    "test_resources.py::test_two_thousand_frames",
+    "test_restart.py::test_kill_in_the_middle_of_a_job",
+    "test_turns.py",
+    // They wait for leases, grace times or time limits.
+    "test_clock.py",
+    "test_coordinators.py::test_of_a_coordinator_and_its_copy_only_one_runs",
+    "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere",
+    "test_leftovers.py::test_small_directories_are_packed_once_their_job_has_ended",
+    "test_storage.py::test_content_without_a_file_goes_and_what_is_met_again_stays",
+    "test_storage.py::test_the_space_of_deleted_files_is_freed_on_request",
+    "test_strangers.py::test_who_has_no_key_is_refused_before_anything_is_read",
+    // A browser keeps a core busy. The console's other tests are in the gate.
+    "test_console.py",
+    "test_console_forms.py",
+    "test_console_looks.py",
+    "test_console_results.py",
+    "test_console_usage.py",
+    "test_console_actions.py::test_files",
+    "test_console_actions.py::test_pools",
+    "test_console_actions.py::test_the_cluster",
+    "test_console_tasks.py::test_logs_go_on_after_the_coordinator_was_away",
+];
+
+/// The tests that the gate runs a second time, with the newest azure-batch.
+pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
+
+/// The tests of `tests/cluster` that the gate runs.
+pub const CLUSTER_TESTS: [&str; 6] = [
+    "test_disk.py::test_the_only_disk_is_full",
+    "test_invariants.py",
+    "test_kills.py::test_any_process_is_killed_at_random",
+    "test_lost_hosts.py::test_spec_e_f3_a_host_that_is_cut_off",
+    "test_sharing.py",
+    "test_upgrade.py::test_upgrade_from_the_last_release_under_load[8974e15]",
+];

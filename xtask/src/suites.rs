@@ -39,7 +39,7 @@ pub fn run(steps: &mut Steps, suite: Suite, more: &[String]) {
     }
     match suite {
         Suite::Gate => {
-            unit::run(steps, Crates::All, &[]);
+            unit::run_without(steps, Crates::All, gate::LONG_UNIT_TESTS, &[]);
             clients::gate(steps);
             cluster::run(steps, &gate::CLUSTER_TESTS.map(str::to_owned), &[]);
             released::folders(steps);

@@ -18,23 +18,29 @@ pub enum Crates {
 
 /// Runs the tests by nextest where it is installed; `more` goes to the runner. Tests that pass are not listed.
 pub fn run(steps: &mut Steps, crates: Crates, more: &[String]) {
+    run_without(steps, crates, &[], more);
+}
+
+/// Like [`run`], without the tests that have one of `left_out` in their names.
+pub fn run_without(steps: &mut Steps, crates: Crates, left_out: &[&str], more: &[String]) {
     if !has_cargo_command("nextest") {
         steps.note(
             "cargo-nextest is not installed, so each test program had a time limit instead of each test",
         );
-        steps.run("tests of the crates", || cargo_test(crates, more));
+        steps.run("tests of the crates", || cargo_test(crates, left_out, more));
         return;
     }
     let profile = if is_slow() { "slow" } else { "default" };
+    let without: String = left_out.iter().map(|name| format!(" and not test({name})")).collect();
     if crates != Crates::Simulator {
         steps.run("unit tests of every crate", || {
             // Half of the time these wait for disks, processes and clocks.
-            nextest(profile, &format!("not package({SIMULATOR})"), 2 * cores(), more)?;
+            nextest(profile, &format!("not package({SIMULATOR}){without}"), 2 * cores(), more)?;
             if more.is_empty() { conformance::keep_nextest(profile) } else { Ok(()) }
         });
     }
     if crates != Crates::Others {
-        steps.run("simulator", || nextest(profile, &format!("package({SIMULATOR})"), cores(), more));
+        steps.run("simulator", || nextest(profile, &format!("package({SIMULATOR}){without}"), cores(), more));
     }
 }
 
@@ -52,7 +58,7 @@ fn nextest(profile: &str, filter: &str, threads: usize, more: &[String]) -> Resu
     workspace::run(command.args(more))
 }
 
-fn cargo_test(crates: Crates, more: &[String]) -> Result<()> {
+fn cargo_test(crates: Crates, left_out: &[&str], more: &[String]) -> Result<()> {
     let mut command = isolation::isolated(cargo());
     // cargo cannot end a single test, but it names each one that has run for a minute.
     let limit = if is_slow() { "4h" } else { "20m" };
@@ -63,5 +69,5 @@ fn cargo_test(crates: Crates, more: &[String]) -> Result<()> {
         Crates::Simulator => command.args(["--package", SIMULATOR]),
         Crates::Others => command.args(["--workspace", "--exclude", SIMULATOR]),
     };
-    workspace::run(command.arg("--").args(more))
+    workspace::run(command.arg("--").args(left_out.iter().flat_map(|name| ["--skip", name])).args(more))
 }
