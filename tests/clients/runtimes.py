@@ -2,6 +2,7 @@
 since no registry can be reached."""
 
 import io
+import itertools
 import os
 import shutil
 import subprocess
@@ -81,8 +82,10 @@ def podman(folder: Path):
     # A store of its own keeps the machine's images out of reach. Podman refuses a `runroot` of more than 50 characters.
     with tempfile.TemporaryDirectory(prefix="lote-podman-", ignore_cleanup_errors=True) as store:
         storage = folder / "storage.conf"
-        storage.write_text(f'[storage]\ndriver = "vfs"\ngraphroot = "{store}/graph"\nrunroot = "{store}/run"\n')
-        for oci in filter(shutil.which, ("runc", "crun")):
+        # `vfs` works everywhere, but copies a whole image for each layer.
+        for driver, oci in itertools.product(("overlay", "vfs"), filter(shutil.which, ("runc", "crun"))):
+            places = f'graphroot = "{store}/{driver}"\nrunroot = "{store}/{driver}-run"\n'
+            storage.write_text(f'[storage]\ndriver = "{driver}"\n{places}[storage.options.overlay]\nskip_mount_home = "true"\n')
             settings = folder / f"{oci}.conf"
             settings.write_text(PODMAN_SETTINGS + f'runtime = "{oci}"\n')
             environment = {"PATH": PATH, "CONTAINERS_CONF": str(settings), "CONTAINERS_STORAGE_CONF": str(storage)}
