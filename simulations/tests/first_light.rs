@@ -79,3 +79,17 @@ fn three_people_get_the_same_and_no_slot_stays_empty() {
     let report = run(&Scenario::named("turns").expect("it is built in"), 1);
     assert!(report.is_clean(), "{report}");
 }
+
+/// The second job finds every slot taken by tasks that may be preempted.
+#[test]
+fn running_tasks_give_way_only_to_a_higher_priority() {
+    let put_back = |priority| {
+        let mut scenario = Scenario::named("priorities").expect("it is built in");
+        scenario.faults = FaultsScenario::default();
+        scenario.more_jobs[0].priority = priority;
+        let report = run(&scenario, 1);
+        assert!(report.is_clean(), "{report}");
+        report.counts.put_back
+    };
+    assert_eq!([-1, 0, 1].map(|priority| put_back(priority) > 0), [false, false, true]);
+}
