@@ -99,6 +99,8 @@ def test_a_lost_disk_and_a_damaged_chunk_are_repaired(members):
     assert min(copies("c1", "c2").values()) == 1, "there is something to repair"
     members.coordinator("c4", "--join", members.token("--role", "coordinator"), "--replace", "c3")
     wait_for("two copies of everything", lambda: min(copies("c1", "c2", "c4").values()) >= 2, 120)
+    staying = {"c1", "c2", "c4"}
+    wait_for("c3 to have left", lambda: all(set(members.members(at)) == staying for at in staying), 60)
     status = members.operate("storage", "repair", at="c4")
     assert (status["underReplicated"], status["lost"], status["copies"]) == (0, 0, 2), status
     assert status["deduplicationRatio"] > 1.2, status
