@@ -95,7 +95,7 @@ def podman(folder: Path):
                 yield runtime
                 runtime.call("rmi", "--force", "--all")
                 return
-    raise Unusable(wrong)
+    raise Unusable(wrong.strip().rpartition("\n")[2])
 
 
 def docker(folder: Path):
