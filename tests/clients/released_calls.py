@@ -59,7 +59,7 @@ class Calls:
         wait_for(f"a condition of {path}", lambda: condition(self.look(path)), interval=0.02)
 
     def _run(self, *words: str, **options) -> tuple[int, str, str]:
-        # A login must not land in the home of whoever makes the record.
+        # Recording runs without pytest's own home folder, and must not store a login in the developer's.
         own = dict.fromkeys(("HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR"), str(self.members.home))
         return typed(self.members.data("c1"), self.folder)(*words, env=own, **options)
 

@@ -3,7 +3,7 @@
 `released_scenario.py` makes the calls, and says which it leaves out. A later build may add members to an answer. It may
 not drop one, change its type, or change the status or the exit code.
 
-The record comes from the release's binary and from no other. After adding calls, make it anew in this folder:
+The record comes from the release's binary and from no other. After adding calls, record it again in this folder:
 
     LOTE_BIN=THE_BINARY_OF_THE_RELEASE PYTHONPATH=.. python test_released_interface.py
 """
