@@ -39,6 +39,9 @@ impl ClusterVersion {
     /// Adds: specs as JSON text, in one row with their record; jobs made whole; people, with their turns, shares and usage; the audit
     /// log; retention of jobs; pools with a node on each machine; the load of machines; leases of blobs.
     pub const V10: ClusterVersion = ClusterVersion(10);
+    /// Adds the commands and rules of all builds after release 8974e15. Its log is not recorded yet, so two such builds must not
+    /// share a cluster.
+    pub const V11: ClusterVersion = ClusterVersion(11);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its behaviour: ETags go up by two, and
     /// it has one extra command.
     #[cfg(debug_assertions)]
@@ -54,7 +57,7 @@ impl fmt::Display for ClusterVersion {
 /// The oldest version that this build supports.
 pub const OLDEST: ClusterVersion = ClusterVersion::V8;
 /// The newest version that this build supports.
-pub const NEWEST: ClusterVersion = ClusterVersion::V10;
+pub const NEWEST: ClusterVersion = ClusterVersion::V11;
 
 static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
 
