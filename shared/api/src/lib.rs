@@ -1,0 +1,1 @@
+//! The requests and answers of Lote's own interface, which coordinators and commands share. Plain data, sent as JSON.
