@@ -1,6 +1,6 @@
 //! The specification of a job, as the user submits it (`jobs-and-tasks.md` §2, §8, §9, `task-execution.md` §11, §12).
 
-use super::{PoolSpec, TaskSpec, is_default};
+use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
     AllTasksAction, EnvironmentSetting, JobConstraints, JobId, MetadataItem, Others, PoolId, ResourceRequest,
     Span, TaskConstraints, TaskFailureAction,
@@ -44,6 +44,9 @@ pub struct JobSpec {
     pub environment: Vec<EnvironmentSetting>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Vec<MetadataItem>,
+    /// The conditions that still keep the job, or some of its tasks, from starting. Since cluster version 11.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub start: Option<Box<StartConditions>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub others: Others,
 }
@@ -70,6 +73,7 @@ impl JobSpec {
             release: None,
             environment: Vec::new(),
             metadata: Vec::new(),
+            start: None,
             others: Others::default(),
         }
     }

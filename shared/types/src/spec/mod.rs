@@ -44,12 +44,14 @@ mod job;
 mod patch;
 mod pool;
 mod schedule;
+mod start;
 mod task;
 
 pub use job::{AutoPool, JobSpec, ManagerTask, PoolLifetime, PreparationTask, ReleaseTask};
 pub use patch::{JobPatch, PoolPatch, SchedulePatch};
 pub use pool::{AutoScale, PoolSpec, StartTask};
 pub use schedule::ScheduleSpec;
+pub use start::{Hold, IfNever, JobDependency, OtherJob, StartChange, StartConditions, Until};
 pub use task::{MultiInstance, TaskSpec};
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

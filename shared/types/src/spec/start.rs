@@ -1,0 +1,203 @@
+//! When a job may start: a hold, a begin time and dependencies. Each is set and lifted by itself, and the job starts when none is left.
+
+use super::is_default;
+use crate::model::{JobEnd, JobId, JobKey, TaskId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The conditions that keep a job from starting. The default has none. The state removes each condition once it is met.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StartConditions {
+    #[serde(skip_serializing_if = "is_default")]
+    pub hold: Hold,
+    #[serde(skip_serializing_if = "is_default")]
+    pub not_before: Option<Timestamp>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub after: Vec<JobDependency>,
+    /// One met dependency is enough; otherwise the job needs all of them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub after_any: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub if_never: IfNever,
+}
+
+impl StartConditions {
+    /// The value for [`JobSpec::start`](super::JobSpec::start): `None` if nothing keeps the job from starting.
+    pub fn for_spec(self) -> Option<Box<StartConditions>> {
+        (!self.is_empty()).then(|| Box::new(self))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.hold.is_empty() && self.not_before.is_none() && self.after.is_empty()
+    }
+
+    /// The dependencies that are not met yet.
+    pub fn unmet(&self) -> impl Iterator<Item = &JobDependency> {
+        self.after.iter().filter(|dependency| !dependency.is_met)
+    }
+
+    /// Whether no task of the job may start.
+    pub fn blocks_job(&self) -> bool {
+        self.hold.is_whole() || self.not_before.is_some() || self.unmet().any(|on| on.until != Until::Each)
+    }
+
+    /// Whether some tasks may have to wait while others start.
+    pub fn blocks_tasks(&self) -> bool {
+        !self.hold.except.is_empty() || self.unmet().any(|on| on.until == Until::Each)
+    }
+}
+
+/// The tasks of a job that a person holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Hold {
+    #[serde(skip_serializing_if = "is_default")]
+    pub all: bool,
+    /// The tasks for which the opposite of `all` is true.
+    #[serde(skip_serializing_if = "is_default")]
+    pub except: BTreeSet<TaskId>,
+}
+
+impl Hold {
+    /// Holds the whole job, or nothing of it.
+    pub fn of_job(all: bool) -> Hold {
+        Hold { all, except: BTreeSet::new() }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        !self.all && self.except.is_empty()
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.all && self.except.is_empty()
+    }
+
+    pub fn covers(&self, task: &TaskId) -> bool {
+        self.all != self.except.contains(task)
+    }
+
+    /// Holds or releases `tasks`; the whole job if the list is empty.
+    pub fn set(&mut self, tasks: &[TaskId], is_held: bool) {
+        if tasks.is_empty() {
+            *self = Hold::of_job(is_held);
+        } else if is_held == self.all {
+            for task in tasks {
+                self.except.remove(task);
+            }
+        } else {
+            self.except.extend(tasks.iter().cloned());
+        }
+    }
+}
+
+/// Another job, or one of its tasks, that a job waits for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct JobDependency {
+    pub on: OtherJob,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub task: Option<TaskId>,
+    pub until: Until,
+    /// The job that `on` names. The state sets this field and `is_met`, and ignores their values in a request.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub found: Option<JobKey>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_met: bool,
+}
+
+impl JobDependency {
+    pub fn new(on: OtherJob, until: Until) -> JobDependency {
+        JobDependency { on, task: None, until, found: None, is_met: false }
+    }
+}
+
+/// Names the job of a dependency.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum OtherJob {
+    Id(JobId),
+    /// The state stores the job's id instead.
+    Number(JobKey),
+    /// All earlier jobs with the same name and owner. Goes with [`Until::Ended`].
+    Singleton,
+}
+
+/// The event that meets a dependency.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Until {
+    /// All tasks have started, or the job has ended.
+    Started,
+    Succeeded,
+    /// The job or task has ended without succeeding.
+    Failed,
+    Ended,
+    /// Each task waits until the other job's task with the same id has succeeded; without such a task, until that whole job has.
+    Each,
+}
+
+impl From<JobEnd> for Until {
+    fn from(end: JobEnd) -> Until {
+        match end {
+            JobEnd::Any => Until::Ended,
+            JobEnd::Succeeded => Until::Succeeded,
+            JobEnd::Failed => Until::Failed,
+        }
+    }
+}
+
+/// What becomes of a job or task whose dependencies can no longer be met.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum IfNever {
+    /// It is skipped.
+    #[default]
+    Skip,
+    /// Like `Skip`, but a new job is refused if it would be skipped at once.
+    Refuse,
+    /// It goes on waiting, for a retry of the other job or for other dependencies.
+    Wait,
+}
+
+/// A change of one start condition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self", rename_all = "camelCase")]
+pub enum StartChange {
+    /// Holds these tasks; the whole job if the list is empty. Running tasks go on.
+    Hold(Vec<TaskId>),
+    /// Lifts the hold of these tasks; of the whole job if the list is empty.
+    Release(Vec<TaskId>),
+    /// Lifts the hold if there is one, and otherwise the other two conditions.
+    Proceed,
+    NotBefore(Option<Timestamp>),
+    /// Replaces the dependencies; an empty list lifts them.
+    After {
+        jobs: Vec<JobDependency>,
+        #[serde(default)]
+        any: bool,
+    },
+}
+stored_as_text!(StartChange);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_are_held_and_released_one_by_one() {
+        let [one, two] = [1, 2].map(TaskId::of_number);
+        let covered = |hold: &Hold| (hold.covers(&one), hold.covers(&two), hold.is_whole());
+        let mut hold = Hold::default();
+        hold.set(std::slice::from_ref(&one), true);
+        assert_eq!(covered(&hold), (true, false, false));
+        hold.set(&[], true);
+        assert_eq!(covered(&hold), (true, true, true));
+        hold.set(std::slice::from_ref(&two), false);
+        assert_eq!(covered(&hold), (true, false, false));
+        hold.set(std::slice::from_ref(&two), true);
+        assert_eq!(covered(&hold), (true, true, true));
+        hold.set(&[], false);
+        assert!(hold.is_empty());
+    }
+}
