@@ -41,6 +41,7 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
         pool,
         auto_pool,
         request: None,
+        start: None,
         manager,
         preparation,
         release,
