@@ -203,6 +203,9 @@ impl Worker {
         };
         let machine = Machine { id, has: config.shares.has() };
         config.capacity.labels.push(machine.label());
+        let model =
+            crate::machine::gpu_model().map(|model| (lote_shared::model::GPU_MODEL_LABEL.to_owned(), model));
+        config.capacity.labels.extend(model);
         config.capacity.labels.push((CONTAINERS_LABEL.to_owned(), attempt::container::runtime_name()));
         config.capacity.labels.push((USERS_LABEL.to_owned(), users.name().to_owned()));
         if users == TaskUsers::Worker {

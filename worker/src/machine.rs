@@ -2,12 +2,12 @@
 //!
 //! The leader sees to it that there is enough; here is decided which. Workers of one process share it.
 
-use lote_shared::model::{EnvironmentSetting, Resources};
+use lote_shared::model::{EnvironmentSetting, NodeKey, Resources, TaskKey};
 use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// The number of a task, from 1 up; no other that runs on the machine at the same time has it.
 const NUMBER: &str = "LOTE_SLOT";
@@ -26,6 +26,8 @@ struct Parts {
     numbers: BTreeSet<u32>,
     cores: BTreeMap<u32, u32>,
     gpus: BTreeMap<String, u32>,
+    /// The seat of each multi-node task's subtask, which the task's own command shares.
+    shared: BTreeMap<(NodeKey, TaskKey), Weak<Seat>>,
 }
 
 #[derive(Debug, Clone)]
@@ -51,7 +53,7 @@ impl Machine {
             memory_mib: memory_mib().min(allowed_mib()),
             gpus: u32::try_from(gpus.len()).unwrap_or(u32::MAX),
         };
-        let parts = Parts { numbers: BTreeSet::new(), cores, gpus };
+        let parts = Parts { cores, gpus, ..Parts::default() };
         Machine { has, parts: Arc::new(Mutex::new(parts)) }
     }
 
@@ -75,6 +77,17 @@ impl Machine {
         let cores = least_used(&mut parts.cores, wanted.cores);
         let gpus = least_used(&mut parts.gpus, wanted.gpus);
         Seat { machine: self.clone(), number, cores, gpus }
+    }
+
+    /// Keeps the seat of a subtask for the command of its multi-node task on the same node.
+    pub fn share(&self, node: NodeKey, task: TaskKey, seat: &Arc<Seat>) {
+        let mut parts = self.parts.lock();
+        parts.shared.retain(|_, seat| seat.strong_count() > 0);
+        parts.shared.insert((node, task), Arc::downgrade(seat));
+    }
+
+    pub fn shared_seat(&self, node: NodeKey, task: TaskKey) -> Option<Arc<Seat>> {
+        self.parts.lock().shared.get(&(node, task))?.upgrade()
     }
 
     /// For a task that an earlier worker began, by what that told it.
@@ -161,6 +174,21 @@ fn gpus_here() -> Vec<String> {
     (0..if devices == 0 { cards } else { devices.min(cards) }).map(|number| number.to_string()).collect()
 }
 
+/// The driver's name for the model of this machine's GPUs; `None` if there is no driver, or they are of several models.
+pub fn gpu_model() -> Option<String> {
+    let cards = std::fs::read_dir("/proc/driver/nvidia/gpus").ok()?.flatten();
+    let texts = cards.filter_map(|card| std::fs::read_to_string(card.path().join("information")).ok());
+    only_model(texts)
+}
+
+fn only_model(informations: impl Iterator<Item = String>) -> Option<String> {
+    let model =
+        |text: String| text.lines().find_map(|line| Some(line.strip_prefix("Model:")?.trim().to_owned()));
+    let mut models: BTreeSet<String> =
+        informations.filter_map(model).filter(|model| model != "Unknown").collect();
+    models.pop_first().filter(|_| models.is_empty())
+}
+
 /// `nvidia0`, and not `nvidiactl`.
 fn is_gpu_device(name: &str) -> bool {
     name.strip_prefix("nvidia").is_some_and(is_number)
@@ -217,6 +245,15 @@ mod tests {
         assert_eq!((told(&third, NUMBER).as_deref(), told(&third, GPUS).as_deref()), (Some("1"), Some("0")));
         let plain = machine.seat(&Resources::default());
         assert_eq!(plain.settings(), [(NUMBER, "3".to_owned())]);
+    }
+
+    #[test]
+    fn gpus_have_a_type_only_if_all_are_of_one_model() {
+        let of = |models: &[&str]| {
+            only_model(models.iter().map(|model| format!("Model: \t\t {model}\nIRQ:   \t\t 140\n")))
+        };
+        assert_eq!(of(&["NVIDIA A100-SXM4-80GB"; 2]).as_deref(), Some("NVIDIA A100-SXM4-80GB"));
+        assert_eq!([of(&["Tesla T4", "Tesla V100"]), of(&["Unknown"]), of(&[])], [None, None, None]);
     }
 
     #[test]

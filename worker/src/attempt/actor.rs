@@ -111,7 +111,7 @@ pub struct AttemptActor {
     user: Result<Option<User>, FailureInfo>,
     parent: AttemptRecipients,
     /// The machine resources reserved for the attempt, if it takes a slot.
-    seat: Option<Seat>,
+    seat: Option<Arc<Seat>>,
     /// The effects to carry out when the actor starts; empty for an adopted attempt.
     first: Effects,
     /// The reason of a failure, taken from the end of the attempt's output.
@@ -132,11 +132,7 @@ impl AttemptActor {
     ) -> Option<AttemptActor> {
         let (machine, first) = AttemptMachine::start(plan(&host, &subject), started.ms);
         let mut actor = AttemptActor::build(host, node, subject, started, parent, machine, first)?;
-        if let AttemptSubject::Task(work) = &actor.subject
-            && work.launch.slots > 0
-        {
-            actor.seat = Some(actor.host.machine.seat(&work.launch.grant.resources));
-        }
+        actor.take_seat(|machine, launch| Some(machine.seat(&launch.grant.resources)));
         Some(actor)
     }
 
@@ -150,11 +146,7 @@ impl AttemptActor {
     ) -> Option<AttemptActor> {
         let machine = AttemptMachine::adopt(plan(&host, &subject), started.ms, host.clock.now().ms);
         let mut actor = AttemptActor::build(host, node, subject, started, parent, machine, Effects::new())?;
-        if let AttemptSubject::Task(work) = &actor.subject
-            && work.launch.slots > 0
-        {
-            actor.seat = actor.host.machine.seat_again(&work.launch.spec.environment);
-        }
+        actor.take_seat(|machine, launch| machine.seat_again(&launch.spec.environment));
         Some(actor)
     }
 

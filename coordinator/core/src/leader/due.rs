@@ -31,6 +31,7 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
                 let condition = Condition::default();
                 (job.account, Action::JobEnable { job: job.id.clone(), condition })
             })),
+            Deadline::Drain(host) => commands.push((CLUSTER, Action::HostDrainDue { host })),
             Deadline::Retry(task) => retries.push(task),
             Deadline::Schedule(schedule) => commands.push((CLUSTER, Action::ScheduleCheck { schedule })),
         }

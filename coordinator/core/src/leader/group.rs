@@ -120,7 +120,10 @@ impl Group {
                 self.dispatcher.on_assign_result(*node, tasks);
             }
             Decision::AssignGang { task, .. } => self.dispatcher.on_gang_result(*task),
-            Decision::Preempt { .. } | Decision::Evict { .. } | Decision::Recall { .. } => {}
+            Decision::Preempt { .. }
+            | Decision::MakeRoom { .. }
+            | Decision::Evict { .. }
+            | Decision::Recall { .. } => {}
         }
     }
 

@@ -9,10 +9,13 @@
 //! * The state returns jobs already sorted; jobs with proposals in flight are merged in as they come up.
 //! * A job's tasks are grouped into classes by the slots they need. A class that fits on no node is skipped as a whole, so
 //!   wide tasks at the front of a queue need not be skipped one by one.
+//!
+//! Tasks that claim cores, memory or GPUs go where the planner puts them (`planned`).
 
 mod choosy;
 mod evict;
 mod gangs;
+mod planned;
 mod preempt;
 mod rebalance;
 mod recall;
@@ -22,14 +25,15 @@ use self::gangs::Gangs;
 use self::preempt::UnplacedTasks;
 use self::turns::{PersonQueue, Round};
 use super::near::NodesByLocality;
+use super::planner::Start;
 use crate::state::query::{ReadyJob, ReadyPool};
 use crate::state::task_set;
-use crate::state::{Action, Claim, Cluster, DispatchNode, Needs, TakenResources, held_slots_max};
+use crate::state::{Action, Cluster, DispatchNode, Needs, held_slots_max};
 use lote_types::model::{
     AccountId, AttemptRef, FillType, JobKey, JobOrder, NodeKey, PoolKey, TaskKey, Timestamp,
 };
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::Peekable;
 use std::ops::Bound;
 
@@ -41,8 +45,6 @@ pub const IN_FLIGHT_MAX: usize = 4_096;
 const WANTING_MAX: usize = 64;
 /// Most multi-node tasks of one job that one step considers.
 const GANGS_MAX: usize = 16;
-/// Most tasks of one job that one step skips because they need more resources than the job's other tasks.
-const PASSED_MAX: usize = 64;
 /// Most resource requests that one dispatch step remembers as unsatisfiable, to skip other jobs with the same request.
 const LACKING_MAX: usize = 16;
 /// Most attempts recalled in one dispatch step; also caps the count of waiting tasks per job and slot count.
@@ -65,6 +67,8 @@ pub enum Decision {
     Recall { node: NodeKey, attempts: Vec<AttemptRef> },
     /// Propose `Preempt`: requeue these running attempts to make room for tasks of this priority.
     Preempt { node: NodeKey, priority: i16, attempts: Vec<AttemptRef> },
+    /// Propose `MakeRoom`: requeue these running attempts, whose claims the job needs.
+    MakeRoom { job: JobKey, attempts: Vec<AttemptRef> },
     /// Propose `Evict`: requeue the running `victim` to make room for a job manager that must restart.
     Evict { manager: TaskKey, victim: AttemptRef },
 }
@@ -82,6 +86,9 @@ impl Decision {
             Decision::Preempt { node, priority, attempts } => {
                 Some((of_node(node)?, Action::Preempt { node, priority, attempts }))
             }
+            Decision::MakeRoom { job, attempts } => {
+                Some((cluster.job(job)?.account, Action::MakeRoom { job, attempts }))
+            }
             Decision::Evict { manager, victim } => {
                 Some((of_task(manager)?, Action::Evict { manager, victim }))
             }
@@ -95,7 +102,6 @@ struct InFlightTask {
     node: NodeKey,
     job: JobKey,
     slots: u16,
-    claim: Option<Box<Claim>>,
 }
 
 /// The spare capacity of a node that asks for more tasks.
@@ -124,8 +130,6 @@ pub struct Dispatcher {
     /// The nodes in `self.rooms`, sorted by free slots (descending), then by node key.
     by_free: BTreeSet<(Reverse<i64>, NodeKey)>,
     flights: BTreeMap<TaskKey, InFlightTask>,
-    /// Machine resources and limits claimed by the tasks in flight.
-    flying: TakenResources,
     /// Whether a task in the last step found slots but lacked machine resources or hit a limit.
     lacks: bool,
     near: NodesByLocality,
@@ -145,6 +149,8 @@ pub struct Dispatcher {
     /// Earliest time of the next check for tasks to preempt.
     next_preemption: Option<Timestamp>,
     wants_room: bool,
+    /// Earliest time of the next check for tasks whose claims waiting tasks need.
+    next_clearing: Option<Timestamp>,
     /// Earliest time of the next search for room for job managers, and whether a manager was waiting at the last search.
     next_eviction: Option<Timestamp>,
     manager_waits: bool,
@@ -187,9 +193,9 @@ struct ReadyTaskCursor<'a> {
     gangs: BTreeSet<TaskKey>,
     /// The job's manager task, if it must be assigned before the other tasks.
     manager: Option<(TaskKey, Needs)>,
-    /// How many of the job's tasks were skipped.
-    passed: usize,
-    /// Whether only some nodes suit the job's tasks, for example because of a preparation task or a resource request.
+    /// The starts that the planner gave the job, if its tasks claim resources.
+    planned: Option<VecDeque<Start>>,
+    /// Whether only some nodes suit the job's tasks, for example because of a preparation task.
     is_choosy: bool,
     /// How many more tasks the job may start.
     left: u64,
@@ -204,7 +210,6 @@ impl Dispatcher {
             rooms: BTreeMap::new(),
             by_free: BTreeSet::new(),
             flights: BTreeMap::new(),
-            flying: TakenResources::default(),
             lacks: false,
             near: NodesByLocality::default(),
             slots_to_node: BTreeMap::new(),
@@ -217,6 +222,7 @@ impl Dispatcher {
             lowest_given: i16::MIN,
             next_preemption: None,
             wants_room: false,
+            next_clearing: None,
             next_eviction: None,
             manager_waits: false,
             rebalanced: None,
@@ -248,7 +254,6 @@ impl Dispatcher {
     pub fn on_assign_result(&mut self, node: NodeKey, tasks: &[TaskKey]) {
         for task in tasks {
             let Some(flight) = self.flights.remove(task) else { continue };
-            flight.claim.iter().for_each(|claim| self.flying.give_back(claim));
             if let Some(slots) = self.slots_to_node.get_mut(&flight.node) {
                 *slots = slots.saturating_sub(u32::from(flight.slots));
                 if *slots == 0 {
@@ -303,29 +308,14 @@ impl Dispatcher {
     /// Decides which tasks to assign, recall or preempt now.
     pub fn plan(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Decision> {
         let Some(view) = cluster.pool_ready(self.pool) else { return Vec::new() };
-        let (mut decisions, mut wanting) = (Vec::new(), Vec::new());
+        let mut decisions = Vec::new();
         self.lacks = false;
-        self.gather(now, cluster, &view, &mut decisions);
-        self.resync(now);
-        for node in std::mem::take(&mut self.dirty) {
-            self.look_at_node(cluster, node);
-        }
-        let waiting = match view.pool.spec.job_order {
-            _ if view.is_empty() => None,
-            JobOrder::None => {
-                let lines = self.lines(now, cluster, &view);
-                self.assign(cluster, &view, lines, true, &mut decisions, &mut wanting)
-            }
-            JobOrder::CreationTime => {
-                let lines = vec![PersonQueue::new(view.jobs_by_age(), None)];
-                self.assign(cluster, &view, lines, false, &mut decisions, &mut wanting)
-            }
-        };
-        if let Some((priority, slots)) = waiting {
-            self.recall(cluster, priority, slots, &mut decisions);
+        match view.pool.spec.follows_machines {
+            true => self.plan_machines(now, cluster, &view, &mut decisions),
+            false => self.plan_slots(now, cluster, &view, &mut decisions),
         }
         if decisions.is_empty() && self.flights.is_empty() {
-            self.preempt(now, cluster, &view, &wanting, &mut decisions);
+            self.make_room(now, cluster, &mut decisions);
         }
         if decisions.is_empty() && self.flights.is_empty() {
             self.evict(now, cluster, &view, &mut decisions);
@@ -334,6 +324,39 @@ impl Dispatcher {
             self.rebalance(now, cluster, &mut decisions);
         }
         decisions
+    }
+
+    /// Deals out the slots of a pool of Azure's sizes.
+    fn plan_slots(
+        &mut self,
+        now: Timestamp,
+        cluster: &Cluster,
+        view: &ReadyPool,
+        decisions: &mut Vec<Decision>,
+    ) {
+        self.gather(now, cluster, view, decisions);
+        self.resync(now);
+        for node in std::mem::take(&mut self.dirty) {
+            self.look_at_node(cluster, node);
+        }
+        let mut wanting = Vec::new();
+        let round = Round::new(view.pool.spec.job_order == JobOrder::None, self.planned(now, cluster, view));
+        let waiting = match view.pool.spec.job_order {
+            _ if view.is_empty() => None,
+            JobOrder::None => {
+                self.assign(cluster, view, self.lines(now, cluster, view), round, decisions, &mut wanting)
+            }
+            JobOrder::CreationTime => {
+                let lines = vec![PersonQueue::new(view.jobs_by_age(), None)];
+                self.assign(cluster, view, lines, round, decisions, &mut wanting)
+            }
+        };
+        if let Some((priority, slots)) = waiting {
+            self.recall(cluster, priority, slots, decisions);
+        }
+        if decisions.is_empty() && self.flights.is_empty() {
+            self.preempt(now, cluster, view, &wanting, decisions);
+        }
     }
 
     /// Marks the next batch of nodes for a recheck, in rotation.
@@ -403,18 +426,20 @@ impl Dispatcher {
             }
             let next = *next;
             line.jobs.next();
-            if line.lacks(view, next.job) {
+            let planned = view.requests(next.job).then(|| round.starts.remove(&next.job).unwrap_or_default());
+            let has_gangs = || view.gangs(next.job).next().is_some();
+            if planned.as_ref().is_none_or(VecDeque::is_empty) && line.lacks(view, next.job) && !has_gangs() {
                 continue;
             }
             let (count, slots) = self.of_job.get(&next.job).copied().unwrap_or_default();
             let classes = view.tasks(next.job).map(|(slots, tasks)| (slots, tasks.iter().peekable()));
             let left = view.parallel_left(next.job).saturating_sub(count);
             let manager = view.manager(next.job);
-            let is_choosy = manager.is_some() || view.chooses_nodes(next.job) || view.requests(next.job);
+            let is_choosy = manager.is_some() || view.chooses_nodes(next.job) || planned.is_some();
             let (classes, gangs) = (classes.collect(), view.gangs(next.job).take(GANGS_MAX).collect());
             round
                 .walks
-                .insert(next.job, ReadyTaskCursor { classes, gangs, manager, passed: 0, is_choosy, left });
+                .insert(next.job, ReadyTaskCursor { classes, gangs, manager, planned, is_choosy, left });
             let used = if by_use { next.used_slots.saturating_add(slots) } else { 0 };
             line.places.insert((place.0, used, place.2, next.job));
         }
@@ -427,11 +452,12 @@ impl Dispatcher {
             return;
         };
         let Some(walk) = round.walks.get_mut(&job) else { return };
-        let next = self.next_task(walk, round.too_wide);
+        let start = walk.planned.as_ref().and_then(VecDeque::front).map(|start| (start.task, start.slots));
+        let next = start.or_else(|| self.next_task(walk, round.too_wide));
         if let Some(gang) = self.next_gang(walk, next.map(|(task, _)| task)) {
             walk.gangs.remove(&gang);
             let mut now_used = used;
-            if self.place_gang(cluster, view, (job, gang), decisions) {
+            if self.place_gang(cluster, gang, decisions) {
                 walk.left = walk.left.saturating_sub(1);
                 let instances = cluster.instances(gang).unwrap_or(1);
                 now_used = now_used.saturating_add(instances.into());
@@ -460,28 +486,30 @@ impl Dispatcher {
         let near = self.near.to(task);
         let (is_choosy, needs) = (walk.is_choosy, walk.needs(slots));
         let preferred = PreferredNodes { wish, near };
-        let node = match is_choosy {
-            true => self.find_node_for(cluster, view, (job, task, needs), preferred, round.queues),
-            false => self.find_node(view.pool.spec.fill_type, slots, preferred, round.queues),
+        let start = walk.planned.as_mut().and_then(VecDeque::pop_front);
+        let node = match (&walk.planned, &start) {
+            (Some(_), start) => start.as_ref().and_then(|start| self.planned_node(start)),
+            _ if is_choosy => self.find_node_for(cluster, view, job, needs, preferred, round.queues),
+            _ => self.find_node(view.pool.spec.fill_type, slots, preferred, round.queues),
         };
         let Some(node) = node else {
+            if start.is_some() && !self.flights.is_empty() {
+                // Another task took the slots that the planner counted on. Its answer brings a new plan.
+                round.is_over = true;
+                return;
+            }
             if is_choosy && walk.manager.is_some() {
                 // Other jobs may still find a node, although this manager did not.
                 round.walks.remove(&job);
                 return;
             }
-            if is_choosy && self.lacks_supplies(cluster, view, (job, task, needs)) {
-                self.lacks = true;
-                // This task does not fit. If it needs more memory than the job's other tasks, try those; otherwise skip the job.
-                if view.has_grown(task) && walk.pass_over(slots) {
-                    line.places.insert((priority, used, 0, job));
-                } else {
-                    if !view.has_grown(task) {
-                        line.note_lack(view, job, 0);
-                    }
+            if let Some(planned) = &mut walk.planned {
+                planned.clear();
+                if start.is_none() && !round.short_of_slots.contains(&job) {
+                    line.note_lack(view, job, 0);
                     round.walks.remove(&job);
+                    return;
                 }
-                return;
             }
             if is_choosy {
                 let found = self.wanting(job, priority.0, walk, Some(needs));
@@ -505,8 +533,7 @@ impl Dispatcher {
         };
         walk.take(slots);
         let slots = self.rooms.get(&node).map_or(slots, |room| needs.slots(room.slots));
-        let claim = if is_choosy { view.claim(job, task, node) } else { None };
-        self.take((task, job), node, slots, priority.0, claim);
+        self.take((task, job), node, slots, priority.0);
         let chunk = round.chunks.entry(node).or_default();
         chunk.push(task);
         if chunk.len() >= CHUNK_MAX {
@@ -603,14 +630,7 @@ impl Dispatcher {
         queued.then(belongs).flatten().or(Some(best))
     }
 
-    fn take(
-        &mut self,
-        (task, job): (TaskKey, JobKey),
-        node: NodeKey,
-        slots: u16,
-        priority: i16,
-        claim: Option<Claim>,
-    ) {
+    fn take(&mut self, (task, job): (TaskKey, JobKey), node: NodeKey, slots: u16, priority: i16) {
         if let Some(room) = self.rooms.get_mut(&node) {
             self.by_free.remove(&(Reverse(room.free), node));
             room.free -= i64::from(slots);
@@ -624,8 +644,7 @@ impl Dispatcher {
         *self.slots_to_node.entry(node).or_default() += u32::from(slots);
         let of_job = self.of_job.entry(job).or_default();
         *of_job = (of_job.0 + 1, of_job.1 + u64::from(slots));
-        claim.iter().for_each(|claim| self.flying.take(claim));
-        self.flights.insert(task, InFlightTask { node, job, slots, claim: claim.map(Box::new) });
+        self.flights.insert(task, InFlightTask { node, job, slots });
         self.lowest_given = self.lowest_given.min(priority);
     }
 }
@@ -643,17 +662,7 @@ fn keep(wanting: &mut Vec<UnplacedTasks>, found: Vec<UnplacedTasks>) {
 
 impl ReadyTaskCursor<'_> {
     fn needs(&self, slots: u16) -> Needs {
-        let task = Needs { slots, is_alone: false, dedicated: false };
-        self.manager.map_or(task, |(_, needs)| needs)
-    }
-
-    /// Skips the next task that needs `slots` slots. Returns false once `PASSED_MAX` tasks have been skipped.
-    fn pass_over(&mut self, slots: u16) -> bool {
-        if let Some((_, tasks)) = self.classes.iter_mut().find(|(class, _)| *class == slots) {
-            tasks.next();
-        }
-        self.passed += 1;
-        self.passed < PASSED_MAX
+        self.manager.map_or(Needs::of(slots), |(_, needs)| needs)
     }
 
     /// Advances past the task just assigned: the job manager if it was waiting, else the next task that needs `slots` slots.
@@ -662,7 +671,9 @@ impl ReadyTaskCursor<'_> {
             self.left = 0;
             return;
         }
-        if let Some((_, tasks)) = self.classes.iter_mut().find(|(class, _)| *class == slots) {
+        // The planner may have chosen a later task of the class.
+        let class = self.classes.iter_mut().find(|(class, _)| *class == slots && self.planned.is_none());
+        if let Some((_, tasks)) = class {
             tasks.next();
         }
         self.left = self.left.saturating_sub(1);

@@ -20,6 +20,8 @@ pub struct GangMember {
     addresses: Vec<String>,
     port: u32,
     vm_size: String,
+    /// The task's cores on each machine, in a pool of machines.
+    cores: Option<u32>,
     /// The task's directory, relative to the node's root.
     directory: String,
 }
@@ -31,12 +33,18 @@ impl GangMember {
         let nodes = cluster.subtasks_of(task.key).filter_map(|subtask| cluster.node(subtask.node));
         let hosts = nodes.filter_map(|node| cluster.host(node.host));
         let primary = cluster.node(task.last_node?)?;
+        let pool = &cluster.pool(primary.pool)?.spec;
+        // In a pool of machines several tasks may have the same primary node.
+        let offset =
+            if pool.follows_machines { task.key.0 } else { primary.key.0.into() } % u64::from(PORTS.1);
+        let cores = cluster.grant_of(task.key, task.last_node).resources.cores.max(1);
         Some(GangMember {
             task: task.key,
             number,
             addresses: hosts.map(|host| host.address.clone()).collect(),
-            port: PORTS.0 + primary.key.0 % PORTS.1,
-            vm_size: cluster.pool(primary.pool)?.spec.vm_size.clone(),
+            port: PORTS.0 + offset as u32,
+            vm_size: pool.vm_size.clone(),
+            cores: pool.follows_machines.then_some(cores),
             directory: task_directory(&cluster.job(task.job)?.id, &task.id),
         })
     }
@@ -44,7 +52,7 @@ impl GangMember {
     /// Rewrites the spec of the multi-node task into the spec that this node runs.
     pub fn shape(&self, spec: &mut TaskSpec, catalogue: &Catalogue) -> Part {
         let Some(settings) = spec.multi_instance.take() else { return Part::Whole };
-        let cores = catalogue.size(&self.vm_size).cores;
+        let cores = self.cores.unwrap_or_else(|| catalogue.size(&self.vm_size).cores);
         let told = self.told(cores);
         spec.environment.retain(|setting| told.iter().all(|(name, _)| *name != setting.name));
         let told = told.into_iter().map(|(name, value)| EnvironmentSetting { name: name.to_owned(), value });

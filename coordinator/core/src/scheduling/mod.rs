@@ -1,6 +1,8 @@
 //! Scheduling: which task runs on which node, and which node on which host. No I/O; the actors of `lote_coordinator::pools` drive it.
 //!
 //! * [`Dispatcher`], one per pool: assigns ready tasks, in chunks, to the slots that nodes ask for.
+//! * `planner`: tells the dispatchers where tasks that claim cores, memory or GPUs start, and reserves machines for those that wait.
+//!   [`Forecast`] is its plan as users see it; [`replay`] runs it on a job log.
 //! * [`Allocator`]: grants and revokes nodes according to pool targets and host capacity, and ends resizes.
 //! * [`catalogue`]: the host resources that each vmSize needs.
 //! * [`near`]: ranks nodes by how much of a task's input their hosts hold; [`locality`]: passes that ranking to a dispatcher.
@@ -17,6 +19,8 @@ pub mod locality;
 mod member;
 pub mod near;
 mod parcel;
+mod planner;
+pub mod replay;
 
 pub use allocator::machines::cores_of;
 pub use allocator::sharing::{GIVES_WAY, is_any_without_nodes};
@@ -25,6 +29,7 @@ pub use catalogue::{Catalogue, Size};
 pub use dispatcher::{CHUNK_MAX, Decision, Dispatcher, IN_FLIGHT_MAX};
 pub use member::GangMember;
 pub use parcel::LaunchBatch;
+pub use planner::{Forecast, Reservation};
 
 #[cfg(test)]
 mod tests;

@@ -11,10 +11,10 @@ use lote_types::spec::*;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A seeded generator of small random numbers.
-struct Dice(u64);
+pub(super) struct Dice(pub u64);
 
 impl Dice {
-    fn below(&mut self, n: u64) -> u64 {
+    pub fn below(&mut self, n: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % n
     }
@@ -118,6 +118,7 @@ impl Loop {
                     let _ = self.act(Action::Preempt { node, priority, attempts });
                 }
                 Decision::Evict { .. } => panic!("there is no manager"),
+                Decision::MakeRoom { .. } => panic!("no task claims resources"),
                 Decision::Recall { node, attempts } => {
                     for attempt in attempts {
                         self.recall(node, attempt);

@@ -71,6 +71,9 @@ impl Cluster {
                     step.delete(keys::recent(id, person.as_deref()));
                 }
             }
+            for person in account.overdue_starts.keys() {
+                step.delete(keys::overdue_start(id, person.as_deref()));
+            }
             account.ledger.forget(step, id);
             for place in account.samples.all().keys() {
                 step.delete(keys::sample(id, *place));

@@ -237,7 +237,9 @@ impl Cluster {
             Action::CertificateChange { change } => self.change_certificates(step, change),
             Action::JobsMake { jobs } => self.make_jobs(step, jobs),
             Action::JobFollow { job, others } => self.follow_jobs(step, job, others),
-            Action::JobRequest { job, request } => self.request_resources(step, job, request),
+            Action::JobRequest { job, request } => {
+                self.request_resources(step, job, &(**request).clone().into())
+            }
             Action::LimitSet { name, most } => self.set_limit(step, name, *most),
             Action::LimitEach { name, each } => self.set_share(step, name, *each),
             Action::TurnsSet { rules } => self.set_turn_rules(step, *rules),
@@ -352,6 +354,10 @@ impl Cluster {
             Action::VersionRaise { to, witnesses } => self.raise_version(step, *to, witnesses),
             Action::VersionHold => self.hold_version(step),
             Action::VersionRelease => self.release_version(step),
+            Action::MakeRoom { job, attempts } => self.make_room(step, *job, attempts),
+            Action::PoolRulesSet { pool, patch } => self.set_pool_rules(step, pool, patch),
+            Action::HostDrainAt { peer, at, reason } => self.plan_drain(step, peer, *at, reason),
+            Action::HostDrainDue { host } => self.begin_planned_drain(step, *host),
             Action::PoolMachines { pool } => self.follow_machines(step, *pool),
             #[cfg(debug_assertions)]
             Action::Rehearse { software } => self.rehearse(step, software),
@@ -404,6 +410,7 @@ impl Cluster {
             step.event(Event::NodeFreed { pool, node });
             step.dispatch.insert(pool);
         }
+        self.wake_planned_pools(step);
         while let Some(pool) = step.dispatch.pop_first() {
             step.event(Event::Dispatch(pool));
         }

@@ -28,12 +28,13 @@ use lote_types::model::{
     TaskConstraints, TaskId, TaskTies, Timestamp,
 };
 use lote_types::model::{
-    ApplicationId, BootId, JobEnd, JobKey, MachineLoad, MemberRole, Producer, ResourceRequest, ScheduleId,
-    ScheduleKey, TokenId,
+    ApplicationId, BootId, JobEnd, JobKey, MachineLoad, MemberRole, Producer, ScheduleId, ScheduleKey,
+    TokenId,
 };
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{AttemptReport, NodePhase};
-use lote_types::spec::{JobPatch, JobSpec, PoolPatch, PoolSpec, ScheduleSpec, TaskSpec};
+use lote_types::spec::{JobPatch, JobSpec, PoolPatch, PoolRulesPatch, PoolSpec, ScheduleSpec, TaskSpec};
+use lote_types::versions::job::ResourceRequest;
 use serde::{Deserialize, Serialize};
 
 /// Largest size of an encoded command, in bytes.
@@ -577,6 +578,26 @@ pub enum Action {
     HostLoad {
         host: HostKey,
         load: MachineLoad,
+    },
+    /// Requeues running attempts that give way to a waiting job. Skips attempts that no longer do.
+    MakeRoom {
+        job: JobKey,
+        attempts: Vec<AttemptRef>,
+    },
+    /// Changes the scheduling rules of a pool.
+    PoolRulesSet {
+        pool: PoolId,
+        patch: Box<PoolRulesPatch>,
+    },
+    /// Plans to drain a worker at a time, or at once if that time has passed.
+    HostDrainAt {
+        peer: String,
+        at: Timestamp,
+        reason: String,
+    },
+    /// The time of a host's planned drain has come.
+    HostDrainDue {
+        host: HostKey,
     },
     /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]

@@ -63,6 +63,9 @@ impl Cluster {
                     sink.add((person, recent.used()));
                 }
             }
+            if !account.overdue_starts.is_empty() {
+                sink.add(&account.overdue_starts);
+            }
             if !account.ledger.is_empty() {
                 sink.add(&account.ledger);
             }
@@ -80,6 +83,9 @@ impl Cluster {
         }
         for host in self.hosts.values() {
             sink.add((&host.record, &host.nodes));
+            if let Some(drain) = &host.drain {
+                sink.add(drain);
+            }
             if let Some(load) = host.load {
                 sink.add(load);
             }
@@ -118,6 +124,9 @@ impl Cluster {
             if !job.arrays.is_empty() {
                 sink.add(&job.arrays);
             }
+            if let Some(since) = job.ready_since {
+                sink.add(since);
+            }
             if !job.used.is_nothing() {
                 sink.add(job.used);
             }
@@ -139,6 +148,9 @@ impl Cluster {
         }
         if let Some(stored) = self.supplies.stored() {
             sink.add(stored);
+        }
+        if let Some(job) = self.supplies.last_released_job {
+            sink.add(job);
         }
         if !self.shares.is_empty() || self.turn_rules != Default::default() {
             sink.add((&self.shares, self.turn_rules));

@@ -4,6 +4,9 @@
 //! before and after are compared and those that differ are updated. So no index is stored, and [`super::Cluster::load`] rebuilds the
 //! indexes by adding every record once.
 
+mod standing;
+
+pub(super) use self::standing::{Hold, ShownState, TaskIndexEntry};
 use super::accounts::access::AccessToken;
 use super::accounts::certificates::Certificate;
 use super::jobs::dependencies::Dependencies;
@@ -11,6 +14,7 @@ use super::jobs::names::Names;
 use super::jobs::search::JobSearchIndex;
 use super::jobs::times::Times;
 use super::jobs::wishes::JobHostsAndStart;
+use super::members::planned_drain::PlannedDrain;
 use super::people::Person;
 use super::people::ledger::UsageLedger;
 use super::people::recent::RecentUsage;
@@ -19,16 +23,15 @@ use super::pools::autoscale::Scaling;
 use super::pools::node_changes::NodeTransition;
 use super::queue::{Queue, QueueEntry};
 use super::records::{
-    AccountRecord, ApplicationRecord, ChoreKind, Ending, HostRecord, JobRecord, NodeRecord, PoolRecord,
-    TaskCounts,
+    AccountRecord, ApplicationRecord, ChoreKind, HostRecord, JobRecord, NodeRecord, PoolRecord,
 };
-use super::records::{ScheduleRecord, TaskPlace, TaskRecord};
+use super::records::{ScheduleRecord, TaskRecord};
 use super::tasks::arrays::Arrays;
 use super::tasks::task_set::TaskSet;
 use super::versions::rows::{JobRows, PoolRows};
 use lote_types::model::{
-    ApplicationId, DeallocationOption, JobId, JobKey, JobState, MachineLoad, NodeKey, NodeState, PoolId,
-    PoolKey, ScheduleId, ScheduleKey, TaskKey, TaskResult, Timestamp, Usage,
+    ApplicationId, DeallocationOption, HostKey, JobId, JobKey, JobState, MachineLoad, NodeKey, NodeState,
+    PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp, Usage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +50,8 @@ pub enum Deadline {
     Preparations(JobKey),
     /// Propose `JobEnable`.
     JobEnable(JobKey),
+    /// Propose `HostDrainDue`.
+    Drain(HostKey),
 }
 
 #[derive(Debug, Clone)]
@@ -72,6 +77,10 @@ pub(super) struct Account {
     pub queues: BTreeMap<PoolId, Queue>,
     /// Recent resource usage of each user who has or had tasks on nodes, for fair share.
     pub people: BTreeMap<Person, RecentUsage>,
+    /// When each user's overdue job last started a task.
+    pub overdue_starts: BTreeMap<Person, Timestamp>,
+    /// How long each user's last two tasks ran, in milliseconds. Only a hint for estimates: not stored, rebuilt from the tasks.
+    pub last_runs: BTreeMap<Person, [u64; 2]>,
     pub ledger: UsageLedger,
     pub samples: Samples,
 }
@@ -93,6 +102,8 @@ impl Account {
             groups: JobSearchIndex::default(),
             queues: BTreeMap::new(),
             people: BTreeMap::new(),
+            overdue_starts: BTreeMap::new(),
+            last_runs: BTreeMap::new(),
             ledger: UsageLedger::default(),
             samples: Samples::default(),
         }
@@ -105,6 +116,13 @@ pub(super) struct Host {
     pub nodes: BTreeSet<NodeKey>,
     /// The machine load that the worker last reported.
     pub load: Option<MachineLoad>,
+    pub drain: Option<PlannedDrain>,
+}
+
+impl Host {
+    pub fn new(record: HostRecord) -> Host {
+        Host { record, nodes: BTreeSet::new(), load: None, drain: None }
+    }
 }
 
 /// How many nodes are in each state, in the order of [`NodeState::ALL`].
@@ -242,6 +260,11 @@ pub struct Needs {
 }
 
 impl Needs {
+    /// The needs of an ordinary task that takes `slots` slots.
+    pub fn of(slots: u16) -> Needs {
+        Needs { slots, is_alone: false, dedicated: false }
+    }
+
     /// Returns the slots that the task takes on a node with `of_node` slots.
     pub fn slots(self, of_node: u16) -> u16 {
         if self.is_alone { of_node } else { self.slots }
@@ -302,6 +325,10 @@ pub(super) struct Job {
     pub turn: u64,
     /// The job's entry in its pool's queue.
     pub queued: Option<QueueEntry>,
+    /// When the job last entered that queue, if that was after its last change of state.
+    pub ready_since: Option<Timestamp>,
+    /// How long the longest of its ended tasks ran, in milliseconds. Only a hint for estimates, like `turn`.
+    pub longest_run_ms: Option<u64>,
 }
 
 impl Job {
@@ -331,6 +358,8 @@ impl Job {
             used_slots: 0,
             turn: 0,
             queued: None,
+            ready_since: None,
+            longest_run_ms: None,
         }
     }
 
@@ -368,7 +397,10 @@ impl Job {
         let is_manager = self.manager.is_some_and(|manager| manager.task == task.key);
         let manager = self.record.spec.manager.as_deref().filter(|_| is_manager);
         match manager {
-            None => Needs { slots: task.slots, is_alone: false, dedicated: false },
+            None if self.request().is_some_and(|demand| demand.is_exclusive) => {
+                Needs { is_alone: true, ..Needs::of(1) }
+            }
+            None => Needs::of(task.slots),
             Some(manager) => Needs {
                 slots: manager.slots,
                 is_alone: manager.run_exclusive,
@@ -390,16 +422,6 @@ impl Job {
     pub fn may_start(&self) -> bool {
         self.record.state == JobState::Active && self.has_ready() && self.below_parallel_limit(0)
     }
-
-    /// Returns the entry that the job should have in the queue of its pool.
-    pub fn queue_entry(&self) -> Option<QueueEntry> {
-        self.may_start().then(|| QueueEntry {
-            pool: self.record.spec.pool.clone(),
-            priority: self.record.spec.priority,
-            used_slots: self.used_slots,
-            turn: self.turn,
-        })
-    }
 }
 
 #[derive(Debug, Clone)]
@@ -414,155 +436,6 @@ pub(super) struct Schedule {
 impl Schedule {
     pub fn new(record: ScheduleRecord) -> Schedule {
         Schedule { record, released: None, jobs: BTreeSet::new() }
-    }
-}
-
-/// The phase of an attempt that occupies a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Hold {
-    Assigned,
-    Running,
-    Closing,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ShownState {
-    Active,
-    Running,
-    Succeeded,
-    Failed,
-}
-
-/// The properties of a task from which its index entries are derived.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TaskIndexEntry {
-    pub slots: u16,
-    pub shown: ShownState,
-    pub ready: bool,
-    /// Whether the task has started at least once, or is completed.
-    pub began: bool,
-    /// Whether the task waits for other tasks.
-    pub dependent: bool,
-    pub held: Option<(NodeKey, Hold)>,
-    pub due: Option<Timestamp>,
-    /// When the task finally failed.
-    pub failed: Option<Timestamp>,
-    pub times: Times,
-}
-
-impl TaskIndexEntry {
-    pub fn of(task: &TaskRecord) -> TaskIndexEntry {
-        let closing = task.ending == Some(Ending::Closed);
-        let mut standing = TaskIndexEntry {
-            slots: task.slots,
-            shown: ShownState::Active,
-            ready: false,
-            began: task.started.is_some(),
-            dependent: task.place == TaskPlace::Dependent,
-            held: task.last_node.filter(|_| closing).map(|node| (node, Hold::Closing)),
-            due: None,
-            failed: None,
-            times: Times::of(task),
-        };
-        match task.place {
-            TaskPlace::Ready => standing.ready = !closing,
-            TaskPlace::Dependent => {}
-            // A task that waits for ever has no deadline.
-            TaskPlace::Waiting { until } => {
-                standing.due = Some(until).filter(|until| *until < Timestamp::MAX)
-            }
-            TaskPlace::Assigned { node, .. } => standing.held = Some((node, Hold::Assigned)),
-            TaskPlace::Preparing { node, .. } => {
-                standing.shown = ShownState::Running;
-                standing.held = Some((node, Hold::Assigned));
-            }
-            TaskPlace::Coordinating { node, .. } | TaskPlace::Running { node } => {
-                standing.shown = ShownState::Running;
-                standing.held = Some((node, Hold::Running));
-            }
-            TaskPlace::Completed { result: TaskResult::Success } => standing.shown = ShownState::Succeeded,
-            TaskPlace::Completed { result: TaskResult::Failure } => {
-                standing.shown = ShownState::Failed;
-                standing.failed = Some(task.ended.unwrap_or_default());
-            }
-        }
-        standing.began |= matches!(task.place, TaskPlace::Completed { .. });
-        standing
-    }
-}
-
-impl TaskCounts {
-    pub(super) fn shift(&mut self, shown: ShownState, slots: u16, enter: bool) {
-        let (tasks, needs) = match shown {
-            ShownState::Active => (&mut self.active, &mut self.active_slots),
-            ShownState::Running => (&mut self.running, &mut self.running_slots),
-            ShownState::Succeeded => (&mut self.succeeded, &mut self.succeeded_slots),
-            ShownState::Failed => (&mut self.failed, &mut self.failed_slots),
-        };
-        if enter {
-            *tasks += 1;
-            *needs += u64::from(slots);
-        } else {
-            *tasks = tasks.saturating_sub(1);
-            *needs = needs.saturating_sub(u64::from(slots));
-        }
-    }
-
-    pub fn completed(&self) -> u64 {
-        self.succeeded + self.failed
-    }
-}
-
-impl Job {
-    /// Adds a task to its job's indexes, or removes it. If the task `stays` on its node, `held` is left unchanged.
-    fn shift(&mut self, key: TaskKey, standing: &TaskIndexEntry, enter: bool, stays: bool) {
-        self.record.counts.shift(standing.shown, standing.slots, enter);
-        if enter {
-            self.times.add(&standing.times);
-        } else {
-            self.times.remove(&standing.times);
-        }
-        if let Some(manager) = self.manager.as_mut().filter(|manager| manager.task == key) {
-            if enter {
-                let TaskIndexEntry { ready, began, .. } = *standing;
-                *manager = ManagerTaskStatus { task: key, ready, began };
-            }
-        } else if standing.ready && self.gangs.contains(&key) {
-            note(&mut self.ready_gangs, key, enter);
-        } else if standing.ready {
-            if enter {
-                self.ready.entry(standing.slots).or_default().insert(key);
-            } else if let Some(class) = self.ready.get_mut(&standing.slots) {
-                class.remove(key);
-                if class.is_empty() {
-                    self.ready.remove(&standing.slots);
-                }
-            }
-        }
-        match standing.failed {
-            Some(at) if enter => drop(self.failed.insert((at, key))),
-            Some(at) => drop(self.failed.remove(&(at, key))),
-            None => {}
-        }
-        let Some((_, hold)) = standing.held else { return };
-        let slots = u64::from(standing.slots);
-        if !stays {
-            note(&mut self.held, key, enter);
-        }
-        if hold != Hold::Closing {
-            self.live = if enter { self.live + 1 } else { self.live.saturating_sub(1) };
-            self.used_slots =
-                if enter { self.used_slots + slots } else { self.used_slots.saturating_sub(slots) };
-        }
-    }
-}
-
-/// Inserts `task` into the set if `is_there`, else removes it.
-fn note(tasks: &mut TaskSet, task: TaskKey, is_there: bool) {
-    if is_there {
-        tasks.insert(task);
-    } else {
-        tasks.remove(task);
     }
 }
 
@@ -592,13 +465,6 @@ impl Node {
     pub fn is_leaving(&self) -> bool {
         self.record.leaving.is_some() && self.renewal.is_none()
     }
-
-    fn shift(&mut self, key: TaskKey, hold: Hold, slots: u16, enter: bool, stays: bool) {
-        if !stays {
-            note(&mut self.held, key, enter);
-        }
-        self.load.shift(hold, slots, enter);
-    }
 }
 
 impl NodeLoad {
@@ -612,55 +478,6 @@ impl NodeLoad {
         *tasks = if enter { tasks.saturating_add(1) } else { tasks.saturating_sub(1) };
         if let Some(needs) = needs {
             *needs = if enter { needs.saturating_add(slots) } else { needs.saturating_sub(slots) };
-        }
-    }
-}
-
-impl super::Cluster {
-    /// Updates the indexes after a task changed from `before` to `after`; `None`: the task does not exist.
-    pub(super) fn move_standing(
-        &mut self,
-        key: TaskKey,
-        job: JobKey,
-        before: Option<TaskIndexEntry>,
-        after: Option<TaskIndexEntry>,
-    ) {
-        if before == after {
-            return;
-        }
-        let node = |standing: Option<TaskIndexEntry>| standing?.held.map(|(node, _)| node);
-        let stays = node(before).is_some() && node(before) == node(after);
-        let held = |standing: Option<TaskIndexEntry>| standing?.held;
-        if held(before) != held(after) {
-            self.shift_work(key, job, before, false);
-            self.shift_work(key, job, after, true);
-        }
-        if !stays {
-            self.shift_taken(key, job, node(before), false);
-            self.shift_taken(key, job, node(after), true);
-        }
-        if let Some(job) = self.jobs.get_mut(&job) {
-            if let Some(before) = &before {
-                job.shift(key, before, false, stays);
-            }
-            if let Some(after) = &after {
-                job.shift(key, after, true, stays);
-            }
-        }
-        for (standing, enter) in [(before, false), (after, true)] {
-            let Some(standing) = standing else { continue };
-            if let Some((node, hold)) = standing.held
-                && let Some(node) = self.nodes.get_mut(node)
-            {
-                node.shift(key, hold, standing.slots, enter, stays);
-            }
-            if let Some(due) = standing.due {
-                if enter {
-                    self.deadlines.insert((due, Deadline::Retry(key)));
-                } else {
-                    self.deadlines.remove(&(due, Deadline::Retry(key)));
-                }
-            }
         }
     }
 }

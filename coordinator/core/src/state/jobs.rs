@@ -3,7 +3,7 @@
 //! [`Cluster::settle_job`] ends the transitional states: `disabling` when no task has an attempt on a node any more, `terminating` when
 //! every node has confirmed that its attempts ended, `deleting` when the last task is removed. A job is never in state `enabling`.
 
-mod auto_pools;
+pub(super) mod auto_pools;
 pub(super) mod dependencies;
 pub(super) mod failures;
 pub(super) mod following;
@@ -186,6 +186,7 @@ impl Cluster {
             spec.auto_pool.as_ref().map(|auto| self.make_auto_pool(step, account, auto, key, schedule));
         let (pool, failure) = made.unwrap_or_default();
         spec.pool = pool.unwrap_or(spec.pool);
+        self.give_default_memory(account, &mut spec);
         let has_failed = failure.is_some();
         let manager = spec.manager.clone().filter(|_| !has_failed);
         let version = self.next_version(step);
@@ -607,6 +608,7 @@ impl Cluster {
             }
             _ => {}
         }
+        self.note_ready(step, key);
         self.requeue_job(key);
         let Some(job) = self.jobs.get(&key) else { return };
         if job.queued.is_some()
@@ -658,6 +660,7 @@ impl Cluster {
             step.schedules.insert(schedule);
         }
         job.delete_rows(step);
+        job.forget_ready(step);
         if !job.used.is_nothing() {
             step.delete(keys::job_usage(record.account, key));
         }

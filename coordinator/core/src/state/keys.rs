@@ -94,6 +94,12 @@ pub enum Table {
     Sample = 50,
     /// How much of a worker's machine is in use.
     HostLoad = 51,
+    /// When a job entered its pool's queue, if that was after its last change of state.
+    ReadySince = 60,
+    /// When a user's overdue job last started a task.
+    OverdueStart = 61,
+    /// The time and reason of a host's drain.
+    PlannedDrain = 62,
     // The next seven tables are the row format of older releases. Newer builds write them only below cluster version 10: see `versions`.
     PoolCold = 4,
     JobCold = 7,
@@ -107,7 +113,7 @@ pub enum Table {
 }
 
 impl Table {
-    pub const ALL: [Table; 53] = [
+    pub const ALL: [Table; 56] = [
         Table::Meta,
         Table::Account,
         Table::Host,
@@ -160,6 +166,9 @@ impl Table {
         Table::AccountUser,
         Table::Sample,
         Table::HostLoad,
+        Table::ReadySince,
+        Table::OverdueStart,
+        Table::PlannedDrain,
         Table::Applied,
     ];
 
@@ -330,6 +339,23 @@ pub fn host(host: HostKey) -> RowKey {
 
 pub fn host_load(host: HostKey) -> RowKey {
     key(CLUSTER, Table::HostLoad, &host.0.to_be_bytes())
+}
+
+pub fn planned_drain(host: HostKey) -> RowKey {
+    key(CLUSTER, Table::PlannedDrain, &host.0.to_be_bytes())
+}
+
+pub fn ready_since(account: AccountId, job: JobKey) -> RowKey {
+    key(account, Table::ReadySince, &job.0.to_be_bytes())
+}
+
+pub fn overdue_start(account: AccountId, person: Option<&str>) -> RowKey {
+    key(account, Table::OverdueStart, person.unwrap_or_default().as_bytes())
+}
+
+/// The key of the row with the last job that was made before cluster version 11.
+pub fn last_released_job() -> RowKey {
+    key(CLUSTER, Table::Meta, &[20])
 }
 
 pub fn account(account: AccountId) -> RowKey {

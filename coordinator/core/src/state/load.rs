@@ -14,12 +14,10 @@ use super::runs::containers::ContainerRecord;
 use super::step::ROW_VERSION;
 use super::versions::load::ReleasedRecords;
 use super::{Cluster, keys, rows, version};
-use lote_types::model::{
-    AccountId, HostKey, JobKey, Machine, NodeKey, PoolKey, TaskId, TaskKey, Timestamp, Usage,
-};
+use lote_types::model::{AccountId, HostKey, JobKey, NodeKey, PoolKey, TaskId, TaskKey, Timestamp, Usage};
 use lote_types::protocol::codec;
 use serde::de::DeserializeOwned;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Maximum tasks unpacked at once while loading; ended tasks are otherwise kept packed.
 const TASKS_AT_ONCE: usize = 4_096;
@@ -67,6 +65,7 @@ impl Cluster {
         let mut recent: Vec<(AccountId, Person, DecayingUsage)> = Vec::new();
         let mut samples = Vec::new();
         let mut job_usages: BTreeMap<JobKey, Usage> = BTreeMap::new();
+        let mut ready_since: BTreeMap<JobKey, Timestamp> = BTreeMap::new();
         for (key, value) in rows {
             let row = Row { key: &key, value: &value };
             let (account, table, rest) = keys::split(&key).ok_or_else(|| row.error("no such table"))?;
@@ -106,6 +105,7 @@ impl Cluster {
                         let name = std::str::from_utf8(name).map_err(|error| row.error(error))?;
                         cluster.shares.insert(name.to_owned(), row.decode()?);
                     }
+                    [20] => cluster.supplies.last_released_job = Some(row.decode()?),
                     [8] => cluster.turn_rules = row.decode()?,
                     [9, account @ ..] => {
                         let account: [u8; 4] =
@@ -137,14 +137,25 @@ impl Cluster {
                     account.certificates.insert(certificate.thumbprint.clone(), certificate);
                 }
                 keys::Table::Host => {
-                    let host = Host { record: row.decode()?, nodes: BTreeSet::new(), load: None };
+                    let host = Host::new(row.decode()?);
                     cluster.peers.insert(host.record.peer.clone(), host.record.key);
-                    cluster.supplies.enter_host(host.record.key, Machine::of(&host.record.capacity));
+                    cluster.supplies.enter_host(host.record.key, &host.record.capacity);
                     cluster.hosts.insert(host.record.key, host);
                 }
                 keys::Table::HostLoad => {
                     let host = cluster.hosts.get_mut(&HostKey(number(&row)?));
                     host.ok_or_else(|| row.error("no such host"))?.load = Some(row.decode()?);
+                }
+                keys::Table::PlannedDrain => {
+                    cluster.load_planned_drain(HostKey(number(&row)?), row.decode()?)?
+                }
+                keys::Table::ReadySince => {
+                    ready_since.insert(JobKey(number(&row)?), row.decode()?);
+                }
+                keys::Table::OverdueStart => {
+                    let name = std::str::from_utf8(rest).map_err(|error| row.error(error))?;
+                    let person: Person = (!name.is_empty()).then(|| name.into());
+                    row.account(&mut cluster, account)?.overdue_starts.insert(person, row.decode()?);
                 }
                 keys::Table::Pool => pools.push(Pool::new(row.decode_with_spec()?)),
                 keys::Table::Node => {
@@ -258,6 +269,7 @@ impl Cluster {
         jobs.sort_by_key(|job| job.record.key);
         for mut job in jobs {
             job.used = job_usages.remove(&job.record.key).unwrap_or_default();
+            job.ready_since = ready_since.remove(&job.record.key);
             cluster.enter_job(job)?;
         }
         cluster.load_arrays(arrays, stretches)?;

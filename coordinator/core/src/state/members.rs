@@ -7,6 +7,7 @@
 pub(super) mod admission;
 pub(super) mod draining;
 pub(super) mod leaving;
+pub(super) mod planned_drain;
 mod trust;
 
 use self::draining::Draining;

@@ -3,6 +3,7 @@
 //! A `Person` is the user name of a job's owner. Jobs without an owner belong to the account itself, which counts as one more user.
 
 pub mod ledger;
+mod overdue;
 pub mod recent;
 pub mod samples;
 pub mod shares;
@@ -10,7 +11,7 @@ pub mod turns;
 
 use self::recent::{DecayingUsage, RecentUsage};
 use super::cluster::Cluster;
-use super::index::{Hold, Job, Node, TaskIndexEntry};
+use super::index::{Hold, Job, Needs, Node, TaskIndexEntry};
 use super::keys;
 use super::step::Step;
 use super::version::ClusterVersion;
@@ -73,10 +74,45 @@ impl ComputeAmount {
     }
 }
 
-/// The CPU, GPUs and units of named limits (such as licences) that one user's tasks hold.
+/// What tasks hold, as the per-user limits and the fair-share order count it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Work {
+    pub amount: ComputeAmount,
+    pub memory_mib: u64,
+    /// Like `amount`, but a task counts as its share of the machine's memory, in cores, if that is more. This decides turns alone.
+    pub charged: ComputeAmount,
+}
+
+impl Work {
+    fn plus(self, other: Work) -> Work {
+        Work {
+            amount: self.amount.plus(other.amount),
+            memory_mib: self.memory_mib.saturating_add(other.memory_mib),
+            charged: self.charged.plus(other.charged),
+        }
+    }
+
+    fn minus(self, other: Work) -> Work {
+        Work {
+            amount: self.amount.minus(other.amount),
+            memory_mib: self.memory_mib.saturating_sub(other.memory_mib),
+            charged: self.charged.minus(other.charged),
+        }
+    }
+
+    pub(super) fn times(self, count: u64) -> Work {
+        Work {
+            amount: self.amount.times(count),
+            memory_mib: self.memory_mib.saturating_mul(count),
+            charged: self.charged.times(count),
+        }
+    }
+}
+
+/// The machine resources and units of named limits (such as licences) that one user's tasks hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HeldResources {
-    pub work: ComputeAmount,
+    pub work: Work,
     pub limits: BTreeMap<String, u32>,
 }
 
@@ -85,7 +121,7 @@ impl HeldResources {
         *self == HeldResources::default()
     }
 
-    pub fn take(&mut self, work: ComputeAmount, limits: &[String], count: u32) {
+    pub fn take(&mut self, work: Work, limits: &[String], count: u32) {
         self.work = self.work.plus(work.times(count.into()));
         for name in limits {
             *self.limits.entry(name.clone()).or_default() += count;
@@ -99,7 +135,7 @@ impl HeldResources {
         }
     }
 
-    fn give_back(&mut self, work: ComputeAmount, limits: &[String]) {
+    fn give_back(&mut self, work: Work, limits: &[String]) {
         self.work = self.work.minus(work);
         for name in limits {
             if let Some(taken) = self.limits.get_mut(name) {
@@ -118,16 +154,31 @@ impl Cluster {
         self.jobs.get(&job)?.owner.as_deref()
     }
 
-    /// The processors and GPUs that a task of `slots` slots holds, or would hold, on a node.
-    pub(super) fn work_on(&self, job: &Job, node: &Node, slots: u16) -> ComputeAmount {
-        let asked = job.request().map(|request| request.resources).unwrap_or_default();
+    /// The resources that a task of `slots` slots holds, or would hold, on a node.
+    pub(super) fn work_on(&self, job: &Job, node: &Node, slots: u16) -> Work {
+        // The default key is no task, so the result does not depend on memory that grew.
+        let claim = self
+            .claimed_on(job, TaskKey::default(), Needs::of(slots), node)
+            .filter(|_| self.has_new_claims(job));
+        let asked = claim.or(job.request().map(|request| request.resources)).unwrap_or_default();
         let share = u64::from(slots).saturating_mul(node.millicores_per_slot.into());
         let cores = u64::from(asked.cores) * 1_000;
-        ComputeAmount { millicores: if cores > 0 { cores } else { share }, gpus: asked.gpus.into() }
+        let amount =
+            ComputeAmount { millicores: if cores > 0 { cores } else { share }, gpus: asked.gpus.into() };
+        let for_memory = claim.filter(|claim| claim.memory_mib > 0).and_then(|claim| {
+            let has = self.supplies.has(node.record.host);
+            claim
+                .memory_mib
+                .min(has.memory_mib)
+                .saturating_mul(u64::from(has.cores) * 1_000)
+                .checked_div(has.memory_mib)
+        });
+        let charged = ComputeAmount { millicores: amount.millicores.max(for_memory.unwrap_or(0)), ..amount };
+        Work { amount, memory_mib: asked.memory_mib, charged }
     }
 
-    /// The processors and GPUs that a task holds in total: its share of `node`, times its number of nodes.
-    fn work_of(&self, task: TaskKey, job: &Job, node: NodeKey, slots: u16) -> Option<ComputeAmount> {
+    /// The resources that a task holds in total: its share of `node`, times its number of nodes.
+    fn work_of(&self, task: TaskKey, job: &Job, node: NodeKey, slots: u16) -> Option<Work> {
         let work = self.work_on(job, self.nodes.get(node)?, slots);
         Some(work.times(self.instances(task).unwrap_or(1).into()))
     }
@@ -145,7 +196,7 @@ impl Cluster {
         let Some(work) = self.work_of(task, job, node, slots) else { return };
         let (counts, turns, now) = (self.version() >= ClusterVersion::V10, self.turn_rules, self.meta.clock);
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
-        let limits = job.request().map(|request| request.limits.as_slice()).unwrap_or_default();
+        let limits = job.limits();
         if hold == Hold::Running && counts {
             account.samples.note(now, &account.people);
         }
@@ -224,14 +275,14 @@ impl Cluster {
     }
 
     /// Recomputes from the task records the resources that each user holds and has running, to verify the counters.
-    pub(super) fn held_by_records(&self) -> BTreeMap<(AccountId, Person), (HeldResources, ComputeAmount)> {
-        let mut people: BTreeMap<(AccountId, Person), (HeldResources, ComputeAmount)> = BTreeMap::new();
+    pub(super) fn held_by_records(&self) -> BTreeMap<(AccountId, Person), (HeldResources, Work)> {
+        let mut people: BTreeMap<(AccountId, Person), (HeldResources, Work)> = BTreeMap::new();
         let held = self.nodes.values().flat_map(|node| node.held.iter());
         for task in held.filter_map(|task| self.tasks.get(task)) {
             let standing = TaskIndexEntry::of(task);
             let (Some((node, hold)), Some(job)) = (standing.held, self.jobs.get(&task.job)) else { continue };
             let Some(work) = self.work_of(task.key, job, node, standing.slots) else { continue };
-            let limits = job.request().map(|request| request.limits.as_slice()).unwrap_or_default();
+            let limits = job.limits();
             let (held, running) = people.entry((task.account, job.owner.clone())).or_default();
             held.take(work, limits, 1);
             if hold == Hold::Running {
@@ -242,7 +293,7 @@ impl Cluster {
     }
 
     /// Reads from the counters the resources that each user holds and has running.
-    pub(super) fn held_by_people(&self) -> BTreeMap<(AccountId, Person), (HeldResources, ComputeAmount)> {
+    pub(super) fn held_by_people(&self) -> BTreeMap<(AccountId, Person), (HeldResources, Work)> {
         let people = self.accounts.iter().flat_map(|(key, account)| {
             account.people.iter().map(move |(person, recent)| ((*key, person.clone()), recent))
         });

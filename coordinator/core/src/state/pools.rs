@@ -1,12 +1,14 @@
 //! Pool operations: add, patch, resize, stop a resize, delete, and detect the end of a resize (`pools-and-nodes.md` §4–§6).
 
 pub mod autoscale;
+pub(super) mod claims;
 pub(super) mod giving_way;
 pub(super) mod hosts;
 pub mod machines;
 pub(super) mod node_changes;
 pub(super) mod nodes;
 pub(super) mod resources;
+mod rules;
 
 use self::autoscale::Scaling;
 use super::cluster::{Cluster, Event, LoadError};

@@ -387,9 +387,9 @@ impl Cluster {
         if !job.offers(key) {
             return Some(WaitReason::Manager);
         }
-        let why = self.explain_place(job, job.needs(task), key);
+        let why = self.explain_place(job, task);
         Some(match (self.instances(key), &why) {
-            (Some(needs), WaitReason::NoFreeSlots { .. } | WaitReason::Dispatching) => {
+            (Some(needs), WaitReason::NoFreeSlots { .. } | WaitReason::Dispatching | WaitReason::InLine) => {
                 self.explain_gang(job, needs)
             }
             _ => why,
@@ -411,7 +411,8 @@ impl Cluster {
         self.jobs.get(&task.job)?.dependencies.ties(task.key)
     }
 
-    fn explain_place(&self, job: &Job, wants: Needs, task: TaskKey) -> WaitReason {
+    fn explain_place(&self, job: &Job, task: &TaskRecord) -> WaitReason {
+        let wants = job.needs(task);
         let needs = wants.slots;
         let pool = self
             .accounts
@@ -421,12 +422,13 @@ impl Cluster {
             return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
         };
         let (mut largest, mut free, mut accepting) = (None, 0, 0_u32);
-        let (mut is_chosen, mut is_prepared, mut is_allowed) = (false, false, false);
+        let (mut is_chosen, mut has_type, mut is_prepared, mut is_allowed) = (false, false, false, false);
         for node in pool.nodes.iter().filter_map(|key| self.nodes.get(key)).filter(|n| self.accepts(n)) {
             accepting += 1;
             largest = largest.max(Some(node.record.slots));
             free = free.max(u32::from(node.record.slots).saturating_sub(node.load.slots()));
             is_chosen = is_chosen || self.may_use(job, node);
+            has_type = has_type || (self.may_use(job, node) && self.has_gpu_type(job, node));
             is_prepared = is_prepared || self.readiness(job, node) != PreparationStatus::Barred;
             is_allowed = is_allowed || wants.allows(node.record.dedicated, node.load);
         }
@@ -450,24 +452,34 @@ impl Cluster {
         if !is_chosen {
             return WaitReason::NoChosenHost;
         }
+        if let Some(wanted) = job.request().and_then(|demand| demand.gpu_type.clone()).filter(|_| !has_type) {
+            return WaitReason::NoGpuType { wanted };
+        }
         if !is_prepared {
             return WaitReason::PreparationFailed { nodes: accepting };
         }
-        if !is_allowed {
+        let is_exclusive = job.request().is_some_and(|demand| demand.is_exclusive);
+        if !is_allowed && !is_exclusive {
             return WaitReason::NoNodeForManager;
         }
-        let node = pool.nodes.first().and_then(|key| self.nodes.get(*key));
-        let nodes = self.instances(task).unwrap_or(1);
-        if let Some(share) = node.and_then(|node| self.owner_lacks_share(job, node, needs, nodes)) {
-            let owner = job.owner.as_deref().map(str::to_owned);
-            return WaitReason::Share { name: share.name, each: share.each, owner };
+        let usable = || {
+            let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
+            nodes.filter(|node| self.accepts(node) && self.readiness(job, node) != PreparationStatus::Barred)
+        };
+        let (of_machines, nodes) = (pool.record.spec.follows_machines, self.instances(task.key).unwrap_or(1));
+        if let Some(share) = usable().next().and_then(|node| self.owner_lacks_share(job, node, needs, nodes))
+        {
+            return WaitReason::Share { share, owner: job.owner.as_deref().map(str::to_owned) };
         }
-        if free < u32::from(needs) {
-            return WaitReason::NoFreeSlots { needs, free };
+        // In a pool of machines slots decide nothing, and nodes of other pools may share a machine.
+        let lack = self.explain_lack(job, task, if of_machines { nodes } else { 1 }, usable());
+        let has_slots = free >= u32::from(needs) && is_allowed;
+        match lack {
+            Some(lack) if of_machines || has_slots || lack.needs_a_change() => lack,
+            _ if !has_slots => WaitReason::NoFreeSlots { needs: wants.slots(largest), free },
+            _ if of_machines || job.request().is_some() => WaitReason::InLine,
+            _ => WaitReason::Dispatching,
         }
-        let accepting = pool.nodes.iter().filter_map(|key| self.nodes.get(*key)).filter(|n| self.accepts(n));
-        let free = accepting.filter(|n| n.load.slots() + u32::from(needs) <= n.record.slots.into());
-        self.explain_lack(job, task, free).unwrap_or(WaitReason::Dispatching)
     }
 }
 
@@ -555,10 +567,10 @@ impl<'a> ReadyPool<'a> {
         job.into_iter().flat_map(|job| job.ready_gangs.iter())
     }
 
-    /// Whether the node is empty, and so free for a multi-node task of the job. `None` if the node is unsuitable even when empty.
-    pub fn for_gangs(&self, job: JobKey, node: NodeKey) -> Option<bool> {
-        let (job, node) = (self.cluster.jobs.get(&job)?, self.cluster.nodes.get(node)?);
-        self.cluster.suits_gangs(job, node).then(|| Cluster::is_empty(node))
+    /// Whether the node could run a multi-node task of the job if the node were empty.
+    pub fn suits_gangs(&self, job: JobKey, node: NodeKey) -> bool {
+        let found = self.cluster.jobs.get(&job).zip(self.cluster.nodes.get(node));
+        found.is_some_and(|(job, node)| self.cluster.suits_gangs(job, node))
     }
 
     /// The job's manager task while it waits for a node; no other task of the job is assigned before it.

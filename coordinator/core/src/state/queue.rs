@@ -1,36 +1,67 @@
-//! The per-pool queue of jobs with ready tasks, sorted both by age and by fair share.
+//! The per-pool queue of jobs with ready tasks, sorted by age, by fair share, and by how long they have waited.
 
-use super::index::Account;
+use super::index::{Account, Job};
 use super::people::Person;
 use super::query::ReadyJob;
-use lote_types::model::{JobKey, PoolId};
+use lote_types::model::{Demand, HostChoice, JobKey, PoolId, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// A job's sort key: highest priority first, then fewest slots in use, then served longest ago.
 type UseOrderKey = (Reverse<i16>, u64, u64, JobKey);
 
-/// The jobs of one pool that have a task ready to start, kept in both dispatch orders: by age and by fair share.
+/// What a job asks of machines. If a task of one job fits nowhere, the planner skips all jobs of that shape at once.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Shape {
+    demand: Option<Demand>,
+    hosts: Option<HostChoice>,
+}
+
+/// One user's jobs in a queue.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PersonJobs {
+    by_use: BTreeSet<UseOrderKey>,
+    by_shape: BTreeMap<Arc<Shape>, BTreeSet<UseOrderKey>>,
+    /// Jobs by the start of their wait: index 0 holds those without a demand, index 1 those with one. Preemptible jobs are left
+    /// out, because they never become overdue.
+    by_since: [BTreeSet<(Timestamp, JobKey)>; 2],
+}
+
+fn ready_job(&(priority, used_slots, turn, job): &UseOrderKey) -> ReadyJob {
+    ReadyJob { job, priority: priority.0, used_slots, turn }
+}
+
+impl PersonJobs {
+    /// The jobs of each shape, in dispatch order. Jobs without a demand are left out unless `with_plain`.
+    pub fn shapes(&self, with_plain: bool) -> impl Iterator<Item = impl Iterator<Item = ReadyJob>> {
+        let shapes = self.by_shape.iter().filter(move |(shape, _)| with_plain || shape.demand.is_some());
+        shapes.map(|(_, jobs)| jobs.iter().map(ready_job))
+    }
+
+    /// The jobs with or without a demand, longest wait first.
+    pub fn longest_waiting(&self, has_demand: bool) -> impl Iterator<Item = (Timestamp, JobKey)> {
+        self.by_since[usize::from(has_demand)].iter().copied()
+    }
+}
+
+/// The jobs of one pool that have a task ready to start.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Queue {
     pub by_age: BTreeSet<(Reverse<i16>, JobKey)>,
     /// Jobs grouped by owner for fair share, so a change in an owner's usage needs no re-sorting. Owners without jobs have no entry.
-    by_use: BTreeMap<Person, BTreeSet<UseOrderKey>>,
+    pub by_owner: BTreeMap<Person, PersonJobs>,
+    /// How many of the jobs have a demand.
+    pub demands: usize,
 }
 
 impl Queue {
     pub fn people(&self) -> impl Iterator<Item = &Person> {
-        self.by_use.keys()
+        self.by_owner.keys()
     }
 
     pub fn jobs_of(&self, person: &Person) -> impl Iterator<Item = ReadyJob> + use<'_> {
-        let jobs = self.by_use.get(person).into_iter().flatten();
-        jobs.map(|(priority, used_slots, turn, job)| ReadyJob {
-            job: *job,
-            priority: priority.0,
-            used_slots: *used_slots,
-            turn: *turn,
-        })
+        self.by_owner.get(person).into_iter().flat_map(|jobs| jobs.by_use.iter().map(ready_job))
     }
 
     /// The user's job that is dispatched next.
@@ -38,26 +69,42 @@ impl Queue {
         self.jobs_of(person).next()
     }
 
-    /// Moves a job that stays queued to a new position among its owner's jobs.
-    fn shift(&mut self, owner: &Person, from: UseOrderKey, to: UseOrderKey) {
-        if let Some(jobs) = self.by_use.get_mut(owner) {
-            jobs.remove(&from);
-            jobs.insert(to);
+    /// Moves a job that stays queued from the position `from` to that of its entry.
+    fn shift(&mut self, owner: &Person, from: UseOrderKey, entry: &QueueEntry) {
+        let Some(jobs) = self.by_owner.get_mut(owner) else { return };
+        for set in [Some(&mut jobs.by_use), jobs.by_shape.get_mut(&entry.shape)].into_iter().flatten() {
+            set.remove(&from);
+            set.insert(entry.place(from.3));
         }
     }
 
-    fn enter(&mut self, owner: &Person, place: UseOrderKey) {
-        self.by_age.insert((place.0, place.3));
-        self.by_use.entry(owner.clone()).or_default().insert(place);
+    fn enter(&mut self, owner: &Person, job: JobKey, entry: &QueueEntry) {
+        let (place, demand) = (entry.place(job), entry.shape.demand.as_ref());
+        self.by_age.insert((place.0, job));
+        self.demands += usize::from(demand.is_some());
+        let jobs = self.by_owner.entry(owner.clone()).or_default();
+        jobs.by_use.insert(place);
+        jobs.by_shape.entry(Arc::clone(&entry.shape)).or_default().insert(place);
+        if demand.is_none_or(|demand| !demand.is_preemptible) {
+            jobs.by_since[usize::from(demand.is_some())].insert((entry.since, job));
+        }
     }
 
-    fn leave(&mut self, owner: &Person, place: UseOrderKey) {
-        self.by_age.remove(&(place.0, place.3));
-        if let Some(jobs) = self.by_use.get_mut(owner) {
-            jobs.remove(&place);
-            if jobs.is_empty() {
-                self.by_use.remove(owner);
+    fn leave(&mut self, owner: &Person, job: JobKey, entry: &QueueEntry) {
+        let (place, has_demand) = (entry.place(job), entry.shape.demand.is_some());
+        self.by_age.remove(&(place.0, job));
+        self.demands = self.demands.saturating_sub(has_demand.into());
+        let Some(jobs) = self.by_owner.get_mut(owner) else { return };
+        jobs.by_use.remove(&place);
+        jobs.by_since[usize::from(has_demand)].remove(&(entry.since, job));
+        if let Some(of_shape) = jobs.by_shape.get_mut(&entry.shape) {
+            of_shape.remove(&place);
+            if of_shape.is_empty() {
+                jobs.by_shape.remove(&entry.shape);
             }
+        }
+        if jobs.by_use.is_empty() {
+            self.by_owner.remove(owner);
         }
     }
 }
@@ -69,11 +116,36 @@ pub(super) struct QueueEntry {
     pub priority: i16,
     pub used_slots: u64,
     pub turn: u64,
+    since: Timestamp,
+    shape: Arc<Shape>,
 }
 
 impl QueueEntry {
     fn place(&self, job: JobKey) -> UseOrderKey {
         (Reverse(self.priority), self.used_slots, self.turn, job)
+    }
+
+    /// Whether the job differs from this entry at most in its use of slots and its turn.
+    fn describes(&self, job: &Job) -> bool {
+        self.priority == job.record.spec.priority
+            && self.pool == job.record.spec.pool
+            && self.since == job.waiting_since()
+            && self.shape.demand.as_ref() == job.request()
+            && self.shape.hosts.as_ref() == job.host_choice()
+    }
+}
+
+impl Job {
+    /// Returns the entry that the job should have in the queue of its pool.
+    pub fn queue_entry(&self) -> Option<QueueEntry> {
+        self.may_start().then(|| QueueEntry {
+            pool: self.record.spec.pool.clone(),
+            priority: self.record.spec.priority,
+            used_slots: self.used_slots,
+            turn: self.turn,
+            since: self.waiting_since(),
+            shape: Arc::new(Shape { demand: self.request().cloned(), hosts: self.host_choice().cloned() }),
+        })
     }
 }
 
@@ -82,18 +154,15 @@ impl super::Cluster {
     pub(super) fn requeue_job(&mut self, key: JobKey) {
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
-        let (may_start, record) = (job.may_start(), &job.record);
-        let stays = |entry: &&mut QueueEntry| {
-            may_start && entry.priority == record.spec.priority && entry.pool == record.spec.pool
-        };
+        let stays = job.may_start() && job.queued.as_ref().is_some_and(|entry| entry.describes(job));
         // The usual case, whenever a task comes or goes: the job stays queued and only its position may change.
-        if let Some(entry) = job.queued.as_mut().filter(stays) {
+        if let Some(entry) = job.queued.as_mut().filter(|_| stays) {
             if let Some(queue) = account.queues.get_mut(&entry.pool)
                 && (entry.used_slots, entry.turn) != (job.used_slots, job.turn)
             {
                 let before = entry.place(key);
                 (entry.used_slots, entry.turn) = (job.used_slots, job.turn);
-                queue.shift(&job.owner, before, entry.place(key));
+                queue.shift(&job.owner, before, entry);
             }
             return;
         }
@@ -101,8 +170,7 @@ impl super::Cluster {
         let old = std::mem::replace(&mut job.queued, entry.clone());
         account.leave_queue(key, &job.owner, old);
         if let Some(entry) = entry {
-            let queue = account.queues.entry(entry.pool.clone()).or_default();
-            queue.enter(&job.owner, entry.place(key));
+            account.queues.entry(entry.pool.clone()).or_default().enter(&job.owner, key, &entry);
         }
     }
 }
@@ -111,7 +179,7 @@ impl Account {
     pub fn leave_queue(&mut self, key: JobKey, owner: &Person, entry: Option<QueueEntry>) {
         let Some(entry) = entry else { return };
         let Some(queue) = self.queues.get_mut(&entry.pool) else { return };
-        queue.leave(owner, entry.place(key));
+        queue.leave(owner, key, &entry);
         if queue.by_age.is_empty() {
             self.queues.remove(&entry.pool);
         }

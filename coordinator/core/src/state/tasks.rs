@@ -56,6 +56,7 @@ impl Cluster {
         job.check_task_id(&task.spec.id)?;
         self.check_packages(job.record.account, &task.spec.packages)?;
         self.check_request(job, &task.spec)?;
+        self.check_time_limit(job, task.max_wall_clock)?;
         check_ties(&job.record, &task.ties)
     }
 
@@ -78,10 +79,9 @@ impl Cluster {
         task: &TaskAdd,
     ) -> Result<Version, Refusal> {
         let affinity = self.named_node(job_key, &task.spec.affinity_id);
-        let now = step.now;
+        let (now, constraints) = (step.now, self.new_constraints(job_key, task));
         let job = self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
         let account = job.record.account;
-        let constraints = task.constraints(&job.record.spec.constraints);
         self.meta.last_task = self.meta.last_task.next();
         let key = self.meta.last_task;
         job.tasks.insert(&task.spec.id, key);

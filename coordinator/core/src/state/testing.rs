@@ -231,9 +231,9 @@ impl World {
     }
 
     /// Adds a job whose tasks have this resource request.
-    pub fn asking_job(&mut self, id: &str, pool: &str, request: ResourceRequest) -> JobKey {
+    pub fn asking_job(&mut self, id: &str, pool: &str, request: Demand) -> JobKey {
         let key = self.job(id, pool);
-        self.ok(Action::JobRequest { job: job_id(id), request: Box::new(request) });
+        self.ok(Action::JobRequest { job: job_id(id), request: Box::new(request.into()) });
         key
     }
 
@@ -296,7 +296,7 @@ impl World {
         let mut spec = job_spec(id, "p");
         spec.others = Others::from(format!(r#"{{"owner":"{owner}"}}"#).as_str());
         let task = |n: usize| task_add(&n.to_string());
-        let request = ResourceRequest { resources, ..ResourceRequest::default() };
+        let request = Demand { resources, ..Demand::default() };
         spec.request = (!resources.is_nothing()).then(|| Box::new(request));
         let tasks = FirstTasks::Few((0..count).map(task).collect());
         let job = WholeJob { spec, after: Vec::new(), tasks };

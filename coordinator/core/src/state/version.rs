@@ -20,6 +20,7 @@ use lote_types::model::Timestamp;
 use lote_types::protocol::build::Build;
 use lote_types::protocol::codec;
 use lote_types::software;
+use lote_types::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -235,6 +236,15 @@ impl Action {
             | Action::LimitSet { .. }
             | Action::AccountRemove { .. }
             | Action::CertificateChange { .. } => ClusterVersion::V9,
+            Action::MakeRoom { .. }
+            | Action::PoolRulesSet { .. }
+            | Action::HostDrainAt { .. }
+            | Action::HostDrainDue { .. } => ClusterVersion::V11,
+            Action::JobAdd { spec } if has_new_demand(spec) => ClusterVersion::V11,
+            Action::ScheduleAdd { spec } if has_new_demand(&spec.job) => ClusterVersion::V11,
+            Action::JobsMake { jobs } if jobs.iter().any(|job| has_new_demand(&job.spec)) => {
+                ClusterVersion::V11
+            }
             Action::JobsMake { .. } | Action::LimitEach { .. } | Action::TurnsSet { .. } => {
                 ClusterVersion::V10
             }
@@ -322,6 +332,10 @@ impl Action {
             | Action::CoordinatorFounded { .. } => ClusterVersion::V8,
         }
     }
+}
+
+fn has_new_demand(job: &JobSpec) -> bool {
+    job.request.as_deref().is_some_and(|demand| !demand.is_released())
 }
 
 /// The next step for the cluster version.
@@ -447,6 +461,9 @@ impl Cluster {
         self.upgrade.row = Some(row);
         if !counts && to >= ClusterVersion::V10 {
             self.begin_to_count();
+        }
+        if to >= ClusterVersion::V11 {
+            self.begin_new_claims(step);
         }
         step.put(keys::upgrade(VERSION_ROW), &row);
         Ok(Outcome::Done)

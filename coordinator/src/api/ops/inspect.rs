@@ -163,6 +163,11 @@ pub fn reason(cluster: &Cluster, job: Option<&JobRecord>, reason: &WaitReason) -
             let node = node_name(cluster, *node);
             format!("node {node} has not confirmed that its previous run has ended")
         }
+        WaitReason::InLine | WaitReason::MachineBusy { .. } | WaitReason::MachinesBusy { .. }
+            if let Some(job) = job =>
+        {
+            crate::scheduling::Forecast::of(cluster, clock::wall()).explain(cluster, job.key, reason)
+        }
         other => other.to_string(),
     }
 }

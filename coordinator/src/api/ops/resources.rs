@@ -8,7 +8,7 @@ use crate::auth::rights::Right;
 use crate::state::Action;
 use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_shared::model::{AccountId, JobId, ResourceRequest, Resources};
+use lote_shared::model::{AccountId, Demand, JobId, Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -34,16 +34,21 @@ pub(crate) struct ResourcesBody {
     limits: Vec<String>,
 }
 
-impl From<ResourcesBody> for ResourceRequest {
-    fn from(asked: ResourcesBody) -> ResourceRequest {
+impl From<ResourcesBody> for Demand {
+    fn from(asked: ResourcesBody) -> Demand {
         let ResourcesBody { cores, memory_mib, gpus, memory_growth, limits } = asked;
-        ResourceRequest { resources: Resources { cores, memory_mib, gpus }, memory_growth, limits }
+        Demand {
+            resources: Resources { cores, memory_mib, gpus },
+            memory_growth,
+            limits,
+            ..Demand::default()
+        }
     }
 }
 
-impl From<&ResourceRequest> for ResourcesBody {
-    fn from(request: &ResourceRequest) -> ResourcesBody {
-        let ResourceRequest { resources, memory_growth, limits } = request.clone();
+impl From<&Demand> for ResourcesBody {
+    fn from(request: &Demand) -> ResourcesBody {
+        let Demand { resources, memory_growth, limits, .. } = request.clone();
         let Resources { cores, memory_mib, gpus } = resources;
         ResourcesBody { cores, memory_mib, gpus, memory_growth, limits }
     }
@@ -112,7 +117,7 @@ async fn ask(
     let Ok(id) = JobId::new(&job) else {
         return refuse(&no_job(&job));
     };
-    let action = Action::JobRequest { job: id, request: Box::new(asked.into()) };
+    let action = Action::JobRequest { job: id, request: Box::new(Demand::from(asked).into()) };
     propose(&api, account, action, json!({ "job": *job })).await
 }
 

@@ -2,6 +2,7 @@
 
 use crate::clock;
 use crate::engine::Engine;
+use crate::scheduling::Forecast;
 use crate::state::{Cluster, JobRecord};
 use lote_shared::model::{AccountId, JobKey, JobOrder, PoolId, PoolKey, Timestamp};
 use std::cmp::Reverse;
@@ -16,7 +17,7 @@ const COUNTED_MAX: usize = 20_000;
 pub struct QueuePosition {
     /// Position in the queue; 1 means that this job gets the next free slot.
     pub place: u64,
-    /// Estimated wait; `None` if no task has ended yet on which to base an estimate.
+    /// Estimated wait. A job that claims resources has one only while machines are reserved for it; another job once a task has ended.
     pub in_ms: Option<u64>,
 }
 
@@ -44,6 +45,9 @@ impl CompletionRate {
 /// Returns the queue positions of a pool's waiting jobs: the order in which dispatchers would give each job one slot.
 fn places(cluster: &Cluster, pool: PoolKey, now: Timestamp) -> BTreeMap<JobKey, u64> {
     let Some(view) = cluster.pool_ready(pool) else { return BTreeMap::new() };
+    if view.pool.spec.follows_machines {
+        return Forecast::places(cluster, pool, now, COUNTED_MAX);
+    }
     if view.pool.spec.job_order == JobOrder::CreationTime {
         return view.jobs_by_age().take(COUNTED_MAX).map(|job| job.job).zip(1..).collect();
     }
@@ -82,9 +86,13 @@ pub async fn of_jobs(
     let waits = |job: &&JobRecord| job.counts.running == 0 && job.counts.active > 0;
     let (now, mut waiting) = (clock::wall(), Vec::new());
     let mut pools: BTreeMap<PoolId, (BTreeMap<JobKey, u64>, CompletionRate)> = BTreeMap::new();
+    let mut planned = BTreeSet::new();
     engine.read(|cluster| {
         for job in jobs.iter().filter_map(|job| cluster.job(*job)).filter(waits) {
             waiting.push(job.key);
+            let view =
+                cluster.pool_by_id(account, &job.spec.pool).and_then(|pool| cluster.pool_ready(pool.key));
+            planned.extend(view.filter(|view| view.requests(job.key)).map(|_| job.key));
             if let Some(pool) =
                 cluster.pool_by_id(account, &job.spec.pool).filter(|_| !pools.contains_key(&job.spec.pool))
             {
@@ -117,7 +125,20 @@ pub async fn of_jobs(
         places.into_iter().map(move |(job, place)| (job, QueuePosition { place, in_ms: pace.until(place) }))
     };
     let turns: BTreeMap<JobKey, QueuePosition> = pools.into_values().flat_map(of_pool).collect();
-    waiting.into_iter().filter_map(|job| Some((job, *turns.get(&job)?))).collect()
+    let forecast = if planned.is_empty() {
+        Forecast::default()
+    } else {
+        engine.read(|cluster| Forecast::of(cluster, now))
+    };
+    let position = |job: JobKey| {
+        let position = *turns.get(&job)?;
+        let reserved = || Some(forecast.reservation(job)?.start?.since_ms(now));
+        Some((
+            job,
+            if planned.contains(&job) { QueuePosition { in_ms: reserved(), ..position } } else { position },
+        ))
+    };
+    waiting.into_iter().filter_map(position).collect()
 }
 
 #[cfg(test)]

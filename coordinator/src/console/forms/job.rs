@@ -13,7 +13,7 @@ use crate::console::PageRequest;
 use crate::console::address::{Address, link};
 use crate::console::results::stored;
 use crate::console::retry::add;
-use lote_shared::model::{JobId, ResourceRequest, Resources};
+use lote_shared::model::{Demand, JobId, Resources};
 use lote_shared::typed::duration::Seconds;
 use lote_shared::typed::numbers::Numbers;
 use lote_shared::typed::{Memory, script, shell};
@@ -45,7 +45,7 @@ pub async fn begin(ask: &PageRequest, address: &Address) -> Typed {
 
 /// What the form has of a job.
 fn fill(typed: &mut Typed, job: &NewJob) {
-    let ResourceRequest { resources, limits, .. } = &job.request;
+    let Demand { resources, limits, .. } = &job.request;
     let optional = |number: i64, usual: i64| if number == usual { String::new() } else { number.to_string() };
     typed.set("pool", &job.pool);
     typed.set("command", shell::typed(&job.words));
@@ -116,14 +116,14 @@ pub fn read(typed: &mut Typed) -> NewJob {
     let gpus = typed.number("gpus", (1, 65_536), 0);
     let memory: Option<Memory> = typed.read("memory");
     let needs = typed.get("needs").split(',').map(str::trim).filter(|limit| !limit.is_empty());
-    job.request = ResourceRequest {
+    job.request = Demand {
         resources: Resources {
             cores: u32::try_from(cores).unwrap_or(0),
             memory_mib: memory.map_or(0, Memory::mib),
             gpus: u32::try_from(gpus).unwrap_or(0),
         },
-        memory_growth: 0,
         limits: needs.map(str::to_owned).collect(),
+        ..Demand::default()
     };
     job
 }
@@ -326,7 +326,7 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
     };
     let (mut new, mut rest) = (json!({ "job": job.job() }), Vec::new());
     new["job"]["id"] = json!(id);
-    if job.request != ResourceRequest::default() {
+    if job.request != Demand::default() {
         new["resources"] = json!(ResourcesBody::from(&job.request));
     }
     match tasks {

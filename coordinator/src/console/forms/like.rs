@@ -8,7 +8,7 @@ use crate::api::batch::response::Body;
 use crate::api::made;
 use crate::console::PageRequest;
 use actix_web::http::header::HeaderMap;
-use lote_shared::model::{JobId, ResourceRequest, Span};
+use lote_shared::model::{Demand, JobId, Span};
 use lote_shared::typed::lists::List;
 use lote_shared::typed::shell;
 use serde_json::Value;
@@ -100,7 +100,7 @@ fn described(
     spec: &Value,
     tasks: &[Value],
     many: Option<(Many, String)>,
-    request: ResourceRequest,
+    request: Demand,
 ) -> Result<NewJob, NotCopyable> {
     let Some(task) = tasks.first() else { return Err(NotCopyable::HasMore) };
     let has = |of: &Value, names: &[&str]| {
@@ -298,7 +298,7 @@ mod tests {
         let mut one = task("1", "x 1", Some((INDEX, "1")));
         one["constraints"] = json!({ "maxWallClockTime": "PT1M30S", "maxTaskRetryCount": 2 });
         let found = many(std::slice::from_ref(&one));
-        let job = described(&spec, std::slice::from_ref(&one), found, ResourceRequest::default()).unwrap();
+        let job = described(&spec, std::slice::from_ref(&one), found, Demand::default()).unwrap();
         assert_eq!(
             job.command(),
             "lote job submit --pool p --array 1 --priority 7 --retries 2 --time-limit 1m30s --env 'TEAM=a b' -- x {}"
@@ -306,7 +306,7 @@ mod tests {
         assert_eq!((&job.job()["priority"], &job.task()["commandLine"]), (&json!(7), &json!("x {}")));
         one["resourceFiles"] = json!([{ "httpUrl": "https://h/x", "filePath": "x" }]);
         let found = many(std::slice::from_ref(&one));
-        let refused = described(&spec, std::slice::from_ref(&one), found, ResourceRequest::default());
+        let refused = described(&spec, std::slice::from_ref(&one), found, Demand::default());
         assert_eq!(refused, Err(NotCopyable::HasMore));
     }
 }

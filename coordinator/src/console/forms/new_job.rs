@@ -1,7 +1,7 @@
 //! A job as people describe it: in a form, or by `lote job submit`. Pure.
 
 use crate::api::made;
-use lote_shared::model::{FILES_METADATA, ResourceRequest};
+use lote_shared::model::{Demand, FILES_METADATA};
 use lote_shared::typed::duration::Seconds;
 use lote_shared::typed::lists::List;
 use lote_shared::typed::numbers::Numbers;
@@ -41,7 +41,7 @@ pub struct NewJob {
     pub retries: i32,
     pub limit_s: Option<u64>,
     pub max_parallel: Option<u32>,
-    pub request: ResourceRequest,
+    pub request: Demand,
     pub variables: Vec<(String, String)>,
     /// As [`made::input`] takes them.
     pub inputs: Vec<String>,
@@ -59,7 +59,7 @@ pub enum Tasks {
 impl NewJob {
     /// The options that commands for jobs have in common.
     pub fn options(&self) -> Vec<String> {
-        let ResourceRequest { resources, memory_growth, limits } = &self.request;
+        let Demand { resources, memory_growth, limits, .. } = &self.request;
         let number = |number: i64, usual: i64| (number != usual).then(|| number.to_string());
         let mut options = vec![
             ("--pool", Some(self.pool.clone())),

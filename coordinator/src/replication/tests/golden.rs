@@ -31,9 +31,9 @@ use crate::state::{Action, Cluster, ClusterVersion, Command, Condition, Idempote
 use crate::store::{MemoryStore, SwitchStore};
 use lote_shared::chunks::{Manifest, Position, Tree, tree};
 use lote_shared::model::{
-    ApplicationId, Attempt, AttemptFacts, AttemptRef, JobEnd, JobKey, ResourceRequest, Resources, TaskKey,
-    Timestamp,
+    ApplicationId, Attempt, AttemptFacts, AttemptRef, JobEnd, JobKey, Resources, TaskKey, Timestamp,
 };
+use lote_shared::versions::job::ResourceRequest;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use super::node::HostCapacity;
 use serde::{Deserialize, Serialize};
 
 /// The member `hosts` of a job. What is empty allows all.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostChoice {
     /// The names of those that will do.

@@ -6,7 +6,8 @@
 pub mod application;
 mod choice;
 pub mod container;
-pub mod dependency;
+pub mod demand;
+mod dependency;
 pub mod duration;
 mod facts;
 pub mod file;
@@ -17,6 +18,7 @@ pub mod member;
 pub mod node;
 mod others;
 pub mod pool;
+mod pool_rules;
 mod resources;
 pub mod schedule;
 mod streams;
@@ -32,6 +34,7 @@ pub use choice::HostChoice;
 pub use container::{
     CONTAINERS_LABEL, Container, ContainerSettings, Mount, MountSource, NO_RUNTIME, Registry,
 };
+pub use demand::{Demand, is_gpu_type};
 pub use dependency::{
     DependencyAction, DependsOn, ExitCodeRange, ExitConditions, ExitJobAction, ExitOptions, TaskIdRange,
     TaskTies,
@@ -49,7 +52,8 @@ pub use member::{MemberRole, TokenId};
 pub use node::{HostCapacity, NodeError, NodeState, SchedulingState, StartTaskInfo, StartTaskState};
 pub use others::Others;
 pub use pool::{AllocationState, DeallocationOption, FillType, JobOrder, PoolState, ResizeError};
-pub use resources::{Grant, MACHINE_LABEL, Machine, Mib, ResourceRequest, Resources};
+pub use pool_rules::PoolRules;
+pub use resources::{GPU_MODEL_LABEL, Grant, MACHINE_LABEL, Machine, Mib, Resources};
 pub use schedule::{Recurrence, ScheduleState};
 pub use streams::OutputTo;
 pub use task::{

@@ -9,9 +9,13 @@ use std::fmt;
 
 /// The label by which hosts say what their machine has, and that they know [`Grant`].
 pub const MACHINE_LABEL: &str = "lote.machine";
+/// The label by which hosts say the driver's name of their GPUs' model.
+pub const GPU_MODEL_LABEL: &str = "lote.gpu";
+/// The label by which an operator names the type of a host's GPUs. It overrides the driver's name.
+const GPU_TYPE_LABEL: &str = "gpu";
 
-/// Of a machine.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// An amount of a machine's cores, memory and GPUs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Resources {
     pub cores: u32,
     pub memory_mib: u64,
@@ -33,6 +37,25 @@ impl Resources {
             memory_mib: self.memory_mib.saturating_add(other.memory_mib),
             gpus: self.gpus.saturating_add(other.gpus),
         }
+    }
+
+    /// The larger amount of each resource.
+    pub fn at_least(&self, other: &Resources) -> Resources {
+        Resources {
+            cores: self.cores.max(other.cores),
+            memory_mib: self.memory_mib.max(other.memory_mib),
+            gpus: self.gpus.max(other.gpus),
+        }
+    }
+
+    /// Describes the resources that `needs` lacks if only these are there. An amount of zero is named too: "0 GPUs".
+    pub fn short_of(&self, needs: &Resources) -> String {
+        let parts = [
+            (needs.cores > self.cores).then(|| counted(self.cores, "core")),
+            (needs.memory_mib > self.memory_mib).then(|| format!("{} of memory", Mib(self.memory_mib))),
+            (needs.gpus > self.gpus).then(|| counted(self.gpus, "GPU")),
+        ];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
 
     pub fn minus(&self, other: &Resources) -> Resources {
@@ -81,16 +104,6 @@ impl fmt::Display for Resources {
     }
 }
 
-/// What each task of a job asks for.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ResourceRequest {
-    pub resources: Resources,
-    /// A task that took more memory begins anew with so many times as much; less than 2: it does not.
-    pub memory_growth: u8,
-    /// It takes one of each of these, which all jobs share.
-    pub limits: Vec<String>,
-}
-
 /// What an attempt is given of its machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
@@ -123,6 +136,14 @@ impl Machine {
             gpus: parts.next()?.parse().ok()?,
         };
         Some(Machine { id: parts.next()?.to_owned(), has })
+    }
+}
+
+impl HostCapacity {
+    /// The type of the host's GPUs, if the operator or the driver names one.
+    pub fn gpu_type(&self) -> Option<&str> {
+        let value = |label: &str| self.labels.iter().find(|(name, value)| name == label && !value.is_empty());
+        value(GPU_TYPE_LABEL).or_else(|| value(GPU_MODEL_LABEL)).map(|(_, value)| value.as_str())
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
-    AllTasksAction, EnvironmentSetting, JobConstraints, JobId, MetadataItem, Others, PoolId, ResourceRequest,
-    Span, TaskConstraints, TaskFailureAction,
+    AllTasksAction, Demand, EnvironmentSetting, JobConstraints, JobId, MetadataItem, Others, PoolId, Span,
+    TaskConstraints, TaskFailureAction,
 };
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ pub struct JobSpec {
     pub allow_task_preemption: bool,
     /// The cores, memory, GPUs and limits that each of its tasks asks for.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub request: Option<Box<ResourceRequest>>,
+    pub request: Option<Box<Demand>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub manager: Option<Box<ManagerTask>>,
     #[serde(default, skip_serializing_if = "is_default")]

@@ -48,13 +48,13 @@ mod start;
 mod task;
 
 pub use job::{AutoPool, JobSpec, ManagerTask, PoolLifetime, PreparationTask, ReleaseTask};
-pub use patch::{JobPatch, PoolPatch, SchedulePatch};
+pub use patch::{JobPatch, PoolPatch, PoolRulesPatch, SchedulePatch};
 pub use pool::{AutoScale, PoolSpec, StartTask};
 pub use schedule::ScheduleSpec;
 pub use start::{Hold, IfNever, JobDependency, OtherJob, StartChange, StartConditions, Until};
 pub use task::{MultiInstance, TaskSpec};
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 

@@ -3,7 +3,7 @@
 use super::{AutoPool, JobSpec, PoolSpec, ScheduleSpec, StartTask, is_default};
 use crate::model::{
     AllTasksAction, FillType, JobConstraints, JobOrder, MetadataItem, Others, PackageReference, PoolId,
-    Recurrence,
+    PoolRules, Recurrence,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -37,6 +37,23 @@ pub struct PoolPatch {
     pub others: Option<Others>,
 }
 stored_as_text!(PoolPatch);
+
+/// The changes to a pool's rules from `lote pool set`. `Some(None)` removes a rule.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self", rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct PoolRulesPatch {
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_default: Option<bool>,
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    pub default_time_s: Option<Option<u32>>,
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    pub max_time_s: Option<Option<u32>>,
+    #[serde(rename = "memoryPerCoreMiB", skip_serializing_if = "is_default", deserialize_with = "present")]
+    pub memory_per_core_mib: Option<Option<u64>>,
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    pub overdue_s: Option<Option<u32>>,
+}
+stored_as_text!(PoolRulesPatch);
 
 /// The changes to a job from `PATCH /jobs/{id}`. A PUT is parsed as a patch with defaults for all omitted properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +101,13 @@ impl PoolSpec {
         let mut spec = replace_members(self, &PoolPatch { others: None, ..patch.clone() });
         patch.others.iter().for_each(|others| spec.others.merge(others));
         spec
+    }
+}
+
+impl PoolRules {
+    #[must_use]
+    pub fn patched(&self, patch: &PoolRulesPatch) -> PoolRules {
+        replace_members(self, patch)
     }
 }
 

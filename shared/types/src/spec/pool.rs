@@ -3,7 +3,7 @@
 use super::is_default;
 use crate::model::{
     Container, EnvironmentSetting, FillType, JobOrder, MetadataItem, Others, PackageReference, PoolId,
-    Registry, ResourceFile, Span, UserIdentity,
+    PoolRules, Registry, ResourceFile, Span, UserIdentity,
 };
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +31,8 @@ pub struct PoolSpec {
     pub job_order: JobOrder,
     #[serde(default, skip_serializing_if = "is_default")]
     pub inter_node_communication: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rules: PoolRules,
     /// Whether a Linux host can serve the image. If not, a resize fails at once.
     pub image_servable: bool,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -53,7 +55,7 @@ impl PoolSpec {
 
     /// Whether tasks that need several nodes can run in this pool.
     pub fn takes_multi_node_tasks(&self) -> bool {
-        self.inter_node_communication && self.task_slots_per_node == 1
+        self.follows_machines || (self.inter_node_communication && self.task_slots_per_node == 1)
     }
 
     /// Returns the spec of a pool with no nodes and the API's default values.
@@ -71,6 +73,7 @@ impl PoolSpec {
             fill_type: FillType::Spread,
             job_order: JobOrder::None,
             inter_node_communication: false,
+            rules: PoolRules::default(),
             image_servable: true,
             start_task: None,
             packages: Vec::new(),

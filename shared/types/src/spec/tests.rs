@@ -130,7 +130,12 @@ pub fn full_job() -> JobSpec {
         on_task_failure: TaskFailureAction::PerformExitOptionsJobAction,
         uses_task_dependencies: true,
         allow_task_preemption: true,
-        request: Some(Box::new(ResourceRequest { resources, memory_growth: 2, limits: vec!["l".into()] })),
+        request: Some(Box::new(Demand {
+            resources,
+            memory_growth: 2,
+            limits: vec!["l".into()],
+            ..Demand::default()
+        })),
         manager: Some(Box::new(manager)),
         preparation: Some(Box::new(preparation)),
         release: Some(Box::new(ReleaseTask { spec, max_wall_clock: span, retention: span })),

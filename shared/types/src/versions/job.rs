@@ -3,9 +3,8 @@
 use super::pool::{PoolExtra, PoolSpec};
 use super::task::{TaskExtra, TaskSpec};
 use crate::model::{
-    AllTasksAction, AwaitedJob, EnvironmentSetting, FailureInfo, JobConstraints, JobId, MetadataItem,
-    NodeKey, Others, PoolId, Recurrence, ResourceRequest, ScheduleId, Span, TaskConstraints,
-    TaskFailureAction,
+    AllTasksAction, AwaitedJob, Demand, EnvironmentSetting, FailureInfo, JobConstraints, JobId, MetadataItem,
+    NodeKey, Others, PoolId, Recurrence, Resources, ScheduleId, Span, TaskConstraints, TaskFailureAction,
 };
 use crate::spec::{self, PoolLifetime};
 use serde::{Deserialize, Serialize};
@@ -124,7 +123,7 @@ impl JobSpec {
             job.preparation.map(|task| JobExtra::Preparation(Box::new((*task).into()))),
             job.release.map(|task| JobExtra::Release(Box::new((*task).into()))),
             job.auto_pool.map(|auto| JobExtra::AutoPool(Box::new((*auto).into()))),
-            job.request.map(JobExtra::Request),
+            job.request.map(|demand| JobExtra::Request(Box::new((*demand).into()))),
         ];
         let released = JobSpec {
             id: job.id,
@@ -167,7 +166,7 @@ impl JobSpec {
                 JobExtra::Manager(task) => job.manager = Some(Box::new((*task).into())),
                 JobExtra::Preparation(task) => job.preparation = Some(Box::new((*task).into())),
                 JobExtra::Release(task) => job.release = Some(Box::new((*task).into())),
-                JobExtra::Request(request) => job.request = Some(request),
+                JobExtra::Request(request) => job.request = Some(Box::new((*request).into())),
                 JobExtra::SchedulingError(_) | JobExtra::PreparationsRemoved(_) | JobExtra::Awaits(_) => {}
             }
         }
@@ -300,5 +299,26 @@ impl SchedulePatch {
     pub fn join(self, extras: Vec<JobExtra>) -> spec::SchedulePatch {
         let job = self.job.map(|job| job.join(extras));
         spec::SchedulePatch { recurrence: self.recurrence, job, metadata: self.metadata }
+    }
+}
+
+/// A [`Demand`] as the releases encode it in bincode.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResourceRequest {
+    pub resources: Resources,
+    pub memory_growth: u8,
+    pub limits: Vec<String>,
+}
+
+impl From<ResourceRequest> for Demand {
+    fn from(ResourceRequest { resources, memory_growth, limits }: ResourceRequest) -> Demand {
+        Demand { resources, memory_growth, limits, ..Demand::default() }
+    }
+}
+
+/// Drops what the releases cannot store: see [`Demand::is_released`].
+impl From<Demand> for ResourceRequest {
+    fn from(Demand { resources, memory_growth, limits, .. }: Demand) -> ResourceRequest {
+        ResourceRequest { resources, memory_growth, limits }
     }
 }

@@ -8,15 +8,16 @@ use crate::attempt::words::words;
 use crate::attempt::{coordination, output};
 use crate::keeper::spawn::find_program;
 use crate::keeper::wire::{More, Spawn, SpawnError, Terms};
-use crate::machine::Seat;
+use crate::machine::{Machine, Seat};
 use crate::users::group_of;
 use crate::users::rights::acting_as;
 use lote_shared::model::{AFTER_VARIABLE, EnvironmentSetting, Terminal, UserIdentity};
 use lote_shared::protocol::codec;
-use lote_shared::protocol::host::Part;
+use lote_shared::protocol::host::{Part, TaskLaunch};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 impl AttemptActor {
     pub(super) fn environment(&self) -> BTreeMap<String, String> {
@@ -43,7 +44,7 @@ impl AttemptActor {
             user: (!self.is_in_container()).then_some(user),
             reserved_disk_bytes: self.host.reserved_disk_bytes,
         });
-        let seat = self.seat.iter().flat_map(Seat::settings);
+        let seat = self.seat.iter().flat_map(|seat| seat.settings());
         all.extend(seat.map(|(name, value)| (name.to_owned(), value)));
         self.host.trust.tell(&mut all, self.is_in_container());
         if !self.is_in_container() {
@@ -86,6 +87,22 @@ impl AttemptActor {
         }
     }
 
+    /// Gives a task its cores and GPUs, which `find` chooses. A multi-node task's own command shares those of its subtask.
+    pub(super) fn take_seat(&mut self, find: impl FnOnce(&Machine, &TaskLaunch) -> Option<Seat>) {
+        let AttemptSubject::Task(work) = &self.subject else { return };
+        let (machine, node, launch) = (&self.host.machine, self.node.grant.node, &work.launch);
+        self.seat = match launch.part {
+            Part::Application if !launch.grant.resources.is_nothing() => {
+                machine.shared_seat(node, work.owner())
+            }
+            _ if launch.slots > 0 => find(machine, launch).map(Arc::new),
+            _ => None,
+        };
+        if let (Part::Coordination { task, .. }, Some(seat)) = (launch.part, &self.seat) {
+            machine.share(node, task, seat);
+        }
+    }
+
     fn cores(&self) -> Vec<u32> {
         self.seat.iter().flat_map(|seat| seat.cores.clone()).collect()
     }
@@ -104,7 +121,7 @@ impl AttemptActor {
                 let (started_ms, job) = (self.started.ms, (*work.job).clone());
                 let mut launch = work.launch.clone();
                 // A restarted worker recovers the attempt's reserved resources from these environment variables.
-                let seat = self.seat.iter().flat_map(Seat::settings);
+                let seat = self.seat.iter().flat_map(|seat| seat.settings());
                 let setting =
                     |(name, value): (&str, String)| EnvironmentSetting { name: name.to_owned(), value };
                 launch.spec.environment.extend(seat.map(setting));

@@ -1,10 +1,10 @@
-//! Node selection for tasks that only some nodes suit: job managers, which may need a node to themselves, tasks of jobs with a preparation,
-//! and tasks that request machine resources.
+//! Node selection for tasks that only some nodes suit: job managers, which may need a node to themselves, and tasks of jobs that have
+//! a preparation or choose their hosts.
 
 use super::{Dispatcher, PreferredNodes, SpareSlots};
 use crate::state::query::ReadyPool;
 use crate::state::{Cluster, Needs};
-use lote_types::model::{FillType, JobKey, NodeKey, TaskKey};
+use lote_types::model::{FillType, JobKey, NodeKey};
 
 /// Maximum number of nodes to sample when checking whether any node suits a task. A sample is enough: all nodes of a pool have one size.
 const LOOKED_AT: usize = 64;
@@ -17,12 +17,12 @@ impl Dispatcher {
         &self,
         cluster: &Cluster,
         view: &ReadyPool,
-        (job, task, needs): (JobKey, TaskKey, Needs),
+        job: JobKey,
+        needs: Needs,
         preferred: PreferredNodes,
         queues: bool,
     ) -> Option<NodeKey> {
-        // A task with a resource request must not queue on a node: a slot may become free before the requested resources do.
-        let waits_here = view.manager(job).is_some() || view.requests(job);
+        let waits_here = view.manager(job).is_some();
         let fits = |node: NodeKey, room: &SpareSlots, prefetches: bool| {
             let slots = needs.slots(room.slots);
             let has_free = room.free >= i64::from(slots);
@@ -32,7 +32,6 @@ impl Dispatcher {
                 && (has_free || (prefetches && !waits_here && is_prepared))
                 && needs.allows(kind, cluster.node_load(node))
                 && !view.is_barred(job, node)
-                && view.has_supplies(job, task, node, &self.flying)
         };
         let in_order = || self.by_free.iter().filter_map(|(_, node)| Some((*node, self.rooms.get(node)?)));
         let is_free = |node: NodeKey, room: &SpareSlots| fits(node, room, false);
@@ -59,21 +58,6 @@ impl Dispatcher {
             .or_else(|| preferred.first(&self.rooms, is_free))
             .or_else(|| by_fill_type(&is_free))
             .or_else(queued)
-    }
-
-    /// Whether the task requests resources that none of the sampled nodes with enough slots can provide.
-    pub(super) fn lacks_supplies(
-        &self,
-        cluster: &Cluster,
-        view: &ReadyPool,
-        (job, task, needs): (JobKey, TaskKey, Needs),
-    ) -> bool {
-        let has = |node: &NodeKey| view.has_supplies(job, task, *node, &self.flying);
-        let accepts = |node: &&NodeKey| {
-            let carrier = cluster.carrier(**node).filter(|carrier| carrier.accepts);
-            carrier.is_some_and(|carrier| needs.slots <= carrier.record.slots)
-        };
-        view.requests(job) && !self.asks.keys().filter(accepts).take(LOOKED_AT).any(has)
     }
 
     /// Whether the task waits only for free slots, judged from a sample of the nodes.
@@ -155,9 +139,9 @@ mod tests {
         rig.w.machine(&format!("p-host-{host}"), Resources { cores: 4, memory_mib, gpus: 0 });
     }
 
-    fn memory(memory_mib: u64) -> ResourceRequest {
+    fn memory(memory_mib: u64) -> Demand {
         let resources = Resources { memory_mib, ..Resources::default() };
-        ResourceRequest { resources, memory_growth: 2, ..ResourceRequest::default() }
+        Demand { resources, memory_growth: 2, ..Demand::default() }
     }
 
     #[test]
@@ -173,7 +157,7 @@ mod tests {
         // All tasks are assigned in one step, so resources of tasks in flight must count.
         assert_eq!(rig.step(), 5 + 8);
         assert_eq!(tasks.iter().filter(|task| rig.running(**task)).count(), 5);
-        assert!(rig.dispatcher.wants_room(), "nobody tells when another pool gives something back");
+        assert!(rig.dispatcher.wants_room(), "a reservation changes with time");
         assert_eq!(rig.plan(), []);
         // A task whose memory request has grown too large does not block the others.
         let (first, second) = (tasks[0], tasks[1]);

@@ -12,7 +12,7 @@
 use super::{Decision, Dispatcher, RECALL_MAX, ReadyTaskCursor};
 use crate::state::Cluster;
 use crate::state::query::ReadyPool;
-use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
+use lote_types::model::{AttemptRef, NodeKey, TaskKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a multi-node task waits for empty nodes before it starts to reserve (gather) nodes.
@@ -27,7 +27,7 @@ const WAITING_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Gangs {
     /// Tasks that are proposed and not yet answered, with their nodes.
-    flights: BTreeMap<TaskKey, Vec<NodeKey>>,
+    pub flights: BTreeMap<TaskKey, Vec<NodeKey>>,
     /// Tasks that found too few empty nodes, and since when.
     waiting: BTreeMap<TaskKey, Timestamp>,
     gathering: Option<NodeReservation>,
@@ -55,7 +55,7 @@ impl Gangs {
         self.gathers(node) || self.flights.values().any(|nodes| nodes.contains(&node))
     }
 
-    fn gathers(&self, node: NodeKey) -> bool {
+    pub fn gathers(&self, node: NodeKey) -> bool {
         self.gathering.as_ref().is_some_and(|gathering| gathering.nodes.contains(&node))
     }
 
@@ -94,19 +94,18 @@ impl Dispatcher {
     pub(super) fn place_gang(
         &mut self,
         cluster: &Cluster,
-        view: &ReadyPool,
-        (job, task): (JobKey, TaskKey),
+        task: TaskKey,
         decisions: &mut Vec<Decision>,
     ) -> bool {
         let Some(task_record) = cluster.task(task) else { return true };
         let needs = usize::from(cluster.instances(task).unwrap_or(1));
-        let is_free = |node: &NodeKey| {
-            view.for_gangs(job, *node) == Some(true) && !self.slots_to_node.contains_key(node)
-        };
+        let is_free = |node: &NodeKey| !self.slots_to_node.contains_key(node);
         let mut nodes: Vec<NodeKey> = match cluster.open_subtask(task) {
             // The task's previous attempt has not ended on all nodes yet.
             Some(_) => Vec::new(),
-            None => self.rooms.keys().copied().filter(is_free).take(needs).collect(),
+            None => {
+                cluster.gang_nodes(task, self.rooms.keys().copied().filter(is_free)).take(needs).collect()
+            }
         };
         if nodes.len() < needs {
             return false;
@@ -118,7 +117,7 @@ impl Dispatcher {
         true
     }
 
-    fn give_gang(&mut self, task: TaskKey, nodes: Vec<NodeKey>, decisions: &mut Vec<Decision>) {
+    pub(super) fn give_gang(&mut self, task: TaskKey, nodes: Vec<NodeKey>, decisions: &mut Vec<Decision>) {
         for node in &nodes {
             self.forget_room(*node);
             *self.slots_to_node.entry(*node).or_default() += 1;
@@ -175,9 +174,8 @@ impl Dispatcher {
         }
         let Some(NodeReservation { task, nodes, .. }) = &self.gangs.gathering else { return };
         let (task, nodes): (TaskKey, Vec<NodeKey>) = (*task, nodes.iter().copied().collect());
-        let Some(job) = cluster.task(task).map(|task| task.job) else { return };
         let in_flight = nodes.iter().any(|node| self.slots_to_node.contains_key(node));
-        if !in_flight && nodes.iter().all(|node| view.for_gangs(job, *node) == Some(true)) {
+        if !in_flight && cluster.gang_nodes(task, nodes.iter().copied()).count() == nodes.len() {
             self.gangs.gathering = None;
             self.gangs.next_ms = None;
             self.dirty.extend(&nodes);
@@ -207,7 +205,7 @@ impl Dispatcher {
             return None;
         }
         let suiting = self.asks.keys().copied().filter_map(|node| {
-            view.for_gangs(job.key, node)?;
+            view.suits_gangs(job.key, node).then_some(())?;
             let load = cluster.node_load(node);
             // On equal load, prefer nodes that are already reserved.
             Some((load.slots().saturating_add(load.closing), !self.gangs.gathers(node), node))

@@ -66,6 +66,9 @@ impl Rig {
                 Decision::Preempt { node, priority, attempts } => {
                     self.w.ok(Action::Preempt { node, priority, attempts });
                 }
+                Decision::MakeRoom { job, attempts } => {
+                    self.w.ok(Action::MakeRoom { job, attempts });
+                }
                 Decision::Evict { manager, victim } => {
                     self.w.ok(Action::Evict { manager, victim });
                 }

@@ -5,12 +5,13 @@
 
 use super::preempt::UnplacedTasks;
 use super::{Decision, Dispatcher, IN_FLIGHT_MAX, JobRank, LACKING_MAX, ReadyTaskCursor};
+use crate::scheduling::planner::{Plan, Start};
 use crate::state::Cluster;
 use crate::state::people::HeldResources;
 use crate::state::query::{ReadyJob, ReadyPool};
-use lote_types::model::{JobKey, NodeKey, ResourceRequest, TaskKey, Timestamp};
+use lote_types::model::{Demand, JobKey, NodeKey, TaskKey, Timestamp};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::Peekable;
 
 /// Sort key of a user in one dispatch step: the priority of their next job, then their recent usage, then the index of their queue.
@@ -27,7 +28,7 @@ pub(super) struct PersonQueue<'a, J: Iterator<Item = ReadyJob>> {
     /// there are per-user limits.
     person: Option<(u64, HeldResources)>,
     /// Resource request and slots of tasks that found slots but lacked resources. Jobs whose tasks need at least as much are skipped.
-    lacking: Vec<(Option<&'a ResourceRequest>, u16)>,
+    lacking: Vec<(Option<&'a Demand>, u16)>,
 }
 
 impl<'a, J: Iterator<Item = ReadyJob>> PersonQueue<'a, J> {
@@ -96,6 +97,29 @@ pub(super) struct Round<'a> {
     pub queues: bool,
     /// Whether the step is finished because no further task fits on any node.
     pub is_over: bool,
+    /// The planner's starts in this pool, and the jobs for which it lacked only slots.
+    pub starts: BTreeMap<JobKey, VecDeque<Start>>,
+    pub short_of_slots: BTreeSet<JobKey>,
+}
+
+impl Round<'_> {
+    pub fn new(by_use: bool, plan: Plan) -> Self {
+        let mut starts: BTreeMap<JobKey, VecDeque<Start>> = BTreeMap::new();
+        for start in plan.starts {
+            starts.entry(start.job).or_default().push_back(start);
+        }
+        Round {
+            by_use,
+            walks: BTreeMap::new(),
+            chunks: BTreeMap::new(),
+            too_wide: u32::MAX,
+            waiting: None,
+            queues: true,
+            is_over: false,
+            starts,
+            short_of_slots: plan.short_of_slots,
+        }
+    }
 }
 
 impl Dispatcher {
@@ -131,19 +155,10 @@ impl Dispatcher {
         cluster: &Cluster,
         view: &ReadyPool<'a>,
         mut lines: Vec<PersonQueue<'a, J>>,
-        by_use: bool,
+        mut round: Round<'a>,
         decisions: &mut Vec<Decision>,
         wanting: &mut Vec<UnplacedTasks>,
     ) -> Option<(i16, u64)> {
-        let mut round = Round {
-            by_use,
-            walks: BTreeMap::new(),
-            chunks: BTreeMap::new(),
-            too_wide: u32::MAX,
-            waiting: None,
-            queues: true,
-            is_over: false,
-        };
         let places = lines.iter_mut().enumerate().filter_map(|(number, line)| line.place(view, number));
         let mut others: BTreeSet<PersonRank> = places.collect();
         let mut first = others.pop_first();

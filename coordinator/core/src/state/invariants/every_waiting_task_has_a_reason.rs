@@ -30,7 +30,9 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         ensure(reason.is_some() == waits, || {
             format!("task {key} is {} and waits because of {reason:?}", state.as_str())
         })?;
-        ensure(reason != Some(WaitReason::Dispatching), || format!("task {key} is in no queue"))?;
+        ensure(!matches!(reason, Some(WaitReason::Dispatching | WaitReason::InLine)), || {
+            format!("task {key} is in no queue")
+        })?;
     }
     Ok(())
 }

@@ -50,6 +50,12 @@ fn auto_pool_id(prefix: &str, parts: [u64; 3]) -> Option<PoolId> {
     PoolId::new(&if prefix.is_empty() { guid } else { format!("{prefix}_{guid}") }).ok()
 }
 
+/// Whether [`auto_pool_id`] made this id. Tools that make random GUIDs use version 4, not the custom version.
+pub(in crate::state) fn is_auto_pool(id: &PoolId) -> bool {
+    let guid = id.as_str().rsplit('_').next().and_then(|guid| uuid::Uuid::try_parse(guid).ok());
+    guid.is_some_and(|guid| guid.get_version() == Some(uuid::Version::Custom))
+}
+
 /// Returns the hash inputs for the id of a single job's auto pool.
 fn job_pool_parts(account: AccountId, job: JobKey) -> [u64; 3] {
     [u64::from(account.0), 0, u64::from(job.0)]

@@ -128,7 +128,7 @@ mod tests {
         WholeJob { spec, after: Vec::new(), tasks }
     }
 
-    fn asking(mut job: WholeJob, request: ResourceRequest) -> WholeJob {
+    fn asking(mut job: WholeJob, request: Demand) -> WholeJob {
         job.spec.request = Some(Box::new(request));
         job
     }
@@ -153,10 +153,8 @@ mod tests {
         w.machine("p-host-0", Resources { cores: 4, memory_mib: 4_000, gpus: 0 });
         w.job("first", "p");
         w.task("first", "t");
-        let request = ResourceRequest {
-            resources: Resources { cores: 3, ..Resources::default() },
-            ..ResourceRequest::default()
-        };
+        let request =
+            Demand { resources: Resources { cores: 3, ..Resources::default() }, ..Demand::default() };
         let after = vec![(job_id("first"), JobEnd::Succeeded)];
         let job = asking(WholeJob { after, ..whole("j", array(2_500)) }, request.clone());
         make(&mut w, job).unwrap();
@@ -217,7 +215,7 @@ mod tests {
         w.terminate("gone").unwrap();
         w.obey();
         let limits = vec!["none".to_owned()];
-        let unknown = ResourceRequest { limits, ..ResourceRequest::default() };
+        let unknown = Demand { limits, ..Demand::default() };
         let job = || whole("j", few(&["a"]));
         let tied = TaskTies {
             depends_on: DependsOn { ids: vec![task_id("a")], ..DependsOn::default() },

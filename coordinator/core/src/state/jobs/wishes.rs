@@ -32,6 +32,13 @@ impl JobHostsAndStart {
     }
 }
 
+impl Job {
+    /// The hosts that the job may use; `None` if it may use all.
+    pub fn host_choice(&self) -> Option<&HostChoice> {
+        self.wishes.hosts.as_deref()
+    }
+}
+
 impl Cluster {
     /// Whether the node is on a host that the job may use.
     pub(in crate::state) fn may_use(&self, job: &Job, node: &Node) -> bool {

@@ -66,6 +66,9 @@ impl Cluster {
         let host = self.peers.get(peer).and_then(|key| Some((*key, self.hosts.get(key)?.nodes.clone())));
         let never = || refuse(Code::MemberNotFound, format!("`{name}` has not joined yet"));
         let (key, nodes) = host.ok_or_else(never)?;
+        if !begins {
+            self.set_drain(step, key, None);
+        }
         match (self.membership.draining.get(&key).map(|draining| draining.aim), begins) {
             (Some(Aim::Leaves | Aim::IsOut), _) => {
                 return Err(refuse(Code::MemberLeaving, format!("`{name}` is being removed")));

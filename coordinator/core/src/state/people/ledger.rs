@@ -251,10 +251,10 @@ impl Cluster {
             && let Some(work) = self.work_of(run.task, job, node, before.slots)
         {
             let ms = run.ended.filter(|_| spent.tasks > 0).unwrap_or(step.now).since_ms(from);
-            spent.core_us = work.millicores.saturating_mul(ms);
-            spent.gpu_ms = work.gpus.saturating_mul(ms);
+            spent.core_us = work.amount.millicores.saturating_mul(ms);
+            spent.gpu_ms = work.amount.gpus.saturating_mul(ms);
             if was_told_late {
-                self.add_use(run.job, work, ms);
+                self.add_use(run.job, work.charged, ms);
             }
         }
         self.spend(step, run.job, &spent);

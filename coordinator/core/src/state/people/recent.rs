@@ -4,7 +4,7 @@
 //! time follows from these three values. So running tasks cause no updates, and a user with thousands of jobs costs as much as a user with
 //! one. All arithmetic uses integers, so that every coordinator gets the same result.
 
-use super::{ComputeAmount, HeldResources};
+use super::{ComputeAmount, HeldResources, Work};
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -88,7 +88,7 @@ fn left_after(ms: u64, half_life_ms: u64) -> u128 {
 pub(in crate::state) struct RecentUsage {
     used: DecayingUsage,
     /// Not persisted: `running` and `held` are derived from the task records.
-    pub running: ComputeAmount,
+    pub running: Work,
     pub held: HeldResources,
     /// Whether `used` has to be written to the store.
     pub is_changed: bool,
@@ -111,7 +111,7 @@ impl RecentUsage {
     /// Updates `used` to `now`: decays past usage, and adds what has run since. Call this before `running` or the rules change.
     pub fn advance(&mut self, now: Timestamp, rules: TurnRules) {
         if now != self.used.at {
-            self.used = self.used.at(now, rules.weigh(self.running), rules.half_life_ms());
+            self.used = self.used.at(now, rules.weigh(self.running.charged), rules.half_life_ms());
         }
     }
 
@@ -125,13 +125,13 @@ impl RecentUsage {
         if self.used.at == Timestamp::default() {
             return 0; // No task has run since usage tracking began.
         }
-        self.used.at(now, rules.weigh(self.running), rules.half_life_ms()).sum
+        self.used.at(now, rules.weigh(self.running.charged), rules.half_life_ms()).sum
     }
 }
 
 /// The sort key for users' turns; the lowest goes first. `held` includes tasks that are assigned but not yet running.
-pub fn standing(lately: u64, held: ComputeAmount, rules: TurnRules) -> u64 {
-    lately.saturating_add(rules.weigh(held).saturating_mul(AHEAD_MS))
+pub fn standing(lately: u64, held: Work, rules: TurnRules) -> u64 {
+    lately.saturating_add(rules.weigh(held.charged).saturating_mul(AHEAD_MS))
 }
 
 #[cfg(test)]
@@ -165,7 +165,7 @@ mod tests {
         let (mut often, mut once) = (RecentUsage::default(), RecentUsage::default());
         for recent in [&mut often, &mut once] {
             recent.begin(Timestamp(1));
-            recent.running = CORE;
+            recent.running.charged = CORE;
         }
         let day = 24 * HOUR_MS;
         for step in 1..=100_000 {
@@ -182,7 +182,7 @@ mod tests {
     fn nothing_overflows() {
         let running = ComputeAmount { millicores: u64::MAX, gpus: u64::MAX };
         let mut recent = RecentUsage { running, ..RecentUsage::default() };
-        recent.add(recent.running, u64::MAX, TurnRules::MOST);
+        recent.add(recent.running.charged, u64::MAX, TurnRules::MOST);
         for ms in [0, 1, HOUR_MS, u64::MAX] {
             recent.advance(Timestamp(ms), TurnRules::MOST);
         }

@@ -33,9 +33,9 @@ pub struct Sample {
 
 impl Sample {
     fn of(minute: u32, people: &BTreeMap<Person, RecentUsage>) -> Sample {
-        let has = people.iter().filter(|(_, recent)| recent.running != ComputeAmount::default());
+        let has = people.iter().filter(|(_, recent)| recent.running.amount != ComputeAmount::default());
         let mut has: Vec<(&Person, ComputeAmount)> =
-            has.map(|(person, recent)| (person, recent.running)).collect();
+            has.map(|(person, recent)| (person, recent.running.amount)).collect();
         has.sort_by_key(|(person, work)| (Reverse((work.millicores, work.gpus)), *person));
         let rest = has.split_off(has.len().min(PEOPLE_MAX));
         Sample {

@@ -1,19 +1,22 @@
 //! Per-user limits: how much one user may hold at a time.
 //!
-//! A named limit that jobs request can have a per-user maximum besides its total. The limits `cores` and `gpus` apply without a request:
-//! they cap the machine resources that a user's tasks hold.
+//! A named limit that jobs request can have a per-user maximum besides its total. The limits `cores`, `memory` and `gpus` apply without a
+//! request: they cap the machine resources that a user's tasks hold.
 
-use super::{ComputeAmount, HeldResources};
+use super::{HeldResources, Work};
 use crate::state::cluster::Cluster;
 use crate::state::index::{Job, Node};
 use crate::state::keys;
 use crate::state::pools::resources::check_limit_name;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
+use crate::state::version::ClusterVersion;
 
 /// The names of the built-in limits on machine resources.
 pub const CORES: &str = "cores";
 pub const GPUS: &str = "gpus";
+/// Counts MiB. A named limit that is called `memory` keeps its meaning, because releases allowed that name.
+pub const MEMORY: &str = "memory";
 /// Maximum number of per-user limits.
 const SHARES_MAX: usize = 1_000;
 
@@ -22,6 +25,11 @@ const SHARES_MAX: usize = 1_000;
 pub struct Share {
     pub name: String,
     pub each: u32,
+    /// The units that the user holds, and that the task needs, each rounded up.
+    pub has: u64,
+    pub needs: u64,
+    /// Whether the units are MiB of memory.
+    pub is_memory: bool,
 }
 
 impl Cluster {
@@ -29,11 +37,13 @@ impl Cluster {
     pub(in crate::state) fn set_share(&mut self, step: &mut Step, name: &str, each: Option<u32>) -> Reply {
         let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         check_limit_name(name)?;
-        let is_known = [CORES, GPUS].contains(&name) || self.limits().any(|(known, ..)| known == name);
+        let is_known = [CORES, GPUS].contains(&name)
+            || (name == MEMORY && self.version() >= ClusterVersion::V11)
+            || self.limits().any(|(known, ..)| known == name);
         match each {
             Some(_) if !is_known => {
                 return refuse(format!(
-                    "There is no limit `{name}`; `lote limit set {name} N` makes it. `{CORES}` and `{GPUS}` are there."
+                    "There is no limit `{name}`; `lote limit set {name} N` makes it. `{CORES}`, `{MEMORY}` and `{GPUS}` are there."
                 ));
             }
             Some(_) if self.shares.len() >= SHARES_MAX && !self.shares.contains_key(name) => {
@@ -61,24 +71,31 @@ impl Cluster {
     pub(in crate::state) fn share_beyond(
         &self,
         job: &Job,
-        work: ComputeAmount,
+        work: Work,
         held: &HeldResources,
     ) -> Option<Share> {
-        let limits = job.request().map(|request| request.limits.as_slice()).unwrap_or_default();
-        let is_beyond = |(name, each): &(&String, &u32)| {
-            let named = u64::from(limits.contains(name));
-            let has = u64::from(held.limits.get(*name).copied().unwrap_or(0));
+        self.shares.iter().find_map(|(name, each)| {
+            let named = u64::from(job.limits().contains(name));
+            let has = u64::from(held.limits.get(name).copied().unwrap_or(0));
+            let is_memory = self.is_memory_limit(name);
             // All amounts are in thousandths of a unit.
-            let (of_machines, more) = match name.as_str() {
-                CORES => (held.work.millicores, work.millicores),
-                GPUS => (held.work.gpus.saturating_mul(1_000), work.gpus.saturating_mul(1_000)),
-                _ => (0, 0),
+            let of_machines = |work: &Work| match name.as_str() {
+                CORES => work.amount.millicores,
+                GPUS => work.amount.gpus.saturating_mul(1_000),
+                _ if is_memory => work.memory_mib.saturating_mul(1_000),
+                _ => 0,
             };
-            let more = more.saturating_add(named * 1_000);
-            let has = of_machines.saturating_add(has * 1_000);
-            more > 0 && has.saturating_add(more) > u64::from(**each) * 1_000
-        };
-        self.shares.iter().find(is_beyond).map(|(name, each)| Share { name: name.clone(), each: *each })
+            let needs = of_machines(&work).saturating_add(named * 1_000);
+            let has = of_machines(&held.work).saturating_add(has * 1_000);
+            let is_beyond = needs > 0 && has.saturating_add(needs) > u64::from(*each) * 1_000;
+            let (has, needs) = (has.div_ceil(1_000), needs.div_ceil(1_000));
+            is_beyond.then(|| Share { name: name.clone(), each: *each, has, needs, is_memory })
+        })
+    }
+
+    /// Whether the per-user limit `name` is the built-in one on memory.
+    pub fn is_memory_limit(&self, name: &str) -> bool {
+        name == MEMORY && self.limits().all(|(known, ..)| known != MEMORY)
     }
 
     /// Like `share_beyond`, for the job's owner with their current resources, and a task that takes `slots` slots on each of `nodes` nodes.

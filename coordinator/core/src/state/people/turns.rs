@@ -1,7 +1,7 @@
 //! Fair-share order: among waiting tasks of equal priority in a pool, the user with the least recent usage goes first.
 
 use super::recent::{DecayingUsage, TurnRules, standing};
-use super::{ComputeAmount, HeldResources, Person};
+use super::{ComputeAmount, HeldResources, Person, Work};
 use crate::state::cluster::Cluster;
 use crate::state::index::Job;
 use crate::state::keys;
@@ -9,7 +9,7 @@ use crate::state::query::{ReadyJob, ReadyPool};
 use crate::state::queue::Queue;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
-use lote_types::model::{AccountId, JobKey, JobOrder, ResourceRequest, Timestamp};
+use lote_types::model::{AccountId, Demand, JobKey, JobOrder, Timestamp};
 use std::cmp::Reverse;
 use std::fmt;
 
@@ -74,7 +74,12 @@ impl Cluster {
         let known = self.accounts.get(&account).and_then(|account| account.people.get(person));
         let used = known.map_or(0, |recent| recent.lately(now, self.turn_rules));
         let has = known.map(|recent| recent.held.work).unwrap_or_default();
-        PersonUsage { person: person.clone(), used, has, standing: standing(used, has, self.turn_rules) }
+        PersonUsage {
+            person: person.clone(),
+            used,
+            has: has.amount,
+            standing: standing(used, has, self.turn_rules),
+        }
     }
 
     /// The recent usage of an account's users, in fair-share order (lowest first).
@@ -170,7 +175,7 @@ impl<'a> ReadyPool<'a> {
     }
 
     /// A user's fair-share score; the lowest goes first. `lately` is recent usage; `has` is held resources, with assignments in flight.
-    pub fn standing(&self, lately: u64, has: ComputeAmount) -> u64 {
+    pub fn standing(&self, lately: u64, has: Work) -> u64 {
         standing(lately, has, self.cluster.turn_rules)
     }
 
@@ -180,23 +185,20 @@ impl<'a> ReadyPool<'a> {
     }
 
     /// The resources that each task of a job requests beyond slots.
-    pub fn request(&self, job: JobKey) -> Option<&'a ResourceRequest> {
+    pub fn request(&self, job: JobKey) -> Option<&'a Demand> {
         self.cluster.jobs.get(&job)?.request()
     }
 
     /// The CPU and GPUs that one task of the job would hold in this pool, and the named limits that it would count against.
-    pub fn work(&self, job: JobKey, slots: u16) -> (ComputeAmount, &'a [String]) {
+    pub fn work(&self, job: JobKey, slots: u16) -> (Work, &'a [String]) {
         let cluster = self.cluster;
         let node = cluster.pools.get(&self.pool.key).and_then(|pool| pool.nodes.first());
         let found = cluster.jobs.get(&job).zip(node.and_then(|node| cluster.nodes.get(*node)));
-        found.map_or((ComputeAmount::default(), Default::default()), |(job, node)| {
-            let limits = job.request().map(|request| request.limits.as_slice()).unwrap_or_default();
-            (cluster.work_on(job, node, slots), limits)
-        })
+        found.map_or(Default::default(), |(job, node)| (cluster.work_on(job, node, slots), job.limits()))
     }
 
     /// Whether the per-user limits allow one more task of the job, given that its owner already holds `held`.
-    pub fn allows_share(&self, job: JobKey, work: ComputeAmount, held: &HeldResources) -> bool {
+    pub fn allows_share(&self, job: JobKey, work: Work, held: &HeldResources) -> bool {
         let job: Option<&Job> = self.cluster.jobs.get(&job);
         job.is_some_and(|job| self.cluster.share_beyond(job, work, held).is_none())
     }

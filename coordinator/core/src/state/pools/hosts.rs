@@ -7,8 +7,7 @@ use crate::state::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
-use lote_types::model::{BootId, HostCapacity, HostKey, Machine, MachineLoad, NodeKey};
-use std::collections::BTreeSet;
+use lote_types::model::{BootId, HostCapacity, HostKey, MachineLoad, NodeKey};
 
 /// What a host says of itself.
 pub(in crate::state) struct Seen<'a> {
@@ -46,12 +45,12 @@ impl Cluster {
             changed: step.now,
         };
         step.put(keys::host(key), &record);
-        self.supplies.enter_host(key, Machine::of(&record.capacity));
+        self.change_machine(key, &record.capacity);
         self.peers.insert(record.peer.clone(), key);
         match self.hosts.get_mut(&key) {
             Some(host) => host.record = record,
             None => {
-                self.hosts.insert(key, Host { record, nodes: BTreeSet::new(), load: None });
+                self.hosts.insert(key, Host::new(record));
             }
         }
         for node in self.nodes_of_host(key) {

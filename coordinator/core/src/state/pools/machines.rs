@@ -3,32 +3,22 @@
 //! These nodes take no capacity from the nodes of other pools. Each has one slot per core of its machine, and each task on it claims at
 //! least one core of the machine, so that several per-machine pools never promise a core twice.
 
+pub use super::rules::FIRST_POOL;
 use crate::autoscale::Targets;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::Event;
 use crate::state::cursors::Work;
-use crate::state::index::{Job, Node};
 use crate::state::records::{HostRecord, HostState, NodeRecord};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::rows::PoolChange;
 use crate::state::step::Step;
-use lote_types::model::{
-    AllocationState, DeallocationOption, HostKey, Machine, PoolKey, PoolState, ResourceRequest, Resources,
-    TaskKey,
-};
+use lote_types::model::{AllocationState, DeallocationOption, HostKey, Machine, PoolKey, PoolState};
 use std::collections::BTreeSet;
 
 /// The node size that the API shows for per-machine pools.
 pub const WHOLE_MACHINE: &str = "whole_machine";
 /// Maximum slots per node in a per-machine pool.
 pub const SLOTS_MAX: u16 = 256;
-
-/// The default request of a task in a per-machine pool.
-static ONE_CORE: ResourceRequest = ResourceRequest {
-    resources: Resources { cores: 1, memory_mib: 0, gpus: 0 },
-    memory_growth: 0,
-    limits: Vec::new(),
-};
 
 impl Cluster {
     /// Whether a pool has one node on each machine.
@@ -96,23 +86,6 @@ impl Cluster {
         let cores = self.machine_of(host).map_or_else(offered, |(has, _)| has.cores);
         u16::try_from(cores).unwrap_or(SLOTS_MAX).clamp(1, SLOTS_MAX)
     }
-
-    /// The resources that each task of a job requests on a node, beyond slots.
-    pub(in crate::state) fn request_on<'a>(&self, job: &'a Job, node: &Node) -> Option<&'a ResourceRequest> {
-        job.request().or_else(|| self.is_of_machines(node.record.pool).then_some(&ONE_CORE))
-    }
-
-    /// The resources that a task with this request holds, or would hold, on the node.
-    pub(in crate::state) fn wanted_on(
-        &self,
-        request: &ResourceRequest,
-        task: TaskKey,
-        node: &Node,
-    ) -> Resources {
-        let wanted = self.wanted(request, task);
-        let least = u32::from(self.is_of_machines(node.record.pool));
-        Resources { cores: wanted.cores.max(least), ..wanted }
-    }
 }
 
 #[cfg(test)]
@@ -121,6 +94,7 @@ mod tests {
     use crate::state::Action;
     use crate::state::invariants::Watch;
     use crate::state::testing::*;
+    use lote_types::model::*;
     use lote_types::spec::PoolSpec;
 
     fn machines(w: &mut World, id: &str) -> PoolKey {
@@ -162,14 +136,14 @@ mod tests {
         };
         let (one, other) = (node(&mut w, "one"), node(&mut w, "other"));
         w.job("j", "one");
-        w.asking_job("k", "other", ResourceRequest::default());
+        w.asking_job("k", "other", Demand::default());
         let (first, second) = (w.tasks("j", 3), w.tasks("k", 3));
         assert_eq!((w.assign(one, &first).len(), w.assign(other, &second).len()), (3, 1));
         let mut watch = Watch::every_step();
         watch.look(&w.cluster).unwrap();
         assert_eq!(
             w.cluster.explain_task(second[1]).unwrap().to_string(),
-            "needs 1 core; the machine with most of it has 8 GiB of memory, 1 GPU free"
+            "needs 1 core; the machine with most of it has 0 cores free"
         );
         assert_eq!(
             w.cluster.grant_of(first[0]),

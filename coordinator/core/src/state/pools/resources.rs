@@ -6,16 +6,17 @@
 use crate::state::cluster::Cluster;
 use crate::state::index::{Job, Node};
 use crate::state::keys;
-use crate::state::query::ReadyPool;
+use crate::state::records::TaskRecord;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::rows::JobChange;
 use crate::state::step::Step;
 use crate::state::tasks::wait_reason::WaitReason;
 use lote_types::model::{
-    AccountId, AttemptOutcome, Grant, HostKey, JobId, JobKey, Machine, NodeKey, ResourceRequest, Resources,
-    TaskKey,
+    AccountId, AttemptOutcome, Demand, Grant, HostCapacity, HostKey, JobId, JobKey, Machine, NodeKey,
+    Resources, TaskKey,
 };
 use lote_types::spec::TaskSpec;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of named limits in the cluster. `NAME_MAX` is the maximum length of a limit's name, in bytes.
@@ -36,9 +37,9 @@ pub(in crate::state) fn check_limit_name(name: &str) -> Result<(), Refusal> {
 /// The machine resources and limits that one task holds, or will hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
-    host: HostKey,
-    resources: Resources,
-    limits: Vec<String>,
+    pub(super) host: HostKey,
+    pub(super) resources: Resources,
+    pub(super) limits: Vec<String>,
 }
 
 /// The machine resources in use, by host, and the units of limits in use, by name.
@@ -93,10 +94,16 @@ pub(in crate::state) struct ResourceAccounting {
     limits: BTreeMap<String, u32>,
     /// The raised memory limit, in MiB, of each task that ran out of memory.
     grown: BTreeMap<TaskKey, u64>,
+    /// The last job that was made before cluster version 11, once the cluster is at that version.
+    pub last_released_job: Option<JobKey>,
     /// The resources in use. This field and those below are derived from the records and not stored.
     pub taken: TakenResources,
-    machines: BTreeMap<HostKey, Machine>,
+    pub(super) machines: BTreeMap<HostKey, Machine>,
     by_machine: BTreeMap<String, BTreeSet<HostKey>>,
+    /// The hosts that know the type of their GPUs.
+    pub(super) typed: BTreeSet<HostKey>,
+    /// Whether a claim was given back during the current command.
+    pub(super) has_released: bool,
 }
 
 impl ResourceAccounting {
@@ -117,7 +124,8 @@ impl ResourceAccounting {
     }
 
     /// Records the machine that a host reports, replacing its earlier report.
-    pub fn enter_host(&mut self, host: HostKey, machine: Option<Machine>) {
+    pub fn enter_host(&mut self, host: HostKey, capacity: &HostCapacity) {
+        self.typed.remove(&host);
         if let Some(old) = self.machines.remove(&host)
             && let Some(hosts) = self.by_machine.get_mut(&old.id)
         {
@@ -126,20 +134,35 @@ impl ResourceAccounting {
                 self.by_machine.remove(&old.id);
             }
         }
-        if let Some(machine) = machine {
+        if let Some(machine) = Machine::of(capacity) {
+            self.typed.extend((machine.has.gpus > 0 && capacity.gpu_type().is_some()).then_some(host));
             self.by_machine.entry(machine.id.clone()).or_default().insert(host);
             self.machines.insert(host, machine);
         }
     }
 
-    /// The total and the free resources of a host's machine. `flying` holds the claims of assignments in flight.
-    fn of_machine(&self, host: HostKey, flying: &TakenResources) -> Option<(Resources, Resources)> {
-        let machine = self.machines.get(&host)?;
-        let hosts = self.by_machine.get(&machine.id).into_iter().flatten();
-        let free = hosts.fold(machine.has, |free, host| {
-            free.minus(&self.taken.of_host(*host)).minus(&flying.of_host(*host))
-        });
-        Some((machine.has, free))
+    /// The hosts that share a machine with this one, itself included; none if it does not report its machine.
+    pub fn hosts_of_machine(&self, host: HostKey) -> impl Iterator<Item = HostKey> {
+        let hosts = self.machines.get(&host).and_then(|machine| self.by_machine.get(&machine.id));
+        hosts.into_iter().flatten().copied()
+    }
+
+    /// What a host offers of its machine; nothing if it does not report its machine.
+    pub fn has(&self, host: HostKey) -> Resources {
+        self.machines.get(&host).map(|machine| machine.has).unwrap_or_default()
+    }
+
+    /// The claims on a host's machine. `more` holds claims that are not in the state yet.
+    pub fn taken_on(&self, host: HostKey, more: &TakenResources) -> Resources {
+        self.hosts_of_machine(host).fold(Resources::default(), |sum, host| {
+            sum.plus(&self.taken.of_host(host)).plus(&more.of_host(host))
+        })
+    }
+
+    /// The total and the free resources of a host's machine. `more` holds claims that are not in the state yet.
+    fn of_machine(&self, host: HostKey, more: &TakenResources) -> Option<(Resources, Resources)> {
+        let has = self.machines.get(&host)?.has;
+        Some((has, has.minus(&self.taken_on(host, more))))
     }
 }
 
@@ -159,8 +182,13 @@ pub(in crate::state) enum ResourceShortage {
 }
 
 impl Job {
-    pub fn request(&self) -> Option<&ResourceRequest> {
+    pub fn request(&self) -> Option<&Demand> {
         self.record.spec.request.as_deref()
+    }
+
+    /// The named limits that each of its tasks counts against.
+    pub fn limits(&self) -> &[String] {
+        self.request().map(|demand| demand.limits.as_slice()).unwrap_or_default()
     }
 }
 
@@ -171,7 +199,7 @@ impl Cluster {
         &mut self,
         step: &mut Step,
         id: &JobId,
-        request: &ResourceRequest,
+        request: &Demand,
     ) -> Reply {
         let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         let key = self.job_takes_tasks(step, id)?;
@@ -187,16 +215,23 @@ impl Cluster {
     }
 
     /// Validates a resource request and returns the normalised form that the job stores.
-    pub(in crate::state) fn read_request(
-        &self,
-        request: &ResourceRequest,
-    ) -> Result<Box<ResourceRequest>, Refusal> {
+    pub(in crate::state) fn read_request(&self, request: &Demand) -> Result<Box<Demand>, Refusal> {
         let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         if let Some(missing) = request.limits.iter().find(|name| !self.supplies.limits.contains_key(*name)) {
             return refuse(format!("There is no limit `{missing}`; `lote limit set {missing} N` makes it."));
         }
         if request.limits.len() > NAMED_MAX {
             return refuse(format!("A job can name {NAMED_MAX} limits, not {}.", request.limits.len()));
+        }
+        let is_type = |name: &String| {
+            name.len() <= NAME_MAX && name.contains(char::is_alphanumeric) && !name.contains(char::is_control)
+        };
+        if let Some(name) =
+            request.gpu_type.as_ref().filter(|name| !is_type(name) || request.resources.gpus == 0)
+        {
+            return refuse(format!(
+                "{name:?} is no type of GPUs to ask for; write a type and a number, like `a100:2`."
+            ));
         }
         let mut request = request.clone();
         request.limits.sort();
@@ -237,7 +272,8 @@ impl Cluster {
 
     fn next_memory(&self, task: TaskKey, limit_mib: u64) -> Option<u64> {
         let job = self.jobs.get(&self.tasks.get(task)?.job)?;
-        let growth = job.request()?.memory_growth;
+        // The other machines of a multi-node task may still hold their claims when its memory would grow.
+        let growth = job.request().filter(|_| !self.gangs.contains_key(&task))?.memory_growth;
         let pool = self.accounts.get(&job.record.account)?.pools.get(&job.record.spec.pool)?;
         let nodes = self.pools.get(pool)?.nodes.iter().filter_map(|node| self.nodes.get(*node));
         let machines = nodes.filter_map(|node| self.supplies.machines.get(&node.record.host));
@@ -260,32 +296,9 @@ impl Cluster {
         }
     }
 
-    pub(in crate::state) fn wanted(&self, request: &ResourceRequest, task: TaskKey) -> Resources {
+    pub(in crate::state) fn wanted(&self, request: &Demand, task: TaskKey) -> Resources {
         let memory_mib = self.supplies.grown.get(&task).copied();
         Resources { memory_mib: memory_mib.unwrap_or(request.resources.memory_mib), ..request.resources }
-    }
-
-    /// Reserves a task's resources when it is assigned to a node (`comes` is true), or releases them when it leaves the node.
-    pub(in crate::state) fn shift_taken(
-        &mut self,
-        task: TaskKey,
-        job: JobKey,
-        node: Option<NodeKey>,
-        comes: bool,
-    ) {
-        let Some(claim) = node.and_then(|node| self.claim(task, job, node)) else { return };
-        match comes {
-            true => self.supplies.taken.take(&claim),
-            false => self.supplies.taken.give_back(&claim),
-        }
-    }
-
-    /// The resources and limits that a task holds, or would hold, on a node; `None` if it requests none.
-    pub(in crate::state) fn claim(&self, task: TaskKey, job: JobKey, node: NodeKey) -> Option<Claim> {
-        let node = self.nodes.get(node)?;
-        let request = self.request_on(self.jobs.get(&job)?, node)?;
-        let resources = self.wanted_on(request, task, node);
-        Some(Claim { host: node.record.host, resources, limits: request.limits.clone() })
     }
 
     /// Whether the task once exceeded its memory, and now gets more than the other tasks of its job.
@@ -293,67 +306,85 @@ impl Cluster {
         self.supplies.grown.contains_key(&task)
     }
 
-    /// Why a task cannot start on a node that has enough slots. `flying` holds the claims of assignments in flight.
+    /// Why a task cannot start on a node that has enough slots. `more` holds claims that are not in the state yet.
     pub(in crate::state) fn lack(
         &self,
         job: &Job,
-        task: TaskKey,
+        task: &TaskRecord,
         node: &Node,
-        flying: &TakenResources,
+        more: &TakenResources,
     ) -> Option<ResourceShortage> {
-        let request = self.request_on(job, node)?;
-        for name in &request.limits {
-            // A removed limit no longer applies.
-            let Some(most) = self.supplies.limits.get(name).copied() else { continue };
-            if self.supplies.taken.of_limit(name).saturating_add(flying.of_limit(name)) >= most {
+        let wanted = self.claimed_on(job, task.key, job.needs(task), node)?;
+        for name in job.limits() {
+            if let Some(most) = self.limit_reached(name, 0) {
                 return Some(ResourceShortage::Limit { name: name.clone(), most });
             }
         }
-        let wanted = self.wanted_on(request, task, node);
         if wanted.is_nothing() {
             return None;
         }
-        match self.supplies.of_machine(node.record.host, flying) {
+        match self.supplies.of_machine(node.record.host, more) {
             None => Some(ResourceShortage::Unknown),
             Some((_, free)) if wanted.fit_in(&free) => None,
             Some((has, free)) => Some(ResourceShortage::Resources { has, free }),
         }
     }
 
-    /// Explains why a task does not start although slots are free. Describes the node that comes closest to fitting it.
+    /// The size of a named limit, if no unit is free once `more` further units are taken. A removed limit no longer applies.
+    pub fn limit_reached(&self, name: &str, more: u32) -> Option<u32> {
+        let most = self.supplies.limits.get(name).copied()?;
+        (self.supplies.taken.of_limit(name).saturating_add(more) >= most).then_some(most)
+    }
+
+    /// Explains why a task does not start on `machines` of these nodes although slots are free. Describes the node that comes closest.
     pub(in crate::state) fn explain_lack<'a>(
         &self,
         job: &Job,
-        task: TaskKey,
+        task: &TaskRecord,
+        machines: u16,
         nodes: impl Iterator<Item = &'a Node>,
     ) -> Option<WaitReason> {
-        let mut best: Option<WaitReason> = None;
+        let mut best: Option<((u8, Reverse<(u32, u32, u64)>), WaitReason)> = None;
+        let (mut large_enough, mut with_room) = (0_u16, 0_u16);
         for node in nodes {
-            let needs = self.wanted_on(self.request_on(job, node)?, task, node);
-            let reason = match self.lack(job, task, node, &TakenResources::default())? {
-                ResourceShortage::Limit { name, most } => return Some(WaitReason::Limit { name, most }),
-                ResourceShortage::Unknown => WaitReason::MachineUnknown,
-                ResourceShortage::Resources { has, .. } if !needs.fit_in(&has) => {
-                    WaitReason::MachineTooSmall { needs, has }
+            let needs = self.claimed_on(job, task.key, job.needs(task), node)?;
+            let missing = |there: &Resources| {
+                let Resources { cores, memory_mib, gpus } = needs.minus(there);
+                Reverse((gpus, cores, memory_mib))
+            };
+            let found = match self.lack(job, task, node, &TakenResources::default()) {
+                Some(ResourceShortage::Limit { name, most }) => {
+                    return Some(WaitReason::Limit { name, most });
                 }
-                ResourceShortage::Resources { free, .. } => WaitReason::MachineBusy { needs, free },
+                Some(ResourceShortage::Unknown) => ((0, missing(&needs)), WaitReason::MachineUnknown),
+                Some(ResourceShortage::Resources { has, .. }) if !needs.fit_in(&has) => {
+                    ((1, missing(&has)), WaitReason::MachineTooSmall { needs, has })
+                }
+                Some(ResourceShortage::Resources { free, .. }) => {
+                    large_enough = large_enough.saturating_add(1);
+                    ((2, missing(&free)), WaitReason::MachineBusy { needs, free })
+                }
+                None if with_room + 1 >= machines => return None,
+                None => {
+                    (large_enough, with_room) = (large_enough.saturating_add(1), with_room + 1);
+                    continue;
+                }
             };
-            let rank = |reason: &WaitReason| match reason {
-                WaitReason::MachineBusy { free, .. } => (2, free.memory_mib),
-                WaitReason::MachineTooSmall { has, .. } => (1, has.memory_mib),
-                _ => (0, 0),
-            };
-            if best.as_ref().is_none_or(|best| rank(&reason) > rank(best)) {
-                best = Some(reason);
+            if best.as_ref().is_none_or(|best| found.0 > best.0) {
+                best = Some(found);
             }
         }
-        best
+        match machines {
+            2.. if large_enough >= machines => Some(WaitReason::MachinesBusy { needs: machines, with_room }),
+            2.. if large_enough > 0 => Some(WaitReason::TooFewNodes { needs: machines, nodes: large_enough }),
+            _ => best.map(|(_, reason)| reason),
+        }
     }
 
-    /// Refuses multi-instance tasks, which take whole nodes, in a job that requests resources.
+    /// Refuses multi-instance tasks in a job with a demand that was made before cluster version 11.
     pub(in crate::state) fn check_request(&self, job: &Job, task: &TaskSpec) -> Result<(), Refusal> {
         match job.request() {
-            Some(_) if task.multi_instance.is_some() => {
+            Some(_) if task.multi_instance.is_some() && !self.has_new_claims(job) => {
                 let why = "Tasks of a job that asks for cores, memory, GPUs or limits cannot be multi-instance tasks.";
                 Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why))
             }
@@ -362,37 +393,18 @@ impl Cluster {
     }
 }
 
-/// Queries for the dispatcher.
-impl ReadyPool<'_> {
-    /// Whether the job's tasks need cores, memory, GPUs or named limits in addition to slots.
-    pub fn requests(&self, job: JobKey) -> bool {
-        self.cluster.job(job).is_some_and(|job| job.spec.request.is_some())
-            || self.cluster.is_of_machines(self.pool.key)
-    }
-
-    /// Whether a node can meet a task's resource request. `flying` holds the claims of assignments in flight.
-    pub fn has_supplies(&self, job: JobKey, task: TaskKey, node: NodeKey, flying: &TakenResources) -> bool {
-        let found = self.cluster.jobs.get(&job).zip(self.cluster.nodes.get(node));
-        found.is_some_and(|(job, node)| self.cluster.lack(job, task, node, flying).is_none())
-    }
-
-    pub fn claim(&self, job: JobKey, task: TaskKey, node: NodeKey) -> Option<Claim> {
-        self.cluster.claim(task, job, node)
-    }
-
-    /// Whether the task requests more memory than the other tasks of its job.
-    pub fn has_grown(&self, task: TaskKey) -> bool {
-        self.cluster.has_grown(task)
-    }
-}
-
 /// Queries.
 impl Cluster {
-    /// The machine resources granted to an attempt of this task.
-    pub fn grant_of(&self, task: TaskKey) -> Grant {
+    /// The machine resources granted to an attempt of this task on a node.
+    pub fn grant_of(&self, task: TaskKey, node: Option<NodeKey>) -> Grant {
         let request = self.tasks.get(task).and_then(|task| self.jobs.get(&task.job)?.request());
         let Some(request) = request else { return Grant::default() };
-        let resources = self.wanted(request, task);
+        let mut resources = self.wanted(request, task);
+        let node = node.and_then(|node| self.node(node));
+        if let Some(node) = node.filter(|node| request.is_exclusive && self.is_of_machines(node.pool)) {
+            // The task gets all cores and GPUs. Its memory is limited only if it asked for an amount.
+            resources = resources.at_least(&Resources { memory_mib: 0, ..self.supplies.has(node.host) });
+        }
         let has_more_to_come = self.next_memory(task, resources.memory_mib).is_some();
         Grant { resources, has_more_to_come }
     }
@@ -412,24 +424,10 @@ impl Cluster {
 
     /// Whether tasks hold more resources than the host's machine has.
     pub(in crate::state) fn is_overcommitted(&self, host: HostKey) -> bool {
-        let Some(machine) = self.supplies.machines.get(&host) else { return false };
-        let hosts = self.supplies.by_machine.get(&machine.id).into_iter().flatten();
-        let taken =
-            hosts.fold(Resources::default(), |sum, host| sum.plus(&self.supplies.taken.of_host(*host)));
-        !taken.fit_in(&machine.has)
-    }
-
-    /// Recomputes the resources in use from the task records, for comparison with the counters.
-    pub(in crate::state) fn taken_by_records(&self) -> TakenResources {
-        let mut taken = TakenResources::default();
-        for node in self.nodes.values() {
-            for task in node.held.iter() {
-                let job = self.tasks.get(task).map(|task| task.job);
-                let claim = job.and_then(|job| self.claim(task, job, node.record.key));
-                claim.iter().for_each(|claim| taken.take(claim));
-            }
-        }
-        taken
+        let machine = self.supplies.machines.get(&host);
+        machine.is_some_and(|machine| {
+            !self.supplies.taken_on(host, &TakenResources::default()).fit_in(&machine.has)
+        })
     }
 }
 
@@ -441,9 +439,9 @@ mod tests {
 
     const MACHINE: Resources = Resources { cores: 4, memory_mib: 8_192, gpus: 1 };
 
-    fn memory(memory_mib: u64) -> ResourceRequest {
+    fn memory(memory_mib: u64) -> Demand {
         let resources = Resources { memory_mib, ..Resources::default() };
-        ResourceRequest { resources, ..ResourceRequest::default() }
+        Demand { resources, ..Demand::default() }
     }
 
     fn why(w: &World, task: TaskKey) -> String {
@@ -463,7 +461,7 @@ mod tests {
         assert_eq!(w.assign(node, &tasks).len(), 2);
         assert_eq!(
             why(&w, tasks[2]),
-            "needs 3 GiB of memory; the machine with most of it has 4 cores, 2.2 GiB of memory, 1 GPU free"
+            "needs 3 GiB of memory; the machine with most of it has 2.2 GiB of memory free"
         );
         // A job without a request takes only slots.
         w.job("free", "p");
@@ -486,12 +484,12 @@ mod tests {
         w.pool("p", 1, 8);
         w.machine("p-host-0", MACHINE);
         let node = w.nodes("p")[0];
-        w.asking_job("j", "p", ResourceRequest { memory_growth: 2, ..memory(3_000) });
+        w.asking_job("j", "p", Demand { memory_growth: 2, ..memory(3_000) });
         let task = w.task("j", "t");
         for (has, has_more_to_come) in [(3_000, true), (6_000, true), (8_192, false)] {
             let resources = Resources { memory_mib: has, ..Resources::default() };
-            assert_eq!(w.cluster.grant_of(task), Grant { resources, has_more_to_come });
-            assert_eq!(w.reload().grant_of(task), w.cluster.grant_of(task));
+            assert_eq!(w.cluster.grant_of(task, None), Grant { resources, has_more_to_come });
+            assert_eq!(w.reload().grant_of(task, None), w.cluster.grant_of(task, None));
             let attempt = w.run(node, task);
             w.end(
                 node,
@@ -514,8 +512,9 @@ mod tests {
         let mut w = World::new();
         w.pool("p", 2, 4);
         let nodes = w.nodes("p");
-        let licence = ResourceRequest { limits: vec!["arnold".to_owned()], ..ResourceRequest::default() };
-        let ask = |job: &str| Action::JobRequest { job: job_id(job), request: Box::new(licence.clone()) };
+        let licence = Demand { limits: vec!["arnold".to_owned()], ..Demand::default() };
+        let ask =
+            |job: &str| Action::JobRequest { job: job_id(job), request: Box::new(licence.clone().into()) };
         w.job("a", "p");
         assert!(w.act(ask("a")).unwrap_err().to_string().contains("lote limit set arnold"));
         let set = |most| Action::LimitSet { name: "arnold".to_owned(), most };

@@ -56,7 +56,7 @@ impl Cluster {
             && job.record.account == node.record.account
             && job.record.spec.pool == pool.id
             && needs.allows(node.record.dedicated, node.load)
-            && self.lack(job, key, node, &TakenResources::default()).is_none()
+            && self.lack(job, task, node, &TakenResources::default()).is_none()
             && self.owner_lacks_share(job, node, slots, 1).is_none()
             && readiness != PreparationStatus::Barred
             && slots <= node.record.slots
@@ -68,6 +68,7 @@ impl Cluster {
         if self.is_too_old(step, key) {
             return None;
         }
+        self.note_overdue_start(step, job_key);
         let place = match readiness {
             PreparationStatus::Underway | PreparationStatus::Needed { waits: true } => {
                 TaskPlace::Preparing { node: node_key, at: now, launched: false }

@@ -39,7 +39,7 @@ pub(in crate::state) enum PreparationStatus {
 impl Cluster {
     /// Returns whether the node is prepared for the tasks of the job.
     pub(in crate::state) fn readiness(&self, job: &Job, node: &Node) -> PreparationStatus {
-        if !self.may_use(job, node) {
+        if !self.may_use(job, node) || !self.has_gpu_type(job, node) {
             return PreparationStatus::Barred;
         }
         let Some(preparation) = job.record.spec.preparation.as_deref() else {

@@ -5,7 +5,7 @@
 //!            Held    ─► Assigned ─► Running ─► Coordinated ─────────────────────► Ending    each subtask
 //! ```
 //!
-//! One command assigns N empty nodes to the task, all or none. The task has a *subtask* on each node, number 0 on the primary. A
+//! One command assigns N nodes to the task, all or none. The task has a *subtask* on each node, number 0 on the primary. A
 //! subtask runs the coordination command. When the last subtask has returned 0 (only this module decides that), the task's own
 //! command is sent to the primary as an ordinary attempt of the task.
 //!
@@ -17,6 +17,7 @@ use super::ends::Verdict;
 use crate::state::cluster::{Cluster, Event, LoadError};
 use crate::state::index::{Hold, Job, Node};
 use crate::state::keys;
+use crate::state::pools::resources::TakenResources;
 use crate::state::query::WaitReason;
 use crate::state::records::{
     ChoreKind, Ending, GangRecord, HostState, SubtaskPlace, SubtaskRecord, TaskPlace, TaskRecord,
@@ -101,6 +102,7 @@ impl Cluster {
     }
 
     fn count_subtask(&mut self, record: &SubtaskRecord, enter: bool) {
+        self.shift_claim(self.subtask_claim(record), enter);
         let hold = record.hold();
         let change = |set: &mut BTreeSet<TaskKey>| match enter && record.is_open() {
             true => set.insert(record.key),
@@ -167,16 +169,46 @@ impl Cluster {
 impl Cluster {
     /// Whether the node could run a multi-node task of this job if the node were empty.
     pub(in crate::state) fn suits_gangs(&self, job: &Job, node: &Node) -> bool {
-        let pool = self.pools.get(&node.record.pool).map(|pool| &pool.record);
+        let Some(pool) = self.pool(node.record.pool) else { return false };
+        let is_for_gangs = match pool.spec.follows_machines && self.has_new_claims(job) {
+            true => true,
+            false => node.record.slots == 1 && pool.spec.inter_node_communication,
+        };
         self.accepts(node)
-            && node.record.slots == 1
+            && is_for_gangs
             && node.record.account == job.record.account
-            && pool.is_some_and(|pool| pool.spec.inter_node_communication && pool.id == job.record.spec.pool)
+            && pool.id == job.record.spec.pool
             && self.readiness(job, node) != PreparationStatus::Barred
     }
 
     pub(in crate::state) fn is_empty(node: &Node) -> bool {
         node.load.tasks() == 0 && node.load.closing == 0 && node.subtasks.is_empty()
+    }
+
+    /// Keeps those of `nodes` that can take a part of the multi-node task now, together with the nodes kept before them. In a pool of
+    /// machines the task shares its nodes with other tasks; in other pools the nodes must be empty, and may share a machine.
+    pub fn gang_nodes(
+        &self,
+        task: TaskKey,
+        nodes: impl Iterator<Item = NodeKey>,
+    ) -> impl Iterator<Item = NodeKey> {
+        let found = self.tasks.get(task).and_then(|task| Some((task, self.jobs.get(&task.job)?)));
+        let mut kept = TakenResources::default();
+        nodes.filter(move |node| {
+            let Some(((task, job), node)) = found.zip(self.nodes.get(*node)) else { return false };
+            let is_new = self.has_new_claims(job);
+            let has_room = match is_new && self.is_of_machines(node.record.pool) {
+                true => node.load.slots() + u32::from(task.slots) <= node.record.slots.into(),
+                false => Self::is_empty(node),
+            };
+            let fits = has_room
+                && self.suits_gangs(job, node)
+                && (!is_new || self.lack(job, task, node, &kept).is_none());
+            if let Some(claim) = self.member_claim(job, task.key, node).filter(|_| fits) {
+                kept.take(&claim);
+            }
+            fits
+        })
     }
 
     /// Assigns nodes to a task, the primary first. Assigns none if any node is not (or no longer) suitable.
@@ -192,9 +224,6 @@ impl Cluster {
         let (Some(job), Some(primary)) = (self.jobs.get(&task.job), nodes.first().copied()) else {
             return none;
         };
-        let suits = |node: &NodeKey| {
-            self.nodes.get(node).is_some_and(|node| Self::is_empty(node) && self.suits_gangs(job, node))
-        };
         let fits = nodes.len() == usize::from(gang.record.instances)
             && nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len()
             && task.place == TaskPlace::Ready
@@ -203,7 +232,7 @@ impl Cluster {
             && job.record.state == JobState::Active
             && job.below_parallel_limit(0)
             && job.offers(key)
-            && nodes.iter().all(suits)
+            && self.gang_nodes(key, nodes.iter().copied()).count() == nodes.len()
             && self.nodes.get(primary).is_some_and(|node| {
                 self.owner_lacks_share(job, node, task.slots, gang.record.instances).is_none()
             });
@@ -224,6 +253,7 @@ impl Cluster {
         if self.is_too_old(step, key) {
             return none;
         }
+        self.note_overdue_start(step, job_key);
         for (number, node) in (0..).zip(nodes) {
             let key_of = known.get(&number).copied().unwrap_or_else(|| {
                 self.meta.last_task = self.meta.last_task.next();
@@ -491,6 +521,9 @@ impl Cluster {
         let Some(pool) = pool.and_then(|pool| self.pools.get(&pool.key)) else {
             return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
         };
+        if pool.record.spec.follows_machines && self.has_new_claims(job) {
+            return WaitReason::InLine;
+        }
         if !pool.record.spec.inter_node_communication {
             return WaitReason::NoInterNodeCommunication;
         }

@@ -5,10 +5,13 @@
 //! The dispatcher chooses the victims. This module checks the choice when it is applied, by the same rule as the dispatcher.
 
 use crate::state::cluster::Cluster;
+use crate::state::index::Job;
 use crate::state::records::{Ending, TaskPlace};
 use crate::state::reply::{Outcome, Reply};
 use crate::state::step::Step;
-use lote_types::model::{AttemptRef, NodeKey, TaskKey, Timestamp};
+use crate::state::version::ClusterVersion;
+use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
+use std::cmp::Ordering;
 
 /// Minimum running time, in milliseconds, before a task may be preempted.
 pub const PREEMPTED_AFTER_MS: u64 = 30_000;
@@ -21,6 +24,19 @@ pub struct Victim {
     /// The priority of the task's job.
     pub priority: i16,
     pub started: Timestamp,
+}
+
+impl Job {
+    fn may_be_preempted(&self) -> bool {
+        self.is_preemptible() || self.record.spec.allow_task_preemption
+    }
+}
+
+impl Victim {
+    /// The time from which the task may be preempted.
+    pub fn earliest(&self) -> Timestamp {
+        self.started.plus_ms(PREEMPTED_AFTER_MS)
+    }
 }
 
 impl Cluster {
@@ -64,6 +80,54 @@ impl Cluster {
         let runs = matches!(task.place, TaskPlace::Running { .. }) && task.ending.is_none();
         let (slots, priority) = (task.slots, job.record.spec.priority);
         (runs && !is_manager).then_some(Victim { attempt, slots, priority, started: task.started? })
+    }
+
+    /// Whether a task of `job` that starts at `started` gives its claim up for the waiting job `waiter`.
+    ///
+    /// A task with `allowTaskPreemption` gives way to a higher priority in its pool. A preemptible task gives way to a higher priority
+    /// in its account, and to a job that is not preemptible and was already waiting when the task started.
+    pub fn gives_way(&self, job: JobKey, started: Timestamp, waiter: JobKey) -> bool {
+        let Some(job) = self.jobs.get(&job).filter(|job| job.may_be_preempted()) else { return false };
+        let Some(waiter) = self.jobs.get(&waiter).filter(|waiter| waiter.may_start()) else { return false };
+        let (own, other) = (&job.record, &waiter.record);
+        let gives_way =
+            match (own.account == other.account).then(|| own.spec.priority.cmp(&other.spec.priority)) {
+                Some(Ordering::Less) => job.is_preemptible() || own.spec.pool == other.spec.pool,
+                Some(Ordering::Greater) => false,
+                Some(Ordering::Equal) | None => {
+                    job.is_preemptible() && !waiter.is_preemptible() && waiter.waiting_since() <= started
+                }
+            };
+        gives_way && self.version() >= ClusterVersion::V11
+    }
+
+    /// Returns the attempt as a preemption candidate if it is running and [gives way](Cluster::gives_way) to the job `waiter`.
+    pub fn victim_for(&self, attempt: AttemptRef, waiter: JobKey) -> Option<Victim> {
+        let job = self.tasks.get(attempt.task)?.job;
+        self.to_put_back(attempt).filter(|victim| self.gives_way(job, victim.started, waiter))
+    }
+
+    /// Whether any job that may be preempted has a task on a node.
+    pub fn has_preemptible_tasks(&self) -> bool {
+        let mut jobs =
+            self.open_jobs().filter(|job| job.counts.running > 0).filter_map(|job| self.jobs.get(&job.key));
+        jobs.any(Job::may_be_preempted)
+    }
+
+    /// Requeues the attempts that give way to a waiting job and have run long enough.
+    pub(in crate::state) fn make_room(
+        &mut self,
+        step: &mut Step,
+        waiter: JobKey,
+        attempts: &[AttemptRef],
+    ) -> Reply {
+        step.spend_all(attempts.len())?;
+        for attempt in attempts {
+            if self.victim_for(*attempt, waiter).is_some_and(|victim| step.now >= victim.earliest()) {
+                self.want_back(step, attempt.task, Ending::Requeue);
+            }
+        }
+        Ok(Outcome::Done)
     }
 
     /// Requeues attempts on a node to make room for tasks of `priority`. Skips attempts that may not (or no longer) be preempted.

@@ -11,7 +11,7 @@ use crate::state::cursors::{CursorRecord, Work};
 use crate::state::index::{Job, TaskIndexEntry};
 use crate::state::jobs::dependencies::canonical;
 use crate::state::keys;
-use crate::state::records::{JobRecord, TaskPlace, TaskRecord};
+use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
 use crate::state::step::{RECORDS_MAX, Step};
 use lote_types::model::{
@@ -309,6 +309,7 @@ impl Cluster {
             return refuse(RefusalCode::TaskExists, format!("the job has a task `{taken}`"));
         }
         self.check_packages(job.record.account, &array.task.spec.packages)?;
+        self.check_time_limit(job, array.task.max_wall_clock)?;
         check_ties(&job.record, &array.task.ties)
     }
 
@@ -327,15 +328,14 @@ impl Cluster {
         array: &TaskArray,
     ) -> Reply {
         let affinity = self.named_node(job_key, &array.task.spec.affinity_id);
-        let key = self.meta.last_task.next();
+        let (key, constraints) = (self.meta.last_task.next(), self.new_constraints(job_key, &array.task));
         let job = self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
-        let JobRecord { account, spec, .. } = &job.record;
         let record = ArrayRecord {
             key,
-            account: *account,
+            account: job.record.account,
             job: job_key,
             array: array.clone(),
-            constraints: array.task.constraints(&spec.constraints),
+            constraints,
             affinity,
         };
         step.put_array(&record);

@@ -1,7 +1,8 @@
 //! Why tasks wait, in words.
 
 use crate::state::jobs::dependencies::Dependency;
-use lote_types::model::{JobId, JobState, NodeKey, PoolId, Resources, TaskState, Timestamp};
+use crate::state::people::shares::Share;
+use lote_types::model::{JobId, JobState, Mib, NodeKey, PoolId, Resources, TaskState, Timestamp};
 use std::fmt;
 
 /// Why an active task does not run.
@@ -92,10 +93,9 @@ pub enum WaitReason {
         name: String,
         most: u32,
     },
-    /// The owner of its job has as much of this as one person may have.
+    /// The task would take its owner above what one person may have.
     Share {
-        name: String,
-        each: u32,
+        share: Share,
         owner: Option<String>,
     },
     /// What it asks for no machine of its pool has.
@@ -107,6 +107,17 @@ pub enum WaitReason {
         needs: Resources,
         free: Resources,
     },
+    /// The task needs several machines at the same time, and too few have room.
+    MachinesBusy {
+        needs: u16,
+        with_room: u16,
+    },
+    /// No machine that the job may use has GPUs of this type.
+    NoGpuType {
+        wanted: String,
+    },
+    /// A machine has room. Only the planner knows whether the task may use it (`scheduling::Forecast`).
+    InLine,
     /// Workers of earlier builds do not say what their machines have.
     MachineUnknown,
     /// Its job may use certain hosts alone, and none of them takes tasks.
@@ -124,7 +135,9 @@ impl WaitReason {
             WaitReason::NoReadyNode { nodes, disabled, failed, resizing_to } => {
                 *nodes > 0 && disabled + failed >= *nodes && resizing_to.is_none()
             }
+            WaitReason::Share { share, .. } => share.needs > share.each.into(),
             WaitReason::NoPool { .. }
+            | WaitReason::NoGpuType { .. }
             | WaitReason::PoolDeleting
             | WaitReason::TooOld
             | WaitReason::TooLarge { .. }
@@ -214,18 +227,33 @@ impl fmt::Display for WaitReason {
             WaitReason::Limit { name, most } => {
                 write!(f, "it needs `{name}`, of which {most} may be in use and are (`lote limit list`)")
             }
-            WaitReason::Share { name, each, owner } => {
-                let owner = owner.as_deref().unwrap_or("the account");
-                write!(
-                    f,
-                    "{owner} has {each} of `{name}`, and one person may have no more at a time (`lote limit list`)"
-                )
+            WaitReason::Share { share, owner } => {
+                let amount = |units: u64| if share.is_memory { Mib(units).to_string() } else { units.to_string() };
+                let (owner, name) = (owner.as_deref().unwrap_or("the account"), &share.name);
+                let (has, needs, each) = (amount(share.has), amount(share.needs), amount(share.each.into()));
+                if self.needs_a_change() {
+                    write!(f, "needs {needs} of `{name}`, and one person may have at most {each}")?;
+                } else if share.has >= share.each.into() {
+                    write!(f, "{owner} has {has} of `{name}`, and one person may have no more at a time")?;
+                } else {
+                    write!(f, "needs {needs} of `{name}`; {owner} has {has}, and one person may have at most {each}")?;
+                }
+                f.write_str(" (`lote limit list`)")
             }
             WaitReason::MachineTooSmall { needs, has } => {
-                write!(f, "needs {needs}; the largest machine of its pool has {has}")
+                write!(f, "needs {needs}; the largest machine of its pool has {}", has.short_of(needs))
             }
             WaitReason::MachineBusy { needs, free } => {
-                write!(f, "needs {needs}; the machine with most of it has {free} free")
+                write!(f, "needs {needs}; the machine with most of it has {} free", free.short_of(needs))
+            }
+            WaitReason::MachinesBusy { needs, with_room } => {
+                write!(f, "needs {needs} machines at the same time; machines with room for it: {with_room}")
+            }
+            WaitReason::NoGpuType { wanted } => {
+                write!(f, "needs GPUs of type `{wanted}`, and no machine of its pool has that type (`lote host list`)")
+            }
+            WaitReason::InLine => {
+                f.write_str("a machine has room for it; it starts unless that room is reserved for another job or a drain")
             }
             WaitReason::MachineUnknown => {
                 f.write_str("the workers of its pool do not say what their machines have; upgrade them")

@@ -290,9 +290,9 @@ fn array(b: u16, c: u16) -> Box<TaskArray> {
 /// A job together with its first tasks and the jobs that it waits for.
 fn whole(spec: JobSpec, b: u16, c: u16) -> WholeJob {
     let other = (job_id(&format!("j{}", b % 4)), pick(&[JobEnd::Any, JobEnd::Succeeded, JobEnd::Failed], c));
-    let request = ResourceRequest {
+    let request = Demand {
         resources: Resources { cores: u32::from(b % 3), ..Resources::default() },
-        ..ResourceRequest::default()
+        ..Demand::default()
     };
     let task = |n: u16| TaskAdd { ties: ties(n.wrapping_mul(31)), ..task_add(&names(n)) };
     WholeJob {

@@ -14,10 +14,11 @@ use crate::state::version::{ClusterVersion, VersionSupportReport};
 use lote_types::model::{
     AccountId, ApplicationId, AttemptRef, BootId, DeallocationOption, DisableTasks, HostCapacity, HostKey,
     JobEnd, JobId, JobKey, MemberRole, NodeError, NodeKey, PackageReference, PoolId, PoolKey, Producer,
-    ResizeError, ResourceRequest, ScheduleId, ScheduleKey, Span, StartTaskInfo, TaskId, TaskKey, TaskTies,
-    Timestamp, TokenId, Usage,
+    ResizeError, ScheduleId, ScheduleKey, Span, StartTaskInfo, TaskId, TaskKey, TaskTies, Timestamp, TokenId,
+    Usage,
 };
 use lote_types::protocol::host::{AttemptReport, NodePhase};
+use lote_types::versions::job::ResourceRequest;
 use lote_types::versions::job::{AutoPool, JobExtra, JobPatch, JobSpec, SchedulePatch, ScheduleSpec};
 use lote_types::versions::pool::{PoolExtra, PoolPatch, PoolSpec};
 use lote_types::versions::task::{TaskExtra, TaskSpec};

@@ -116,7 +116,10 @@ pub fn put_job(step: &mut Step, job: &mut Job, change: JobChange) {
             extras.retain(|extra| !matches!(extra, JobExtra::Awaits(_)));
         }
         JobChange::Awaited => move_to_end(extras, Some(JobExtra::Awaits(record.awaited.clone()))),
-        JobChange::Request => move_to_end(extras, record.spec.request.clone().map(JobExtra::Request)),
+        JobChange::Request => {
+            let demand = record.spec.request.as_deref().cloned();
+            move_to_end(extras, demand.map(|demand| JobExtra::Request(Box::new(demand.into()))));
+        }
         JobChange::PreparationsRemoved => {
             move_to_end(extras, record.preparations_removed.map(JobExtra::PreparationsRemoved));
         }

@@ -6,9 +6,9 @@ use crate::state::command::Action;
 use crate::state::people::recent::TurnRules;
 use crate::state::testing::capacity;
 use lote_types::model::{
-    AttemptFacts, AttemptOutcome, HostCapacity, JobId, Machine, NodeKey, Others, ResourceRequest, Resources,
-    Timestamp, Usage,
+    AttemptFacts, AttemptOutcome, HostCapacity, JobId, Machine, NodeKey, Others, Resources, Timestamp, Usage,
 };
+use lote_types::versions::job::ResourceRequest;
 
 /// The capacity of host `number`. Two hosts share each machine.
 pub fn host(number: u16) -> HostCapacity {

@@ -1,0 +1,111 @@
+//! Carries out the planner's decisions for one pool.
+//!
+//! In a pool of machines the plan is all there is to do. In a pool of Azure's sizes the tasks that claim resources still take their
+//! turns for slots with the other tasks, and the plan says which of them may start, and where.
+
+use super::{CHUNK_MAX, Decision, Dispatcher, IN_FLIGHT_MAX};
+use crate::scheduling::planner::{self, LocalView, Plan, Start};
+use crate::state::query::ReadyPool;
+use crate::state::{Cluster, TaskPlace};
+use lote_types::model::{NodeKey, TaskKey, Timestamp};
+use std::collections::BTreeMap;
+
+/// Interval between checks for tasks that have to give way.
+const CLEARING_MS: u64 = 1_000;
+
+impl Dispatcher {
+    /// Calls the planner with what this dispatcher knows of its nodes and its proposals.
+    fn with_local_view<T>(&self, cluster: &Cluster, plan: impl FnOnce(&LocalView) -> T) -> T {
+        // The state counts an assignment as soon as it is applied, which is before its answer arrives here.
+        let is_unapplied =
+            |task: &TaskKey| cluster.task(*task).is_some_and(|task| task.place == TaskPlace::Ready);
+        let singles = self
+            .flights
+            .iter()
+            .map(|(task, flight)| (*task, std::slice::from_ref(&flight.node), flight.slots));
+        let gangs = self.gangs.flights.iter().map(|(task, nodes)| (*task, nodes.as_slice(), 1));
+        let (mut proposed, mut slots_proposed) = (Vec::new(), BTreeMap::<NodeKey, u32>::new());
+        for (task, nodes, slots) in singles.chain(gangs).filter(|(task, ..)| is_unapplied(task)) {
+            nodes.iter().for_each(|node| *slots_proposed.entry(*node).or_default() += u32::from(slots));
+            proposed.push((task, nodes));
+        }
+        let free_slots = |node: NodeKey| {
+            let asked =
+                self.asks.get(&node).copied().filter(|asked| *asked > 0 && !self.gangs.gathers(node))?;
+            let carrier = cluster.carrier(node)?;
+            let held = carrier.load.slots() + slots_proposed.get(&node).copied().unwrap_or(0);
+            Some(asked.min(carrier.record.slots.into()).saturating_sub(held))
+        };
+        let starts_max = IN_FLIGHT_MAX.saturating_sub(self.flights.len());
+        plan(&LocalView {
+            pool: self.pool,
+            free_slots: &free_slots,
+            proposed: &proposed,
+            near: &self.near,
+            starts_max,
+        })
+    }
+
+    /// The planner's decisions for this pool. A pool in which no task claims resources costs nothing.
+    pub(super) fn planned(&mut self, now: Timestamp, cluster: &Cluster, view: &ReadyPool) -> Plan {
+        if !view.is_planned() {
+            return Plan::default();
+        }
+        let mut plan = self.with_local_view(cluster, |local| planner::plan(now, cluster, local));
+        // A start in another pool may change what this pool can do, and no event says so.
+        self.lacks |= plan.has_waiting || plan.starts.iter().any(|start| start.pool != self.pool);
+        plan.starts.retain(|start| start.pool == self.pool);
+        plan
+    }
+
+    /// The node of a planned start in a pool of Azure's sizes, if it still has the slots.
+    pub(super) fn planned_node(&self, start: &Start) -> Option<NodeKey> {
+        let has_slots = |node: &NodeKey| {
+            self.rooms
+                .get(node)
+                .is_some_and(|room| room.free >= i64::from(start.slots) && room.takes(start.slots))
+        };
+        start.nodes.first().copied().filter(has_slots)
+    }
+
+    /// Assigns the tasks of a pool of machines.
+    pub(super) fn plan_machines(
+        &mut self,
+        now: Timestamp,
+        cluster: &Cluster,
+        view: &ReadyPool,
+        decisions: &mut Vec<Decision>,
+    ) {
+        self.dirty.clear();
+        let mut chunks: BTreeMap<NodeKey, Vec<TaskKey>> = BTreeMap::new();
+        for Start { job, task, nodes, slots, .. } in self.planned(now, cluster, view).starts {
+            match nodes[..] {
+                [node] if cluster.instances(task).is_none() => {
+                    self.take((task, job), node, slots, i16::MAX);
+                    chunks.entry(node).or_default().push(task);
+                }
+                _ => self.give_gang(task, nodes, decisions),
+            }
+        }
+        for (node, tasks) in chunks {
+            decisions.extend(
+                tasks.chunks(CHUNK_MAX).map(|tasks| Decision::Assign { node, tasks: tasks.to_vec() }),
+            );
+        }
+    }
+
+    /// Preempts the tasks that give way to waiting tasks of this pool.
+    pub(super) fn make_room(&mut self, now: Timestamp, cluster: &Cluster, decisions: &mut Vec<Decision>) {
+        if !self.lacks || self.next_clearing.is_some_and(|at| now < at) {
+            return;
+        }
+        self.next_clearing = Some(now.plus_ms(CLEARING_MS));
+        let Some(pool) = cluster.pool(self.pool).filter(|_| cluster.has_preemptible_tasks()) else { return };
+        for (job, attempts) in self.with_local_view(cluster, |local| planner::make_room(now, cluster, local))
+        {
+            if cluster.job(job).is_some_and(|job| (job.account, &job.spec.pool) == (pool.account, &pool.id)) {
+                decisions.push(Decision::MakeRoom { job, attempts });
+            }
+        }
+    }
+}

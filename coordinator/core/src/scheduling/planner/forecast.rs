@@ -1,0 +1,144 @@
+//! The one answer to "when does my job start" and "why does it wait": the plan for this moment, as any coordinator can work it out.
+
+use super::order::{Order, Verdict};
+use super::tasks::ReadyTasks;
+use super::{Planner, Purpose, Reservation};
+use crate::state::query::{ReadyPool, WaitReason};
+use crate::state::{Cluster, JobRecord};
+use lote_types::model::{HostKey, JobKey, PoolKey, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Most hosts that a sentence names.
+const NAMED_MAX: usize = 4;
+
+#[derive(Debug, Default)]
+pub struct Forecast {
+    reservations: Vec<Reservation>,
+    /// The jobs that get a task started as soon as the dispatchers act.
+    starting: BTreeSet<JobKey>,
+}
+
+impl Forecast {
+    pub fn of(cluster: &Cluster, now: Timestamp) -> Forecast {
+        let planner = Planner::new(now, cluster, None, Purpose::Forecast).run();
+        let starting = planner.plan.starts.iter().map(|start| start.job).collect();
+        Forecast { reservations: planner.reservations.made, starting }
+    }
+
+    pub fn reservations(&self) -> &[Reservation] {
+        &self.reservations
+    }
+
+    pub fn reservation(&self, job: JobKey) -> Option<&Reservation> {
+        self.reservations.iter().find(|reservation| reservation.job == job)
+    }
+
+    /// Says why a task of `job` waits, with what the plan adds to the state's `reason`.
+    pub fn explain(&self, cluster: &Cluster, job: JobKey, reason: &WaitReason) -> String {
+        match (reason, self.reservation(job)) {
+            (WaitReason::InLine, _) if self.starting.contains(&job) => WaitReason::Dispatching.to_string(),
+            (WaitReason::InLine, None) => self.kept_room(cluster, job).unwrap_or_else(|| reason.to_string()),
+            (WaitReason::InLine, Some(reservation)) => reservation.describe(cluster),
+            (WaitReason::MachineBusy { .. } | WaitReason::MachinesBusy { .. }, Some(reservation)) => {
+                format!("{reason}. {}", reservation.describe(cluster))
+            }
+            _ => reason.to_string(),
+        }
+    }
+
+    /// Says for what the room in the job's pool is kept.
+    fn kept_room(&self, cluster: &Cluster, job: JobKey) -> Option<String> {
+        let job = cluster.job(job)?;
+        let pool = cluster.pool_by_id(job.account, &job.spec.pool)?.key;
+        let hosts: BTreeSet<HostKey> = cluster.nodes_of(pool, None).map(|node| node.host).collect();
+        let reserved = self
+            .reservations
+            .iter()
+            .filter(|reservation| reservation.hosts.iter().any(|host| hosts.contains(host)));
+        let reserved = reserved.filter_map(|reservation| {
+            let from = reservation.start.map(|start| format!(" from {}", minute(start))).unwrap_or_default();
+            Some(format!(
+                "{} reserved for {}{from}",
+                are(cluster, &reservation.hosts),
+                name(job, cluster, reservation.job)?
+            ))
+        });
+        let drained = hosts.iter().filter_map(|host| {
+            let drain = cluster.planned_drain(*host).filter(|drain| !drain.has_begun)?;
+            Some(format!("{} drained at {}", are(cluster, &[*host]), minute(drain.at)))
+        });
+        let kept: Vec<String> = reserved.chain(drained).take(NAMED_MAX).collect();
+        (!kept.is_empty()).then(|| {
+            format!(
+                "the room that it fits is kept: {}. A short time limit may let it start before",
+                kept.join("; ")
+            )
+        })
+    }
+
+    /// The places of a pool's waiting jobs in the order, from 1, if each job were to start one task. Counts at most `max` jobs.
+    pub fn places(cluster: &Cluster, pool: PoolKey, now: Timestamp, max: usize) -> BTreeMap<JobKey, u64> {
+        let pools: Vec<ReadyPool> = cluster.planned_pools().filter(|view| view.pool.key == pool).collect();
+        let (mut order, mut ready, mut places) = (Order::default(), ReadyTasks::default(), BTreeMap::new());
+        order.fill(now, cluster, &pools);
+        while places.len() < max
+            && let Some((turn, view)) = order.next().zip(pools.first())
+        {
+            if !places.contains_key(&turn.job) {
+                places.insert(turn.job, places.len() as u64 + 1);
+                if let Some((task, node)) = ready.next(cluster, view, turn.job).zip(view.nodes().next()) {
+                    order.charge(now, view, &task, view.task_work(&task, node));
+                }
+            }
+            order.settle(turn, Verdict::Finished);
+        }
+        places
+    }
+}
+
+impl Reservation {
+    /// Tells the reserving job's owner which machines are kept, and until when.
+    pub fn describe(&self, cluster: &Cluster) -> String {
+        let kept = format!("{} reserved for it", are(cluster, &self.hosts));
+        let after = self.after.and_then(|task| cluster.task(task)).zip(cluster.job(self.job));
+        let after = after.and_then(|(task, own)| name(own, cluster, task.job));
+        match (self.start, after) {
+            (None, Some(after)) => format!("{kept}, behind {after}, which has no time limit"),
+            (Some(start), Some(after)) if self.is_estimate => {
+                format!("{kept} and may be free by {}, when {after} is estimated to end", minute(start))
+            }
+            (Some(start), Some(after)) => format!(
+                "{kept} and will be free by {}, when {after} has to end, unless a job comes before it",
+                minute(start)
+            ),
+            (_, None) => kept,
+        }
+    }
+}
+
+/// "gpu2 is", or "n1, n2 are".
+fn are(cluster: &Cluster, hosts: &[HostKey]) -> String {
+    let names: Vec<&str> =
+        hosts.iter().take(NAMED_MAX).filter_map(|host| Some(cluster.host(*host)?.name.as_str())).collect();
+    match hosts.len() {
+        1 => format!("{} is", names.concat()),
+        2..=NAMED_MAX => format!("{} are", names.join(", ")),
+        all => format!("{} and {} more are", names.join(", "), all.saturating_sub(NAMED_MAX)),
+    }
+}
+
+/// Names a job to the owner of the job `reader`. Accounts do not see each other's jobs.
+fn name(reader: &JobRecord, cluster: &Cluster, job: JobKey) -> Option<String> {
+    let record = cluster.job(job)?;
+    Some(match cluster.owner(job) {
+        _ if record.account != reader.account => "a job of another account".to_owned(),
+        Some(owner) => format!("{owner}'s job `{}`", record.id),
+        None => format!("job `{}`", record.id),
+    })
+}
+
+/// A time rounded up to the minute: `2026-03-01 14:20 UTC`.
+fn minute(at: Timestamp) -> String {
+    let text = Timestamp(at.0.next_multiple_of(60_000)).to_string();
+    format!("{} UTC", text.get(..16).unwrap_or(&text).replace('T', " "))
+}

@@ -1,0 +1,326 @@
+//! The machines during one plan: what is free on each, and which of them fits a task best.
+//!
+//! A *site* is a node of a pool. Sites of several pools share a machine, which has one account for them all.
+
+use super::LocalView;
+use super::order::{ShapeKey, Turn};
+use crate::state::TaskRecord;
+use crate::state::people::HeldResources;
+use crate::state::planning::{PlannedNode, WaitingTask};
+use crate::state::query::ReadyPool;
+use lote_types::model::{FillType, HostKey, NodeKey, Resources};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+
+pub(super) type SiteIndex = usize;
+
+struct Site<'a> {
+    node: PlannedNode<'a>,
+    machine: usize,
+    free_slots: u32,
+}
+
+pub(super) struct Machine<'a> {
+    /// A host on the machine.
+    pub host: HostKey,
+    /// The claims in the state, and those of this plan.
+    pub taken: Resources,
+    /// The claims that this plan has added.
+    pub booked: Vec<(&'a TaskRecord, Resources)>,
+    pub reserved: Option<ReservedRoom>,
+}
+
+/// A machine's part in a reservation.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ReservedRoom {
+    /// The index of the reservation.
+    pub reservation: usize,
+    /// What will be free even after the reserving task has started.
+    pub spare: Resources,
+}
+
+/// How well a site fits a task; the least is the best. The order of the fields is the sort order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The machine is reserved, or has a drain planned.
+    is_restricted: bool,
+    /// The task names another node, or ran on another one before.
+    is_unwished: bool,
+    is_unprepared: bool,
+    /// The task needs no GPU, and the machine has some.
+    wastes_gpu_machine: bool,
+    /// The task would leave free GPUs without a core or memory to use them with.
+    strands_gpus: bool,
+    /// The node's place among those that hold the task's input.
+    distance: usize,
+    /// In a pool of machines: the machine's GPUs, then what is left of its GPUs, cores and memory. Elsewhere: the fill type.
+    fit: [u64; 4],
+    site: SiteIndex,
+}
+
+/// The least memory that is of use to a task with a GPU.
+const MEMORY_FOR_GPU_MIB: u64 = 4_096;
+
+/// The sites that had room for tasks of one shape, slots and kind, best first. An entry is checked again before it is used.
+type Ranking = BinaryHeap<Reverse<Rank>>;
+
+#[derive(Default)]
+pub(super) struct Machines<'a> {
+    sites: Vec<Site<'a>>,
+    by_node: BTreeMap<NodeKey, SiteIndex>,
+    machines: Vec<Machine<'a>>,
+    /// For each pool: its sites, and those of them that had any room when the plan began.
+    pools: Vec<(std::ops::Range<SiteIndex>, Vec<SiteIndex>)>,
+    has_sized_pool: bool,
+    rankings: BTreeMap<(ShapeKey, u16, u16), Ranking>,
+}
+
+impl<'a> Machines<'a> {
+    pub fn new(pools: &[ReadyPool<'a>], local: Option<&LocalView>) -> Machines<'a> {
+        let mut all = Machines::default();
+        let mut by_host = BTreeMap::new();
+        for view in pools {
+            let (first, mut open) = (all.sites.len(), Vec::new());
+            let of_machines = view.pool.spec.follows_machines;
+            for node in view.planned_nodes() {
+                let free_slots = match local.filter(|local| local.pool == view.pool.key) {
+                    Some(local) => (local.free_slots)(node.record.key),
+                    None => Some(u32::from(node.record.slots).saturating_sub(node.held_slots)),
+                };
+                let Some(free_slots) = free_slots else { continue };
+                let machine = *by_host.entry(node.machine).or_insert_with(|| {
+                    all.machines.push(Machine {
+                        host: node.machine,
+                        taken: node.taken,
+                        booked: Vec::new(),
+                        reserved: None,
+                    });
+                    all.machines.len() - 1
+                });
+                if free_slots > 0 && (!of_machines || node.taken.cores < node.has.cores) {
+                    open.push(all.sites.len());
+                }
+                all.by_node.insert(node.record.key, all.sites.len());
+                all.sites.push(Site { node, machine, free_slots });
+            }
+            all.has_sized_pool |= !of_machines;
+            all.pools.push((first..all.sites.len(), open));
+        }
+        all
+    }
+
+    /// Whether a plan can come to any result. In a pool of Azure's sizes even the lack of slots is one.
+    pub fn has_room(&self) -> bool {
+        self.has_sized_pool || self.pools.iter().any(|(_, open)| !open.is_empty())
+    }
+
+    pub fn site_of(&self, node: NodeKey) -> Option<SiteIndex> {
+        self.by_node.get(&node).copied()
+    }
+
+    pub fn node(&self, site: SiteIndex) -> &PlannedNode<'a> {
+        &self.sites[site].node
+    }
+
+    pub fn machine(&self, site: SiteIndex) -> &Machine<'a> {
+        &self.machines[self.sites[site].machine]
+    }
+
+    pub fn machine_mut(&mut self, site: SiteIndex) -> &mut Machine<'a> {
+        &mut self.machines[self.sites[site].machine]
+    }
+
+    pub fn reserved(&self) -> impl Iterator<Item = &Machine<'a>> {
+        self.machines.iter().filter(|machine| machine.reserved.is_some())
+    }
+
+    pub fn free(&self, site: SiteIndex) -> Resources {
+        self.node(site).has.minus(&self.machine(site).taken)
+    }
+
+    /// Whether a task may start on the site only if it ends in time, or stays out of the way.
+    pub fn is_restricted(&self, site: SiteIndex) -> bool {
+        self.machine(site).reserved.is_some() || self.node(site).drains_at.is_some()
+    }
+
+    /// The sites of a pool on which the task could run if nothing else did.
+    pub fn suitable(
+        &self,
+        view: &ReadyPool,
+        pool: usize,
+        task: &WaitingTask,
+    ) -> impl Iterator<Item = SiteIndex> {
+        self.pools[pool].0.clone().filter(move |site| view.suits(task, self.node(*site)))
+    }
+
+    /// Whether only other tasks on the machines keep the task from starting, and not their size or the limits of its owner.
+    pub fn could_start(
+        &self,
+        view: &ReadyPool,
+        pool: usize,
+        task: &WaitingTask,
+        held: &HeldResources,
+    ) -> bool {
+        let is_allowed = |site: &SiteIndex| view.allows_task(task, self.node(*site).record.key, held);
+        self.suitable(view, pool, task).filter(is_allowed).nth(usize::from(task.machines) - 1).is_some()
+    }
+
+    /// Whether the task waits in a pool of Azure's sizes although one of its machines has room.
+    pub fn lacks_only_slots(
+        &self,
+        view: &ReadyPool,
+        pool: usize,
+        task: &WaitingTask,
+        held: &HeldResources,
+    ) -> bool {
+        let has_room =
+            |site: SiteIndex| !self.is_restricted(site) && self.has_resources(view, site, task, held);
+        !view.pool.spec.follows_machines && self.pools[pool].0.clone().any(has_room)
+    }
+
+    fn has_resources(
+        &self,
+        view: &ReadyPool,
+        site: SiteIndex,
+        task: &WaitingTask,
+        held: &HeldResources,
+    ) -> bool {
+        let node = self.node(site);
+        task.claim(node).fit_in(&self.free(site))
+            && view.suits(task, node)
+            && view.allows_task(task, node.record.key, held)
+    }
+
+    /// Ranks a site for a task, without regard to the task's wishes; `None` if the task does not fit there now.
+    fn rank(
+        &self,
+        view: &ReadyPool,
+        site: SiteIndex,
+        task: &WaitingTask,
+        held: &HeldResources,
+    ) -> Option<Rank> {
+        let Site { node, free_slots, .. } = &self.sites[site];
+        let has_slots = u32::from(task.needs.slots(node.record.slots)) <= *free_slots
+            && (node.is_empty || !task.needs.is_alone);
+        if !has_slots || !self.has_resources(view, site, task, held) {
+            return None;
+        }
+        let (claim, spec) = (task.claim(node), &view.pool.spec);
+        let left = self.free(site).minus(&claim);
+        let wastes_gpu_machine = spec.follows_machines && claim.gpus == 0 && node.has.gpus > 0;
+        let for_gpus =
+            Resources { cores: left.gpus, memory_mib: u64::from(left.gpus) * MEMORY_FOR_GPU_MIB, gpus: 0 };
+        Some(Rank {
+            is_restricted: self.is_restricted(site),
+            is_unwished: true,
+            is_unprepared: !task.is_typical && !view.is_prepared(task.record.job, node.record.key),
+            wastes_gpu_machine,
+            strands_gpus: wastes_gpu_machine && !for_gpus.fit_in(&left),
+            distance: usize::MAX,
+            fit: match spec.fill_type {
+                _ if spec.follows_machines => {
+                    [node.has.gpus.into(), left.gpus.into(), left.cores.into(), left.memory_mib]
+                }
+                FillType::Pack => [u64::from(*free_slots), 0, 0, 0],
+                FillType::Spread => [u64::from(u32::MAX - *free_slots), 0, 0, 0],
+            },
+            site,
+        })
+    }
+
+    /// Calls `read` with the ranking for this task. Tasks of one shape share a ranking, so that each costs a look at a few sites.
+    fn with_ranking<T>(
+        &mut self,
+        view: &ReadyPool,
+        turn: Turn,
+        task: &WaitingTask,
+        held: &HeldResources,
+        read: impl FnOnce(&Self, &mut Ranking) -> T,
+    ) -> T {
+        let key = task.is_typical.then_some((turn.shape, task.needs.slots, task.machines));
+        let mut ranking = key.and_then(|key| self.rankings.remove(&key)).unwrap_or_else(|| {
+            self.pools[turn.pool]
+                .1
+                .iter()
+                .filter_map(|site| self.rank(view, *site, task, held))
+                .map(Reverse)
+                .collect()
+        });
+        let result = read(self, &mut ranking);
+        self.rankings.extend(key.map(|key| (key, ranking)));
+        result
+    }
+
+    /// The sites on which the task fits best now, as many as it needs. `near` has the nodes that hold most of its input.
+    pub fn best(
+        &mut self,
+        view: &ReadyPool,
+        turn: Turn,
+        task: &WaitingTask,
+        held: &HeldResources,
+        near: &[NodeKey],
+    ) -> Option<Vec<SiteIndex>> {
+        let needs = usize::from(task.machines);
+        let mut best = self.with_ranking(view, turn, task, held, |machines, ranking| {
+            let mut best = Vec::with_capacity(needs);
+            while best.len() < needs
+                && let Some(Reverse(old)) = ranking.pop()
+            {
+                match machines.rank(view, old.site, task, held) {
+                    Some(rank) if rank <= old => best.push(rank),
+                    worse => ranking.extend(worse.map(Reverse)),
+                }
+            }
+            ranking.extend(best.iter().copied().map(Reverse));
+            best
+        });
+        if let [only] = &mut best[..]
+            && needs == 1
+        {
+            let rank = |node: NodeKey| {
+                self.site_of(node)
+                    .filter(|site| self.pools[turn.pool].0.contains(site))
+                    .and_then(|site| self.rank(view, site, task, held))
+            };
+            let wished = task.record.wish().and_then(rank).map(|rank| Rank { is_unwished: false, ..rank });
+            let near =
+                near.iter().zip(0..).filter_map(|(node, distance)| Some(Rank { distance, ..rank(*node)? }));
+            *only = near.chain(wished).fold(*only, Rank::min);
+        }
+        (best.len() == needs).then(|| best.into_iter().map(|rank| rank.site).collect())
+    }
+
+    /// All sites on which the task fits now, best first.
+    pub fn fitting(
+        &mut self,
+        view: &ReadyPool,
+        turn: Turn,
+        task: &WaitingTask,
+        held: &HeldResources,
+    ) -> Vec<SiteIndex> {
+        self.with_ranking(view, turn, task, held, |machines, ranking| {
+            let mut ranks: Vec<Rank> =
+                ranking.drain().filter_map(|old| machines.rank(view, old.0.site, task, held)).collect();
+            ranks.sort_unstable();
+            ranking.extend(ranks.iter().copied().map(Reverse));
+            ranks.into_iter().map(|rank| rank.site).collect()
+        })
+    }
+
+    /// Adds the task's claim to the site's machine.
+    pub fn book_claim(&mut self, site: SiteIndex, task: &WaitingTask<'a>) {
+        let claim = task.claim(self.node(site));
+        let machine = self.machine_mut(site);
+        machine.taken = machine.taken.plus(&claim);
+        machine.booked.push((task.record, claim));
+    }
+
+    /// Gives the task its claim and its slots on a site. Returns the number of slots.
+    pub fn book(&mut self, site: SiteIndex, task: &WaitingTask<'a>) -> u16 {
+        self.book_claim(site, task);
+        let Site { node, free_slots, .. } = &mut self.sites[site];
+        let slots = task.needs.slots(node.record.slots);
+        *free_slots = free_slots.saturating_sub(slots.into());
+        slots
+    }
+}

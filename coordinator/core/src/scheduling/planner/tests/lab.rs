@@ -1,0 +1,336 @@
+//! A lab for the planner's tests: machines `m0`, `m1`, … in the pool `main`, on which tasks run for a given number of minutes.
+
+use crate::leader::due;
+use crate::scheduling::{Decision, Dispatcher, Forecast};
+use crate::state::command::{FirstTasks, TaskAdd, WholeJob};
+use crate::state::invariants::Watch;
+use crate::state::machines::SLOTS_MAX;
+use crate::state::testing::*;
+use crate::state::{Action, Event};
+use lote_types::model::*;
+use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub const MINUTE_MS: u64 = 60_000;
+
+pub fn size(cores: u32, gpus: u32) -> Resources {
+    Resources { cores, memory_mib: 0, gpus }
+}
+
+/// A job to submit. Times are minutes.
+#[derive(Debug, Clone)]
+pub struct Ask {
+    pub spec: JobSpec,
+    pub demand: Demand,
+    pub tasks: usize,
+    pub machines: u16,
+    pub slots: u16,
+    pub limit: Option<u64>,
+    pub runs: u64,
+}
+
+impl Ask {
+    pub fn of(owner: &str, resources: Resources) -> Ask {
+        let spec = JobSpec {
+            others: Others::from(format!(r#"{{"owner":"{owner}"}}"#).as_str()),
+            ..job_spec("j", "main")
+        };
+        Ask {
+            spec,
+            demand: Demand { resources, ..Demand::default() },
+            tasks: 1,
+            machines: 1,
+            slots: 1,
+            limit: None,
+            runs: 1,
+        }
+    }
+
+    pub fn tasks(self, tasks: usize) -> Ask {
+        Ask { tasks, ..self }
+    }
+
+    pub fn machines(self, machines: u16) -> Ask {
+        Ask { machines, ..self }
+    }
+
+    pub fn limit(self, minutes: u64) -> Ask {
+        Ask { limit: Some(minutes), ..self }
+    }
+
+    pub fn runs(self, runs: u64) -> Ask {
+        Ask { runs, ..self }
+    }
+
+    pub fn pool(self, pool: &str) -> Ask {
+        Ask { spec: JobSpec { pool: pool_id(pool), ..self.spec }, ..self }
+    }
+
+    pub fn priority(self, priority: i16) -> Ask {
+        Ask { spec: JobSpec { priority, ..self.spec }, ..self }
+    }
+
+    pub fn allows_preemption(self) -> Ask {
+        Ask { spec: JobSpec { allow_task_preemption: true, ..self.spec }, ..self }
+    }
+
+    pub fn exclusive(self) -> Ask {
+        Ask { demand: Demand { is_exclusive: true, ..self.demand }, ..self }
+    }
+
+    pub fn preemptible(self) -> Ask {
+        Ask { demand: Demand { is_preemptible: true, ..self.demand }, ..self }
+    }
+
+    pub fn gpu_type(self, name: &str) -> Ask {
+        Ask { demand: Demand { gpu_type: Some(name.to_owned()), ..self.demand }, ..self }
+    }
+
+    fn task(&self, number: usize) -> TaskAdd {
+        let mut task = TaskAdd { slots: self.slots, ..task_add(&number.to_string()) };
+        task.max_wall_clock =
+            self.limit.map_or(Span::UNLIMITED, |minutes| Span::from_secs(minutes as i64 * 60));
+        let gang = MultiInstance {
+            instances: self.machines,
+            coordination_command: "true".to_owned(),
+            common_files: Vec::new(),
+        };
+        task.spec.multi_instance = (self.machines > 1).then(|| Box::new(gang));
+        task
+    }
+
+    /// The command that makes the job with its first task.
+    pub fn action(&self, id: &str) -> Action {
+        let spec =
+            JobSpec { id: job_id(id), request: Some(Box::new(self.demand.clone())), ..self.spec.clone() };
+        Action::JobsMake {
+            jobs: vec![WholeJob { spec, after: Vec::new(), tasks: FirstTasks::Few(vec![self.task(0)]) }],
+        }
+    }
+}
+
+pub struct Lab {
+    pub w: World,
+    dispatchers: Vec<Dispatcher>,
+    runs: BTreeMap<JobKey, u64>,
+    ends: BTreeSet<(Timestamp, NodeKey, AttemptRef)>,
+    /// The minute and the hosts of each start, by job.
+    started: BTreeMap<JobKey, Vec<(u64, Vec<HostKey>)>>,
+    /// The job of each task that was preempted.
+    pub preempted: Vec<String>,
+}
+
+impl Lab {
+    pub fn new(machines: &[Resources]) -> Lab {
+        Lab::on(World::new(), machines)
+    }
+
+    /// A machine of this size, with 8 GiB for each core unless the size has memory.
+    pub fn machine(size: Resources) -> Resources {
+        Resources {
+            memory_mib: if size.memory_mib > 0 { size.memory_mib } else { u64::from(size.cores) * 8_192 },
+            ..size
+        }
+    }
+
+    pub fn on(mut w: World, machines: &[Resources]) -> Lab {
+        for (number, size) in machines.iter().enumerate() {
+            w.host(&format!("m{number}"), 4);
+            w.machine(&format!("m{number}"), Lab::machine(*size));
+        }
+        let (runs, ends, started) = Default::default();
+        let mut lab = Lab { w, dispatchers: Vec::new(), runs, ends, started, preempted: Vec::new() };
+        lab.add_pool(PoolSpec { follows_machines: true, ..pool_spec("main", 0, SLOTS_MAX) });
+        lab
+    }
+
+    /// Adds a pool with a node on each machine.
+    pub fn add_pool(&mut self, spec: PoolSpec) {
+        let id = spec.id.to_string();
+        self.w.ok(Action::PoolAdd { spec: Box::new(spec) });
+        let pool = self.w.pool_key(&id);
+        for host in self.w.cluster.hosts().map(|host| host.key).collect::<Vec<_>>() {
+            let node = self.w.grant(pool, host, true);
+            self.w.ready(node);
+        }
+        self.new_dispatchers();
+    }
+
+    fn new_dispatchers(&mut self) {
+        let dispatcher = |pool: PoolKey| {
+            let mut dispatcher = Dispatcher::new(pool);
+            self.w
+                .cluster
+                .nodes_of(pool, None)
+                .for_each(|node| dispatcher.on_ask(node.key, node.slots.into()));
+            dispatcher
+        };
+        self.dispatchers = self.w.cluster.all_pools().map(|pool| dispatcher(pool.key)).collect();
+    }
+
+    /// Another coordinator leads, with the state from the stored rows.
+    pub fn fail_over(&mut self) {
+        self.check();
+        self.w.cluster = self.w.reload();
+        self.new_dispatchers();
+    }
+
+    pub fn check(&self) {
+        Watch::now_and_then().look(&self.w.cluster).unwrap();
+        assert_eq!(self.w.reload().digest(), self.w.cluster.digest());
+    }
+
+    pub fn rules(&mut self, patch: PoolRulesPatch) {
+        self.w.ok(Action::PoolRulesSet { pool: pool_id("main"), patch: Box::new(patch) });
+    }
+
+    pub fn label(&mut self, host: &str, name: &str, value: &str) {
+        let peer = format!("peer-{host}");
+        let mut capacity = self.w.cluster.host_by_peer(&peer).unwrap().capacity.clone();
+        capacity.labels.push((name.to_owned(), value.to_owned()));
+        self.w.ok(host_joined(&peer, host, 1, capacity));
+    }
+
+    /// Adds a job without making a plan.
+    pub fn add(&mut self, id: &str, ask: Ask) {
+        self.w.ok(ask.action(id));
+        for numbers in (1..ask.tasks).collect::<Vec<_>>().chunks(100) {
+            self.w.ok(Action::TasksAdd {
+                job: job_id(id),
+                tasks: numbers.iter().map(|number| ask.task(*number)).collect(),
+            });
+        }
+        self.runs.insert(self.w.job_record(id).key, ask.runs);
+    }
+
+    pub fn submit(&mut self, id: &str, ask: Ask) {
+        self.add(id, ask);
+        self.dispatch();
+    }
+
+    /// Lets time pass, with a plan at the start and after every minute.
+    pub fn pass(&mut self, minutes: u64) {
+        self.dispatch();
+        for _ in 0..minutes {
+            self.w.pass_ms(MINUTE_MS);
+            while let Some((_, node, attempt)) = self.ends.first().copied().filter(|end| end.0 <= self.w.now)
+            {
+                self.ends.pop_first();
+                self.w.exit(node, attempt, 0);
+            }
+            for (_, action) in due::commands(self.w.now, &self.w.cluster) {
+                self.w.ok(action);
+            }
+            self.dispatch();
+        }
+    }
+
+    fn dispatch(&mut self) {
+        loop {
+            self.act_as_hosts();
+            // All dispatchers plan before any decision is applied, as they may in a coordinator.
+            let plans: Vec<_> = self
+                .dispatchers
+                .iter_mut()
+                .map(|dispatcher| dispatcher.plan(self.w.now, &self.w.cluster))
+                .collect();
+            if plans.iter().all(Vec::is_empty) {
+                return;
+            }
+            for (dispatcher, decisions) in self.dispatchers.iter_mut().zip(plans) {
+                for decision in decisions {
+                    let outcome = self.w.ok(decision.command(&self.w.cluster).unwrap().1);
+                    let accepted = |count: usize| matches!(&outcome, crate::state::Outcome::Assigned(given) if given.len() == count);
+                    match decision {
+                        Decision::Assign { node, tasks } => {
+                            assert!(accepted(tasks.len()), "the state refused some of {tasks:?}");
+                            dispatcher.on_assign_result(node, &tasks);
+                        }
+                        Decision::AssignGang { task, .. } => {
+                            assert!(accepted(1), "the state refused task {task}");
+                            dispatcher.on_gang_result(task);
+                        }
+                        _ => {}
+                    }
+                }
+            }
+        }
+    }
+
+    fn act_as_hosts(&mut self) {
+        while !self.w.events.is_empty() {
+            for event in self.w.take_events() {
+                match event {
+                    Event::Launch { node, attempts } => {
+                        attempts.into_iter().for_each(|attempt| self.launch(node, attempt))
+                    }
+                    Event::Kill { node, attempt, .. } => {
+                        let job =
+                            self.w.cluster.task(attempt.task).and_then(|task| self.w.cluster.job(task.job));
+                        self.preempted.extend(job.map(|job| job.id.to_string()));
+                        self.w.end(node, attempt, killed());
+                    }
+                    Event::NodeFreed { node, .. } => {
+                        self.dispatchers.iter_mut().for_each(|dispatcher| dispatcher.on_node_changed(node))
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    fn launch(&mut self, node: NodeKey, attempt: AttemptRef) {
+        let Some(job) = self.w.cluster.task(attempt.task).map(|task| task.job) else {
+            self.w.ok(Action::Coordinated { node, attempts: vec![attempt] });
+            return;
+        };
+        self.w.report(node, attempt, true, None);
+        self.ends.insert((self.w.now.plus_ms(self.runs[&job] * MINUTE_MS), node, attempt));
+        let others = self.w.cluster.subtasks_of(attempt.task).skip(1).map(|subtask| subtask.node);
+        let hosts = std::iter::once(node).chain(others).map(|node| self.w.node(node).host).collect();
+        self.started.entry(job).or_default().push((self.minute(), hosts));
+    }
+
+    pub fn minute(&self) -> u64 {
+        self.w.now.since_ms(START) / MINUTE_MS
+    }
+
+    fn started(&self, job: &str) -> impl Iterator<Item = &(u64, Vec<HostKey>)> {
+        self.started.get(&self.w.job_record(job).key).into_iter().flatten()
+    }
+
+    /// The minutes at which the job's tasks started.
+    pub fn starts(&self, job: &str) -> Vec<u64> {
+        self.started(job).map(|(minute, _)| *minute).collect()
+    }
+
+    fn names(&self, hosts: impl Iterator<Item = HostKey>) -> Vec<&str> {
+        let mut names: Vec<&str> =
+            hosts.map(|host| self.w.cluster.host(host).unwrap().name.as_str()).collect();
+        names.sort_unstable();
+        names
+    }
+
+    /// The machines on which the job's tasks started, sorted.
+    pub fn hosts(&self, job: &str) -> Vec<&str> {
+        self.names(self.started(job).flat_map(|(_, hosts)| hosts).copied())
+    }
+
+    pub fn forecast(&self) -> Forecast {
+        Forecast::of(&self.w.cluster, self.w.now)
+    }
+
+    pub fn reserved(&self) -> Vec<String> {
+        let told = |reservation: &crate::scheduling::Reservation| {
+            let job = &self.w.cluster.job(reservation.job).unwrap().id;
+            format!("{job} on {}", self.names(reservation.hosts.iter().copied()).join(", "))
+        };
+        self.forecast().reservations().iter().map(told).collect()
+    }
+
+    /// Why the job's first waiting task waits.
+    pub fn why(&self, job: &str) -> String {
+        let job = self.w.job_record(job).key;
+        self.forecast().explain(&self.w.cluster, job, &self.w.cluster.waiting(job).next().unwrap().reason)
+    }
+}

@@ -1,0 +1,73 @@
+//! The planner's promise under seeded random workloads.
+
+use super::lab::*;
+use crate::scheduling::tests::Dice;
+use lote_types::model::{JobKey, Resources, Timestamp};
+use lote_types::spec::PoolRulesPatch;
+
+const SEEDS: u64 = 60;
+
+fn random_job(dice: &mut Dice) -> Ask {
+    let owner = ["anna", "ben", "carl"][dice.below(3) as usize];
+    let resources = Resources {
+        memory_mib: dice.below(4) * 8_192,
+        ..size(1 << dice.below(4), dice.below(6).saturating_sub(3) as u32)
+    };
+    let limit = 1 + dice.below(30);
+    let ask =
+        Ask::of(owner, resources).limit(limit).runs(1 + dice.below(limit)).tasks(1 + dice.below(5) as usize);
+    match dice.below(10) {
+        0 => ask.machines(2 + dice.below(2) as u16),
+        1 => ask.exclusive(),
+        2 => ask.preemptible(),
+        _ => ask,
+    }
+}
+
+/// The first reservation, if its job is overdue: the job, the tasks it has started, and the start that is shown.
+fn promise(lab: &Lab) -> Option<(JobKey, usize, Timestamp)> {
+    let forecast = lab.forecast();
+    let first = forecast.reservations().first().filter(|first| first.is_overdue)?;
+    let job = lab.w.cluster.job(first.job)?.id.to_string();
+    Some((first.job, lab.starts(&job).len(), first.start.expect("every task has a limit")))
+}
+
+#[test]
+fn backfilling_never_delays_the_first_overdue_job_and_all_jobs_end() {
+    let mut kept = 0;
+    for seed in 0..SEEDS {
+        let mut dice = Dice(seed);
+        let mut lab = Lab::new(&[size(8, 0), size(8, 2), size(16, 4)]);
+        lab.rules(PoolRulesPatch { overdue_s: Some(Some(1_200)), ..PoolRulesPatch::default() });
+        let (mut jobs, mut shown) = (Vec::new(), None);
+        while lab.minute() < 200 || lab.w.cluster.open_jobs().any(|job| job.counts.active > 0) {
+            assert!(lab.minute() < 5_000, "seed {seed}: some job never starts");
+            if lab.minute() < 200 && dice.below(4) == 0 {
+                let ask = random_job(&mut dice);
+                // Only two machines have GPUs.
+                let machines = ask.machines.min(if ask.demand.resources.gpus > 0 { 2 } else { 3 });
+                jobs.push(format!("j{}", jobs.len()));
+                lab.add(&jobs[jobs.len() - 1], ask.machines(machines));
+            }
+            if dice.below(200) == 0 {
+                lab.fail_over();
+            }
+            lab.pass(1);
+            let now = promise(&lab);
+            if let Some(((job, starts, before), (same_job, same_starts, start))) = shown.zip(now)
+                && (job, starts) == (same_job, same_starts)
+            {
+                // A preemptible task may run for half a minute before it gives way.
+                assert!(
+                    start <= before.max(lab.w.now.plus_ms(MINUTE_MS / 2)),
+                    "seed {seed}, minute {}: job {job} was delayed",
+                    lab.minute()
+                );
+                kept += 1;
+            }
+            shown = now;
+        }
+        lab.check();
+    }
+    assert!(kept > 1_000, "too few reservations to prove anything: {kept}");
+}

@@ -1,0 +1,92 @@
+//! Drains at a time (`lote host drain --at`). Until then the planner starts only tasks there whose time limits end in time.
+
+use crate::state::cluster::{Cluster, Event, LoadError};
+use crate::state::index::Deadline;
+use crate::state::keys;
+use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
+use crate::state::step::Step;
+use lote_types::model::{HostKey, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// Maximum length of a drain's reason, in characters.
+const REASON_MAX: usize = 200;
+
+/// When and why a host is drained. It stays until the host is resumed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedDrain {
+    pub at: Timestamp,
+    pub reason: String,
+    pub has_begun: bool,
+}
+
+impl Cluster {
+    pub fn planned_drain(&self, host: HostKey) -> Option<&PlannedDrain> {
+        self.hosts.get(&host)?.drain.as_ref()
+    }
+
+    /// Plans a drain, replacing an earlier plan.
+    pub(in crate::state) fn plan_drain(
+        &mut self,
+        step: &mut Step,
+        peer: &str,
+        at: Timestamp,
+        reason: &str,
+    ) -> Reply {
+        if reason.chars().count() > REASON_MAX || reason.contains(char::is_control) {
+            let why = format!("The reason of a drain is one line of at most {REASON_MAX} characters.");
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        }
+        // A host that is drained for later takes tasks until then.
+        let has_begun = at <= step.now;
+        self.maintain_host(step, peer, has_begun)?;
+        let host = self.peers.get(peer).copied().ok_or(RefusalCode::Fenced)?;
+        self.set_drain(
+            step,
+            host,
+            Some(PlannedDrain { at: at.max(step.now), reason: reason.to_owned(), has_begun }),
+        );
+        Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn begin_planned_drain(&mut self, step: &mut Step, host: HostKey) -> Reply {
+        let due = self.planned_drain(host).filter(|drain| !drain.has_begun && drain.at <= step.now);
+        let (drain, peer) =
+            due.cloned().zip(self.host(host).map(|host| host.peer.clone())).ok_or(RefusalCode::Fenced)?;
+        // A host that was removed in the meantime needs no drain.
+        let has_begun = self.maintain_host(step, &peer, true).is_ok();
+        self.set_drain(step, host, has_begun.then_some(PlannedDrain { has_begun, ..drain }));
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn set_drain(&mut self, step: &mut Step, host: HostKey, drain: Option<PlannedDrain>) {
+        match (&drain, self.planned_drain(host)) {
+            (Some(drain), _) => step.put(keys::planned_drain(host), drain),
+            (None, Some(_)) => step.delete(keys::planned_drain(host)),
+            (None, None) => return,
+        }
+        self.enter_drain(host, drain);
+        step.event(Event::HostsChanged);
+        step.dispatch.extend(self.nodes_on_host(host).map(|node| node.pool));
+    }
+
+    pub(in crate::state) fn load_planned_drain(
+        &mut self,
+        host: HostKey,
+        drain: PlannedDrain,
+    ) -> Result<(), LoadError> {
+        if !self.hosts.contains_key(&host) {
+            return Err(LoadError::Inconsistent(format!("host {host} is to be drained and is missing")));
+        }
+        self.enter_drain(host, Some(drain));
+        Ok(())
+    }
+
+    fn enter_drain(&mut self, key: HostKey, drain: Option<PlannedDrain>) {
+        let Some(host) = self.hosts.get_mut(&key) else { return };
+        if let Some(old) = std::mem::replace(&mut host.drain, drain) {
+            self.deadlines.remove(&(old.at, Deadline::Drain(key)));
+        }
+        let pending = host.drain.iter().filter(|drain| !drain.has_begun);
+        self.deadlines.extend(pending.map(|drain| (drain.at, Deadline::Drain(key))));
+    }
+}

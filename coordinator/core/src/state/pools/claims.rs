@@ -1,0 +1,208 @@
+//! Claims: how much of a machine a task holds. A claim is computed from the job's spec, so none is stored.
+//!
+//! A task claims its resources on its own node, and a multi-node task through its subtasks, which live longest there. Jobs
+//! that were made before cluster version 11 keep the rules of the releases to their end.
+
+use super::resources::{Claim, TakenResources};
+use crate::state::cluster::Cluster;
+use crate::state::index::{Job, Needs, Node, TaskIndexEntry};
+use crate::state::keys;
+use crate::state::records::{SubtaskRecord, TaskRecord};
+use crate::state::step::Step;
+use lote_types::model::{
+    HostCapacity, HostKey, JobKey, Machine, NodeKey, PoolKey, Resources, TaskKey, is_gpu_type,
+};
+
+/// The rule for the size of one task's claim, which depends on the machine and the node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClaimSize {
+    least: Resources,
+    /// The task's needs, if each of its slots counts as a core.
+    slots_as_cores: Option<Needs>,
+    is_whole_machine: bool,
+}
+
+impl ClaimSize {
+    /// The claim on a machine that `has` these resources, through a node with `node_slots` slots.
+    pub fn on(&self, has: &Resources, node_slots: u16) -> Resources {
+        if self.is_whole_machine {
+            return self.least.at_least(has);
+        }
+        let slots = self.slots_as_cores.map_or(0, |needs| needs.slots(node_slots));
+        Resources { cores: self.least.cores.max(slots.into()), ..self.least }
+    }
+}
+
+impl Cluster {
+    /// Notes from which job on the rules of cluster version 11 apply.
+    pub(in crate::state) fn begin_new_claims(&mut self, step: &mut Step) {
+        if self.supplies.last_released_job.is_none() {
+            self.supplies.last_released_job = Some(self.meta.last_job);
+            step.put(keys::last_released_job(), &self.meta.last_job);
+        }
+    }
+
+    /// Whether the job was made at cluster version 11 or later.
+    pub(in crate::state) fn has_new_claims(&self, job: &Job) -> bool {
+        self.supplies.last_released_job.is_some_and(|last| job.record.key > last)
+    }
+
+    /// The size of a task's claim in a pool of machines, or in another pool; `None` if the task claims nothing there.
+    pub(in crate::state) fn claim_size(
+        &self,
+        job: &Job,
+        task: TaskKey,
+        needs: Needs,
+        of_machines: bool,
+    ) -> Option<ClaimSize> {
+        let asked = job.request().map(|demand| self.wanted(demand, task));
+        if !of_machines {
+            return asked.map(|least| ClaimSize { least, slots_as_cores: None, is_whole_machine: false });
+        }
+        Some(ClaimSize {
+            least: asked.unwrap_or_default().at_least(&Resources { cores: 1, ..Resources::default() }),
+            slots_as_cores: self.has_new_claims(job).then_some(needs),
+            is_whole_machine: job.request().is_some_and(|demand| demand.is_exclusive),
+        })
+    }
+
+    /// The resources that a task holds, or would hold, on a node.
+    pub(in crate::state) fn claimed_on(
+        &self,
+        job: &Job,
+        task: TaskKey,
+        needs: Needs,
+        node: &Node,
+    ) -> Option<Resources> {
+        let size = self.claim_size(job, task, needs, self.is_of_machines(node.record.pool))?;
+        Some(size.on(&self.supplies.has(node.record.host), node.record.slots))
+    }
+
+    /// The claim of a task that is on a node.
+    pub(in crate::state) fn task_claim(
+        &self,
+        task: TaskKey,
+        job: JobKey,
+        standing: &TaskIndexEntry,
+    ) -> Option<Claim> {
+        let (job, node) = (self.jobs.get(&job)?, self.nodes.get(standing.held?.0)?);
+        let resources = self.claimed_on(job, task, Needs::of(standing.slots), node)?;
+        let has_subtasks = self.gangs.contains_key(&task) && self.has_new_claims(job);
+        let resources = if has_subtasks { Resources::default() } else { resources };
+        Some(Claim { host: node.record.host, resources, limits: job.limits().to_vec() })
+    }
+
+    /// The claim of a subtask. The task itself holds the named limits.
+    pub(in crate::state) fn subtask_claim(&self, subtask: &SubtaskRecord) -> Option<Claim> {
+        let job = self.jobs.get(&subtask.job).filter(|job| subtask.is_open() && self.has_new_claims(job))?;
+        self.member_claim(job, subtask.task, self.nodes.get(subtask.node)?)
+    }
+
+    /// The resources that a multi-node task claims on one of its nodes.
+    pub(in crate::state) fn member_claim(&self, job: &Job, task: TaskKey, node: &Node) -> Option<Claim> {
+        let resources = self.claimed_on(job, task, Needs::of(1), node)?;
+        Some(Claim { host: node.record.host, resources, limits: Vec::new() })
+    }
+
+    /// Takes a task's claim when it comes to a node (`comes` is true), or gives the claim back when it leaves.
+    pub(in crate::state) fn shift_taken(
+        &mut self,
+        task: TaskKey,
+        job: JobKey,
+        standing: Option<TaskIndexEntry>,
+        comes: bool,
+    ) {
+        self.shift_claim(standing.and_then(|standing| self.task_claim(task, job, &standing)), comes);
+    }
+
+    pub(in crate::state) fn shift_claim(&mut self, claim: Option<Claim>, comes: bool) {
+        let Some(claim) = claim else { return };
+        self.supplies.has_released |= !comes;
+        match comes {
+            true => self.supplies.taken.take(&claim),
+            false => self.supplies.taken.give_back(&claim),
+        }
+    }
+
+    /// Wakes every pool whose waiting tasks claim resources, if a claim was given back: machines and limits are shared between pools.
+    pub(in crate::state) fn wake_planned_pools(&mut self, step: &mut Step) {
+        if std::mem::take(&mut self.supplies.has_released) {
+            step.dispatch.extend(self.planned_pools().map(|view| view.pool.key));
+        }
+    }
+
+    /// Records what a host says of its machine. Claims and charges depend on the machine's size, so they are counted again if it changed.
+    pub(in crate::state) fn change_machine(&mut self, host: HostKey, capacity: &HostCapacity) {
+        let has_changed = self.supplies.machines.get(&host) != Machine::of(capacity).as_ref();
+        let nodes =
+            self.nodes_on_host(host).filter(|_| has_changed).filter_map(|node| self.nodes.get(node.key));
+        let (mut tasks, mut subtasks) = (Vec::new(), Vec::new());
+        for node in nodes {
+            let is_new =
+                |task: &&TaskRecord| self.jobs.get(&task.job).is_some_and(|job| self.has_new_claims(job));
+            let held = node.held.iter().filter_map(|task| self.tasks.get(task)).filter(is_new);
+            tasks.extend(held.map(|task| (task.key, task.job, Some(TaskIndexEntry::of(task)))));
+            subtasks.extend(node.subtasks.iter().filter_map(|key| self.subtasks.get(key)).cloned());
+        }
+        let count = |cluster: &mut Cluster, comes: bool| {
+            for &(task, job, standing) in &tasks {
+                cluster.shift_work(task, job, standing, comes);
+                cluster.shift_taken(task, job, standing, comes);
+            }
+            for subtask in &subtasks {
+                cluster.shift_claim(cluster.subtask_claim(subtask), comes);
+            }
+        };
+        count(self, false);
+        self.supplies.enter_host(host, capacity);
+        count(self, true);
+    }
+
+    /// Whether the node's GPUs have the type that the job asks for. Where no machine of the pool knows its type, any GPU does.
+    pub(in crate::state) fn has_gpu_type(&self, job: &Job, node: &Node) -> bool {
+        let Some(wanted) = job.request().and_then(|demand| demand.gpu_type.as_deref()) else { return true };
+        match self.host(node.record.host).and_then(|host| host.capacity.gpu_type()) {
+            Some(name) if self.supplies.typed.contains(&node.record.host) => is_gpu_type(name, wanted),
+            _ => !self.knows_gpu_types(node.record.pool),
+        }
+    }
+
+    /// Whether any machine of the pool knows the type of its GPUs.
+    pub fn knows_gpu_types(&self, pool: PoolKey) -> bool {
+        self.supplies.typed.iter().any(|host| self.nodes_on_host(*host).any(|node| node.pool == pool))
+    }
+
+    /// The claims on a node, each with the task that it belongs to.
+    pub(in crate::state) fn claims_on_node(
+        &self,
+        node: NodeKey,
+    ) -> impl Iterator<Item = (&TaskRecord, Claim)> {
+        self.nodes.get(node).into_iter().flat_map(|node| {
+            let tasks = node.held.iter().filter_map(|task| self.tasks.get(task));
+            let tasks = tasks.filter_map(|task| {
+                Some((task, self.task_claim(task.key, task.job, &TaskIndexEntry::of(task))?))
+            });
+            let subtasks = node.subtasks.iter().filter_map(|key| self.subtasks.get(key));
+            tasks.chain(
+                subtasks.filter_map(|subtask| {
+                    Some((self.tasks.get(subtask.task)?, self.subtask_claim(subtask)?))
+                }),
+            )
+        })
+    }
+
+    /// The claims on a host's machine: each with its task, and the resources that it holds there.
+    pub fn claims_on_machine(&self, host: HostKey) -> impl Iterator<Item = (&TaskRecord, Resources)> {
+        let nodes = self.supplies.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
+        nodes.flat_map(|node| self.claims_on_node(node.key)).map(|(task, claim)| (task, claim.resources))
+    }
+
+    /// Recomputes the resources in use from the records, for comparison with the counters.
+    pub(in crate::state) fn taken_by_records(&self) -> TakenResources {
+        let mut taken = TakenResources::default();
+        for (_, claim) in self.all_nodes().flat_map(|node| self.claims_on_node(node.key)) {
+            taken.take(&claim);
+        }
+        taken
+    }
+}

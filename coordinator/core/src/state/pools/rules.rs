@@ -1,0 +1,114 @@
+//! Applies a pool's rules (`lote pool set`): the default pool, and the time limit and memory that new jobs and tasks get.
+
+use crate::state::cluster::{Cluster, Event};
+use crate::state::command::{Condition, TaskAdd};
+use crate::state::index::Job;
+use crate::state::jobs::auto_pools::is_auto_pool;
+use crate::state::records::PoolRecord;
+use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
+use crate::state::rows::PoolChange;
+use crate::state::step::Step;
+use lote_types::model::{AccountId, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints};
+use lote_types::spec::{JobSpec, PoolRulesPatch};
+use lote_types::words::duration;
+use std::sync::Arc;
+
+/// The pool that the first command on a `lote up` makes. It is the default only while there is no other.
+pub const FIRST_POOL: &str = "machine";
+
+fn invalid(why: String) -> Refusal {
+    Refusal::new(RefusalCode::InvalidPropertyValue).because(why)
+}
+
+fn check_rules(rules: &PoolRules) -> Result<(), Refusal> {
+    let times = [rules.default_time_s, rules.max_time_s, rules.overdue_s];
+    if times.contains(&Some(0)) || rules.memory_per_core_mib == Some(0) {
+        return Err(invalid("A rule of a pool cannot be 0; `none` removes the rule.".to_owned()));
+    }
+    match (rules.default_time_s, rules.max_time_s) {
+        (Some(default), Some(max)) if default > max => Err(invalid(format!(
+            "The default time limit, {}, is above the longest, {}.",
+            duration(u64::from(default) * 1_000),
+            duration(u64::from(max) * 1_000)
+        ))),
+        _ => Ok(()),
+    }
+}
+
+impl Cluster {
+    /// Changes a pool's rules. A pool that becomes the default replaces the one that was.
+    pub(in crate::state) fn set_pool_rules(
+        &mut self,
+        step: &mut Step,
+        id: &PoolId,
+        patch: &PoolRulesPatch,
+    ) -> Reply {
+        let record = &self.pool_to_change(step, id, &Condition::default())?.record;
+        let (key, rules) = (record.key, record.spec.rules.patched(patch));
+        check_rules(&rules)?;
+        let was_default =
+            self.pools(step.account, None).find(|pool| pool.spec.rules.is_default && pool.key != key);
+        if let Some((other, old)) =
+            was_default.filter(|_| rules.is_default).map(|pool| (pool.key, pool.spec.rules))
+        {
+            self.store_rules(step, other, PoolRules { is_default: false, ..old });
+        }
+        self.store_rules(step, key, rules);
+        Ok(Outcome::Done)
+    }
+
+    fn store_rules(&mut self, step: &mut Step, key: PoolKey, rules: PoolRules) {
+        let Some(pool) = self.pools.get_mut(&key) else { return };
+        Arc::make_mut(&mut pool.record.spec).rules = rules;
+        pool.store(step, PoolChange::Spec { has_packages: false });
+        step.event(Event::PoolChanged(key));
+    }
+
+    /// The pool for jobs that name none: the one that an operator chose, or else the oldest that a user made.
+    pub fn default_pool(&self, account: AccountId) -> Option<&PoolRecord> {
+        let pools = self.pools(account, None).filter(|pool| pool.state == PoolState::Active);
+        pools.min_by_key(|pool| {
+            (!pool.spec.rules.is_default, is_auto_pool(&pool.id), pool.id.as_str() == FIRST_POOL)
+        })
+    }
+
+    fn rules_of(&self, job: &Job) -> PoolRules {
+        self.pool_by_id(job.record.account, &job.record.spec.pool)
+            .map(|pool| pool.spec.rules)
+            .unwrap_or_default()
+    }
+
+    /// Refuses a new task whose time limit is above the longest of its pool.
+    pub(in crate::state) fn check_time_limit(&self, job: &Job, asked: Span) -> Result<(), Refusal> {
+        let rules = self.rules_of(job);
+        let limit = rules.time_limit(asked);
+        rules.exceeded_by(limit).map_or(Ok(()), |max_ms| {
+            Err(invalid(format!(
+                "The time limit is {}, and pool `{}` allows at most {}; ask for less, or ask an operator (`lote pool set`).",
+                duration(limit.as_limit_ms().unwrap_or(0)),
+                job.record.spec.pool,
+                duration(max_ms)
+            )))
+        })
+    }
+
+    /// The constraints of a new task, with the defaults of its job and pool.
+    pub(in crate::state) fn new_constraints(&self, job: JobKey, task: &TaskAdd) -> TaskConstraints {
+        let Some(job) = self.jobs.get(&job) else { return TaskConstraints::default() };
+        let max_wall_clock = self.rules_of(job).time_limit(task.max_wall_clock);
+        TaskConstraints { max_wall_clock, ..task.constraints(&job.record.spec.constraints) }
+    }
+
+    /// Gives a new job the pool's memory for each core, unless it asks for memory or for a whole machine. In a pool of Azure's sizes
+    /// only jobs that ask for cores get it.
+    pub(in crate::state) fn give_default_memory(&self, account: AccountId, spec: &mut JobSpec) {
+        let Some(pool) = self.pool_by_id(account, &spec.pool) else { return };
+        let Some(per_core) = pool.spec.rules.memory_per_core_mib else { return };
+        let mut demand = spec.request.clone().unwrap_or_default();
+        let cores = demand.resources.cores.max(pool.spec.follows_machines.into());
+        if cores > 0 && demand.resources.memory_mib == 0 && !demand.is_exclusive {
+            demand.resources.memory_mib = per_core.saturating_mul(cores.into());
+            spec.request = Some(demand);
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! The demand of a job: what each of its tasks needs on each of its machines, and which named limits it counts against.
+
+use super::resources::Resources;
+use crate::spec::is_default;
+use serde::{Deserialize, Serialize};
+
+/// What each task of a job asks for. A task on several machines asks for this on each.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Demand {
+    pub resources: Resources,
+    /// A task that ran out of memory starts again with this many times as much; below 2 it fails.
+    pub memory_growth: u8,
+    /// The task takes one unit of each of these named limits.
+    pub limits: Vec<String>,
+    /// The type that the GPUs must have: see [`is_gpu_type`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gpu_type: Option<String>,
+    /// The task has its machine to itself, or its node in a pool of Azure's sizes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_exclusive: bool,
+    /// The task runs in room that other jobs leave, and is requeued when they need it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_preemptible: bool,
+}
+
+impl Demand {
+    /// Whether the releases up to cluster version 10 can store this demand.
+    pub fn is_released(&self) -> bool {
+        self.gpu_type.is_none() && !self.is_exclusive && !self.is_preemptible
+    }
+}
+
+/// Whether GPUs named `name` are of the type `wanted`: each word of the type is a word of the name, in any case. So `a100` matches
+/// "NVIDIA A100-SXM4-80GB", and `a10` does not.
+pub fn is_gpu_type(name: &str, wanted: &str) -> bool {
+    fn words(text: &str) -> impl Iterator<Item = &str> {
+        text.split(|letter: char| !letter.is_alphanumeric()).filter(|word| !word.is_empty())
+    }
+    words(wanted).all(|word| words(name).any(|known| known.eq_ignore_ascii_case(word)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gpu_type_matches_whole_words_in_any_case() {
+        for (wanted, expected) in
+            [("a100", true), ("A100_80gb", true), ("a10", false), ("h100", false), ("a100-40gb", false)]
+        {
+            assert_eq!(is_gpu_type("NVIDIA A100-SXM4-80GB", wanted), expected, "{wanted}");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The rules that an operator sets for a pool with `lote pool set`.
+
+use super::duration::Span;
+use crate::spec::is_default;
+use serde::{Deserialize, Serialize};
+
+/// A pool's scheduling rules. A pool has none of them until an operator sets them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PoolRules {
+    /// Jobs that name no pool go to this one. At most one pool of an account has this set.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_default: bool,
+    /// The time limit of tasks that name none, in seconds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub default_time_s: Option<u32>,
+    /// The longest time limit that a new task may have, in seconds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_time_s: Option<u32>,
+    /// The memory that a job gets for each core if it asks for no memory.
+    #[serde(rename = "memoryPerCoreMiB", skip_serializing_if = "is_default")]
+    pub memory_per_core_mib: Option<u64>,
+    /// How long a job waits until it is overdue, in seconds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub overdue_s: Option<u32>,
+}
+
+impl PoolRules {
+    /// A job is overdue after a day unless its pool says otherwise.
+    pub const OVERDUE_S: u32 = 86_400;
+
+    pub fn overdue_ms(&self) -> u64 {
+        u64::from(self.overdue_s.unwrap_or(PoolRules::OVERDUE_S)) * 1_000
+    }
+
+    /// The time limit of a new task that asks for `asked`.
+    pub fn time_limit(&self, asked: Span) -> Span {
+        let default = self.default_time_s.or(self.max_time_s).filter(|_| asked.is_unlimited());
+        default.map_or(asked, |seconds| Span::from_secs(seconds.into()))
+    }
+
+    /// The longest time limit in milliseconds, if `limit` is above it.
+    pub fn exceeded_by(&self, limit: Span) -> Option<u64> {
+        let max_ms = u64::from(self.max_time_s?) * 1_000;
+        limit.as_limit_ms().is_none_or(|ms| ms > max_ms).then_some(max_ms)
+    }
+}
