@@ -4,8 +4,8 @@
 //! machines: every replica applies [`misread`] commands, and effects on the leader are dropped or duplicated. Bugs in the log, the
 //! connections and the keeper (task supervisor) are single lines in the simulator's own versions of those components.
 
-use lote_coordinator::state::{Action, Command};
-use lote_shared::model::AttemptOutcome;
+use lote_coordinator::state::{Action, Cluster, Command};
+use lote_shared::model::{AccountId, AttemptOutcome, PoolKey};
 use lote_shared::protocol::host::AttemptEnd;
 
 /// Defines an enum of bugs, each with a description and the name of the scenario that exposes it.
@@ -84,6 +84,19 @@ bugs! { Sabotage:
     CoordinatedTooEarly in "gangs",
     /// The state forgets tasks that were killed to be queued again, say for others of higher priority.
     ForgetPreempted in "priorities",
+    /// The leader gives free room to any task that fits, as if nothing were reserved.
+    TakeWhateverFits in "machines",
+}
+
+/// An assignment of the first waiting task that fits on a node of the pool.
+pub fn whatever_fits(cluster: &Cluster, pool: PoolKey) -> Option<(AccountId, Action)> {
+    let view = cluster.pool_ready(pool)?;
+    let mut firsts =
+        view.jobs_by_age().filter_map(|job| view.waiting_task(view.tasks(job.job).next()?.1.first()?));
+    firsts.find_map(|task| {
+        let node = view.planned_nodes().find(|node| task.claim(node).fit_in(&node.has.minus(&node.taken)))?;
+        Some((view.pool.account, Action::Assign { node: node.record.key, tasks: vec![task.record.key] }))
+    })
 }
 
 /// Returns the command as a state machine with this bug would read it.

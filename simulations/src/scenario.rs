@@ -5,6 +5,7 @@
 use crate::faults::Kind;
 use crate::world::Stream;
 use lote_coordinator::autoscale::Formula;
+use lote_shared::model::{Demand, HostCapacity, Machine, Resources};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -74,6 +75,19 @@ pub struct HostsScenario {
     pub count: u32,
     pub cores: u32,
     pub memory_mib: u64,
+    #[serde(default)]
+    pub gpus: u32,
+    /// So many of the hosts have twice the cores, memory and GPUs.
+    #[serde(default)]
+    pub large: u32,
+}
+
+impl HostsScenario {
+    /// The size of the machine of host `number`, from 0.
+    pub fn machine(&self, number: u32) -> Resources {
+        let size = Resources { cores: self.cores, memory_mib: self.memory_mib, gpus: self.gpus };
+        if number < self.large { size.plus(&size) } else { size }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +99,12 @@ pub struct PoolScenario {
     /// Decides every five minutes how many nodes there are; `nodes` is then the beginning.
     #[serde(default)]
     pub formula: Option<String>,
+    /// Whether it is a pool of machines, with a node on each host. `nodes` must then be the number of hosts.
+    #[serde(default)]
+    pub machines: bool,
+    /// How long a job waits until it is overdue; absent: a day.
+    #[serde(default)]
+    pub overdue_s: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +143,31 @@ pub struct JobScenario {
     /// Size of a file that each task needs; one job at most has one.
     #[serde(default)]
     pub file_mib: u32,
+    /// What each task asks for on each of its machines.
+    #[serde(default)]
+    pub cores: u32,
+    #[serde(default)]
+    pub memory_mib: u64,
+    #[serde(default)]
+    pub gpus: u32,
+    #[serde(default)]
+    pub exclusive: bool,
+    #[serde(default)]
+    pub preemptible: bool,
+}
+
+impl JobScenario {
+    /// `None` if its tasks ask only for slots.
+    pub fn demand(&self) -> Option<Demand> {
+        let resources = Resources { cores: self.cores, memory_mib: self.memory_mib, gpus: self.gpus };
+        let demand = Demand {
+            resources,
+            is_exclusive: self.exclusive,
+            is_preemptible: self.preemptible,
+            ..Demand::default()
+        };
+        (demand != Demand::default()).then_some(demand)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -231,6 +276,15 @@ impl Scenario {
         std::iter::once(&self.job).chain(&self.more_jobs)
     }
 
+    /// What host `number` says of itself. Hosts name their machines only where tasks claim them.
+    pub fn capacity(&self, number: u32) -> HostCapacity {
+        let has = self.hosts.machine(number);
+        let is_claimed = self.pool.machines || self.jobs().any(|job| job.demand().is_some());
+        let labels =
+            is_claimed.then(|| Machine { id: number.to_string(), has }.label()).into_iter().collect();
+        HostCapacity { cores: has.cores, memory_mib: has.memory_mib, disk_mib: 100_000, labels }
+    }
+
     /// Tasks of all jobs.
     pub fn tasks(&self) -> u64 {
         self.jobs().map(|job| u64::from(job.tasks)).sum()
@@ -294,6 +348,12 @@ impl Scenario {
         if let Some(Err(_)) = self.pool.formula.as_deref().map(Formula::parse) {
             return Err(Error::Value { name: "pool.formula", why: "must be a formula" });
         }
+        if self.pool.machines && (self.pool.nodes != self.hosts.count || self.pool.formula.is_some()) {
+            return Err(Error::Value {
+                name: "pool.machines",
+                why: "needs as many nodes as hosts, and no formula",
+            });
+        }
         if self.jobs().filter(|job| job.file_mib > 0).count() > 1 {
             return Err(Error::Value { name: "job.file_mib", why: "must not be of two jobs" });
         }
@@ -307,10 +367,12 @@ impl Scenario {
             if !(1..=self.pool.slots_per_node).contains(&job.slots) {
                 return Err(Error::Value { name: "job.slots", why: "must fit on a node, and not be 0" });
             }
-            if job.instances > 0 && (self.pool.slots_per_node > 1 || job.depends_on > 0) {
+            if job.instances > 0
+                && ((self.pool.slots_per_node > 1 && !self.pool.machines) || job.depends_on > 0)
+            {
                 return Err(Error::Value {
                     name: "job.instances",
-                    why: "needs nodes of one slot and tasks that depend on none",
+                    why: "needs a pool of machines or nodes of one slot, and tasks that depend on none",
                 });
             }
             if job.hanging > 0 && job.wall_clock_ms == 0 {
@@ -357,9 +419,10 @@ fn set(table: &mut toml::Table, path: &str, value: toml::Value) -> Result<(), Er
 }
 
 /// The scenarios of the tree, by name.
-pub const BUILT_IN: [(&str, &str); 20] = [
+pub const BUILT_IN: [(&str, &str); 21] = [
     ("quiet", include_str!("../scenarios/quiet.toml")),
     ("first-light", include_str!("../scenarios/first-light.toml")),
+    ("machines", include_str!("../scenarios/machines.toml")),
     ("storm", include_str!("../scenarios/storm.toml")),
     ("mixed-faults", include_str!("../scenarios/mixed-faults.toml")),
     ("quorum", include_str!("../scenarios/quorum.toml")),

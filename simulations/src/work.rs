@@ -11,7 +11,7 @@ use lote_coordinator::state::people::recent::TurnRules;
 use lote_coordinator::state::{Action, keys, version};
 use lote_shared::model::{
     AccountId, DependencyAction, DependsOn, ExitConditions, ExitOptions, JobConstraints, JobId, Others,
-    PoolId, ResourceFile, ResourceSource, Span, TaskConstraints, TaskId, TaskIdRange, TaskTies,
+    PoolId, PoolRules, ResourceFile, ResourceSource, Span, TaskConstraints, TaskId, TaskIdRange, TaskTies,
 };
 use lote_shared::spec::{AutoScale, JobSpec, MultiInstance, PoolSpec, TaskSpec};
 use std::ops::Range;
@@ -45,6 +45,8 @@ pub fn steps(scenario: &Scenario) -> impl Iterator<Item = Step> + use<> {
         resize_timeout: Span::from_secs(3_600),
         task_slots_per_node: scenario.pool.slots_per_node,
         inter_node_communication: scenario.jobs().any(|job| job.instances > 0),
+        follows_machines: scenario.pool.machines,
+        rules: PoolRules { overdue_s: scenario.pool.overdue_s, ..PoolRules::default() },
         ..PoolSpec::new(pool.clone(), scenario.pool.vm_size.clone())
     };
     let at_once = |account, action| Step { from_ms: 0, account, action };
@@ -79,6 +81,7 @@ fn job_steps(job: JobScenario, number: u32, pool: &PoolId) -> impl Iterator<Item
         },
         uses_task_dependencies: job.depends_on > 0,
         allow_task_preemption: job.gives_way,
+        request: job.demand().map(Box::new),
         others: owned_by(&job.owner),
         ..JobSpec::new(id.clone(), pool.clone())
     };

@@ -55,6 +55,11 @@ fn tasks_on_several_nodes_without_a_bug_are_clean() {
 }
 
 #[test]
+fn people_who_share_machines_without_a_bug_are_clean() {
+    check_clean("machines", 10);
+}
+
+#[test]
 fn a_pool_that_is_scaled_by_a_formula_without_a_bug_is_clean() {
     check_clean("sawtooth", 2);
 }
@@ -118,6 +123,7 @@ found! {
         by "everything_finishes" | "pools_follow_their_formula";
     a_large_file_that_all_pull_from_the_leader: PullFromLeader in 1..=1
         by "everything_finishes" | "hosts_pass_files_on";
+    a_large_job_that_starves: TakeWhateverFits in 1..=10 by "overdue_jobs_start";
     a_task_put_back_and_forgotten: ForgetPreempted in 1..=20
         by "everything_finishes" | "no_acknowledged_write_lost";
 }

@@ -507,9 +507,18 @@ impl Coordinator {
             let work = GroupWork::LookAgain;
             self.tree_timer(world, Group::LOOK_AGAIN_MS, Timer::Group { pool, generation, work });
         }
+        if decisions.is_empty()
+            && world.is_sabotaged(Sabotage::TakeWhateverFits)
+            && let Some((account, action)) =
+                self.led().and_then(|(cluster, _)| crate::sabotage::whatever_fits(cluster, pool))
+        {
+            self.propose(world, account, action, Waiter::Nobody);
+        }
         for decision in decisions {
             match &decision {
-                Decision::Preempt { attempts, .. } => world.counts.put_back += attempts.len() as u64,
+                Decision::Preempt { attempts, .. } | Decision::MakeRoom { attempts, .. } => {
+                    world.counts.put_back += attempts.len() as u64
+                }
                 Decision::Evict { .. } => world.counts.put_back += 1,
                 Decision::Recall { node, attempts } => {
                     world.counts.asked_back += attempts.len() as u64;

@@ -13,7 +13,7 @@ use crate::sabotage::Sabotage;
 use crate::simulation::{Event, Packet};
 use crate::world::{SessionId, Side};
 use litemap::LiteMap;
-use lote_shared::model::{AttemptOutcome, AttemptRef, BootId, HostCapacity, NodeKey, Timestamp};
+use lote_shared::model::{AttemptOutcome, AttemptRef, BootId, NodeKey, Timestamp};
 use lote_shared::protocol::host::{
     Frame, Hello, HostMessage, LeaderMessage, Lease, Part, TaskLaunch, Welcome,
 };
@@ -316,13 +316,7 @@ impl Worker {
             .nodes
             .iter()
             .flat_map(|(key, node)| node.machine.inventory().into_iter().map(move |attempt| (*key, attempt)));
-        let hosts = &bench.world.scenario.hosts;
-        let capacity = HostCapacity {
-            cores: hosts.cores,
-            memory_mib: hosts.memory_mib,
-            disk_mib: 100_000,
-            labels: Vec::new(),
-        };
+        let capacity = bench.world.scenario.capacity(bench.host.number);
         let hello = Hello {
             name: format!("host-{}", bench.host.number),
             boot: BootId(bench.host.boot),

@@ -7,6 +7,7 @@ mod dependencies_run_in_order;
 mod gangs_start_together;
 mod no_acknowledged_write_lost;
 mod one_live_process;
+mod overdue_jobs_start;
 mod people_get_the_same;
 mod reads_are_linearizable;
 mod replicas_identical_at_same_index;
@@ -24,6 +25,7 @@ use dependencies_run_in_order::Dependencies;
 use gangs_start_together::Gangs;
 use no_acknowledged_write_lost::Acknowledged;
 use one_live_process::LiveProcesses;
+use overdue_jobs_start::Promise;
 use people_get_the_same::Shares;
 use reads_are_linearizable::Reads;
 use replicas_identical_at_same_index::Replicas;
@@ -57,6 +59,7 @@ pub struct Oracle {
     dependencies: Dependencies,
     pub gangs: Gangs,
     shares: Shares,
+    promise: Promise,
     /// The entry up to which the state was looked at.
     looked_at: u64,
 }
@@ -197,6 +200,9 @@ impl Oracle {
             return;
         }
         self.looked_at = index;
+        let result = self.promise.look(cluster);
+        self.note(at_ms, "overdue_jobs_start", result);
+        self.note(at_ms, "claims_fit_their_machines", overdue_jobs_start::check_claims(cluster));
         if let Err(violation) = self.watch.look(cluster) {
             self.violated(at_ms, violation.invariant, violation.what);
         }
