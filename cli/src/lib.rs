@@ -305,7 +305,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         Command::Usage(usage) => usage::main(&usage),
         Command::Events(events) => events::main(events),
         Command::Inspect(inspect) => inspect::main(inspect),
-        Command::Sim(_) => sim::main(),
+        Command::Sim(command) => sim::main(command),
         Command::Docs(docs) => docs::main(&docs),
         Command::Completion { shell } => {
             let mut script = Vec::new();

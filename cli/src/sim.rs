@@ -1,15 +1,29 @@
 //! `lote sim`: starts the simulator, a program of its own that lies beside this one. Most who run Lote never need it, and it takes
-//! minutes to compile: a build from source makes it when it is first asked for.
+//! minutes to compile: a build from source makes it when it is first asked for. Replaying a job log needs only the scheduler, so `lote`
+//! does that itself.
+
+mod log;
+mod page;
+mod replay;
+mod summary;
 
 use anyhow::{Context, ensure};
+use lote_terminal::sim::Sim;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 const PROGRAM: &str = "lote-sim";
 
+pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
+    match command {
+        Sim::Replay { what, log, seed: None, .. } => replay::main(Path::new(&what.scenario), &log),
+        _ => become_simulator(),
+    }
+}
+
 /// Becomes the simulator, which reads our arguments itself.
-pub fn main() -> anyhow::Result<ExitCode> {
+fn become_simulator() -> anyhow::Result<ExitCode> {
     let own = std::env::current_exe().context("could not find out where this program lies")?;
     let beside = own.with_file_name(PROGRAM);
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap_or(Path::new("/"));

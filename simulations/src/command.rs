@@ -74,7 +74,12 @@ pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
         Sim::Sweep { what, seeds, first, jobs, output } => {
             sweep(&Invocation::read(what)?, first, seeds, jobs.clamp(1, 64), output)
         }
-        Sim::Replay { what, seed, until, trace } => replay(&Invocation::read(what)?, seed, until, trace),
+        Sim::Replay { what, seed: Some(seed), until, trace, .. } => {
+            replay(&Invocation::read(what)?, seed, until, trace)
+        }
+        Sim::Replay { seed: None, .. } => {
+            anyhow::bail!("a scenario needs --seed; `lote sim replay FILE` replays a job log")
+        }
         Sim::Bugs { seeds } => Ok(bugs(seeds)),
         Sim::Raft(what) => raft::main(&what),
         Sim::List => {

@@ -35,18 +35,25 @@ pub enum Sim {
         #[arg(long, value_enum, default_value_t)]
         output: Output,
     },
-    /// Repeat the run of one seed.
+    /// Run Lote's scheduler on a job log and show waits and utilisation; with --seed, repeat the run of a scenario.
+    ///
+    /// The log is in the Standard Workload Format, or comes from
+    /// `sacct -aXP -S 2026-01-01 -o JobID,User,Submit,Elapsed,Timelimit,AllocTRES`.
+    #[command(mut_arg("scenario", |arg| arg.value_name("FILE").help("A job log; with --seed, a built-in scenario or a TOML file")))]
+    #[command(mut_arg("changes", |arg| arg.requires("seed")), mut_arg("plant", |arg| arg.requires("seed")))]
     Replay {
         #[command(flatten)]
         what: What,
+        #[command(flatten)]
+        log: LogReplay,
         /// Seed of the run; the same seed gives the same run
-        #[arg(long)]
-        seed: u64,
+        #[arg(long, conflicts_with_all = ["machines", "html", "output"])]
+        seed: Option<u64>,
         /// Stop at this virtual time, e.g. `90s`
-        #[arg(long, value_name = "TIME")]
+        #[arg(long, value_name = "TIME", requires = "seed")]
         until: Option<Seconds>,
         /// Print every event
-        #[arg(long)]
+        #[arg(long, requires = "seed")]
         trace: bool,
     },
     /// Show as a table how many seeds it takes to find each planted bug.
@@ -71,6 +78,21 @@ pub struct What {
     /// Plant this bug, to see that it is found
     #[arg(long, value_name = "BUG")]
     pub plant: Option<String>,
+}
+
+/// The options for replaying a job log.
+#[derive(Debug, clap::Args)]
+pub struct LogReplay {
+    /// The machines, by commas, each as [COUNTx]CORES[:MEMORY[:GPUS]], e.g. 8,32,2x64:512G:8 [default: one with the cores that the log
+    /// names]
+    #[arg(long, value_name = "LIST")]
+    pub machines: Option<String>,
+    /// Write a report with charts to this file
+    #[arg(long, value_name = "FILE")]
+    pub html: Option<PathBuf>,
+    /// What is printed: text for people, or JSON for programs
+    #[arg(long, value_enum, default_value_t)]
+    pub output: Output,
 }
 
 fn change(text: &str) -> Result<(String, String), String> {

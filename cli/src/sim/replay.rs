@@ -1,0 +1,117 @@
+//! `lote sim replay FILE`: runs the scheduler on a job log, on machines that the user names.
+
+use super::log::Log;
+use super::page;
+use super::summary::{Ran, Summary};
+use crate::output;
+use anyhow::{Context, ensure};
+use lote_coordinator::scheduling::replay::replay;
+use lote_shared::model::Resources;
+use lote_shared::typed::Memory;
+use lote_terminal::sim::LogReplay;
+use std::io::Read;
+use std::path::Path;
+use std::process::ExitCode;
+
+const FILE_MAX: u64 = 1 << 30;
+const MACHINES_MAX: usize = 10_000;
+
+/// Reads `8,32,2x64:512G:8`. A machine whose memory is not named gets none, and the memory of jobs is then left out.
+fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
+    let mut machines = Vec::new();
+    for part in text.split(',').map(str::trim) {
+        let read = || {
+            let (count, size) = part.split_once('x').unwrap_or(("1", part));
+            let mut amounts = size.split(':');
+            let cores = amounts.next()?.parse().ok().filter(|cores| *cores > 0)?;
+            let memory = amounts
+                .next()
+                .filter(|memory| !memory.is_empty())
+                .map(str::parse::<Memory>)
+                .transpose()
+                .ok()?;
+            let gpus = amounts.next().map_or(Some(0), |gpus| gpus.parse().ok())?;
+            let count = count.parse::<usize>().ok().filter(|count| *count > 0 && amounts.next().is_none())?;
+            Some((count, Resources { cores, memory_mib: memory.map_or(0, Memory::mib), gpus }))
+        };
+        let (count, machine) = read().with_context(|| {
+            format!("--machines: `{part}` is no machine; write it like 32, 4x32 or 2x64:512G:8")
+        })?;
+        ensure!(
+            count <= MACHINES_MAX - machines.len(),
+            "--machines: a replay has at most {MACHINES_MAX} machines"
+        );
+        machines.extend(std::iter::repeat_n(machine, count));
+    }
+    let with_memory = machines.iter().filter(|machine| machine.memory_mib > 0).count();
+    ensure!(
+        with_memory == 0 || with_memory == machines.len(),
+        "--machines: name the memory of all machines, or of none"
+    );
+    Ok(machines)
+}
+
+fn read(path: &Path) -> anyhow::Result<Log> {
+    let mut bytes = Vec::new();
+    let file = std::fs::File::open(path).context("it cannot be opened (a scenario needs --seed)")?;
+    file.take(FILE_MAX + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= FILE_MAX, "it is larger than 1 GiB; replay a part of it");
+    ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "it is compressed; `gunzip` unpacks it");
+    // Headers of old logs have names in Latin-1.
+    let is_utf16 = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
+    Log::read(&if is_utf16 {
+        crate::submit::text::decoded(&bytes)?
+    } else {
+        String::from_utf8_lossy(&bytes).into_owned()
+    })
+}
+
+pub fn main(path: &Path, options: &LogReplay) -> anyhow::Result<ExitCode> {
+    let mut log = read(path).with_context(|| format!("the job log {}", path.display()))?;
+    let machines = match (&options.machines, log.cores) {
+        (Some(text), _) => machines(text)?,
+        (None, Some(cores @ 1..)) => vec![Resources { cores, ..Resources::default() }],
+        (None, _) => anyhow::bail!(
+            "the log does not say how large its cluster was; name the machines, like --machines 4x32:256G:2"
+        ),
+    };
+    if machines.iter().all(|machine| machine.memory_mib == 0)
+        && log.jobs.iter().any(|job| job.resources.memory_mib > 0)
+    {
+        eprintln!("lote: the memory that jobs asked for is left out, because --machines names none");
+        log.jobs.iter_mut().for_each(|job| job.resources.memory_mib = 0);
+    }
+    let results = replay(&machines, &log.jobs)?;
+    let ran: Vec<Ran> = log
+        .jobs
+        .iter()
+        .zip(results)
+        .filter_map(|(logged, replayed)| Some(Ran { logged, replayed: replayed? }))
+        .collect();
+    ensure!(!ran.is_empty(), "none of the log's {} jobs fits these machines", log.jobs.len());
+    let summary = Summary::of(&machines, &ran, log.never_ran, log.jobs.len() - ran.len());
+    if let Some(file) = &options.html {
+        std::fs::write(file, page::of(&summary, &ran))
+            .with_context(|| format!("could not write {}", file.display()))?;
+    }
+    output::say(options.output, &serde_json::to_value(&summary)?, &summary.text())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machines_have_cores_and_may_have_memory_and_gpus() {
+        let large = Resources { cores: 64, memory_mib: 512 << 10, gpus: 8 };
+        assert_eq!(
+            machines("8:1G, 2x64:512G:8").unwrap(),
+            [Resources { cores: 8, memory_mib: 1_024, gpus: 0 }, large, large]
+        );
+        assert_eq!(machines("4::1").unwrap(), [Resources { cores: 4, memory_mib: 0, gpus: 1 }]);
+        for wrong in ["", "0", "0x4", "x", "4:much", "4:1G:2:3", "8,8:1G", "10001x1"] {
+            assert!(machines(wrong).is_err(), "{wrong}");
+        }
+    }
+}

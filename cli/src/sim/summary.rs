@@ -1,0 +1,197 @@
+//! The figures of a replay: waits, slowdown and utilisation, in all, by size of job and by user.
+
+use crate::output::{self, Column, plain};
+use lote_coordinator::scheduling::replay::{LoggedJob, ReplayedJob};
+use lote_shared::model::Resources;
+use lote_shared::words::duration;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// Shorter jobs count as this long in the slowdown, so that they do not dominate its mean. It is the usual bound in the literature.
+const BOUND_MS: u64 = 10_000;
+/// Most users that the text and the page list. The JSON has all.
+pub const USERS_SHOWN: usize = 15;
+
+/// A job of the log, and how it ran in the replay.
+#[derive(Debug, Clone, Copy)]
+pub struct Ran<'a> {
+    pub logged: &'a LoggedJob,
+    pub replayed: ReplayedJob,
+}
+
+impl Ran<'_> {
+    pub fn wait_ms(&self) -> u64 {
+        self.replayed.start_ms.saturating_sub(self.logged.submit_ms)
+    }
+
+    pub fn end_ms(&self) -> u64 {
+        self.replayed.start_ms + self.replayed.run_ms
+    }
+}
+
+/// The figures of some jobs.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Figures {
+    pub name: String,
+    pub jobs: usize,
+    pub core_hours: f64,
+    pub mean_wait_ms: u64,
+    pub longest_wait_ms: u64,
+    /// The mean of (wait + run time) / run time, each at least 1.
+    pub mean_bounded_slowdown: f64,
+}
+
+impl Figures {
+    fn of(name: String, jobs: &[Ran]) -> Figures {
+        let sum = |value: fn(&Ran) -> f64| jobs.iter().map(value).sum::<f64>();
+        let slowdown = |job: &Ran| {
+            ((job.wait_ms() + job.replayed.run_ms) as f64 / job.replayed.run_ms.max(BOUND_MS) as f64).max(1.0)
+        };
+        Figures {
+            name,
+            jobs: jobs.len(),
+            core_hours: sum(|job| f64::from(job.logged.resources.cores) * job.replayed.run_ms as f64)
+                / 3_600_000.0,
+            mean_wait_ms: (sum(|job| job.wait_ms() as f64) / jobs.len() as f64) as u64,
+            longest_wait_ms: jobs.iter().map(Ran::wait_ms).max().unwrap_or(0),
+            mean_bounded_slowdown: sum(slowdown) / jobs.len() as f64,
+        }
+    }
+
+    pub fn row(&self) -> Vec<String> {
+        let (hours, slowdown) =
+            (format!("{:.0}", self.core_hours), format!("{:.1}", self.mean_bounded_slowdown));
+        vec![
+            plain(&self.name),
+            self.jobs.to_string(),
+            hours,
+            duration(self.mean_wait_ms),
+            duration(self.longest_wait_ms),
+            slowdown,
+        ]
+    }
+}
+
+pub const HEADINGS: [&str; 5] = ["JOBS", "CORE HOURS", "MEAN WAIT", "LONGEST WAIT", "SLOWDOWN"];
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Summary {
+    pub machines: usize,
+    pub cores: u64,
+    pub gpus: u64,
+    /// Jobs of the log that are left out: those that never ran, and those that the machines cannot hold.
+    pub never_ran: usize,
+    pub too_large: usize,
+    /// From the first submission to the last end.
+    pub span_ms: u64,
+    pub core_utilisation: f64,
+    pub gpu_utilisation: Option<f64>,
+    pub all: Figures,
+    pub by_size: Vec<Figures>,
+    /// The user with most core hours first.
+    pub by_user: Vec<Figures>,
+}
+
+fn grouped<'a, K: Ord>(
+    jobs: &[Ran<'a>],
+    key: impl Fn(&Ran<'a>) -> K,
+    name: impl Fn(K) -> String,
+) -> Vec<Figures> {
+    let mut groups: BTreeMap<K, Vec<Ran>> = BTreeMap::new();
+    jobs.iter().for_each(|job| groups.entry(key(job)).or_default().push(*job));
+    groups.into_iter().map(|(key, jobs)| Figures::of(name(key), &jobs)).collect()
+}
+
+/// Whether the job has GPUs, and its GPUs or else its cores, rounded up to a power of two.
+fn size_of(job: &Ran) -> (bool, u64) {
+    let Resources { cores, gpus, .. } = job.logged.resources;
+    (gpus > 0, u64::from(if gpus > 0 { gpus } else { cores }).next_power_of_two())
+}
+
+fn size_name((has_gpus, most): (bool, u64)) -> String {
+    let unit = if has_gpus { "GPU" } else { "core" };
+    match most {
+        1 => format!("1 {unit}"),
+        2 => format!("2 {unit}s"),
+        _ => format!("{} to {most} {unit}s", most / 2 + 1),
+    }
+}
+
+impl Summary {
+    /// `jobs` must not be empty.
+    pub fn of(machines: &[Resources], jobs: &[Ran], never_ran: usize, too_large: usize) -> Summary {
+        let span_ms = jobs.iter().map(Ran::end_ms).max().unwrap_or(1);
+        let total = |amount: fn(&Resources) -> u32| {
+            machines.iter().map(|machine| u64::from(amount(machine))).sum::<u64>()
+        };
+        let utilisation = |amount: fn(&Resources) -> u32| {
+            let used: f64 = jobs
+                .iter()
+                .map(|job| f64::from(amount(&job.logged.resources)) * job.replayed.run_ms as f64)
+                .sum();
+            (total(amount) > 0).then(|| used / span_ms as f64 / total(amount) as f64)
+        };
+        let mut by_user = grouped(jobs, |job| job.logged.user.as_str(), str::to_owned);
+        by_user.sort_by(|one, other| other.core_hours.total_cmp(&one.core_hours));
+        Summary {
+            machines: machines.len(),
+            cores: total(|has| has.cores),
+            gpus: total(|has| has.gpus),
+            never_ran,
+            too_large,
+            span_ms,
+            core_utilisation: utilisation(|has| has.cores).unwrap_or(0.0),
+            gpu_utilisation: utilisation(|has| has.gpus),
+            all: Figures::of("all".to_owned(), jobs),
+            by_size: grouped(jobs, size_of, size_name),
+            by_user,
+        }
+    }
+
+    /// The sentences above the tables.
+    pub fn sentences(&self) -> Vec<String> {
+        let gpus =
+            self.gpu_utilisation.map(|part| format!(", and the {} GPUs {:.0} %", self.gpus, part * 100.0));
+        let machines =
+            if self.machines == 1 { "one machine".to_owned() } else { format!("{} machines", self.machines) };
+        let mut sentences = vec![format!(
+            "{} jobs ran on {machines} in {}. The {} cores were {:.0} % busy{}.",
+            self.all.jobs,
+            duration(self.span_ms),
+            self.cores,
+            self.core_utilisation * 100.0,
+            gpus.unwrap_or_default()
+        )];
+        let left_out = [(self.never_ran, "never ran"), (self.too_large, "are too large for these machines")];
+        sentences.extend(
+            left_out
+                .iter()
+                .filter(|(count, _)| *count > 0)
+                .map(|(count, why)| format!("Left out, as they {why}: {count}.")),
+        );
+        sentences
+    }
+
+    /// Says how many users the table leaves out.
+    pub fn more_users(&self) -> Option<String> {
+        let more = self.by_user.len().checked_sub(USERS_SHOWN).filter(|more| *more > 0)?;
+        Some(format!("Further users: {more}; --output json has all."))
+    }
+
+    pub fn text(&self) -> String {
+        let table = |heading: &'static str, rows: Vec<Vec<String>>| {
+            let columns: Vec<Column> =
+                std::iter::once(Column::Name(heading)).chain(HEADINGS.map(Column::Number)).collect();
+            output::table(&columns, &rows).trim_end().to_owned()
+        };
+        let sizes = table("SIZE", self.by_size.iter().chain([&self.all]).map(Figures::row).collect());
+        let users = table("USER", self.by_user.iter().take(USERS_SHOWN).map(Figures::row).collect());
+        [self.sentences().join("\n"), sizes, users]
+            .into_iter()
+            .chain(self.more_users())
+            .collect::<Vec<_>>()
+            .join("\n\n")
+    }
+}
