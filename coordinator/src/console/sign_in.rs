@@ -99,14 +99,11 @@ fn rights_of(caller: &Caller, read_only: bool) -> Result<Rights, Error> {
 
 /// Handles a signed `POST /lote/console`: returns a link that signs a browser in.
 pub(super) async fn make_link(
+    caller: Caller,
     request: HttpRequest,
     batch::SignedJson(wanted): batch::SignedJson<SignInRequest>,
     console: web::Data<Console>,
 ) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &console.api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
     let rights = match rights_of(&caller, wanted.read_only) {
         Ok(rights) => rights,
         Err(error) => return refuse(&error),

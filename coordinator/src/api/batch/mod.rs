@@ -28,7 +28,7 @@ mod routes;
 pub mod schema;
 pub mod views;
 
-pub(crate) use pages::{For, Pages, SignedJson, admit, admit_caller, is_revoked};
+pub(crate) use pages::{For, Pages, SignedJson, is_revoked};
 
 use super::is_secure;
 use super::ops::Metrics;

@@ -1,4 +1,7 @@
 //! Access control for the `/lote` endpoints ("pages"). Their requests are signed like Batch requests, but are not Batch operations.
+//!
+//! A page is registered with its rule, and the middleware enforces the rule before the handler or any of its extractors runs. A handler
+//! that needs to know who calls takes a [`Caller`].
 
 use super::access::{self, AccessProperties};
 use super::errors::{Code, Error};
@@ -13,14 +16,15 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::error::InternalError;
 use actix_web::http::Method;
 use actix_web::middleware::{Next, from_fn};
-use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, Responder, dev, guard, web};
-use bytes::Bytes;
-use futures::future::LocalBoxFuture;
-use lote_shared::model::{AccountId, Timestamp};
+use actix_web::{FromRequest, Handler, HttpMessage, HttpRequest, Responder, dev, guard, web};
+use futures::future::{LocalBoxFuture, Ready, ready};
+use lote_shared::model::Timestamp;
 
 /// Who may call a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum For {
+    /// Every authenticated caller, also a task with the token of its job.
+    Everyone,
     /// Callers with this right on the job named by `{job}` in the path, or on the cluster if the path names no job. Read-only access tokens
     /// may call only the pages that read.
     May(Right),
@@ -46,32 +50,70 @@ impl Pages for web::ServiceConfig {
         Args: FromRequest + 'static,
         F::Output: Responder + 'static,
     {
-        let page = web::resource(path).guard(guard::Method(method)).app_data(who);
-        self.service(page.wrap(from_fn(prepare)).to(handler))
+        let page = web::resource(path).guard(guard::Method(method));
+        self.service(page.wrap(from_fn(move |request, next| guard_page(who, request, next))).to(handler))
     }
 }
 
-/// Middleware for every page: attributes the page's changes to the caller in the audit log. If the job in the path is unknown here, first
-/// catches up with the leader: another coordinator may have just created the job, and the access check needs it.
-async fn prepare(
-    request: ServiceRequest,
-    next: Next<impl MessageBody>,
-) -> actix_web::Result<ServiceResponse<impl MessageBody>> {
-    let api = request.app_data::<web::Data<BatchApi>>().cloned();
-    let known = api.and_then(|api| {
-        let caller = authenticate(request.request(), &api, (api.clock)()).ok()?;
-        Some((api, caller))
-    });
-    // The page itself rejects unauthenticated requests.
-    let Some((api, caller)) = known else { return next.call(request).await };
+/// Middleware for every page: refuses a caller who breaks the page's rule, and attributes the page's changes to the caller in the audit log.
+async fn guard_page(
+    rule: For,
+    mut request: ServiceRequest,
+    next: Next<impl MessageBody + 'static>,
+) -> actix_web::Result<ServiceResponse> {
+    let Some(api) = request.app_data::<web::Data<BatchApi>>().cloned() else {
+        return Ok(request.into_response(ops::refuse(&Code::InternalError.into())));
+    };
+    match admit(request.request(), &api, rule).await {
+        Ok(caller) => {
+            let agent = caller.agent.clone();
+            request.extensions_mut().insert(caller);
+            Ok(audit::on_behalf(agent, next.call(request)).await?.map_into_boxed_body())
+        }
+        Err(error) => {
+            // The body of a GET is a WebSocket, which has no end to wait for.
+            if request.method() != Method::GET {
+                drain(&mut request.take_payload()).await;
+            }
+            let base = base(request.request());
+            let stamp = response::Stamp { base: &base, request: request.request(), now: (api.clock)() };
+            let refusal = stamp.refuse(&error);
+            Ok(request.into_response(refusal))
+        }
+    }
+}
+
+/// Authenticates and authorizes a request. If the job in the path is unknown here, first catches up with the leader: another coordinator
+/// may have just created the job, and the access check needs it.
+async fn admit(request: &HttpRequest, api: &BatchApi, rule: For) -> Result<Caller, Error> {
+    let caller = authenticate(request, api, (api.clock)())?;
     let is_unknown = |id: String| {
         api.engine.read(|cluster| AccessProperties::of_job(cluster, caller.account, &id)).is_none()
     };
-    if job_of(request.request()).is_some_and(is_unknown) {
-        // Without a quorum, the page reports its own error.
-        let _ = api.engine.linearize().await;
+    if job_of(request).is_some_and(is_unknown) {
+        api.engine.linearize().await?;
     }
-    audit::on_behalf(caller.agent, next.call(request)).await
+    judge(request, api, rule, &caller)?;
+    Ok(caller)
+}
+
+/// Extracts the caller whom the middleware has admitted. A route that was not registered as a page has none, so its handler does not run.
+impl FromRequest for Caller {
+    type Error = actix_web::Error;
+    type Future = Ready<Result<Caller, actix_web::Error>>;
+
+    fn from_request(request: &HttpRequest, _: &mut dev::Payload) -> Self::Future {
+        ready(admitted(request).map_err(|error| refusal(&error)))
+    }
+}
+
+fn admitted(request: &HttpRequest) -> Result<Caller, Error> {
+    let missing = || Error::new(Code::InternalError).because("The route has no access rule.");
+    request.extensions().get::<Caller>().cloned().ok_or_else(missing)
+}
+
+fn refusal(error: &Error) -> actix_web::Error {
+    InternalError::from_response("refused", ops::refuse(error)).into()
 }
 
 /// The job id in the path, if any.
@@ -83,6 +125,7 @@ fn judge(request: &HttpRequest, api: &BatchApi, page: For, caller: &Caller) -> R
     let is_read = request.method() == Method::GET;
     let refused = || Err(Code::InsufficientAccountPermissions.into());
     match (&caller.rights, page) {
+        (_, For::Everyone) => return Ok(()),
         (Rights::Job(_), _) => return refused(),
         (Rights::Read, page) if !is_read || !matches!(page, For::May(Right::See | Right::Read)) => {
             return refused();
@@ -100,26 +143,8 @@ fn judge(request: &HttpRequest, api: &BatchApi, page: For, caller: &Caller) -> R
         },
         For::KeyHolders if caller.holds_key => Ok(()),
         For::Operator if who == Who::Operator => Ok(()),
-        For::KeyHolders | For::Operator => refused(),
+        For::Everyone | For::KeyHolders | For::Operator => refused(),
     }
-}
-
-/// Authenticates and authorizes a request for its page. Returns the caller's account, or the error response.
-pub(crate) fn admit(request: &HttpRequest, api: &BatchApi) -> Result<AccountId, Box<HttpResponse>> {
-    admit_caller(request, api).map(|caller| caller.account)
-}
-
-/// Like [`admit`], but returns the caller, for pages whose content depends on the caller's rights.
-pub(crate) fn admit_caller(request: &HttpRequest, api: &BatchApi) -> Result<Caller, Box<HttpResponse>> {
-    let now = (api.clock)();
-    // A page registered without an access rule is restricted to operators.
-    let page = request.app_data::<For>().copied().unwrap_or(For::Operator);
-    let caller = authenticate(request, api, now)
-        .and_then(|caller| judge(request, api, page, &caller).map(|()| caller));
-    caller.map_err(|error| {
-        let base = base(request);
-        Box::new(response::Stamp { base: &base, request, now }.refuse(&error))
-    })
 }
 
 /// Whether the key or token of a request that was admitted at `then` has been revoked since. An expired token counts as revoked only
@@ -128,7 +153,7 @@ pub(crate) fn is_revoked(request: &HttpRequest, api: &BatchApi, then: Timestamp)
     authenticate(request, api, then).is_err()
 }
 
-/// Extracts the JSON body of an authorized request. The body of an unauthorized request is discarded without being parsed.
+/// Extracts the JSON body of an authorized request.
 pub(crate) struct SignedJson<T>(pub T);
 
 impl<T: serde::de::DeserializeOwned + 'static> FromRequest for SignedJson<T> {
@@ -138,25 +163,17 @@ impl<T: serde::de::DeserializeOwned + 'static> FromRequest for SignedJson<T> {
     fn from_request(request: &HttpRequest, payload: &mut dev::Payload) -> Self::Future {
         let (request, mut payload) = (request.clone(), payload.take());
         Box::pin(async move {
-            let bytes = signed_body(&request, &mut payload).await;
-            let read = |bytes: Bytes| {
-                serde_json::from_slice(requests::without_mark(&bytes)).map_err(|error| {
-                    let error = Error::new(Code::InvalidRequestBody).because(error.to_string());
-                    Box::new(ops::refuse(&error))
-                })
-            };
-            let refused = |answer: Box<HttpResponse>| InternalError::from_response("refused", *answer).into();
-            bytes.and_then(read).map(SignedJson).map_err(refused)
+            signed_json(&request, &mut payload).await.map(SignedJson).map_err(|error| refusal(&error))
         })
     }
 }
 
-async fn signed_body(request: &HttpRequest, payload: &mut dev::Payload) -> Result<Bytes, Box<HttpResponse>> {
-    let refuse = |error: Error| Box::new(ops::refuse(&error));
-    let api = request.app_data::<web::Data<BatchApi>>().ok_or_else(|| refuse(Code::InternalError.into()))?;
-    if let Err(refusal) = admit(request, api) {
-        drain(payload).await;
-        return Err(refusal);
-    }
-    read_body(request, payload).await.map_err(refuse)
+async fn signed_json<T: serde::de::DeserializeOwned>(
+    request: &HttpRequest,
+    payload: &mut dev::Payload,
+) -> Result<T, Error> {
+    admitted(request)?;
+    let bytes = read_body(request, payload).await?;
+    serde_json::from_slice(requests::without_mark(&bytes))
+        .map_err(|error| Error::new(Code::InvalidRequestBody).because(error.to_string()))
 }

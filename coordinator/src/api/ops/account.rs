@@ -3,12 +3,12 @@
 
 use super::refuse;
 use crate::api::batch::errors::Error;
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::state::access::AccessChange;
 use crate::state::command::KeyChange;
 use crate::state::{AccountRecord, Action, keys};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_shared::model::AccountId;
@@ -55,29 +55,22 @@ async fn change(api: &BatchApi, account: AccountId, change: KeyChange, good: Val
     }
 }
 
-async fn list(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
-    match batch::admit(&request, &api) {
-        Ok(account) => HttpResponse::Ok().json(shown(&api, account)),
-        Err(refusal) => *refusal,
-    }
+async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
+    HttpResponse::Ok().json(shown(&api, account))
 }
 
 /// Makes a key, which is good beside the one that there is.
-async fn add(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
+async fn add(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let key = new_key();
     let made = json!({ "id": id_of(&key), "key": STANDARD.encode(&key) });
     change(&api, account, KeyChange::Add(key), made).await
 }
 
-async fn remove(request: HttpRequest, id: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
+async fn remove(
+    Caller { account, .. }: Caller,
+    id: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     match keys_of(&api, account).into_iter().find(|key| id_of(key) == *id) {
         Some(key) => change(&api, account, KeyChange::Remove(key), json!({ "removed": *id })).await,
         None => refuse(&Error::property(
@@ -94,10 +87,7 @@ fn new_key() -> Vec<u8> {
     key
 }
 
-async fn accounts(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
-    if let Err(refusal) = batch::admit(&request, &api) {
-        return *refusal;
-    }
+async fn accounts(api: web::Data<BatchApi>) -> HttpResponse {
     let all: Vec<Value> = api.engine.read(|cluster| {
         let shown = |(id, account): (AccountId, &AccountRecord)| {
             let (pools, jobs) = (cluster.pools(id, None).count(), cluster.job_count(id));
@@ -124,14 +114,7 @@ fn check_account_name(name: &str) -> Result<(), Error> {
     }
 }
 
-async fn add_account(
-    request: HttpRequest,
-    name: web::Path<String>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    if let Err(refusal) = batch::admit(&request, &api) {
-        return *refusal;
-    }
+async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
     if let Err(error) = check_account_name(&name) {
         return refuse(&error);
     }
@@ -152,14 +135,7 @@ async fn add_account(
     }
 }
 
-async fn remove_account(
-    request: HttpRequest,
-    name: web::Path<String>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    if let Err(refusal) = batch::admit(&request, &api) {
-        return *refusal;
-    }
+async fn remove_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
     if api.engine.read(|cluster| cluster.account_by_name(&name).is_none()) {
         return refuse(&Error::property("name", &name, "there is no such account"));
     }
@@ -170,32 +146,16 @@ async fn remove_account(
     }
 }
 
-async fn allow(
-    request: HttpRequest,
-    names: web::Path<(String, String)>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    change_users(&request, &names, &api, AccessChange::Allow(names.1.clone())).await
+async fn allow(names: web::Path<(String, String)>, api: web::Data<BatchApi>) -> HttpResponse {
+    change_users(&names, &api, AccessChange::Allow(names.1.clone())).await
 }
 
-async fn disallow(
-    request: HttpRequest,
-    names: web::Path<(String, String)>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    change_users(&request, &names, &api, AccessChange::Disallow(names.1.clone())).await
+async fn disallow(names: web::Path<(String, String)>, api: web::Data<BatchApi>) -> HttpResponse {
+    change_users(&names, &api, AccessChange::Disallow(names.1.clone())).await
 }
 
 /// Changes which users of the machines an account lists.
-async fn change_users(
-    request: &HttpRequest,
-    (name, _): &(String, String),
-    api: &BatchApi,
-    change: AccessChange,
-) -> HttpResponse {
-    if let Err(refusal) = batch::admit(request, api) {
-        return *refusal;
-    }
+async fn change_users((name, _): &(String, String), api: &BatchApi, change: AccessChange) -> HttpResponse {
     let Some(account) = api.engine.read(|cluster| cluster.account_by_name(name).map(|(id, _)| id)) else {
         return refuse(&Error::property("name", name, "there is no such account"));
     };

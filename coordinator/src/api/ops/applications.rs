@@ -11,7 +11,7 @@ use crate::state::access::Rights;
 use crate::state::command::PackageChange;
 use crate::state::{Action, ApplicationRecord, Cluster};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, ApplicationId, PackageVersion};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -89,11 +89,7 @@ fn shown(record: &ApplicationRecord, owner: Option<&str>) -> Value {
     })
 }
 
-async fn list(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
+async fn list(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let account = caller.account;
     let all: Vec<Value> = api.engine.read(|cluster| {
         let shown = |record| shown(record, owner(cluster, account, record));
@@ -103,15 +99,11 @@ async fn list(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
 }
 
 async fn change(
-    request: &HttpRequest,
+    caller: Caller,
     api: &BatchApi,
     id: &str,
     make: impl FnOnce(&Caller, &ApplicationId) -> Result<PackageChange, Error>,
 ) -> HttpResponse {
-    let caller = match batch::admit_caller(request, api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
     let account = caller.account;
     let made = named(id).and_then(|application| {
         api.engine.read(|cluster| {
@@ -139,13 +131,13 @@ async fn change(
 }
 
 async fn activate(
-    request: HttpRequest,
+    caller: Caller,
     path: web::Path<(String, String)>,
     batch::SignedJson(body): batch::SignedJson<Activation>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let (id, text) = path.into_inner();
-    change(&request, &api, &id, |caller, application| {
+    change(caller, &api, &id, |caller, application| {
         let version = version(&text)?;
         let (container, blob) = (container_of(caller), blob_name(application, &version));
         let is_there =
@@ -159,22 +151,18 @@ async fn activate(
     .await
 }
 
-async fn delete(
-    request: HttpRequest,
-    path: web::Path<(String, String)>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
+async fn delete(caller: Caller, path: web::Path<(String, String)>, api: web::Data<BatchApi>) -> HttpResponse {
     let (id, text) = path.into_inner();
-    change(&request, &api, &id, |_, _| Ok(PackageChange::Delete { version: version(&text)? })).await
+    change(caller, &api, &id, |_, _| Ok(PackageChange::Delete { version: version(&text)? })).await
 }
 
 async fn settings(
-    request: HttpRequest,
+    caller: Caller,
     path: web::Path<String>,
     batch::SignedJson(body): batch::SignedJson<Settings>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    change(&request, &api, &path, |_, _| {
+    change(caller, &api, &path, |_, _| {
         Ok(PackageChange::Settings {
             display_name: body.display_name.map(Some),
             allow_updates: body.allow_updates,
@@ -184,6 +172,6 @@ async fn settings(
     .await
 }
 
-async fn remove(request: HttpRequest, path: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
-    change(&request, &api, &path, |_, _| Ok(PackageChange::Remove)).await
+async fn remove(caller: Caller, path: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+    change(caller, &api, &path, |_, _| Ok(PackageChange::Remove)).await
 }

@@ -4,12 +4,12 @@
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::task;
-use crate::api::batch::{self, BatchApi, For, Pages, lookup};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::Right;
 use crate::state::Action;
 use crate::state::command::{SteppedRange, TaskArray};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, JobId};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -63,15 +63,11 @@ async fn propose(api: &BatchApi, account: AccountId, job: &str, array: Array) ->
 }
 
 async fn add(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     job: web::Path<String>,
     batch::SignedJson(body): batch::SignedJson<Array>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     match propose(&api, account, &job, body).await {
         Ok(()) => tasks_left(&api, account, &job).await,
         Err(error) => refuse(&error),
@@ -79,11 +75,12 @@ async fn add(
 }
 
 /// Returns how many tasks of an array are still to be added to the job; they are added automatically.
-async fn left(request: HttpRequest, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
-    match batch::admit(&request, &api) {
-        Ok(account) => tasks_left(&api, account, &job).await,
-        Err(refusal) => *refusal,
-    }
+async fn left(
+    Caller { account, .. }: Caller,
+    job: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    tasks_left(&api, account, &job).await
 }
 
 async fn tasks_left(api: &BatchApi, account: AccountId, job: &str) -> HttpResponse {

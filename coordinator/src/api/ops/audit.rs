@@ -2,13 +2,13 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::{Right, Who};
 use crate::engine::Engine;
 use crate::state::audit::{Agent, KEPT_MAX, Noted};
 use crate::state::{Cluster, ROW_VERSION, keys};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::JobId;
 use lote_shared::protocol::codec;
 use serde::Deserialize;
@@ -30,15 +30,7 @@ struct AuditQuery {
     job: Option<String>,
 }
 
-async fn list(
-    request: HttpRequest,
-    wanted: web::Query<AuditQuery>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
+async fn list(caller: Caller, wanted: web::Query<AuditQuery>, api: web::Data<BatchApi>) -> HttpResponse {
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }

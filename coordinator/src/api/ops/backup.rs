@@ -5,11 +5,11 @@
 //! with a hash, and a chunk's name is derived from its content.
 
 use super::status::StatusSources;
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{For, Pages};
 use crate::data::upkeep::Upkeep;
 use crate::replication::recover::newest_snapshot;
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use bytes::Bytes;
 use lote_shared::chunks::{ChunkId, ChunkStore};
 use std::io::Read;
@@ -48,15 +48,7 @@ fn failed(why: impl std::fmt::Display) -> HttpResponse {
 }
 
 /// Streams a snapshot that contains every write acknowledged before the call.
-async fn snapshot(
-    request: HttpRequest,
-    watch: web::Data<StatusSources>,
-    sources: web::Data<Sources>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    if let Err(refusal) = batch::admit(&request, &api) {
-        return *refusal;
-    }
+async fn snapshot(watch: web::Data<StatusSources>, sources: web::Data<Sources>) -> HttpResponse {
     sources.upkeep.defer().await;
     if let Err(error) = watch.engine.linearize().await {
         return failed(error);
@@ -101,15 +93,7 @@ fn pieces(file: std::fs::File) -> impl futures::Stream<Item = Result<Bytes, std:
 }
 
 /// Returns a chunk in its on-disk format, trailer included.
-async fn chunk(
-    request: HttpRequest,
-    path: web::Path<String>,
-    sources: web::Data<Sources>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    if let Err(refusal) = batch::admit(&request, &api) {
-        return *refusal;
-    }
+async fn chunk(path: web::Path<String>, sources: web::Data<Sources>) -> HttpResponse {
     let Ok(id) = path.parse::<ChunkId>() else {
         return HttpResponse::BadRequest().content_type("text/plain").body("not the name of a chunk\n");
     };

@@ -4,12 +4,12 @@
 //! and a client can resume at any of them. Events are not persisted, so the buffer is empty after a start. A client whose position is older
 //! than the buffer gets `missed: true`.
 
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use crate::state::{Event, TaskEvent, TaskEventKind, TaskKind};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, FailureCategory, FailureInfo, JobId};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -147,15 +147,11 @@ struct EventsQuery {
 }
 
 async fn list(
-    request: HttpRequest,
+    caller: Caller,
     asked: web::Query<EventsQuery>,
     events: web::Data<TaskEvents>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
     let account = caller.account;
     let after = match asked.after.as_deref().map(str::parse::<EventId>).transpose() {
         Ok(after) => after,

@@ -2,12 +2,12 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::state::Cluster;
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
-use lote_shared::model::{JobId, JobKey, TaskKey};
+use actix_web::{HttpResponse, web};
+use lote_shared::model::{AccountId, JobId, JobKey, TaskKey};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -36,22 +36,17 @@ fn groups_of(cluster: &Cluster, job: JobKey) -> Value {
     json!({ "failed": failed, "groups": groups })
 }
 
-fn find(request: &HttpRequest, api: &BatchApi, job: &str) -> Result<JobKey, Box<HttpResponse>> {
-    let account = batch::admit(request, api)?;
+fn find(api: &BatchApi, account: AccountId, job: &str) -> Result<JobKey, Error> {
     let found = JobId::new(job)
         .ok()
         .and_then(|id| api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key)));
-    let missing = || {
-        let error = Error::new(Code::JobNotFound).because(format!("There is no job `{job}`."));
-        Box::new(refuse(&error))
-    };
-    found.ok_or_else(missing)
+    found.ok_or_else(|| Error::new(Code::JobNotFound).because(format!("There is no job `{job}`.")))
 }
 
-async fn groups(request: HttpRequest, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
-    match find(&request, &api, &job) {
+async fn groups(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+    match find(&api, caller.account, &job) {
         Ok(job) => HttpResponse::Ok().json(api.engine.read(|cluster| groups_of(cluster, job))),
-        Err(refusal) => *refusal,
+        Err(error) => refuse(&error),
     }
 }
 
@@ -63,15 +58,15 @@ struct After {
 
 /// The ids of a group's tasks, and where the next page begins.
 async fn tasks(
-    request: HttpRequest,
+    caller: Caller,
     path: web::Path<(String, u32)>,
     after: web::Query<After>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let (job, group) = path.into_inner();
-    let key = match find(&request, &api, &job) {
+    let key = match find(&api, caller.account, &job) {
         Ok(key) => key,
-        Err(refusal) => return *refusal,
+        Err(error) => return refuse(&error),
     };
     let found: Vec<(TaskKey, String)> = api.engine.read(|cluster| {
         let of_group = cluster.failed_alike(key, group, TaskKey(after.after));

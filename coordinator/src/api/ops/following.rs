@@ -2,11 +2,11 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::state::Action;
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, JobEnd, JobId};
 use serde::Deserialize;
 use serde_json::json;
@@ -60,15 +60,11 @@ async fn propose(api: &BatchApi, account: AccountId, job: &str, others: Others) 
 }
 
 async fn follow(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     job: web::Path<String>,
     batch::SignedJson(body): batch::SignedJson<Others>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     match propose(&api, account, &job, body).await {
         Ok(()) => HttpResponse::Ok().json(json!({ "job": *job })),
         Err(error) => refuse(&error),

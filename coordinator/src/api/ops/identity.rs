@@ -7,7 +7,7 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::bearer::{self, Claim, Door};
 use crate::state::Action;
 use crate::state::access::{AccessChange, AccessToken, Rights};
@@ -152,14 +152,10 @@ impl TokenRequest {
 }
 
 async fn issue(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     batch::SignedJson(wanted): batch::SignedJson<TokenRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let lasts_ms = match wanted.lasts_ms() {
         Ok(lasts_ms) => lasts_ms,
         Err(error) => return refuse(&error),
@@ -187,11 +183,7 @@ async fn propose(api: &BatchApi, account: AccountId, change: AccessChange, good:
     }
 }
 
-async fn list(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
+async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let now = (api.clock)();
     let tokens: Vec<Value> = api.engine.read(|cluster| {
         let shown = |token: &AccessToken| {
@@ -216,10 +208,10 @@ async fn list(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
     HttpResponse::Ok().json(json!({ "tokens": tokens }))
 }
 
-async fn revoke(request: HttpRequest, name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
+async fn revoke(
+    Caller { account, .. }: Caller,
+    name: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     propose(&api, account, AccessChange::Revoke(name.clone()), json!({ "revoked": *name })).await
 }

@@ -5,7 +5,7 @@
 
 use super::node_failures;
 use super::status::StatusSources;
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
@@ -18,7 +18,7 @@ use crate::state::{
 };
 use crate::store;
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{
     AccountId, Attempt, JobId, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey,
     TaskResult,
@@ -49,15 +49,10 @@ fn not_found(what: &str, name: &str) -> HttpResponse {
 }
 
 async fn task(
-    request: HttpRequest,
+    caller: Caller,
     path: web::Path<(String, String)>,
     watch: web::Data<StatusSources>,
-    api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
     let (job, task) = path.into_inner();
     let may_read = watch.engine.read(|cluster| caller.may_read(cluster, &job));
     match whole_task(&watch, caller.account, &job, &task).await {
@@ -193,16 +188,7 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> Value {
     })
 }
 
-async fn job(
-    request: HttpRequest,
-    path: web::Path<String>,
-    watch: web::Data<StatusSources>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
+async fn job(caller: Caller, path: web::Path<String>, watch: web::Data<StatusSources>) -> HttpResponse {
     let found = watch.engine.read(|cluster| {
         let job = cluster.job_by_id(caller.account, &JobId::new(&path).ok()?)?;
         let mut body = of_job(cluster, job);
@@ -315,15 +301,10 @@ fn of_past(past: &PastAttempt) -> Value {
 }
 
 async fn pool(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     path: web::Path<String>,
     watch: web::Data<StatusSources>,
-    api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let groups = watch.tree.inspect().await;
     let Some((key, mut body)) = whole_pool(&watch.engine, account, &path).await else {
         return not_found("pool", &path);
@@ -415,15 +396,10 @@ fn of_pool(cluster: &Cluster, pool: &PoolRecord) -> Value {
 }
 
 async fn node(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     path: web::Path<(String, String)>,
     watch: web::Data<StatusSources>,
-    api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let (pool, name) = path.into_inner();
     match watch.engine.read(|cluster| of_node(cluster, account, &pool, &name)) {
         Some(body) => HttpResponse::Ok().json(body),

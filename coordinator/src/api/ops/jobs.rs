@@ -4,12 +4,12 @@
 
 use super::{refuse, turn};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
 use crate::state::{Cluster, JobRecord};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, JobKey, JobState, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -288,11 +288,7 @@ impl Filter {
     }
 }
 
-async fn list(request: HttpRequest, wanted: web::Query<JobsQuery>, api: web::Data<BatchApi>) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
+async fn list(caller: Caller, wanted: web::Query<JobsQuery>, api: web::Data<BatchApi>) -> HttpResponse {
     let filter = match Filter::new(&wanted, &caller) {
         Ok(filter) => filter,
         Err(error) => return refuse(&error),

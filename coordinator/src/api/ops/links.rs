@@ -13,7 +13,7 @@ use crate::auth::rights::{Right, Thing};
 use crate::state::blobs::{AccessPolicy, BlobAction};
 use crate::state::{Action, Condition};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::AccountId;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -40,14 +40,10 @@ struct LinkRequest {
 }
 
 async fn make(
-    request: HttpRequest,
+    caller: Caller,
     api: web::Data<BatchApi>,
     batch::SignedJson(wanted): batch::SignedJson<LinkRequest>,
 ) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
     match link(&api, &caller, &wanted).await {
         Ok(query) => HttpResponse::Ok().json(json!({ "query": query })),
         Err(error) => refuse(&error),
@@ -78,15 +74,7 @@ async fn link(api: &BatchApi, caller: &Caller, wanted: &LinkRequest) -> Result<S
     Ok(sas::sign_link(&sas, blob, POLICY))
 }
 
-async fn remove(
-    request: HttpRequest,
-    container: web::Path<String>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
+async fn remove(caller: Caller, container: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
     let removed = async {
         let mut policies = policies(&api, &caller, &container).await?;
         policies.retain(|policy| policy.id != POLICY);

@@ -2,18 +2,18 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Who;
 use crate::passes::Passes;
 use crate::state::access::{Rights, User};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use serde::Deserialize;
 use serde_json::json;
 
 /// Registers the pages; before anything that takes every path.
 pub fn service(config: &mut web::ServiceConfig, passes: Passes) {
-    config.app_data(web::Data::new(passes)).route("/lote/whoami", web::get().to(whoami)).page(
+    config.app_data(web::Data::new(passes)).page(For::Everyone, Method::GET, "/lote/whoami", whoami).page(
         For::Operator,
         Method::POST,
         "/lote/logins",
@@ -21,11 +21,7 @@ pub fn service(config: &mut web::ServiceConfig, passes: Passes) {
     );
 }
 
-async fn whoami(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
-    let caller = match batch::caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(error) => return refuse(&error),
-    };
+async fn whoami(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let rights = match caller.rights {
         Rights::All => "all",
         Rights::Read => "read",

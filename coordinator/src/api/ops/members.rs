@@ -2,7 +2,7 @@
 //! caller must hold a key of the cluster's first account.
 
 use super::status::{busy_nodes, host_state, of_load};
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{self, For, Pages};
 use crate::clock;
 use crate::data::others::Farewells;
 use crate::engine::{Engine, Unavailable};
@@ -159,32 +159,16 @@ pub(crate) async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse 
     change(admin, action, || shown).await
 }
 
-async fn list_tokens(
-    request: HttpRequest,
-    admin: web::Data<Admin>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    list(&request, &admin, &api, |cluster| json!({ "tokens": tokens(cluster) })).await
+async fn list_tokens(admin: web::Data<Admin>) -> HttpResponse {
+    list(&admin, |cluster| json!({ "tokens": tokens(cluster) })).await
 }
 
-async fn list_members(
-    request: HttpRequest,
-    admin: web::Data<Admin>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    list(&request, &admin, &api, |cluster| json!({ "members": members_of(cluster, &admin.farewells) })).await
+async fn list_members(admin: web::Data<Admin>) -> HttpResponse {
+    list(&admin, |cluster| json!({ "members": members_of(cluster, &admin.farewells) })).await
 }
 
 /// Responds with `look` applied to the state, after a linearizable read.
-async fn list(
-    request: &HttpRequest,
-    admin: &Admin,
-    api: &BatchApi,
-    look: impl FnOnce(&Cluster) -> Value,
-) -> HttpResponse {
-    if let Err(refusal) = batch::admit(request, api) {
-        return *refusal;
-    }
+async fn list(admin: &Admin, look: impl FnOnce(&Cluster) -> Value) -> HttpResponse {
     match admin.engine.linearize().await {
         Ok(()) => HttpResponse::Ok().json(admin.engine.read(look)),
         Err(error) => unavailable(&error),
@@ -214,15 +198,7 @@ pub(crate) fn tokens(cluster: &Cluster) -> Vec<Value> {
     shown.collect()
 }
 
-async fn revoke_token(
-    request: HttpRequest,
-    path: web::Path<String>,
-    admin: web::Data<Admin>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    if let Err(refusal) = batch::admit(&request, &api) {
-        return *refusal;
-    }
+async fn revoke_token(path: web::Path<String>, admin: web::Data<Admin>) -> HttpResponse {
     match path.parse::<TokenId>() {
         Ok(token) => {
             change(&admin, Action::TokenRevoke { token }, || json!({ "revoked": token.to_string() })).await
@@ -287,11 +263,7 @@ async fn remove_member(
     request: HttpRequest,
     path: web::Path<String>,
     admin: web::Data<Admin>,
-    api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    if let Err(refusal) = batch::admit(&request, &api) {
-        return *refusal;
-    }
     let peer = path.into_inner();
     let forced = match request.query_string().split('&').find(|part| !part.starts_with("api-version=")) {
         None | Some("" | "force=false") => false,

@@ -3,12 +3,12 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::state::Action;
 use crate::state::command::NodeChange;
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
-use lote_shared::model::{DeallocationOption, PoolId};
+use actix_web::{HttpResponse, web};
+use lote_shared::model::{AccountId, DeallocationOption, PoolId};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -67,11 +67,7 @@ struct Allowance {
     is_allowed: bool,
 }
 
-async fn propose(request: &HttpRequest, api: &BatchApi, action: Result<Action, Error>) -> HttpResponse {
-    let account = match batch::admit(request, api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
+async fn propose(account: AccountId, api: &BatchApi, action: Result<Action, Error>) -> HttpResponse {
     let action = match action {
         Ok(action) => action,
         Err(error) => return refuse(&error),
@@ -84,7 +80,7 @@ async fn propose(request: &HttpRequest, api: &BatchApi, action: Result<Action, E
 }
 
 async fn change(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     path: web::Path<(String, String)>,
     batch::SignedJson(body): batch::SignedJson<Change>,
     api: web::Data<BatchApi>,
@@ -99,14 +95,14 @@ async fn change(
         Change::Start => NodeChange::Start,
     };
     let pool = PoolId::new(&pool).map_err(|_| Code::PoolNotFound.into());
-    propose(&request, &api, pool.map(|pool| Action::NodeChange { pool, node, change })).await
+    propose(account, &api, pool.map(|pool| Action::NodeChange { pool, node, change })).await
 }
 
 /// Whether users may reimage nodes.
 async fn allow(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     batch::SignedJson(body): batch::SignedJson<Allowance>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    propose(&request, &api, Ok(Action::ReimageAllow { is_allowed: body.is_allowed })).await
+    propose(account, &api, Ok(Action::ReimageAllow { is_allowed: body.is_allowed })).await
 }

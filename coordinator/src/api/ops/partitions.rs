@@ -2,12 +2,12 @@
 //! Batch request.
 
 use super::status::host_state;
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::engine::{Engine, Turn};
 use crate::state::{Cluster, NodeRecord};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{HostKey, PoolKey};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -18,11 +18,7 @@ pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::See), Method::GET, "/lote/partitions", partitions);
 }
 
-async fn partitions(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
+async fn partitions(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let pools =
         api.engine.read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect::<Vec<_>>());
     let mut shown = Vec::new();

@@ -9,13 +9,13 @@ use super::refuse;
 use crate::api::batch::access;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::task;
-use crate::api::batch::{self, BatchApi, For, Pages, lookup};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::{Right, Who};
 use crate::clock;
 use crate::state::command::TaskAdd;
 use crate::state::{Action, ClusterVersion, Outcome};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, JobId, MemberRole, Person, TaskId, UserIdentity};
 use lote_shared::voucher::Voucher;
 use serde::Deserialize;
@@ -39,15 +39,11 @@ struct TasksQuery {
 /// Returns the user id of each given task that runs as its submitting user. The Batch interface shows only user names, and a pool's
 /// user account may have any name.
 async fn whose(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     job: web::Path<String>,
     asked: web::Query<TasksQuery>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let ids = asked.tasks.split(',').take(ASKED_MAX).filter_map(|id| TaskId::new(id).ok());
     let found = api.engine.read(|cluster| {
         let job = lookup::job_key(cluster, account, &job)?;
@@ -179,15 +175,11 @@ async fn propose(
 }
 
 async fn add(
-    request: HttpRequest,
+    caller: Caller,
     job: web::Path<String>,
     batch::SignedJson(vouched): batch::SignedJson<VouchedRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
     let who = api.engine.read(|cluster| caller.who(cluster));
     match propose(&api, (&who, caller.account), &job, &vouched).await {
         Ok(added) => HttpResponse::Ok().json(added),

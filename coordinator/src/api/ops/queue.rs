@@ -4,7 +4,7 @@
 
 use super::inspect;
 use super::refuse;
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
@@ -13,7 +13,7 @@ use crate::state::{
     Cluster, Ending, JobFilter, JobRecord, NOT_YET, ROW_VERSION, TaskPlace, TaskRecord, keys,
 };
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{
     AccountId, Attempt, FailureInfo, JobId, JobKey, JobState, TaskKey, TaskState, Timestamp, Usage,
 };
@@ -50,15 +50,7 @@ struct QueueQuery {
     used: bool,
 }
 
-async fn queue(
-    request: HttpRequest,
-    wanted: web::Query<QueueQuery>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
+async fn queue(caller: Caller, wanted: web::Query<QueueQuery>, api: web::Data<BatchApi>) -> HttpResponse {
     let account = caller.account;
     // The response must include a job that was submitted a moment ago.
     if let Err(error) = api.engine.linearize().await {

@@ -3,11 +3,11 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::state::Action;
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, Demand, JobId, Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -85,11 +85,11 @@ pub(super) async fn propose(api: &BatchApi, account: AccountId, action: Action, 
 }
 
 /// Answers with the body that would make this request for another job, or with `null` if the job asks only for slots.
-async fn asked(request: HttpRequest, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
+async fn asked(
+    Caller { account, .. }: Caller,
+    job: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let found = api.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(&job).ok()?)?;
         Some(job.spec.request.as_deref().map(ResourcesBody::from))
@@ -105,15 +105,11 @@ fn no_job(id: &str) -> Error {
 }
 
 async fn ask(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     job: web::Path<String>,
     batch::SignedJson(asked): batch::SignedJson<ResourcesBody>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let Ok(id) = JobId::new(&job) else {
         return refuse(&no_job(&job));
     };
@@ -121,10 +117,7 @@ async fn ask(
     propose(&api, account, action, json!({ "job": *job })).await
 }
 
-async fn list(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
-    if let Err(refusal) = batch::admit(&request, &api) {
-        return *refusal;
-    }
+async fn list(api: web::Data<BatchApi>) -> HttpResponse {
     let limits = api.engine.read(|cluster| {
         let each: BTreeMap<&str, u32> = cluster.shares().collect();
         let of_all = cluster.limits().map(|(name, most, taken)| {
@@ -146,15 +139,11 @@ async fn list(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
 }
 
 async fn set(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     name: web::Path<String>,
     batch::SignedJson(Most { most, each }): batch::SignedJson<Most>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let good = json!({ "name": *name, "most": most });
     let set_most = most.map(|most| Action::LimitSet { name: name.clone(), most: Some(most) });
     let Some(each) = each else {
@@ -177,11 +166,11 @@ async fn set(
     propose(&api, account, Action::LimitEach { name: name.clone(), each }, good).await
 }
 
-async fn remove(request: HttpRequest, name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
+async fn remove(
+    Caller { account, .. }: Caller,
+    name: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let is_of_machines = api.engine.read(|cluster| {
         cluster.limits().all(|(known, ..)| known != *name)
             && cluster.shares().any(|(known, _)| known == *name)

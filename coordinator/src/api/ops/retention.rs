@@ -1,11 +1,11 @@
 //! `/lote/retention`: how long the jobs of an account are kept after their end. Signed like a Batch request.
 
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::pools::old_jobs::outdated;
 use crate::state::Action;
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -37,14 +37,10 @@ struct RetentionBody {
 }
 
 async fn look(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     asked: web::Query<RetentionQuery>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let is_own = |(of, _): &(_, u64)| *of == account;
     let now = api.engine.read(|cluster| cluster.retentions().find(is_own)).map(|(_, keep_ms)| keep_ms);
     let mut answer = json!({ "keepMs": now });
@@ -58,14 +54,10 @@ async fn look(
 }
 
 async fn set(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     batch::SignedJson(RetentionBody { keep_ms }): batch::SignedJson<RetentionBody>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let action = Action::RetentionSet { keep_ms };
     super::resources::propose(&api, account, action, json!({ "keepMs": keep_ms })).await
 }

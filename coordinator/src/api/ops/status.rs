@@ -2,8 +2,8 @@
 //! because the answer names pools and jobs.
 
 use super::{health, jobs, upgrade};
-use crate::api::batch::{self, BatchApi, For, Pages};
-use crate::auth::rights::Right;
+use crate::api::batch::{Caller, For, Pages};
+use crate::auth::rights::{Right, Who};
 use crate::conditions::Own;
 use crate::engine::Engine;
 use crate::leader::HostSessionStatus;
@@ -13,7 +13,7 @@ use crate::replication::{MemberId, MemberStatus, Replica};
 use crate::state::{Cluster, HostRecord, HostState, MemberRecord, version};
 use crate::versions::{CoordinatorBuild, Versions};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, CONTAINERS_LABEL, HostKey, MachineLoad, USER_LABEL, USERS_LABEL};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -47,18 +47,9 @@ pub fn service(config: &mut web::ServiceConfig, watch: StatusSources) {
     config.app_data(web::Data::new(watch)).page(For::May(Right::See), Method::GET, "/lote/status", status);
 }
 
-async fn status(
-    request: HttpRequest,
-    watch: web::Data<StatusSources>,
-    api: web::Data<BatchApi>,
-) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
-    let holds_key = batch::caller(&request, &api).is_ok_and(|caller| caller.holds_key);
-    let is_operator = holds_key && watch.engine.read(|cluster| cluster.operator()) == Some(account);
-    HttpResponse::Ok().json(facts(&watch, account, is_operator).await)
+async fn status(caller: Caller, watch: web::Data<StatusSources>) -> HttpResponse {
+    let is_operator = watch.engine.read(|cluster| caller.who(cluster)) == Who::Operator;
+    HttpResponse::Ok().json(facts(&watch, caller.account, is_operator).await)
 }
 
 /// Builds the JSON body of the status page.

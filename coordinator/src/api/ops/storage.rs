@@ -2,7 +2,7 @@
 //! one of them begin such a pass, and `/copies`, which sets on how many of them the account's content is to lie. Signed like a Batch request.
 
 use super::members::{Admin, change_of};
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{self, Caller, For, Pages};
 use crate::data::copies::{self, CopiesStatus};
 use crate::data::others::{Roll, keepers};
 use crate::data::upkeep::Upkeep;
@@ -12,7 +12,7 @@ use crate::state::Action;
 use crate::state::blobs::{BlobAction, Blobs};
 use crate::versions::Versions;
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use futures::future::join_all;
 use lote_shared::model::{AccountId, Timestamp};
 use lote_shared::network::{Network, PeerId};
@@ -59,16 +59,11 @@ struct Copies {
 
 /// Sets on how many coordinators the content of the caller's account is to lie.
 async fn copies(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     stores: web::Data<Stores>,
     admin: web::Data<Admin>,
-    api: web::Data<BatchApi>,
     batch::SignedJson(wanted): batch::SignedJson<Copies>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let copies = wanted.copies;
     let action = Action::Blob(Box::new(BlobAction::Copies { copies }));
     let answer = change_of(&admin, account, action, || json!({ "copies": copies })).await;
@@ -79,31 +74,24 @@ async fn copies(
     answer
 }
 
-async fn status(request: HttpRequest, stores: web::Data<Stores>, api: web::Data<BatchApi>) -> HttpResponse {
-    match batch::admit(&request, &api) {
-        Ok(account) => HttpResponse::Ok().json(shown(&stores, account).await),
-        Err(refusal) => *refusal,
-    }
+async fn status(Caller { account, .. }: Caller, stores: web::Data<Stores>) -> HttpResponse {
+    HttpResponse::Ok().json(shown(&stores, account).await)
 }
 
-async fn verify(request: HttpRequest, stores: web::Data<Stores>, api: web::Data<BatchApi>) -> HttpResponse {
-    begin(&request, &stores, &api, Work::Verify).await
+async fn verify(Caller { account, .. }: Caller, stores: web::Data<Stores>) -> HttpResponse {
+    begin(account, &stores, Work::Verify).await
 }
 
-async fn repair(request: HttpRequest, stores: web::Data<Stores>, api: web::Data<BatchApi>) -> HttpResponse {
-    begin(&request, &stores, &api, Work::Repair).await
+async fn repair(Caller { account, .. }: Caller, stores: web::Data<Stores>) -> HttpResponse {
+    begin(account, &stores, Work::Repair).await
 }
 
-async fn free(request: HttpRequest, stores: web::Data<Stores>, api: web::Data<BatchApi>) -> HttpResponse {
-    begin(&request, &stores, &api, Work::Free).await
+async fn free(Caller { account, .. }: Caller, stores: web::Data<Stores>) -> HttpResponse {
+    begin(account, &stores, Work::Free).await
 }
 
 /// Answers with the state of things from before it began, and on which coordinators it did.
-async fn begin(request: &HttpRequest, stores: &Stores, api: &BatchApi, work: Work) -> HttpResponse {
-    let account = match batch::admit(request, api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
+async fn begin(account: AccountId, stores: &Stores, work: Work) -> HttpResponse {
     let mut before = shown(stores, account).await;
     let begun = begin_everywhere(stores, work).await;
     for one in before["coordinators"].as_array_mut().into_iter().flatten() {

@@ -13,7 +13,7 @@ use crate::auth::rights::{Right, Who};
 use crate::state::command::{FirstTasks, WholeJob};
 use crate::state::{Action, ClusterVersion};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, Person};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -116,14 +116,10 @@ pub(crate) async fn make_all(api: &BatchApi, caller: &Caller, body: Value) -> Re
 }
 
 async fn make(
-    request: HttpRequest,
+    caller: Caller,
     batch::SignedJson(body): batch::SignedJson<Request>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let caller = match batch::admit_caller(&request, &api) {
-        Ok(caller) => caller,
-        Err(refusal) => return *refusal,
-    };
     let who = api.engine.read(|cluster| caller.who(cluster));
     match propose(&api, (&who, caller.account), body).await {
         Ok(()) => HttpResponse::Ok().json(json!({})),

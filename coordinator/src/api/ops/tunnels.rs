@@ -9,7 +9,7 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, For, Pages, lookup};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
 use crate::state::{Cluster, TaskPlace};
@@ -62,6 +62,7 @@ struct TerminalQuery {
 }
 
 async fn terminal(
+    Caller { account, .. }: Caller,
     request: HttpRequest,
     path: web::Path<(String, String)>,
     asked: web::Query<TerminalQuery>,
@@ -73,10 +74,11 @@ async fn terminal(
     let side = |side: u16| side.clamp(1, Terminal::SIDE_MAX);
     let to = To::Terminal { size: TerminalSize { rows: side(rows), columns: side(columns) }, after };
     let (job, task) = path.into_inner();
-    answer(&request, payload, (&api, &hosts), (&job, &task), to).await
+    answer(account, &request, payload, (&api, &hosts), (&job, &task), to).await
 }
 
 async fn port(
+    Caller { account, .. }: Caller,
     request: HttpRequest,
     path: web::Path<(String, String, u16)>,
     payload: web::Payload,
@@ -84,20 +86,17 @@ async fn port(
     hosts: web::Data<HostFiles>,
 ) -> HttpResponse {
     let (job, task, port) = path.into_inner();
-    answer(&request, payload, (&api, &hosts), (&job, &task), To::Port(port)).await
+    answer(account, &request, payload, (&api, &hosts), (&job, &task), To::Port(port)).await
 }
 
 async fn answer(
+    account: AccountId,
     request: &HttpRequest,
     payload: web::Payload,
     (api, hosts): (&web::Data<BatchApi>, &HostFiles),
     task: (&str, &str),
     to: To,
 ) -> HttpResponse {
-    let account = match batch::admit(request, api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     match open(request, payload, (api, hosts), (account, task), to).await {
         Ok(response) => response,
         Err(error) => refuse(&error),

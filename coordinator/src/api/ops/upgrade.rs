@@ -1,13 +1,13 @@
 //! `/lote/upgrade/hold` and `/lote/upgrade/release`, and the JSON view of the cluster version. Signed like a Batch request.
 
 use super::members::{Admin, change};
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{For, Pages};
 use crate::engine::Engine;
 use crate::state::version::{SupportedVersions, UpgradePlan};
 use crate::state::{Action, Cluster};
 use crate::versions::Versions;
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
 
 /// Registers the pages. They use the [`Admin`] that the member pages register.
@@ -16,18 +16,15 @@ pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::Operator, Method::POST, "/lote/upgrade/release", release);
 }
 
-async fn hold(request: HttpRequest, admin: web::Data<Admin>, api: web::Data<BatchApi>) -> HttpResponse {
-    order(&request, &admin, &api, Action::VersionHold).await
+async fn hold(admin: web::Data<Admin>) -> HttpResponse {
+    order(&admin, Action::VersionHold).await
 }
 
-async fn release(request: HttpRequest, admin: web::Data<Admin>, api: web::Data<BatchApi>) -> HttpResponse {
-    order(&request, &admin, &api, Action::VersionRelease).await
+async fn release(admin: web::Data<Admin>) -> HttpResponse {
+    order(&admin, Action::VersionRelease).await
 }
 
-async fn order(request: &HttpRequest, admin: &Admin, api: &BatchApi, action: Action) -> HttpResponse {
-    if let Err(refusal) = batch::admit(request, api) {
-        return *refusal;
-    }
+async fn order(admin: &Admin, action: Action) -> HttpResponse {
     change(admin, action, || admin.engine.read(facts)).await
 }
 

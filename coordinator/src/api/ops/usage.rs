@@ -3,7 +3,7 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, For, Pages};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
@@ -12,7 +12,7 @@ use crate::state::people::recent::TurnRules;
 use crate::state::people::turns::PersonUsage;
 use crate::state::{Action, keys};
 use actix_web::http::Method;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, JobKey, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -163,14 +163,10 @@ impl UsageQuery {
 }
 
 async fn usage(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     asked: web::Query<UsageQuery>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let (by, since) = match asked.read(Day::of((api.clock)())) {
         Ok(asked) => asked,
         Err(error) => return refuse(&error),
@@ -242,11 +238,7 @@ fn of_person(recently: &PersonUsage) -> Value {
     })
 }
 
-async fn turns(request: HttpRequest, api: web::Data<BatchApi>) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
+async fn turns(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let (rules, people) =
         api.engine.read(|cluster| (cluster.turn_rules(), cluster.people(account, clock::wall())));
     HttpResponse::Ok().json(json!({
@@ -264,14 +256,10 @@ struct Rules {
 }
 
 async fn change_turns(
-    request: HttpRequest,
+    Caller { account, .. }: Caller,
     batch::SignedJson(asked): batch::SignedJson<Rules>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let account = match batch::admit(&request, &api) {
-        Ok(account) => account,
-        Err(refusal) => return *refusal,
-    };
     let old = api.engine.read(|cluster| cluster.turn_rules());
     let rules = TurnRules {
         half_life_hours: asked.half_life_hours.unwrap_or(old.half_life_hours),
