@@ -216,6 +216,7 @@ fn write_settings(
         batch: client.batch_endpoint.clone(),
         blob: blob_of(&client.blob_endpoint, &client.account, name),
         ca_file,
+        others: client.others(),
     };
     let pairs = announce::settings(folder, &account, &endpoints)?;
     let file = folder.join(ENV_FILE);

@@ -1,9 +1,11 @@
 //! Tells clients where a cluster is: waits until its interfaces answer, then writes `lote.env`.
 
 use crate::folder::{Account, Folder};
+use crate::pass::is_loopback;
 use anyhow::{Context, bail};
 use lote_coordinator::auth::bearer::Claim;
 use lote_coordinator::join::pin;
+use lote_shared::pass::Interfaces;
 use lote_shared::trust;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,6 +13,9 @@ use std::time::Duration;
 
 /// How long a cluster of one takes to answer at most; coordinators of several say so often that they wait.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The variable of `lote.env` that lists the other coordinators, each as `BATCH_URL,BLOB_URL`, with spaces between them.
+pub const OTHERS: &str = "LOTE_OTHER_COORDINATORS";
 
 /// Where the interfaces are.
 #[derive(Debug, Clone)]
@@ -20,6 +25,37 @@ pub struct Endpoints {
     pub blob: String,
     /// The certificate of the authority they are served under; `None` = plain HTTP.
     pub ca_file: Option<PathBuf>,
+    /// The other coordinators of the cluster.
+    pub others: Vec<Interfaces>,
+}
+
+pub fn setting(env: &BTreeMap<String, String>, name: &str) -> anyhow::Result<String> {
+    env.get(name).cloned().with_context(|| format!("{name} is missing in lote.env"))
+}
+
+/// The coordinators that a `lote.env` names, its own first. Their Blob endpoints include the account.
+pub fn coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<Interfaces>> {
+    let (batch, blob) = (setting(env, "AZURE_BATCH_ENDPOINT")?, setting(env, "AZURE_STORAGE_BLOB_ENDPOINT")?);
+    let (account, mut all) = (setting(env, "AZURE_BATCH_ACCOUNT")?, vec![Interfaces { batch, blob }]);
+    for pair in env.get(OTHERS).into_iter().flat_map(|others| others.split_whitespace()) {
+        let urls = pair.split_once(',');
+        let (batch, blob) = urls.with_context(|| format!("{OTHERS} has `{pair}`, not BATCH_URL,BLOB_URL"))?;
+        if all.iter().all(|known| known.batch != batch) {
+            all.push(of_account(&Interfaces { batch: batch.to_owned(), blob: blob.to_owned() }, &account));
+        }
+    }
+    Ok(all)
+}
+
+/// Adds the account to the Blob endpoint.
+pub fn of_account(there: &Interfaces, account: &str) -> Interfaces {
+    Interfaces { batch: there.batch.clone(), blob: format!("{}/{account}", there.blob) }
+}
+
+/// Whether a client of the endpoint `own` can use `other` as well. It must not fall back from HTTPS to HTTP, and a loopback address of
+/// another machine would lead it to the wrong place.
+fn is_alternative(own: &str, other: &str) -> bool {
+    own.starts_with("https:") == other.starts_with("https:") && (is_loopback(own) || !is_loopback(other))
 }
 
 /// A client for these servers alone: over HTTPS they are known by the authority in `ca_file`.
@@ -88,6 +124,11 @@ pub fn settings(
         // For `lote` itself, from wherever it is called.
         ("LOTE_DATA_DIR", folder.display().to_string()),
     ];
+    let others = endpoints.others.iter().filter(|other| is_alternative(&endpoints.batch, &other.batch));
+    let others: Vec<String> = others.map(|other| format!("{},{}", other.batch, other.blob)).collect();
+    if !others.is_empty() {
+        pairs.push((OTHERS, others.join(" ")));
+    }
     if let Some(path) = &endpoints.ca_file {
         pairs.push(("LOTE_CA_FILE", path.display().to_string()));
         let authority =
@@ -131,4 +172,21 @@ async fn obstacle(http: &reqwest::Client, url: &str) -> Option<String> {
             anyhow::Error::from(error)
         ),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_get_only_the_coordinators_that_they_can_use() {
+        for (own, other, expected) in [
+            ("https://c1:1", "https://c2:1", true),
+            ("http://127.0.0.1:1", "http://127.0.0.1:2", true),
+            ("https://c1:1", "http://c2:1", false),
+            ("https://c1:1", "https://127.0.0.1:1", false),
+        ] {
+            assert_eq!(is_alternative(own, other), expected, "{own} {other}");
+        }
+    }
 }

@@ -1,21 +1,26 @@
 //! A small signed client of the two REST interfaces, for every command that talks to a running cluster.
 //!
 //! There is no kept Azure Batch crate, and the Azure storage crate takes no shared key; so the two signatures
-//! (`batch-wire.md` §3, `blob-wire.md` §3) are made here and everything else is `reqwest`.
+//! (`batch-wire.md` §3, `blob-wire.md` §3) are made here and everything else is `reqwest`. The client knows all coordinators;
+//! `coordinators` decides which one gets a request, and whether the request is repeated.
 
 mod blobs;
+mod coordinators;
 pub mod refused;
 pub mod socket;
 
 pub use blobs::Listed;
+use coordinators::{Coordinators, PATIENCE, Repeat, Unanswered};
 use refused::Refused;
 
+use crate::announce;
 use crate::cluster::CA_FILE;
 use crate::folder;
 use crate::pass::{self, Holder};
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use hmac::{Hmac, Mac};
 use lote_shared::pass::Interfaces;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -28,23 +33,31 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
 
 const API_VERSION: &str = "2024-02-01.19.0";
 const BLOB_VERSION: &str = "2023-11-03";
 const JSON: &str = "application/json; odata=minimalmetadata; charset=utf-8";
 
-/// Before a busy coordinator is asked again: most are while another begins to lead.
-const PAUSES_MS: [u64; 4] = [200, 400, 800, 1_600];
+/// Time limit for an answer of the Batch port, and for each piece of a file, from a coordinator that is otherwise alive.
+const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+/// How long a command that follows a job waits for the cluster to come back.
+const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
+/// A shorter outage is not mentioned. A command that has never reached the cluster gives up after this time.
+const OUTAGE_SHORT: Duration = Duration::from_secs(6);
+const OUTAGE_PAUSE: Duration = Duration::from_millis(300);
 
 /// Where a cluster is and who we are there.
 #[derive(Debug, Clone)]
 pub struct Client {
+    /// The endpoints that `lote.env` or the pass names first. [`Client::current`] has those that answer now.
     pub batch_endpoint: String,
     /// Ends in `/ACCOUNT`.
     pub blob_endpoint: String,
     pub account: String,
     proof: Proof,
     http: reqwest::Client,
+    coordinators: Arc<Coordinators>,
 }
 
 /// What shows who we are.
@@ -55,16 +68,10 @@ enum Proof {
     Pass(Arc<Holder>),
 }
 
-/// What is uploaded.
-struct Content {
-    body: reqwest::Body,
-    length: u64,
-}
-
-impl From<Vec<u8>> for Content {
-    fn from(bytes: Vec<u8>) -> Content {
-        Content { length: bytes.len() as u64, body: bytes.into() }
-    }
+/// A response whose body is still to come.
+struct Answer {
+    from: Interfaces,
+    response: Response,
 }
 
 impl Client {
@@ -83,25 +90,59 @@ impl Client {
             );
             *file = beside.display().to_string();
         }
-        Self::from_env(&env)
+        Client::with_key(&env, Some(path))
     }
 
     pub fn from_env(env: &BTreeMap<String, String>) -> anyhow::Result<Client> {
-        let get =
-            |name: &str| env.get(name).cloned().with_context(|| format!("{name} is missing in lote.env"));
+        Client::with_key(env, None)
+    }
+
+    fn with_key(env: &BTreeMap<String, String>, source: Option<&Path>) -> anyhow::Result<Client> {
+        let all = announce::coordinators(env)?;
+        let account = announce::setting(env, "AZURE_BATCH_ACCOUNT")?;
+        let key = STANDARD.decode(announce::setting(env, "AZURE_BATCH_ACCESS_KEY")?);
+        let proof = Proof::Key(key.context("the access key is not base64")?);
+        let http = announce::http_client(env.get("LOTE_CA_FILE").map(Path::new))?;
+        Client::new(http, all, (account, proof), source)
+    }
+
+    fn new(
+        http: reqwest::ClientBuilder,
+        all: Vec<Interfaces>,
+        (account, proof): (String, Proof),
+        source: Option<&Path>,
+    ) -> anyhow::Result<Client> {
+        let first = all.first().context("no coordinator is known")?.clone();
+        let http = http.connect_timeout(PATIENCE).build()?;
+        // The file of a stopped coordinator is replaced by `lote.env` when the coordinator is back.
+        let source = source.map(|path| path.with_file_name(folder::ENV_FILE));
+        let coordinators = Arc::new(Coordinators::new(http.clone(), all, source));
         Ok(Client {
-            batch_endpoint: get("AZURE_BATCH_ENDPOINT")?,
-            blob_endpoint: get("AZURE_STORAGE_BLOB_ENDPOINT")?,
-            account: get("AZURE_BATCH_ACCOUNT")?,
-            proof: Proof::Key(
-                STANDARD.decode(get("AZURE_BATCH_ACCESS_KEY")?).context("the access key is not base64")?,
-            ),
-            http: crate::announce::http_client(env.get("LOTE_CA_FILE").map(Path::new))?.build()?,
+            batch_endpoint: first.batch,
+            blob_endpoint: first.blob,
+            account,
+            proof,
+            http,
+            coordinators,
         })
     }
 
-    /// The client of the cluster that a folder is of. Without one we may be let in all the same.
+    /// The client of the cluster that a folder is of. If the folder's coordinator is stopped, the client uses the others.
     pub fn of(data_dir: &Path) -> anyhow::Result<Client> {
+        Client::of_running(data_dir).or_else(|error| {
+            Client::from_env_file(&data_dir.join(folder::STOPPED_ENV_FILE)).map_err(|_| error)
+        })
+    }
+
+    /// A client that asks only the folder's own coordinator, for commands that report that coordinator's view.
+    pub fn of_one(data_dir: &Path) -> anyhow::Result<Client> {
+        let client = Client::of_running(data_dir)?;
+        let coordinators = Arc::new(Coordinators::new(client.http.clone(), vec![client.current()], None));
+        Ok(Client { coordinators, ..client })
+    }
+
+    /// Without a folder we may be let in all the same.
+    fn of_running(data_dir: &Path) -> anyhow::Result<Client> {
         let error = match Client::from_env_file(&data_dir.join(folder::ENV_FILE)) {
             Ok(client) => return Ok(client),
             Err(error) => error,
@@ -118,15 +159,29 @@ impl Client {
         is_said.then(|| Client::from_env(&said.collect()).ok()).flatten().ok_or(error)
     }
 
+    /// `interfaces` are those of a coordinator that takes connections; it is asked first.
     pub fn from_pass(holder: Holder, interfaces: Interfaces) -> anyhow::Result<Client> {
         let pass = holder.pass();
-        Ok(Client {
-            batch_endpoint: interfaces.batch,
-            blob_endpoint: format!("{}/{}", interfaces.blob, pass.account),
-            account: pass.account,
-            http: crate::announce::http_client_of(pass.authority.as_deref())?.build()?,
-            proof: Proof::Pass(Arc::new(holder)),
-        })
+        let mut all: Vec<&Interfaces> = pass::safe_coordinators(&pass).collect();
+        all.sort_by_key(|there| **there != interfaces);
+        let all = all.into_iter().map(|there| announce::of_account(there, &pass.account)).collect();
+        let http = announce::http_client_of(pass.authority.as_deref())?;
+        Client::new(http, all, (pass.account, Proof::Pass(Arc::new(holder))), None)
+    }
+
+    /// The endpoints of the coordinator that gets the next request. The Blob endpoint includes the account.
+    pub fn current(&self) -> Interfaces {
+        self.coordinators.current()
+    }
+
+    /// The endpoints of all coordinators but the one that is named first, as `lote.env` lists them.
+    pub fn others(&self) -> Vec<Interfaces> {
+        let others = self.coordinators.all().into_iter().filter(|there| there.batch != self.batch_endpoint);
+        let base = |there: Interfaces| {
+            let blob = there.blob.strip_suffix(&format!("/{}", self.account))?.to_owned();
+            Some(Interfaces { blob, ..there })
+        };
+        others.filter_map(base).collect()
     }
 
     /// What lets us in, if we have no key.
@@ -138,17 +193,32 @@ impl Client {
     }
 
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
-        let mut pauses = PAUSES_MS.into_iter();
-        let response = loop {
-            let answer = self.batch(Method::GET, path, None).await;
-            // Retry only if the server answered 429 or 5xx. A server that gives no answer may not be running at all.
-            let is_busy = answer.as_ref().is_err_and(|error| error.is::<Refused>() && is_passing(error));
-            match pauses.next().filter(|_| is_busy) {
-                Some(pause) => tokio::time::sleep(Duration::from_millis(pause)).await,
-                None => break answer?,
+        Ok(serde_json::from_slice(&self.get_bytes(path).await?)?)
+    }
+
+    /// Like [`Client::get`], for commands that follow a job: waits for a cluster that restarts or has lost its majority.
+    pub async fn get_patiently(&self, path: &str) -> anyhow::Result<Value> {
+        let (began, mut is_said) = (Instant::now(), false);
+        loop {
+            let error = match self.get_bytes(path).await {
+                Ok(bytes) => {
+                    if is_said {
+                        eprintln!("lote: the cluster answers again");
+                    }
+                    return Ok(serde_json::from_slice(&bytes)?);
+                }
+                Err(error) => error,
+            };
+            let limit = if self.coordinators.has_ever_answered() { OUTAGE_MAX } else { OUTAGE_SHORT };
+            if !is_passing(&error) || began.elapsed() >= limit {
+                return Err(error);
             }
-        };
-        Ok(serde_json::from_slice(&response.bytes().await?)?)
+            if !is_said && began.elapsed() >= OUTAGE_SHORT {
+                eprintln!("lote: {error}\nlote: trying again for {} minutes", OUTAGE_MAX.as_secs() / 60);
+                is_said = true;
+            }
+            sleep(OUTAGE_PAUSE).await;
+        }
     }
 
     /// The elements of a list, page by page, up to so many.
@@ -165,28 +235,45 @@ impl Client {
         Ok(all)
     }
 
-    /// Writes what a file has after so many bytes, as it comes, and counts it with them.
+    /// Writes what a file has after so many bytes, as it comes, and counts it with them. A transfer that breaks off goes on from there.
     pub async fn get_after(&self, path: &str, bytes: &mut u64, out: &mut impl Write) -> anyhow::Result<()> {
-        let range = (*bytes > 0).then(|| format!("bytes={bytes}-"));
-        let mut response = self.ranged(Method::GET, path, None, range).await?;
-        while let Some(piece) = response.chunk().await? {
-            out.write_all(&piece).and_then(|()| out.flush())?;
-            *bytes += piece.len() as u64;
+        let (first, mut fruitless) = (*bytes, 0);
+        loop {
+            let before = *bytes;
+            let mut answer = match self.open(path, (before > 0).then(|| format!("bytes={before}-"))).await {
+                // The transfer broke off behind the last byte.
+                Err(error) if before > first && code_of(&error) == "InvalidRange" => return Ok(()),
+                answer => answer?,
+            };
+            let error = loop {
+                match self.next_piece(&mut answer, Repeat::Safe).await {
+                    Ok(Some(piece)) => {
+                        out.write_all(&piece).and_then(|()| out.flush())?;
+                        *bytes += piece.len() as u64;
+                    }
+                    Ok(None) => return Ok(()),
+                    Err(error) => break error,
+                }
+            };
+            self.coordinators.leave(&answer.from);
+            fruitless = if *bytes == before { fruitless + 1 } else { 0 };
+            if fruitless > self.coordinators.all().len() {
+                return Err(error);
+            }
         }
-        Ok(())
     }
 
     pub async fn get_bytes(&self, path: &str) -> anyhow::Result<Vec<u8>> {
-        Ok(self.batch(Method::GET, path, None).await?.bytes().await?.to_vec())
+        self.batch(Method::GET, path, None, Repeat::Safe).await
     }
 
     /// Writes the answer to a file for its owner alone, which is on stable storage when this returns.
     pub async fn get_to_file(&self, path: &str, file: &Path) -> anyhow::Result<()> {
-        let mut response = self.batch(Method::GET, path, None).await?;
+        let mut answer = self.open(path, None).await?;
         let at = || format!("writing {}", file.display());
         let mut out = std::fs::OpenOptions::new();
         let mut out = out.write(true).create_new(true).mode(0o600).open(file).with_context(at)?;
-        while let Some(piece) = response.chunk().await? {
+        while let Some(piece) = self.next_piece(&mut answer, Repeat::Never).await? {
             out.write_all(&piece).with_context(at)?;
         }
         out.sync_all().with_context(at)
@@ -198,47 +285,67 @@ impl Client {
 
     /// As [`Client::post`], for something with this id.
     pub async fn make(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
-        let answer = self.batch(Method::POST, path, Some(serde_json::to_vec(body)?)).await;
-        let answer = answer.map_err(|mut error| {
+        let answer = self.batch(Method::POST, path, Some(serde_json::to_vec(body)?), Repeat::Never).await;
+        answer.map_err(|mut error| {
             if let Some(refused) = error.downcast_mut::<Refused>() {
                 id.clone_into(&mut refused.made);
             }
             error
-        });
-        Ok(answer?.bytes().await?.to_vec())
+        })
+    }
+
+    /// As [`Client::post`], for a request of which a second copy changes nothing, however late it arrives.
+    pub async fn post_repeatable(&self, path: &str, body: &Value) -> anyhow::Result<Vec<u8>> {
+        self.batch(Method::POST, path, Some(serde_json::to_vec(body)?), Repeat::Safe).await
     }
 
     pub async fn patch(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.batch(Method::PATCH, path, Some(serde_json::to_vec(body)?)).await.map(drop)
+        self.batch(Method::PATCH, path, Some(serde_json::to_vec(body)?), Repeat::Never).await.map(drop)
     }
 
     pub async fn put(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.batch(Method::PUT, path, Some(serde_json::to_vec(body)?)).await.map(drop)
+        self.batch(Method::PUT, path, Some(serde_json::to_vec(body)?), Repeat::Never).await.map(drop)
     }
 
     pub async fn delete(&self, path: &str) -> anyhow::Result<Vec<u8>> {
-        Ok(self.batch(Method::DELETE, path, None).await?.bytes().await?.to_vec())
+        self.batch(Method::DELETE, path, None, Repeat::Never).await
     }
 
     /// One signed Batch call; `path` starts with `/` and may carry a query, which is encoded here; only a `&` in a value is `%26`
     /// already.
-    async fn batch(&self, method: Method, path: &str, body: Option<Vec<u8>>) -> anyhow::Result<Response> {
-        self.ranged(method, path, body, None).await
-    }
-
-    /// The same for a part of a file.
-    async fn ranged(
+    async fn batch(
         &self,
         method: Method,
         path: &str,
         body: Option<Vec<u8>>,
-        range: Option<String>,
-    ) -> anyhow::Result<Response> {
-        self.renewing(|| async {
-            let response = self.send(self.request(&method, path, body.clone(), range.clone())).await?;
-            check(method.clone(), path, response).await
-        })
-        .await
+        repeat: Repeat,
+    ) -> anyhow::Result<Vec<u8>> {
+        let (method, body) = (&method, &body);
+        let call = |there: Interfaces| async move {
+            let whole = async {
+                let response = send(&there, self.request(&there, method, path, body.clone(), None)).await?;
+                Ok(check(method.clone(), path, response).await?.bytes().await?.to_vec())
+            };
+            in_time(&there, whole).await
+        };
+        self.renewing(|| self.coordinators.call(repeat, call)).await
+    }
+
+    /// Begins to read a file, or a part of it.
+    async fn open(&self, path: &str, range: Option<String>) -> anyhow::Result<Answer> {
+        let range = &range;
+        let call = |from: Interfaces| async move {
+            let response = send(&from, self.request(&from, &Method::GET, path, None, range.clone())).await?;
+            Ok(Answer { response: check(Method::GET, path, response).await?, from })
+        };
+        self.renewing(|| self.coordinators.call(Repeat::Safe, call)).await
+    }
+
+    /// The next piece of a body. `repeat` says whether the caller can get the rest from another coordinator.
+    async fn next_piece(&self, answer: &mut Answer, repeat: Repeat) -> anyhow::Result<Option<Bytes>> {
+        let Answer { from, response } = answer;
+        let piece = in_time(from, async { Ok(response.chunk().await?) });
+        self.coordinators.watched(from, repeat == Repeat::Safe, piece).await
     }
 
     /// Makes a call, and once more with a new token if the cluster refuses a person's token.
@@ -257,14 +364,10 @@ impl Client {
         answer
     }
 
-    async fn send(&self, request: RequestBuilder) -> anyhow::Result<Response> {
-        let silent = || format!("{} does not answer; is the cluster running?", self.batch_endpoint);
-        request.send().await.with_context(silent)
-    }
-
     /// A signed request.
     fn request(
         &self,
+        there: &Interfaces,
         method: &Method,
         path: &str,
         body: Option<Vec<u8>>,
@@ -293,7 +396,7 @@ impl Client {
         let encoded = |value: &str| utf8_percent_encode(value, NON_ALPHANUMERIC).to_string();
         let pairs: Vec<String> =
             parameters.iter().map(|(name, value)| format!("{name}={}", encoded(value))).collect();
-        let url = format!("{}{resource}?{}", self.batch_endpoint, pairs.join("&"));
+        let url = format!("{}{resource}?{}", there.batch, pairs.join("&"));
         let mut request = self
             .http
             .request(method.clone(), url)
@@ -344,6 +447,15 @@ impl Client {
             Proof::Pass(holder) => holder.token(),
         }
     }
+}
+
+async fn send(there: &Interfaces, request: RequestBuilder) -> anyhow::Result<Response> {
+    request.send().await.with_context(|| format!("{} does not answer; is the cluster running?", there.batch))
+}
+
+async fn in_time<T>(there: &Interfaces, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let late = |_| Unanswered { endpoint: there.batch.clone(), is_replaced: false };
+    timeout(ANSWER_WITHIN, work).await.map_err(late)?
 }
 
 /// A name as one part of a path.
@@ -431,6 +543,7 @@ pub enum Silence {
 pub fn silence(error: &anyhow::Error) -> Option<Silence> {
     match error.downcast_ref::<Refused>() {
         Some(refused) => (refused.status >= 500).then_some(Silence::Late),
+        None if error.is::<Unanswered>() => Some(Silence::Late),
         None => {
             let error = error.chain().find_map(|cause| cause.downcast_ref::<reqwest::Error>())?;
             Some(if error.is_timeout() { Silence::Late } else { Silence::Absent })
@@ -440,8 +553,7 @@ pub fn silence(error: &anyhow::Error) -> Option<Silence> {
 
 /// Whether the same request may be taken a little later.
 pub fn is_passing(error: &anyhow::Error) -> bool {
-    let is_busy = |refused: &Refused| refused.status == 429 || refused.status >= 500;
-    !error.is::<pass::LoginEnded>() && error.downcast_ref::<Refused>().is_none_or(is_busy)
+    !error.is::<pass::LoginEnded>() && error.downcast_ref::<Refused>().is_none_or(Refused::is_busy)
 }
 
 #[cfg(test)]
@@ -452,13 +564,21 @@ pub mod tests {
 
     /// A client of whoever listens there.
     pub fn client_of(listener: &TcpListener) -> Client {
+        client_of_all(&[&format!("http://{}", listener.local_addr().unwrap())])
+    }
+
+    /// A client of the coordinators with these endpoints.
+    pub fn client_of_all(endpoints: &[&str]) -> Client {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let names =
-            ["AZURE_BATCH_ENDPOINT", "AZURE_STORAGE_BLOB_ENDPOINT"].map(|name| (name, endpoint.clone()));
-        let account =
-            [("AZURE_BATCH_ACCOUNT", "a".to_owned()), ("AZURE_BATCH_ACCESS_KEY", "a2V5".to_owned())];
-        let env = names.into_iter().chain(account).map(|(name, value)| (name.to_owned(), value)).collect();
+        let others: Vec<String> = endpoints[1..].iter().map(|other| format!("{other},{other}")).collect();
+        let env = [
+            ("AZURE_BATCH_ENDPOINT", endpoints[0]),
+            ("AZURE_STORAGE_BLOB_ENDPOINT", endpoints[0]),
+            ("AZURE_BATCH_ACCOUNT", "a"),
+            ("AZURE_BATCH_ACCESS_KEY", "a2V5"),
+            (announce::OTHERS, &others.join(" ")),
+        ];
+        let env = env.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Client::from_env(&env).unwrap()
     }
 

@@ -1,6 +1,6 @@
 //! `lote coordinator`: one coordinator of a cluster, founding it or joining it.
 
-use crate::announce::{Endpoints, announce};
+use crate::announce::{self, Endpoints, announce};
 use crate::cluster::{self, CA_FILE, Joined, SavedCoordinator};
 use crate::discover;
 use crate::folder::{Account, Folder};
@@ -100,6 +100,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
             }
         },
         ca_file: settings.https.then(|| folder.path().join(CA_FILE)),
+        others: coordinator.others(),
     };
     // Whoever reads that we are up may ask us to stop at once.
     let mut signals = Signals::listen()?;
@@ -116,7 +117,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         }
         println!("  settings  {}", folder.env_path().display());
         println!("Let a worker in with:  lote token create --data-dir {}", folder.path().display());
-        keep_announced(&coordinator, &folder, account.clone(), &endpoints).await
+        keep_announced(&coordinator, &folder, account.clone(), endpoints.clone()).await
     };
     let failure = tokio::select! {
         ended = serves => ended.err(),
@@ -148,18 +149,24 @@ async fn tell_progress(coordinator: &Coordinator) -> Infallible {
     }
 }
 
-/// Tells clients of each new key of the account.
+/// Tells clients of each new key of the account, and of coordinators that come, go or move.
 async fn keep_announced(
     coordinator: &Coordinator,
     folder: &Folder,
     mut account: Account,
-    endpoints: &Endpoints,
+    mut endpoints: Endpoints,
 ) -> anyhow::Result<Infallible> {
     loop {
-        let key = coordinator.other_key(&account.name, &account.key_bytes()?).await;
-        account.set_key(&key);
-        folder.keep_account(&account)?;
-        announce(folder, &account, endpoints, false).await?;
+        let known = account.key_bytes()?;
+        tokio::select! {
+            key = coordinator.other_key(&account.name, &known) => {
+                account.set_key(&key);
+                folder.keep_account(&account)?;
+            }
+            others = coordinator.changed_others(&endpoints.others) => endpoints.others = others,
+        }
+        // Without a probe of the interfaces: a new key must be written even while the cluster has no majority.
+        folder.write_env(&announce::settings(folder.path(), &account, &endpoints)?)?;
     }
 }
 

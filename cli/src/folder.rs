@@ -28,6 +28,8 @@ const ACCOUNT_NAME: &str = "lote";
 pub const ACCOUNT_FILE: &str = "account.json";
 /// What clients read.
 pub const ENV_FILE: &str = "lote.env";
+/// The `lote.env` of a stopped coordinator whose cluster has other coordinators.
+pub const STOPPED_ENV_FILE: &str = "stopped.lote.env";
 const KEY_BYTES: usize = 64;
 /// Stands in a folder that `lote restore` has not filled yet.
 const UNFINISHED: &str = "restore-unfinished";
@@ -193,17 +195,28 @@ impl Folder {
     /// Tells clients where to go; written by rename once everything answers.
     pub fn write_env(&self, pairs: &[(&str, String)]) -> anyhow::Result<()> {
         let mode = if is_of_service() { 0o640 } else { 0o600 };
-        write_with_mode(&self.env_path(), env_text(pairs).as_bytes(), mode)
+        write_with_mode(&self.env_path(), env_text(pairs).as_bytes(), mode)?;
+        remove(&self.path.join(STOPPED_ENV_FILE))
     }
 
-    /// Before the start and after the end there is nowhere to go.
+    /// Removes `lote.env`, whose presence says that the coordinator answers. If it names other coordinators, it is kept under another
+    /// name, so that commands still find those.
     pub fn remove_env(&self) -> anyhow::Result<()> {
-        match fs::remove_file(self.env_path()) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(error).with_context(|| format!("removing {}", self.env_path().display()))
-            }
-            _ => Ok(()),
+        let path = self.env_path();
+        match read_env(&path).is_ok_and(|env| env.contains_key(crate::announce::OTHERS)) {
+            true => fs::rename(&path, self.path.join(STOPPED_ENV_FILE))
+                .with_context(|| format!("renaming {}", path.display())),
+            false => remove(&path),
         }
+    }
+}
+
+fn remove(path: &Path) -> anyhow::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("removing {}", path.display()))
+        }
+        _ => Ok(()),
     }
 }
 

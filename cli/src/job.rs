@@ -1,16 +1,15 @@
 //! `lote job`: a command, once or for every number of a range, as the tasks of a job; and how far a job is.
 
-use crate::client::{Client, is_passing, part, refused};
+use crate::client::{Client, part, refused};
 use crate::duration::Seconds;
 use crate::job_several::JobAction;
 use crate::members::{Common, client, show};
 use crate::output::{self, Column, Output, cell};
-use crate::submit::tasks::{TRIES, TRY_AGAIN};
 use crate::submit::{self, Submit, notify};
 use crate::{
     collect, job_cat, job_list, job_retry, job_several, job_tasks, retention, temporary, times, why,
 };
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -257,24 +256,15 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
 
 /// Shows how far a job is until all of its tasks are completed; then their counts.
 async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result<Value> {
-    let mut fails = 0;
     let mut still = 0;
     let mut pause = LOOK_FIRST / 2;
     let mut said = String::new();
     loop {
         // Looked at before its tasks are: a job may end with the last of them at any moment.
-        let found = client.get(&format!("/jobs/{job}")).await.unwrap_or_default();
+        let found = client.get_patiently(&format!("/jobs/{job}")).await.context("looking how far it is")?;
         let state = &found["state"];
-        let counts = match client.get(&format!("/jobs/{job}/taskcounts")).await {
-            Ok(answer) => answer["taskCounts"].clone(),
-            Err(error) => {
-                fails += 1;
-                ensure!(is_passing(&error) && fails < TRIES, error.context("looking how far it is"));
-                tokio::time::sleep(TRY_AGAIN).await;
-                continue;
-            }
-        };
-        fails = 0;
+        let counts = client.get_patiently(&format!("/jobs/{job}/taskcounts")).await;
+        let counts = counts.context("looking how far it is")?["taskCounts"].take();
         let count = |name: &str| counts[name].as_u64().unwrap_or(0);
         let (completed, all) = (count("completed"), count("active") + count("running") + count("completed"));
         ensure!(all > 0, "the job `{job}` has no tasks");
@@ -334,7 +324,7 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
 
 /// Whether it begins when others have ended.
 async fn awaits(client: &Client, job: &str) -> bool {
-    let found = client.get(&format!("/lote/inspect/jobs/{job}")).await;
+    let found = client.get_patiently(&format!("/lote/inspect/jobs/{job}")).await;
     found.is_ok_and(|found| found["awaits"].as_array().is_some_and(|jobs| !jobs.is_empty()))
 }
 

@@ -18,8 +18,8 @@ const SAY_WHY_AFTER: Duration = Duration::from_secs(3);
 const NEWS_WAIT_S: u32 = 20;
 /// How long a task that a user has ended may still write.
 const LAST_WORDS: Duration = Duration::from_secs(10);
-/// Looks in a row that a busy cluster may refuse.
-const FAILS_MAX: u32 = 20;
+/// How often the last read of a completed task's output is tried. The task's worker may be looking for a new leader.
+const LAST_READS_MAX: u32 = 100;
 
 #[derive(Debug, clap::Args)]
 pub struct Cat {
@@ -104,7 +104,7 @@ async fn may_run(client: &Client, job: &str, task: &str) -> anyhow::Result<()> {
 /// Whether the process of a task that a user has ended may still run. Coordinators of 430dd06 do not tell.
 async fn may_write(client: &Client, job: &str, task: &str) -> bool {
     let path = format!("/lote/inspect/tasks/{}/{}", part(job), part(task));
-    client.get(&path).await.is_ok_and(|task| task["endConfirmed"] == false)
+    client.get_patiently(&path).await.is_ok_and(|task| task["endConfirmed"] == false)
 }
 
 /// Waits until a task has started or is over, and says what it waits for; gives the task.
@@ -124,17 +124,13 @@ async fn until(
     is_reached: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Value> {
     let path = format!("/jobs/{}/tasks/{}", part(job), part(task));
-    let (mut fails, mut news, mut waiting) = (0, News::of(client, job), Waiting::default());
+    let (mut news, mut waiting) = (News::of(client, job), Waiting::default());
     loop {
-        match client.get(&path).await {
-            Ok(found) if found["state"].as_str().is_some_and(&is_reached) => return Ok(found),
-            Ok(found) => {
-                fails = 0;
-                waiting.say_why(client, (job, task), &found).await?;
-            }
-            Err(error) if is_passing(&error) && fails < FAILS_MAX => fails += 1,
-            Err(error) => return Err(error),
+        let found = client.get_patiently(&path).await?;
+        if found["state"].as_str().is_some_and(&is_reached) {
+            return Ok(found);
         }
+        waiting.say_why(client, (job, task), &found).await?;
         news.wait(LOOK_EVERY).await;
     }
 }
@@ -149,6 +145,12 @@ pub async fn print(client: &Client, job: &str, task: &str) -> anyhow::Result<Val
     match failed {
         // One that never started has no files.
         Some(error) if !["FileNotFound", "TaskFilesUnavailable"].contains(&code_of(&error)) => Err(error),
+        Some(error)
+            if code_of(&error) == "TaskFilesUnavailable" && !task["executionInfo"]["exitCode"].is_null() =>
+        {
+            eprintln!("lote: the end of the output may be missing: {error}");
+            Ok(task)
+        }
         _ => Ok(task),
     }
 }
@@ -182,21 +184,12 @@ async fn follow(
     streams: &mut [Stream<'_>],
 ) -> anyhow::Result<(Value, Option<anyhow::Error>)> {
     let path = format!("/jobs/{}/tasks/{}", part(job), part(task));
-    let (mut run, mut fails, mut news) = (Value::Null, 0, News::of(client, job));
+    let (mut run, mut last_reads, mut news) = (Value::Null, 0, News::of(client, job));
     let mut waiting = Waiting::default();
     let mut ended: Option<Instant> = None;
     loop {
         // Looked at before the files are: of a task whose end is confirmed nothing more will come.
-        let found = match client.get(&path).await {
-            Ok(found) => found,
-            Err(error) if is_passing(&error) && fails < FAILS_MAX => {
-                fails += 1;
-                tokio::time::sleep(LOOK_EVERY).await;
-                continue;
-            }
-            Err(error) => return Err(error),
-        };
-        fails = 0;
+        let found = client.get_patiently(&path).await?;
         let mut is_completed = found["state"] == "completed";
         if is_completed && found["executionInfo"]["failureInfo"]["code"] == "TaskEnded" {
             let is_late = ended.get_or_insert_with(Instant::now).elapsed() >= LAST_WORDS;
@@ -224,10 +217,27 @@ async fn follow(
             }
         }
         if is_completed {
-            return Ok((found, failed));
+            last_reads += 1;
+            match &failed {
+                Some(error) if last_reads < LAST_READS_MAX && may_come_back(client, &found, error).await => {}
+                _ => return Ok((found, failed)),
+            }
         }
         news.wait(LOOK_EVERY).await;
     }
+}
+
+/// Whether the files of a completed task may be readable in a moment: the coordinator was lost, or the node exists but did not answer.
+async fn may_come_back(client: &Client, task: &Value, error: &anyhow::Error) -> bool {
+    if code_of(error) != "TaskFilesUnavailable" {
+        return is_passing(error) && code_of(error) != "InternalError";
+    }
+    let (Some(pool), Some(node)) = (task["nodeInfo"]["poolId"].as_str(), task["nodeInfo"]["nodeId"].as_str())
+    else {
+        return false;
+    };
+    let node = client.get_patiently(&format!("/pools/{}/nodes/{}", part(pool), part(node))).await;
+    node.is_ok_and(|node| node["state"] == "idle" || node["state"] == "running")
 }
 
 /// Says why a task waits.

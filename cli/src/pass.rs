@@ -182,8 +182,7 @@ pub fn ask<T: DeserializeOwned>(socket: &Path, wish: &Wish) -> anyhow::Result<T>
 
 /// The first coordinator that a token may go to and that takes connections.
 fn answering(pass: &Pass) -> anyhow::Result<Interfaces> {
-    let is_safe = |there: &&Interfaces| is_safe(&there.batch) && is_safe(&there.blob);
-    let safe: Vec<&Interfaces> = pass.coordinators.iter().filter(is_safe).collect();
+    let safe: Vec<&Interfaces> = safe_coordinators(pass).collect();
     ensure!(
         !safe.is_empty(),
         "the coordinators answer by plain HTTP alone, where others could read your token on its way; they need HTTPS (`lote coordinator` \
@@ -197,11 +196,20 @@ fn answering(pass: &Pass) -> anyhow::Result<Interfaces> {
     Ok((*found).clone())
 }
 
+/// The coordinators that a token may go to.
+pub fn safe_coordinators(pass: &Pass) -> impl Iterator<Item = &Interfaces> {
+    pass.coordinators.iter().filter(|there| is_safe(&there.batch) && is_safe(&there.blob))
+}
+
 /// Tokens travel by HTTPS, or not at all.
 fn is_safe(url: &str) -> bool {
+    reqwest::Url::parse(url).is_ok_and(|url| url.scheme() == "https") || is_loopback(url)
+}
+
+pub fn is_loopback(url: &str) -> bool {
     let Ok(url) = reqwest::Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    url.scheme() == "https" || host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 fn connects(url: &str) -> bool {

@@ -156,8 +156,12 @@ mod tests {
         };
         let account = Account { name: "team1".to_owned(), key: "a2V5IG9mIHRlYW0x".to_owned() };
         let ca_file = Some(file("ca.pem", "-----BEGIN CERTIFICATE-----\n"));
-        let endpoints =
-            Endpoints { batch: "https://b".to_owned(), blob: "https://s/team1".to_owned(), ca_file };
+        let endpoints = Endpoints {
+            batch: "https://b".to_owned(),
+            blob: "https://s/team1".to_owned(),
+            ca_file,
+            others: Vec::new(),
+        };
         let set = settings(folder.path(), &account, &endpoints).unwrap();
         assert!(set.len() > 12, "with HTTPS it has all");
         file(ENV_FILE, "");

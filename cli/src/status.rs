@@ -35,7 +35,7 @@ pub struct Arguments {
 pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let Arguments { data_dir, output, check, wait, time_limit } = arguments;
     let status = crate::block_on(async move {
-        let client = Client::of(&data_dir)?;
+        let client = Client::of_one(&data_dir)?;
         if wait { until_safe(&client, time_limit).await } else { gather(&client).await }
     })?;
     let status = match status {

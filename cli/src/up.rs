@@ -207,6 +207,7 @@ impl Cluster {
             batch: self.batch_endpoint.clone(),
             blob: self.blob_endpoint.clone(),
             ca_file: self.ca_file.clone(),
+            others: Vec::new(),
         };
         self.env = announce(&self.folder, &self.account, &endpoints, true).await?;
         if let Some(path) = &self.ready_file {

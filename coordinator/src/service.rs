@@ -52,7 +52,8 @@ const SESSIONS_MAX: usize = 10_000;
 /// Most content streams served at once; each holds about one chunk in memory. Further streams wait, and the network eventually refuses them
 /// as busy.
 const CONVERSATIONS_MAX: usize = 256;
-const KEYS_LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the settings that `lote.env` holds are checked for a change.
+const SETTINGS_LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Lifetime of the console sign-in link that a cluster prints at startup.
 const LINK_MS: u64 = 10 * 60_000;
 
@@ -454,7 +455,28 @@ impl Coordinator {
             if let Some(key) = newest.filter(|key| key != known) {
                 return key;
             }
-            tokio::time::sleep(KEYS_LOOK_EVERY).await;
+            tokio::time::sleep(SETTINGS_LOOK_EVERY).await;
+        }
+    }
+
+    /// Where the other coordinators answer.
+    pub fn others(&self) -> Vec<Interfaces> {
+        let own = self.peer().to_string();
+        self.engine.read(|cluster| {
+            let others = cluster.coordinators().filter(|member| member.peer != own);
+            let others = others.filter_map(|member| member.endpoints.as_ref());
+            others.map(|there| Interfaces { batch: there.batch.clone(), blob: there.blob.clone() }).collect()
+        })
+    }
+
+    /// Waits until [`Coordinator::others`] differs from `known`, and returns the new list.
+    pub async fn changed_others(&self, known: &[Interfaces]) -> Vec<Interfaces> {
+        loop {
+            let others = self.others();
+            if others != known {
+                return others;
+            }
+            tokio::time::sleep(SETTINGS_LOOK_EVERY).await;
         }
     }
 

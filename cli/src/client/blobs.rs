@@ -1,13 +1,16 @@
 //! Containers and blobs of the account.
 
+use super::coordinators::Repeat;
 use super::refused::Refused;
-use super::{BLOB_VERSION, Client, Content, check, httpdate, path, status_of};
+use super::{Answer, BLOB_VERSION, Client, check, httpdate, path, status_of};
 use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_shared::blob_list;
-use reqwest::{Method, Response};
+use lote_shared::pass::Interfaces;
+use reqwest::Method;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
@@ -17,11 +20,40 @@ use tokio_util::io::ReaderStream;
 /// Of files that are sent in pieces; a blob has at most 50 000 blocks.
 const BLOCK: u64 = 16 * 1024 * 1024;
 
+/// The value is given relative to the account: the source must name the coordinator that gets the request.
+const COPY_SOURCE: &str = "x-ms-copy-source";
+
 /// What a list tells of a blob's content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Listed {
     pub length: u64,
     pub md5: [u8; 16],
+}
+
+/// The body of an upload. It can be sent again, to another coordinator.
+enum Content<'a> {
+    Bytes(Bytes),
+    File { file: &'a Path, length: u64, bar: &'a ProgressBar },
+}
+
+impl From<Vec<u8>> for Content<'_> {
+    fn from(bytes: Vec<u8>) -> Self {
+        Content::Bytes(bytes.into())
+    }
+}
+
+impl Content<'_> {
+    /// The body and its length.
+    async fn open(&self) -> anyhow::Result<(reqwest::Body, u64)> {
+        match self {
+            Content::Bytes(bytes) => Ok((bytes.clone().into(), bytes.len() as u64)),
+            Content::File { file, length, bar } => {
+                let open = tokio::fs::File::open(file).await;
+                let open = open.with_context(|| format!("reading {}", file.display()))?;
+                Ok((reqwest::Body::wrap_stream(ReaderStream::new(bar.wrap_async_read(open))), *length))
+            }
+        }
+    }
 }
 
 impl Client {
@@ -67,11 +99,7 @@ impl Client {
         length: u64,
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
-        let open = tokio::fs::File::open(file).await;
-        let reader = ReaderStream::new(
-            bar.wrap_async_read(open.with_context(|| format!("reading {}", file.display()))?),
-        );
-        let content = Content { body: reqwest::Body::wrap_stream(reader), length };
+        let content = Content::File { file, length, bar };
         self.blob(Method::PUT, &format!("/{container}/{}", path(name)), &[], Some(content)).await.map(drop)
     }
 
@@ -88,7 +116,7 @@ impl Client {
         let waiting = [("blocklisttype", "uncommitted"), ("comp", "blocklist")];
         // A new blob has no list yet.
         let waiting = match self.blob(Method::GET, &target, &waiting, None).await {
-            Ok(answer) => answer.text().await?,
+            Ok(answer) => String::from_utf8(self.whole(answer).await?)?,
             Err(_) => String::new(),
         };
         let mut source = tokio::fs::File::open(file).await?;
@@ -124,13 +152,13 @@ impl Client {
         let range = format!("bytes={bytes}-");
         let headers: &[_] = if bytes > 0 { &[("x-ms-range", range.as_str())] } else { &[] };
         let target = format!("/{container}/{}", path(name));
-        let mut response = match self.with_headers(Method::GET, &target, &[], None, headers).await {
-            Ok(response) => response,
+        let mut answer = match self.with_headers(Method::GET, &target, &[], None, headers).await {
+            Ok(answer) => answer,
             // There was nothing left to fetch.
             Err(error) if bytes > 0 && status_of(&error) == Some(416) => return Ok(()),
             Err(error) => return Err(error),
         };
-        while let Some(piece) = response.chunk().await? {
+        while let Some(piece) = self.next_piece(&mut answer, Repeat::Never).await? {
             out.write_all(&piece)?;
             bar.inc(piece.len() as u64);
         }
@@ -139,9 +167,9 @@ impl Client {
 
     /// Gives a blob another name, in any container of the account, without sending it.
     pub async fn copy_blob(&self, from: (&str, &str), to: (&str, &str)) -> anyhow::Result<()> {
-        let source = format!("{}/{}/{}", self.blob_endpoint, from.0, path(from.1));
+        let source = format!("/{}/{}", from.0, path(from.1));
         let target = format!("/{}/{}", to.0, path(to.1));
-        let headers = [("x-ms-copy-source", source.as_str())];
+        let headers = [(COPY_SOURCE, source.as_str())];
         self.with_headers(Method::PUT, &target, &[], None, &headers).await.map(drop)
     }
 
@@ -191,7 +219,8 @@ impl Client {
                 query.insert("marker", &marker);
             }
             let query: Vec<_> = query.into_iter().collect();
-            let answer = self.blob(Method::GET, path, &query, None).await?.text().await?;
+            let answer = self.blob(Method::GET, path, &query, None).await?;
+            let answer = String::from_utf8(self.whole(answer).await?)?;
             let page = blob_list::read(&answer).context("reading a list of the storage")?;
             all.extend(page.entries);
             match page.next {
@@ -206,8 +235,15 @@ impl Client {
     }
 
     pub async fn get_blob(&self, container: &str, name: &str) -> anyhow::Result<Vec<u8>> {
-        let response = self.blob(Method::GET, &format!("/{container}/{name}"), &[], None).await?;
-        Ok(response.bytes().await?.to_vec())
+        self.whole(self.blob(Method::GET, &format!("/{container}/{name}"), &[], None).await?).await
+    }
+
+    async fn whole(&self, mut answer: Answer) -> anyhow::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        while let Some(piece) = self.next_piece(&mut answer, Repeat::Never).await? {
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes)
     }
 
     pub async fn delete_container(&self, name: &str) -> anyhow::Result<()> {
@@ -220,8 +256,8 @@ impl Client {
         method: Method,
         path: &str,
         query: &[(&str, &str)],
-        body: Option<Content>,
-    ) -> anyhow::Result<Response> {
+        body: Option<Content<'_>>,
+    ) -> anyhow::Result<Answer> {
         let headers: &[_] = if body.is_some() { &[("x-ms-blob-type", "BlockBlob")] } else { &[] };
         self.with_headers(method, path, query, body, headers).await
     }
@@ -232,16 +268,33 @@ impl Client {
         method: Method,
         path: &str,
         query: &[(&str, &str)],
-        body: Option<Content>,
+        body: Option<Content<'_>>,
         headers: &[(&str, &str)],
-    ) -> anyhow::Result<Response> {
-        let url = format!("{}{path}", self.blob_endpoint);
+    ) -> anyhow::Result<Answer> {
+        let repeat = if method == Method::GET { Repeat::Safe } else { Repeat::Never };
+        let call = |there| self.send_blob_request(there, (&method, path, query), body.as_ref(), headers);
+        self.coordinators.call(repeat, call).await
+    }
+
+    async fn send_blob_request(
+        &self,
+        there: Interfaces,
+        (method, path, query): (&Method, &str, &[(&str, &str)]),
+        body: Option<&Content<'_>>,
+        headers: &[(&str, &str)],
+    ) -> anyhow::Result<Answer> {
+        let url = format!("{}{path}", there.blob);
         let raw_path = reqwest::Url::parse(&url)?.path().to_owned();
         let date = httpdate();
-        let length = body.as_ref().map_or(0, |content| content.length);
+        let (body, length) = match body {
+            Some(content) => content.open().await?,
+            None => (reqwest::Body::default(), 0),
+        };
         let length_line = if length == 0 { String::new() } else { length.to_string() };
         let usual = [("x-ms-date", date.as_str()), ("x-ms-version", BLOB_VERSION)];
-        let headers: BTreeMap<&str, &str> = headers.iter().copied().chain(usual).collect();
+        let mut headers: BTreeMap<&str, &str> = headers.iter().copied().chain(usual).collect();
+        let source = headers.get(COPY_SOURCE).map(|source| format!("{}{source}", there.blob));
+        headers.extend(source.as_deref().map(|source| (COPY_SOURCE, source)));
         let mut text = format!("{method}\n\n\n{length_line}\n\n\n\n\n\n\n\n\n");
         for (name, value) in &headers {
             text.push_str(&format!("{name}:{value}\n"));
@@ -253,9 +306,8 @@ impl Client {
         let request = self.http.request(method.clone(), url).query(query);
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let request = request.header("authorization", self.authorization(&text));
-        let body = body.map_or_else(reqwest::Body::default, |content| content.body);
         let response = request.header("content-length", length).body(body).send().await;
-        check(method, path, response.with_context(|| format!("{} does not answer", self.blob_endpoint))?)
-            .await
+        let response = response.with_context(|| format!("{} does not answer", there.blob))?;
+        Ok(Answer { response: check(method.clone(), path, response).await?, from: there })
     }
 }

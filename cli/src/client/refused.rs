@@ -54,6 +54,11 @@ pub fn said(error: &Value) -> String {
 }
 
 impl Refused {
+    /// Whether the same request may succeed a little later, or at another coordinator.
+    pub(super) fn is_busy(&self) -> bool {
+        self.status == 429 || self.status >= 500
+    }
+
     /// What stands behind a word of the path; what was to be made if nothing does.
     fn name(&self, kind: &str) -> String {
         let path = self.path.split('?').next().unwrap_or_default();

@@ -1,6 +1,7 @@
 //! WebSockets of the Batch port, by which commands reach running tasks.
 
-use super::{Client, check};
+use super::coordinators::{Coordinators, Repeat};
+use super::{Client, check, in_time, send};
 use actix_http::ws::{self, CloseCode, Frame, Message};
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
@@ -8,7 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
+use lote_shared::pass::Interfaces;
 use reqwest::{Method, Upgraded};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use tokio_util::codec::Framed;
@@ -23,7 +26,11 @@ pub type Sender = SplitSink<Framed<Upgraded, ws::Codec>, Message>;
 
 /// What comes from a task.
 #[derive(Debug)]
-pub struct Receiver(SplitStream<Framed<Upgraded, ws::Codec>>);
+pub struct Receiver {
+    frames: SplitStream<Framed<Upgraded, ws::Codec>>,
+    from: Interfaces,
+    coordinators: Arc<Coordinators>,
+}
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Received {
@@ -35,39 +42,47 @@ pub enum Received {
 
 impl Client {
     pub async fn socket(&self, path: &str) -> anyhow::Result<(Sender, Receiver)> {
-        self.renewing(|| self.open_socket(path)).await
+        let call = |there: Interfaces| async move { in_time(&there, self.open_socket(&there, path)).await };
+        self.renewing(|| self.coordinators.call(Repeat::Safe, call)).await
     }
 
-    async fn open_socket(&self, path: &str) -> anyhow::Result<(Sender, Receiver)> {
+    async fn open_socket(&self, there: &Interfaces, path: &str) -> anyhow::Result<(Sender, Receiver)> {
         let key = STANDARD.encode(rand::random::<[u8; 16]>());
         let request = self
-            .request(&Method::GET, path, None, None)
+            .request(there, &Method::GET, path, None, None)
             .header("connection", "Upgrade")
             .header("upgrade", "websocket")
             .header("sec-websocket-version", "13")
             .header("sec-websocket-key", &key);
-        let response = self.send(request).await?;
+        let response = send(there, request).await?;
         if response.status().as_u16() != 101 {
             check(Method::GET, path, response).await?;
-            bail!("{} does not open a WebSocket", self.batch_endpoint);
+            bail!("{} does not open a WebSocket", there.batch);
         }
         let accepted = response.headers().get("sec-websocket-accept").map(|accepted| accepted.as_bytes());
         ensure!(
             accepted == Some(&ws::hash_key(key.as_bytes())[..]),
             "what answers at {} is no WebSocket",
-            self.batch_endpoint
+            there.batch
         );
         let connection = response.upgrade().await.context("opening a WebSocket")?;
-        let (sender, receiver) = Framed::new(connection, ws::Codec::new().client_mode()).split();
-        Ok((sender, Receiver(receiver)))
+        let (sender, frames) = Framed::new(connection, ws::Codec::new().client_mode()).split();
+        Ok((sender, Receiver { frames, from: there.clone(), coordinators: Arc::clone(&self.coordinators) }))
     }
 }
 
 impl Receiver {
+    /// Like [`Receiver::next`], for a caller who can go on through another coordinator: gives up a frozen coordinator within seconds.
+    pub async fn next_or_leave(&mut self) -> anyhow::Result<Received> {
+        let (coordinators, from) = (Arc::clone(&self.coordinators), self.from.clone());
+        let next = coordinators.watched(&from, true, self.next()).await;
+        next.inspect_err(|_| coordinators.leave(&from))
+    }
+
     /// What comes next; an error is a lost connection.
     pub async fn next(&mut self) -> anyhow::Result<Received> {
         loop {
-            let frame = timeout(SILENT_MAX, self.0.next()).await.context("the cluster says nothing")?;
+            let frame = timeout(SILENT_MAX, self.frames.next()).await.context("the cluster says nothing")?;
             match frame.context("the connection was closed")?? {
                 Frame::Binary(bytes) => return Ok(Received::Bytes(bytes)),
                 Frame::Text(text) => return Ok(Received::Text(text)),

@@ -148,7 +148,7 @@ async fn show(
 ) -> anyhow::Result<bool> {
     let mut screen = tokio::io::stdout();
     loop {
-        match receiver.next().await {
+        match receiver.next_or_leave().await {
             Ok(Received::Bytes(bytes)) => {
                 screen.write_all(&bytes).await?;
                 screen.flush().await?;

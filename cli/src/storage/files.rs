@@ -96,7 +96,7 @@ pub async fn link(client: &Client, place: &str, expires: Seconds) -> anyhow::Res
     let body = json!({ "container": container, "blob": name, "expiresInSeconds": expires.0 });
     let made: Value = serde_json::from_slice(&client.post("/lote/storage/links", &body).await?)?;
     let query = made["query"].as_str().context("the answer has no signature")?;
-    Ok(format!("{}/{container}/{}?{query}", client.blob_endpoint, path(&name)))
+    Ok(format!("{}/{container}/{}?{query}", client.current().blob, path(&name)))
 }
 
 pub async fn revoke(client: &Client, place: &str) -> anyhow::Result<String> {

@@ -64,7 +64,7 @@ pub async fn attend(client: &Client, submit: &mut Submit) -> anyhow::Result<Cont
 
 /// Ends the job, if it has come to one.
 pub async fn end(client: &Client, job: &str) -> anyhow::Result<()> {
-    match client.post(&format!("/jobs/{}/terminate", part(job)), &json!({})).await {
+    match client.post_repeatable(&format!("/jobs/{}/terminate", part(job)), &json!({})).await {
         Err(error) if !["JobNotFound", "JobCompleted", "JobTerminating"].contains(&code_of(&error)) => {
             Err(error.context(format!("ending the job `{job}`, which may run on")))
         }
