@@ -6,6 +6,7 @@
 
 mod blobs;
 mod coordinators;
+mod queue;
 pub mod refused;
 pub mod socket;
 

@@ -23,8 +23,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(300);
 const SAY_WHY_AFTER: u32 = 10;
 /// As shells have it for what Ctrl-C ended.
 const INTERRUPTED: u8 = 130;
-/// Files that are listed.
-const SHOWN_MAX: usize = 10_000;
 /// Jobs among which the newest is looked for that a person has made.
 const LAST_AMONG: usize = 100;
 
@@ -336,7 +334,7 @@ pub async fn why_it_waits(client: &Client, job: &str) -> Option<String> {
 
 async fn files_of(common: &Common, job: &str, task: &str) -> anyhow::Result<()> {
     let path = format!("/jobs/{}/tasks/{}/files?recursive=true", part(job), part(task));
-    let found = client(common)?.list(&path, SHOWN_MAX).await?;
+    let found = client(common)?.list(&path, usize::MAX).await?;
     let files: Vec<Value> = found.into_iter().filter(|file| file["isDirectory"] != true).collect();
     let row = |file: &Value| {
         let properties = &file["properties"];

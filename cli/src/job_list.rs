@@ -107,6 +107,10 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
     let (jobs, more) = newest(&client, &filter, most).await?;
     if list.common.output == Output::Json {
         let is_part = filter.is_something() || list.limit.is_some();
+        if more > 0 && list.limit.is_none_or(|limit| limit > SHOWN_MAX) {
+            let what = if is_part { "are not shown" } else { "have no task counts" };
+            eprintln!("lote: {more} older ones {what}; `--state` shows those in one state");
+        }
         let jobs = whole(&client, &jobs, is_part).await?;
         return output::say(Output::Json, &json!({ "jobs": jobs }), "");
     }
@@ -141,7 +145,7 @@ pub async fn newest(client: &Client, only: &Filter, most: usize) -> anyhow::Resu
 /// Fallback of [`newest`] for a coordinator of an earlier build, which needs one request per job for the task counts.
 async fn one_by_one(client: &Client, only: &Filter, most: usize) -> anyhow::Result<(Vec<Value>, u64)> {
     ensure!(!only.needs_people(), NO_PEOPLE);
-    let mut jobs = client.list("/jobs", SHOWN_MAX).await.context("listing jobs")?;
+    let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
     jobs.sort_by_cached_key(|job| Reverse(job["creationTime"].as_str().and_then(Timestamp::parse)));
     let all = jobs.len();
     if !only.is_something() {
@@ -183,7 +187,7 @@ fn stood(job: &Value, counts: &Value, awaits: &Value) -> Value {
 
 /// The jobs in the format and order of the Batch API, with their task counts added.
 async fn whole(client: &Client, shown: &[Value], is_part: bool) -> anyhow::Result<Vec<Value>> {
-    let mut jobs = client.list("/jobs", SHOWN_MAX).await.context("listing jobs")?;
+    let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
     let shown: BTreeMap<&str, &Value> =
         shown.iter().filter_map(|job| Some((job["job"].as_str()?, job))).collect();
     let find = |job: &Value| shown.get(job["id"].as_str()?).copied();

@@ -26,8 +26,6 @@ const TRIES: u32 = 100;
 const SAY_WHY_AFTER: u32 = 10;
 /// The size of nodes if the user names none.
 const SIZE: &str = "standard_a1_v2";
-/// Pools that are shown.
-const SHOWN_MAX: usize = 10_000;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Pool {
@@ -353,7 +351,7 @@ async fn be_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
 }
 
 async fn list(common: &Common) -> anyhow::Result<()> {
-    let pools = client(common)?.list("/pools", SHOWN_MAX).await.context("listing pools")?;
+    let pools = client(common)?.list("/pools", usize::MAX).await.context("listing pools")?;
     let of = |pool: &Value, kind: &str| {
         format!("{} of {}", pool[format!("current{kind}Nodes")], pool[format!("target{kind}Nodes")])
     };

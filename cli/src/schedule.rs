@@ -10,8 +10,6 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
-/// Schedules and jobs of one that are shown.
-const SHOWN_MAX: usize = 10_000;
 const JOBS_SHOWN: usize = 10;
 const COLUMNS: [Column<'_>; 6] = [
     Column::Name("SCHEDULE"),
@@ -111,7 +109,7 @@ pub fn main(command: Schedule) -> anyhow::Result<ExitCode> {
         match command {
             Schedule::Create(create) => self::create(*create).await?,
             Schedule::List { common } => {
-                let schedules = client(&common)?.list("/jobschedules", SHOWN_MAX).await;
+                let schedules = client(&common)?.list("/jobschedules", usize::MAX).await;
                 output::list(
                     common.output,
                     "schedules",
@@ -220,7 +218,7 @@ fn row(schedule: &Value) -> Vec<String> {
 async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
     let client = client(common)?;
     let mut found = client.get(&path(schedule)).await?;
-    let jobs = client.list(&format!("{}/jobs", path(schedule)), SHOWN_MAX).await?;
+    let jobs = client.list(&format!("{}/jobs", path(schedule)), usize::MAX).await?;
     if common.output == Output::Json {
         found["jobs"] = jobs.iter().map(|job| job["id"].clone()).collect();
         return show(&found);

@@ -3,6 +3,7 @@
 use crate::call::End;
 use crate::order::Order;
 use crate::squeue::{ask, number};
+use lote_api::filter::{JobFilter, TaskDetail};
 use lote_cli::client::Client;
 use lote_cli::submit::after::After;
 
@@ -45,10 +46,11 @@ fn read(text: &str) -> Result<Vec<Condition>, String> {
 
 pub async fn find(client: &Client, text: &str, order: &Order) -> Result<Vec<After>, End> {
     let wanted = read(text).map_err(End::Failed)?;
-    let numbers: Vec<String> = wanted.iter().flatten().map(|(number, _)| number.to_string()).collect();
+    let numbers: Vec<u64> = wanted.iter().flatten().map(|(number, _)| *number).collect();
     let mut all = Vec::new();
     if !numbers.is_empty() {
-        let found = ask(client, &[("numbers", numbers.join(","))]).await?;
+        let found =
+            ask(client, JobFilter { numbers, ..JobFilter::default() }.with(TaskDetail::Counts)).await?;
         for (number, end) in wanted.iter().flatten() {
             let job = found.jobs.iter().find(|job| job.number == *number);
             let job = job.ok_or_else(|| End::Failed(format!("there is no job {number}")))?;
@@ -56,9 +58,9 @@ pub async fn find(client: &Client, text: &str, order: &Order) -> Result<Vec<Afte
         }
     }
     if wanted.contains(&None) {
-        let conditions =
-            [("open", true.to_string()), ("name", order.name.clone()), ("owner", order.user.clone())];
-        let others = ask(client, &conditions).await?;
+        let (names, users) = (vec![order.name.clone()], vec![order.user.clone()]);
+        let filter = JobFilter { open: true, names, users, ..JobFilter::default() };
+        let others = ask(client, filter.with(TaskDetail::Counts)).await?;
         all.extend(others.jobs.into_iter().map(|job| After { id: job.id, end: "any" }));
     }
     Ok(all)

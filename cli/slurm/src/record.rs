@@ -2,78 +2,40 @@
 
 use crate::order::{METADATA, Order, own_number};
 use crate::state::{Reason, State};
-use lote_shared::model::HostChoice;
-use serde::Deserialize;
-use std::collections::BTreeMap;
+use lote_api::views::{JobList, JobView, WaitingTasks};
+use lote_shared::model::JobState;
+use std::ops::Deref;
 use std::rc::Rc;
 
-/// The answer of `/lote/queue`.
-#[derive(Debug, Deserialize)]
+pub use lote_api::views::TaskView as Task;
+
+/// The jobs that a query has found, in the order of their numbers.
+#[derive(Debug)]
 pub struct Queue {
     /// The cluster's time, in milliseconds since 1970, as are all times here.
     pub now: u64,
-    pub jobs: Vec<Job>,
+    pub jobs: Vec<JobView>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+impl From<JobList> for Queue {
+    fn from(list: JobList) -> Queue {
+        Queue { now: list.now, jobs: list.into_jobs().collect() }
+    }
+}
+
+#[derive(Debug)]
 pub struct Job {
-    pub number: u64,
-    pub id: String,
-    pub name: String,
-    pub owner: Option<String>,
-    pub pool: String,
-    pub state: String,
-    pub standing: String,
-    pub priority: i64,
-    pub created: u64,
-    pub ended: Option<u64>,
-    pub max_parallel_tasks: i64,
-    pub cores: u32,
-    #[serde(rename = "memoryMiB")]
-    pub memory_mib: u64,
-    pub gpus: u32,
-    pub time_limit_ms: Option<u64>,
-    pub limits: Vec<String>,
-    pub after: Vec<u64>,
-    /// When a job that is held starts by itself.
-    pub starts_at: Option<u64>,
-    pub hosts: Option<HostChoice>,
-    pub metadata: BTreeMap<String, String>,
-    pub active: u64,
-    pub running: u64,
-    pub succeeded: u64,
-    pub failed: u64,
-    pub tasks: Vec<Task>,
-    pub waiting: Vec<Waiting>,
+    view: JobView,
     /// What `sbatch` was asked for; other jobs have what can be said of them.
-    #[serde(skip)]
     pub order: Order,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Task {
-    pub task: String,
-    pub state: String,
-    pub is_ending: bool,
-    pub result: Option<String>,
-    pub exit_code: Option<i32>,
-    pub host: Option<String>,
-    pub started: Option<u64>,
-    pub ended: Option<u64>,
-    pub requeues: u32,
-    #[serde(rename = "peakMiB")]
-    pub peak_mib: Option<u64>,
-    pub cpu_ms: Option<u64>,
-}
+impl Deref for Job {
+    type Target = JobView;
 
-/// Tasks that wait for the same reason.
-#[derive(Debug, Clone, Default, Deserialize)]
-pub struct Waiting {
-    pub first: u64,
-    pub last: u64,
-    pub why: String,
+    fn deref(&self) -> &JobView {
+        &self.view
+    }
 }
 
 /// Which part of a job a row is about.
@@ -102,21 +64,21 @@ impl Queue {
     /// Rows in the order of the jobs' numbers. `each`: one for each task, also of those that wait.
     pub fn rows(self, each: bool) -> Vec<Row> {
         let now = self.now;
-        let jobs = self.jobs.into_iter().map(Job::complete);
+        let jobs = self.jobs.into_iter().map(Job::new);
         jobs.flat_map(|job| rows(&Rc::new(job), now, each)).collect()
     }
 }
 
 impl Job {
-    fn complete(mut self) -> Job {
-        let order = self.metadata.get(METADATA).and_then(|text| serde_json::from_str(text).ok());
-        self.order = order.unwrap_or_else(|| Order {
-            cpus: self.cores.max(1),
+    fn new(view: JobView) -> Job {
+        let order = view.metadata.get(METADATA).and_then(|text| serde_json::from_str(text).ok());
+        let order = order.unwrap_or_else(|| Order {
+            cpus: view.cores.max(1),
             nodes: 1,
-            gpus: Some(self.gpus).filter(|gpus| *gpus > 0),
+            gpus: Some(view.gpus).filter(|gpus| *gpus > 0),
             ..Order::default()
         });
-        self
+        Job { view, order }
     }
 
     pub fn user(&self) -> &str {
@@ -127,7 +89,7 @@ impl Job {
     }
 
     fn is_over(&self) -> bool {
-        ["completed", "terminating", "deleting"].contains(&self.state.as_str())
+        matches!(self.state, JobState::Completed | JobState::Terminating | JobState::Deleting)
     }
 
     /// Whether its tasks are known by numbers. Those of other interfaces may have any names.
@@ -135,20 +97,20 @@ impl Job {
         let is_number = |task: &Task| task.task.parse::<u64>().is_ok();
         let waiting: u64 = self.waiting.iter().map(|waiting| waiting.last - waiting.first + 1).sum();
         self.order.array.is_some()
-            || (self.tasks.len() as u64 + waiting > 1 && self.tasks.iter().all(is_number))
+            || (self.tasks.len() as u64 + waiting + self.omitted > 1 && self.tasks.iter().all(is_number))
     }
 }
 
 fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
     let row = |part, task: Task, state, reason| Row { job: job.clone(), part, state, reason, task, now };
-    let of_waiting = |waiting: &Waiting| match job.starts_at {
-        _ if job.is_over() => State::of_unstarted(&job.standing),
+    let of_waiting = |waiting: &WaitingTasks| match job.starts_at {
+        _ if job.is_over() => State::of_unstarted(job.standing),
         Some(_) => (State::Pending, Reason::Begin),
-        None => State::of_waiting(&waiting.why),
+        None => State::of_waiting(waiting.why),
     };
     if !job.is_array() {
         let (state, reason) = match (job.tasks.as_slice(), job.waiting.as_slice()) {
-            ([task], _) => State::of_task(task),
+            ([task], _) if job.omitted == 0 => State::of_task(task),
             ([], [waiting, ..]) => of_waiting(waiting),
             _ => State::of_job(job),
         };
@@ -269,7 +231,7 @@ pub mod tests {
     use serde_json::{Value, json};
 
     pub fn queue(jobs: &Value) -> Queue {
-        serde_json::from_value(json!({ "now": 1_798_000_060_000_u64, "jobs": jobs })).unwrap()
+        Queue { now: 1_798_000_060_000, jobs: serde_json::from_value(jobs.clone()).unwrap() }
     }
 
     /// An array of which a part runs.

@@ -7,6 +7,7 @@ use crate::squeue::{ask, covers, number, tres, uid};
 use crate::state::State;
 use crate::times::{self, Clock};
 use crate::user;
+use lote_api::filter::{JobFilter, TaskDetail};
 use lote_cli::clock;
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, same, works};
@@ -200,16 +201,16 @@ async fn list(call: Call) -> Result<String, End> {
     let is_of_all = call.has("allusers") || !jobs.is_empty() || (own == 0 && users.is_empty());
     let users = if users.is_empty() && !is_of_all { vec![me] } else { users };
 
-    let mut conditions = vec![("used", true.to_string()), ("since", since.unwrap_or(0).to_string())];
-    if !numbers.is_empty() {
-        let numbers: Vec<String> = numbers.iter().map(|(job, _)| job.to_string()).collect();
-        conditions.push(("numbers", numbers.join(",")));
-    }
-    if let [name] = call.all("name").as_slice() {
-        conditions.push(("name", name.clone()));
-    }
+    let filter = JobFilter {
+        numbers: numbers.iter().map(|(job, _)| *job).collect(),
+        users,
+        names: call.all("name"),
+        pools: call.all("partition"),
+        since: since.unwrap_or(0),
+        ..JobFilter::default()
+    };
     let client = call::client().map_err(|error| failed(format!("error: {}", call::said(&error))))?;
-    let queue = ask(&client, &conditions).await.map_err(|end| match end {
+    let queue = ask(&client, filter.with(TaskDetail::Usage)).await.map_err(|end| match end {
         End::Failed(why) => failed(format!("error: {why}")),
         end => end,
     })?;
@@ -225,10 +226,7 @@ async fn list(call: Call) -> Result<String, End> {
         };
         states.as_ref().is_none_or(|states| states.contains(&row.state))
             && (numbers.is_empty() || numbers.iter().any(is_wanted))
-            && (users.is_empty() || users.iter().any(|user| user == row.job.user()))
             && until.is_none_or(|until| row.job.created <= until)
-            && is_one_of("name", &row.job.name)
-            && is_one_of("partition", &row.job.pool)
             && is_one_of("accounts", order.account.as_deref().unwrap_or_default())
             && is_one_of("qos", order.qos.as_deref().unwrap_or("normal"))
             && is_one_of("wckeys", order.wckey.as_deref().unwrap_or_default())

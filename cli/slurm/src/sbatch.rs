@@ -8,6 +8,7 @@ use crate::order::{Array, METADATA, Order, VARIABLE};
 use crate::squeue::ask;
 use crate::state::State;
 use crate::{choice, pattern, times, user};
+use lote_api::filter::JobQuery;
 use lote_cli::client::{Client, code_of};
 use lote_cli::clock;
 use lote_cli::submit::batch::{Batch, folder};
@@ -516,7 +517,7 @@ async fn wait(client: &Client, number: u64) -> Result<u8, End> {
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LOOK_EVERY);
         // A cluster that cannot be reached now may be back in a moment.
-        let Ok(queue) = ask(client, &[("numbers", number.to_string())]).await else { continue };
+        let Ok(queue) = ask(client, JobQuery::numbers([number])).await else { continue };
         let rows = queue.rows(false);
         if rows.iter().any(|row| row.state.is_open()) {
             continue;

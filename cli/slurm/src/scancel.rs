@@ -5,11 +5,11 @@ use crate::record::{Part, Row};
 use crate::squeue::{ask, covers, number};
 use crate::state::State;
 use crate::user;
+use lote_api::filter::{JobFilter, TaskDetail};
 use lote_cli::client::{Client, code_of, part};
 use lote_cli::submit::getopt::Takes::{Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 pub const COMMAND: Command = Command { name: "scancel", options: OPTIONS, operands: "[JOB…]" };
@@ -43,9 +43,10 @@ const OPTIONS: &[OptionSpec] = &[
 
 /// Signals that end a program which does nothing about them, by names and numbers.
 const ENDING: [&str; 6] = ["TERM", "INT", "KILL", "15", "2", "9"];
-/// Options that say which jobs are meant.
-const CONDITIONS: [&str; 9] =
-    ["account", "jobname", "me", "nodelist", "partition", "qos", "state", "user", "wckey"];
+/// Options that say which jobs are meant, and that the coordinator's filter does not have.
+const ROW_CONDITIONS: [&str; 5] = ["account", "nodelist", "qos", "state", "wckey"];
+/// So many numbers fit into the body of one request.
+const NUMBERS_AT_ONCE: usize = 50_000;
 
 pub fn main(words: &[String]) -> ExitCode {
     call::end(COMMAND.read(words, false).and_then(|call| call::talk(cancel(call))))
@@ -66,22 +67,31 @@ async fn cancel(call: Call) -> Result<String, End> {
         }
     }
     let texts: Vec<&str> = call.operands.iter().flat_map(|word| split(word)).collect();
-    if texts.is_empty() && !CONDITIONS.iter().any(|name| call.has(name)) {
-        return Err(failed("No job identification provided"));
-    }
     let numbers =
         texts.iter().map(|text| number(text).ok_or_else(|| failed(format!("Invalid job id {text}"))));
     let numbers = numbers.collect::<Result<Vec<_>, _>>()?;
     let states = call.get("state").map(State::list).transpose();
     let states = states.map_err(|name| failed(format!("Invalid job state specified: {name}")))?;
-    let mut conditions = vec![("open", true.to_string())];
-    if !numbers.is_empty() {
-        let numbers: BTreeSet<String> = numbers.iter().map(|(job, _)| job.to_string()).collect();
-        conditions.push(("numbers", numbers.into_iter().collect::<Vec<_>>().join(",")));
-    }
     let user = if call.has("me") { Some(user::own().1) } else { call.get("user").map(user::name) };
+    let filter = JobFilter {
+        numbers: numbers.iter().map(|(job, _)| *job).collect(),
+        users: user.into_iter().collect(),
+        names: call.all("jobname"),
+        pools: call.all("partition"),
+        ..JobFilter::default()
+    };
+    // An option with an empty value, as from a variable that is not set, must not select every job.
+    let has_row_condition = ROW_CONDITIONS.iter().any(|name| !call.all(name).is_empty());
+    if filter == JobFilter::default() && !has_row_condition {
+        return Err(failed("No job identification provided"));
+    }
     let client = call::client().map_err(|error| failed(call::said(&error)))?;
-    let queue = ask(&client, &conditions).await.map_err(|end| match end {
+    let has_index = numbers.iter().any(|(_, index)| index.is_some());
+    if !has_row_condition && !has_index && !call.has("state") && !call.has("verbose") {
+        return end_jobs(&client, filter).await.map(|()| String::new());
+    }
+    let query = JobFilter { open: true, ..filter }.with(TaskDetail::Open);
+    let queue = ask(&client, query).await.map_err(|end| match end {
         End::Failed(why) => failed(why),
         end => end,
     })?;
@@ -94,9 +104,6 @@ async fn cancel(call: Call) -> Result<String, End> {
         let order = &row.job.order;
         row.state.is_open()
             && states.as_ref().is_none_or(|states| states.contains(&row.state))
-            && user.as_ref().is_none_or(|user| user == row.job.user())
-            && is_one_of("jobname", Some(&row.job.name))
-            && is_one_of("partition", Some(&row.job.pool))
             && is_one_of("account", order.account.as_deref())
             && is_one_of("qos", Some(order.qos.as_deref().unwrap_or("normal")))
             && is_one_of("wckey", order.wckey.as_deref())
@@ -160,21 +167,35 @@ fn is_over(error: &anyhow::Error) -> bool {
     OVER.contains(&code_of(error))
 }
 
-/// Ends whole jobs where all that is left of them is meant.
+/// Has the coordinator end all jobs of a filter.
+async fn end_jobs(client: &Client, filter: JobFilter) -> Result<(), End> {
+    let answer = client.cancel(filter).await.map_err(|error| failed(call::said(&error)))?;
+    let mut lines = answer.reasons;
+    let unnamed = answer.refused.saturating_sub(lines.len() as u64);
+    if unnamed > 0 {
+        lines.push(format!("{unnamed} more jobs were not cancelled"));
+    }
+    if lines.is_empty() { Ok(()) } else { Err(failed(lines.join("\nscancel: error: "))) }
+}
+
+/// Ends whole jobs where all that is left of them is meant, and single tasks of the others. Rows come job by job.
 async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> Result<(), End> {
-    let jobs: BTreeSet<u64> = meant.iter().map(|row| row.job.number).collect();
-    for number in jobs {
-        let of_job = |row: &&Row| row.job.number == number && row.state.is_open();
-        let tasks: Vec<&&Row> = meant.iter().filter(|row| row.job.number == number).collect();
-        let Some(job) = tasks.first().map(|row| part(&row.job.id)) else { continue };
-        if rows.iter().filter(of_job).count() == tasks.len() {
-            done(client.post(&format!("/jobs/{job}/terminate"), &json!({})).await)?;
+    let mut numbers = Vec::new();
+    for tasks in meant.chunk_by(|one, other| one.job.number == other.job.number) {
+        let job = &tasks[0].job;
+        let of_job = rows[rows.partition_point(|row| row.job.number < job.number)..].iter();
+        let of_job = of_job.take_while(|row| row.job.number == job.number);
+        if of_job.filter(|row| row.state.is_open()).count() == tasks.len() {
+            numbers.push(job.number);
             continue;
         }
         for row in tasks {
             let Part::One(index) = row.part else { continue };
-            done(client.post(&format!("/jobs/{job}/tasks/{index}/terminate"), &json!({})).await)?;
+            done(client.post(&format!("/jobs/{}/tasks/{index}/terminate", part(&job.id)), &json!({})).await)?;
         }
+    }
+    for numbers in numbers.chunks(NUMBERS_AT_ONCE) {
+        end_jobs(client, JobFilter { numbers: numbers.to_vec(), ..JobFilter::default() }).await?;
     }
     Ok(())
 }

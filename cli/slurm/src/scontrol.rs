@@ -8,6 +8,7 @@ use crate::record::{Part, Row};
 use crate::squeue::{JOB_AGE_MS, ask, covers, features, number, tres, uid};
 use crate::times::{self, Clock};
 use crate::update;
+use lote_api::filter::JobQuery;
 use lote_cli::client::{Client, part};
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
@@ -157,8 +158,8 @@ async fn jobs(wanted: Option<String>, is_short: bool) -> Result<String, End> {
     let unknown = || End::Failed("slurm_load_jobs error: Invalid job id specified".to_owned());
     let wanted = wanted.map(|text| number(&text).ok_or_else(unknown)).transpose()?;
     let client = connect().await?;
-    let conditions = wanted.iter().map(|(job, _)| ("numbers", job.to_string())).collect::<Vec<_>>();
-    let queue = ask(&client, &conditions).await.map_err(|end| match end {
+    let query = JobQuery::numbers(wanted.iter().map(|(job, _)| *job));
+    let queue = ask(&client, query).await.map_err(|end| match end {
         End::Failed(why) => End::Failed(format!("slurm_load_jobs error: {why}")),
         end => end,
     })?;
@@ -342,7 +343,7 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
     let client = connect().await?;
     for text in texts {
         let (job, index) = number(text.trim_start_matches("JobId=")).ok_or_else(|| unknown(&text))?;
-        let queue = ask(&client, &[("numbers", job.to_string())]).await?;
+        let queue = ask(&client, JobQuery::numbers([job])).await?;
         let rows = queue.rows(true);
         let rows: Vec<&Row> =
             rows.iter().filter(|row| index.as_ref().is_none_or(|index| covers(row, index))).collect();

@@ -7,6 +7,7 @@ use crate::record::{Queue, Row};
 use crate::state::State;
 use crate::times::{self, Clock};
 use crate::user;
+use lote_api::filter::{JobFilter, JobQuery, TaskDetail};
 use lote_cli::client::Client;
 use lote_cli::clock;
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
@@ -158,12 +159,9 @@ pub fn main(words: &[String]) -> ExitCode {
     call::end(COMMAND.read(words, false).and_then(|call| call::talk(list(call))))
 }
 
-/// Jobs as the options want them. Numbers of jobs that there are not are passed over.
-pub async fn ask(client: &Client, conditions: &[(&str, String)]) -> Result<Queue, End> {
-    let pairs = conditions.iter().map(|(name, value)| format!("{name}={}", value.replace('&', "%26")));
-    let path = format!("/lote/queue?{}", pairs.collect::<Vec<_>>().join("&"));
-    let found = client.get(&path).await?;
-    Ok(serde_json::from_value(found).map_err(anyhow::Error::from)?)
+/// All jobs of a query. Numbers of jobs that there are not are passed over.
+pub async fn ask(client: &Client, query: JobQuery) -> Result<Queue, End> {
+    Ok(client.jobs(query).await?.into())
 }
 
 /// The numbers in `12`, `12_3` and `12_[4-9]`, and the own numbers of tasks.
@@ -193,21 +191,24 @@ async fn list(call: Call) -> Result<String, End> {
         true => vec![user::own().1],
         false => call.all("user").iter().map(|name| user::name(name)).collect(),
     };
-    let mut conditions = vec![("open", (states.is_none() && jobs.is_empty()).to_string())];
-    if !numbers.is_empty() {
-        let numbers: Vec<String> = numbers.iter().map(|(job, _)| job.to_string()).collect();
-        conditions.push(("numbers", numbers.join(",")));
-    }
-    if let [user] = users.as_slice() {
-        conditions.push(("owner", user.clone()));
-    }
-    if let [name] = call.all("name").as_slice() {
-        conditions.push(("name", name.clone()));
-    } else if numbers.is_empty() {
-        conditions.push(("since", clock::wall().0.saturating_sub(JOB_AGE_MS).to_string()));
-    }
+    let names = call.all("name");
+    let is_recent_only = names.len() != 1;
+    let shows_ended = states.as_ref().is_some_and(|states| states.iter().any(|state| !state.is_open()));
+    let filter = match numbers.is_empty() {
+        true => JobFilter {
+            users: users.clone(),
+            names,
+            pools: call.all("partition"),
+            open: states.is_none(),
+            since: if is_recent_only { clock::wall().0.saturating_sub(JOB_AGE_MS) } else { 0 },
+            ..JobFilter::default()
+        },
+        // Without other conditions, so that an empty answer means an unknown job.
+        false => JobFilter { numbers: numbers.iter().map(|(job, _)| *job).collect(), ..JobFilter::default() },
+    };
+    let query = filter.with(if shows_ended { TaskDetail::All } else { TaskDetail::Open });
     let client = call::client().map_err(|error| failed(&call::said(&error)))?;
-    let queue = ask(&client, &conditions).await.map_err(|end| match end {
+    let queue = ask(&client, query).await.map_err(|end| match end {
         End::Failed(why) => failed(&why),
         end => end,
     })?;

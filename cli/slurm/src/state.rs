@@ -1,6 +1,8 @@
 //! The states that Slurm's jobs have, and the reasons. Programs stop at one that they do not know, so there are no others.
 
 use crate::record::{Job, Task};
+use lote_api::views::{FailureCause, JobStatus, WaitCause};
+use lote_shared::model::TaskState;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
@@ -113,52 +115,54 @@ impl State {
     }
 
     pub fn of_task(task: &Task) -> (State, Reason) {
-        match (task.state.as_str(), task.result.as_deref()) {
-            ("active", _) => (State::Pending, Reason::Resources),
-            ("preparing", _) => (State::Configuring, Reason::None),
-            ("running", _) => (State::Running, Reason::None),
+        match (task.state, task.result) {
+            (TaskState::Active, _) => (State::Pending, Reason::Resources),
+            (TaskState::Preparing, _) => (State::Configuring, Reason::None),
+            (TaskState::Running, _) => (State::Running, Reason::None),
             _ if task.is_ending => (State::Completing, Reason::None),
             (_, None) => (State::Completed, Reason::None),
-            (_, Some("wallClock")) => (State::Timeout, Reason::TimeLimit),
-            (_, Some("memory")) => (State::OutOfMemory, Reason::ExitCode),
-            (_, Some("ended")) => (State::Cancelled, Reason::None),
-            (_, Some("host")) => (State::NodeFail, Reason::NodeDown),
-            (_, Some("start")) => (State::Failed, Reason::Launch),
-            (_, Some(_)) => (State::Failed, Reason::ExitCode),
+            (_, Some(FailureCause::WallClock)) => (State::Timeout, Reason::TimeLimit),
+            (_, Some(FailureCause::Memory)) => (State::OutOfMemory, Reason::ExitCode),
+            (_, Some(FailureCause::Ended)) => (State::Cancelled, Reason::None),
+            (_, Some(FailureCause::Host)) => (State::NodeFail, Reason::NodeDown),
+            (_, Some(FailureCause::Start)) => (State::Failed, Reason::Launch),
+            (_, Some(FailureCause::ExitCode)) => (State::Failed, Reason::ExitCode),
         }
     }
 
-    pub fn of_waiting(why: &str) -> (State, Reason) {
+    pub fn of_waiting(why: WaitCause) -> (State, Reason) {
         let reason = match why {
-            "dependency" => Reason::Dependency,
-            "held" => Reason::Held,
-            "backoff" => Reason::Begin,
-            "parallel" => Reason::ArrayLimit,
-            "limit" => Reason::Licenses,
-            _ => Reason::Resources,
+            WaitCause::Dependency => Reason::Dependency,
+            WaitCause::Held => Reason::Held,
+            WaitCause::Backoff => Reason::Begin,
+            WaitCause::Parallel => Reason::ArrayLimit,
+            WaitCause::Limit => Reason::Licenses,
+            WaitCause::Pool | WaitCause::Resources => Reason::Resources,
         };
         (State::Pending, reason)
     }
 
     /// Of tasks that never ran, as their job is over.
-    pub fn of_unstarted(standing: &str) -> (State, Reason) {
+    pub fn of_unstarted(standing: JobStatus) -> (State, Reason) {
         match standing {
-            "skipped" => (State::Cancelled, Reason::Dependency),
-            "timeout" => (State::Timeout, Reason::TimeLimit),
+            JobStatus::Skipped => (State::Cancelled, Reason::Dependency),
+            JobStatus::TimedOut => (State::Timeout, Reason::TimeLimit),
             _ => (State::Cancelled, Reason::None),
         }
     }
 
     /// Of a job whose tasks have names, or that has none.
     pub fn of_job(job: &Job) -> (State, Reason) {
-        match job.standing.as_str() {
-            "running" => (State::Running, Reason::None),
-            "waiting" | "idle" => (State::Pending, Reason::Resources),
-            "disabled" => (State::Pending, Reason::Held),
-            "ending" | "deleting" => (State::Completing, Reason::None),
-            "failed" => (State::Failed, Reason::ExitCode),
-            "cancelled" | "skipped" | "timeout" => State::of_unstarted(&job.standing),
-            _ => (State::Completed, Reason::None),
+        match job.standing {
+            JobStatus::Running => (State::Running, Reason::None),
+            JobStatus::Waiting | JobStatus::Idle => (State::Pending, Reason::Resources),
+            JobStatus::Disabled => (State::Pending, Reason::Held),
+            JobStatus::Ending | JobStatus::Deleting => (State::Completing, Reason::None),
+            JobStatus::Failed => (State::Failed, Reason::ExitCode),
+            JobStatus::Cancelled | JobStatus::Skipped | JobStatus::TimedOut => {
+                State::of_unstarted(job.standing)
+            }
+            JobStatus::Done => (State::Completed, Reason::None),
         }
     }
 }
@@ -177,20 +181,19 @@ mod tests {
 
     #[test]
     fn each_end_has_its_state() {
-        let told = |result: Option<&str>| {
-            let task =
-                Task { state: "completed".to_owned(), result: result.map(str::to_owned), ..Task::default() };
+        let told = |result: Option<FailureCause>| {
+            let task = Task { state: TaskState::Completed, result, ..Task::default() };
             let (state, reason) = State::of_task(&task);
             format!("{} {}", state.long(), reason.text())
         };
         for (result, expected) in [
             (None, "COMPLETED None"),
-            (Some("exitCode"), "FAILED NonZeroExitCode"),
-            (Some("wallClock"), "TIMEOUT TimeLimit"),
-            (Some("memory"), "OUT_OF_MEMORY NonZeroExitCode"),
-            (Some("ended"), "CANCELLED None"),
-            (Some("host"), "NODE_FAIL NodeDown"),
-            (Some("start"), "FAILED JobLaunchFailure"),
+            (Some(FailureCause::ExitCode), "FAILED NonZeroExitCode"),
+            (Some(FailureCause::WallClock), "TIMEOUT TimeLimit"),
+            (Some(FailureCause::Memory), "OUT_OF_MEMORY NonZeroExitCode"),
+            (Some(FailureCause::Ended), "CANCELLED None"),
+            (Some(FailureCause::Host), "NODE_FAIL NodeDown"),
+            (Some(FailureCause::Start), "FAILED JobLaunchFailure"),
         ] {
             assert_eq!(told(result), expected);
         }

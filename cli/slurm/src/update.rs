@@ -7,6 +7,7 @@ use crate::order::{METADATA, Order};
 use crate::record::{Part, Row};
 use crate::squeue::{ask, covers, number};
 use crate::times;
+use lote_api::filter::JobQuery;
 use lote_cli::client::{Client, part};
 use lote_cli::clock;
 use lote_cli::submit::sbatch::seconds;
@@ -101,7 +102,7 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
     let (text, changes) = read(words, clock::wall().0).map_err(failed)?;
     let unknown = || End::Failed(format!("Invalid job id specified for job {text}"));
     let (job, index) = number(&text).ok_or_else(unknown)?;
-    let mut rows = ask(client, &[("numbers", job.to_string())]).await?.rows(true);
+    let mut rows = ask(client, JobQuery::numbers([job])).await?.rows(true);
     rows.retain(|row| index.as_ref().is_none_or(|index| covers(row, index)));
     let first = rows.first().ok_or_else(unknown)?;
     if rows.iter().all(|row| !row.state.is_open()) {
@@ -222,7 +223,7 @@ fn check_waits(rows: &[Row]) -> Result<(), End> {
 async fn while_held(client: &Client, rows: &[Row], body: &Value, goes_on: bool) -> Result<(), End> {
     check_waits(rows)?;
     let path = format!("/jobs/{}", part(&rows[0].job.id));
-    let was_active = rows[0].job.state == "active";
+    let was_active = rows[0].job.state == lote_shared::model::JobState::Active;
     client.post(&format!("{path}/disable"), &json!({ "disableTasks": "requeue" })).await?;
     let mut looks = 0;
     while client.get(&path).await?["state"] != "disabled" {

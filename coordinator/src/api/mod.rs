@@ -11,6 +11,7 @@ mod manual;
 pub mod odata;
 pub mod ops;
 pub(crate) mod pages;
+mod versions;
 
 /// Whether the client speaks HTTPS, to us or to the proxy before us. Whoever says so wrongly harms nobody else: it decides about links in
 /// its own answers, and about signatures that are for HTTPS alone.

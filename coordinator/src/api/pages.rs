@@ -7,6 +7,7 @@ use super::ops::{
     jobs, links, logins, members, nodes, partitions, people, queue, resources, retention, status, storage,
     submit, tunnels, upgrade, usage,
 };
+use super::versions;
 use crate::console::{self, Console};
 use crate::node_files::HostFiles;
 use crate::passes::Passes;
@@ -41,6 +42,7 @@ impl Pages {
         nodes::service(config);
         jobs::service(config);
         queue::service(config);
+        versions::queue::service(config);
         partitions::service(config);
         arrays::service(config);
         following::service(config);

@@ -1,1 +1,4 @@
 //! The requests and answers of Lote's own interface, which coordinators and commands share. Plain data, sent as JSON.
+
+pub mod filter;
+pub mod views;

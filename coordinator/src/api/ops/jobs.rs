@@ -10,77 +10,15 @@ use crate::engine::Engine;
 use crate::state::{Cluster, JobRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+pub use lote_api::views::JobStatus;
 use lote_shared::model::{AccountId, JobKey, JobState, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::iter;
 use std::ops::ControlFlow;
-use std::str::FromStr;
 
 /// Maximum number of jobs in one response.
 pub const SHOWN_MAX: usize = 10_000;
-
-/// A job's status as users see it, in one word.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum JobStatus {
-    Running,
-    Waiting,
-    /// All of the job's tasks have ended, and it accepts more.
-    Idle,
-    Disabled,
-    Ending,
-    Deleting,
-    Done,
-    Failed,
-    Cancelled,
-    /// The job did not run, because a job that it depends on did not end in the required way.
-    Skipped,
-    TimedOut,
-}
-
-impl JobStatus {
-    const ALL: [JobStatus; 11] = [
-        JobStatus::Running,
-        JobStatus::Waiting,
-        JobStatus::Idle,
-        JobStatus::Disabled,
-        JobStatus::Ending,
-        JobStatus::Deleting,
-        JobStatus::Done,
-        JobStatus::Failed,
-        JobStatus::Cancelled,
-        JobStatus::Skipped,
-        JobStatus::TimedOut,
-    ];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            JobStatus::Running => "running",
-            JobStatus::Waiting => "waiting",
-            JobStatus::Idle => "idle",
-            JobStatus::Disabled => "disabled",
-            JobStatus::Ending => "ending",
-            JobStatus::Deleting => "deleting",
-            JobStatus::Done => "done",
-            JobStatus::Failed => "failed",
-            JobStatus::Cancelled => "cancelled",
-            JobStatus::Skipped => "skipped",
-            JobStatus::TimedOut => "timeout",
-        }
-    }
-}
-
-impl FromStr for JobStatus {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<JobStatus, String> {
-        let found = JobStatus::ALL.into_iter().find(|standing| standing.as_str() == text);
-        found.ok_or_else(|| {
-            let all = JobStatus::ALL.map(JobStatus::as_str).join(", ");
-            format!("`{text}` is no state of a job; these are: {all}")
-        })
-    }
-}
 
 /// The inputs for a job's one-word status (`JobStatus`). Clients can read all of them except `ended` through the Batch interface.
 #[derive(Debug, Clone, Copy, Default)]

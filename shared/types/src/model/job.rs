@@ -4,8 +4,9 @@ use super::duration::Span;
 use super::ids::{JobId, JobKey};
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum JobState {
+    #[default]
     Active,
     Disabling,
     Disabled,

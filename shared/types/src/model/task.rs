@@ -65,8 +65,9 @@ impl Default for TaskConstraints {
 }
 
 /// State of a task as the API shows it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TaskState {
+    #[default]
     Active,
     Preparing,
     Running,

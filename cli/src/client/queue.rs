@@ -1,0 +1,53 @@
+//! Lists and cancels jobs by a filter, which the coordinator applies.
+
+use super::{Client, code_of};
+use anyhow::{Context, anyhow};
+use lote_api::filter::{CANCEL_PATH, Cancellation, Cancelled, JOBS_PATH, JobFilter, JobQuery};
+use lote_api::views::JobList;
+
+impl Client {
+    /// All jobs of a query, however many pages they take.
+    pub async fn jobs(&self, mut query: JobQuery) -> anyhow::Result<JobList> {
+        let mut list = JobList::default();
+        loop {
+            // Both letters can only stand in strings, and have a meaning in the query of a path.
+            let text = serde_json::to_string(&query)?.replace('%', "\\u0025").replace('&', "\\u0026");
+            let page = self.get_bytes(&format!("{JOBS_PATH}?query={text}")).await.map_err(of_older)?;
+            query.after = list.add(serde_json::from_slice(&page).context("reading a page of jobs")?);
+            if query.after.is_none() {
+                return Ok(list);
+            }
+        }
+    }
+
+    /// Cancels the jobs of a filter that the caller may change.
+    pub async fn cancel(&self, filter: JobFilter) -> anyhow::Result<Cancelled> {
+        let (mut request, mut all) = (Cancellation { filter, after: None }, Cancelled::default());
+        // A late copy of any other filter could end jobs that were submitted since.
+        let is_repeatable = !request.filter.numbers.is_empty() && request.filter.ids.is_empty();
+        loop {
+            let body = serde_json::to_value(&request)?;
+            let answer = match is_repeatable {
+                true => self.post_repeatable(CANCEL_PATH, &body).await,
+                false => self.post(CANCEL_PATH, &body).await,
+            };
+            let mut answer: Cancelled = serde_json::from_slice(&answer.map_err(of_older)?)?;
+            all.cancelled += answer.cancelled;
+            all.refused += answer.refused;
+            all.reasons.append(&mut answer.reasons);
+            request.after = answer.next;
+            if request.after.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+}
+
+fn of_older(error: anyhow::Error) -> anyhow::Error {
+    match code_of(&error) {
+        "InvalidUri" => {
+            anyhow!("the coordinator is of an earlier build than this command; upgrade the coordinator")
+        }
+        _ => error,
+    }
+}

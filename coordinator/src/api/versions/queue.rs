@@ -1,0 +1,88 @@
+//! `/lote/queue` of 8974e15: the pages of `/lote/queue/jobs` in one answer.
+
+use crate::api::batch::{BatchApi, Caller, For, Pages};
+use crate::api::ops::{queue, refuse};
+use crate::auth::rights::Right;
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::filter::{JobFilter, TaskDetail};
+use lote_api::views::{JobList, JobView};
+use serde::{Deserialize, Serialize};
+
+/// `/lote/queue` has no pages, so its answer ends with the page that reaches one of these numbers.
+const JOBS_MAX: usize = 20_000;
+const TASKS_MAX: usize = 100_000;
+
+/// Registers the route; call this before any catch-all service is registered.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(For::May(Right::See), Method::GET, "/lote/queue", whole_queue);
+}
+
+/// The query of `/lote/queue` in 8974e15.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct QueueQuery {
+    /// Separated by commas, as are `ids`.
+    numbers: String,
+    ids: String,
+    owner: Option<String>,
+    name: Option<String>,
+    open: bool,
+    since: u64,
+    used: bool,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Queue {
+    now: u64,
+    jobs: Vec<JobView>,
+    /// Jobs or tasks are missing; `/lote/queue/jobs` has all of them.
+    is_cut: bool,
+}
+
+async fn whole_queue(
+    caller: Caller,
+    wanted: web::Query<QueueQuery>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let QueueQuery { numbers, ids, owner, name, open, since, used } = wanted.into_inner();
+    let words =
+        |text: &str| text.split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect::<Vec<_>>();
+    let filter = JobFilter {
+        // A word that is no number names no job.
+        numbers: words(&numbers).iter().map(|number| number.parse().unwrap_or(u64::MAX)).collect(),
+        ids: words(&ids),
+        users: owner.into_iter().collect(),
+        with_unowned: true,
+        names: name.into_iter().collect(),
+        open,
+        since,
+        ..JobFilter::default()
+    };
+    if let Err(error) = api.engine.linearize().await {
+        return refuse(&error.into());
+    }
+    let mut query = filter.with(if used { TaskDetail::Usage } else { TaskDetail::All });
+    let (mut list, mut jobs, mut tasks) = (JobList::default(), 0, 0);
+    let mut is_cut = false;
+    loop {
+        let page = queue::page(&api.engine, &caller, &query).await;
+        jobs += page.jobs.len();
+        tasks += page.jobs.iter().map(|job| job.tasks.len()).sum::<usize>();
+        query.after = list.add(page);
+        let Some(after) = query.after.as_mut() else { break };
+        if jobs >= JOBS_MAX {
+            is_cut = true;
+            break;
+        }
+        // The release went on with the jobs when it had reached its number of tasks.
+        if tasks >= TASKS_MAX {
+            (is_cut, after.task, query.tasks) = (true, None, TaskDetail::Open);
+        }
+        if tasks >= 2 * TASKS_MAX {
+            break;
+        }
+    }
+    HttpResponse::Ok().json(Queue { now: list.now, jobs: list.into_jobs().collect(), is_cut })
+}

@@ -1,0 +1,99 @@
+//! Requests that select jobs, to list them or to cancel them.
+//!
+//! A coordinator refuses members that it does not know, since an ignored condition would select too many jobs.
+
+use crate::views::JobStatus;
+use serde::{Deserialize, Serialize};
+
+/// `GET`, with a [`JobQuery`] as JSON in the parameter `query`; the answer is a [`JobPage`](crate::views::JobPage).
+pub const JOBS_PATH: &str = "/lote/queue/jobs";
+/// `POST`, with a [`Cancellation`]; the answer is [`Cancelled`].
+pub const CANCEL_PATH: &str = "/lote/queue/cancel";
+
+/// A job must meet every condition. An empty list is no condition; otherwise one of its entries must match.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct JobFilter {
+    /// `numbers` and `ids` are one list. Entries that name no job are passed over.
+    pub numbers: Vec<u64>,
+    pub ids: Vec<String>,
+    /// The job's owner or, for a job of the account itself, the user who called `sbatch`.
+    pub users: Vec<String>,
+    /// Lets every job of the account itself meet `users`.
+    pub with_unowned: bool,
+    pub names: Vec<String>,
+    pub pools: Vec<String>,
+    pub states: Vec<JobStatus>,
+    /// Leaves out completed jobs.
+    pub open: bool,
+    /// Leaves out jobs that ended before this time, in milliseconds since 1970.
+    pub since: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct JobQuery {
+    pub filter: JobFilter,
+    pub tasks: TaskDetail,
+    pub after: Option<Cursor>,
+}
+
+impl JobQuery {
+    /// Asks for these jobs with all of their tasks.
+    pub fn numbers(numbers: impl IntoIterator<Item = u64>) -> JobQuery {
+        JobFilter { numbers: numbers.into_iter().collect(), ..JobFilter::default() }.with(TaskDetail::All)
+    }
+}
+
+impl JobFilter {
+    pub fn with(self, tasks: TaskDetail) -> JobQuery {
+        JobQuery { filter: self, tasks, after: None }
+    }
+}
+
+/// How much a page tells of a job's tasks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum TaskDetail {
+    /// Only the job's counts.
+    Counts,
+    /// Leaves out the ended tasks of arrays.
+    Open,
+    #[default]
+    All,
+    /// All tasks, with their processor time and peak memory.
+    Usage,
+}
+
+/// The place behind the last job of a page. It is valid at every coordinator, for the filter that it came from.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Cursor {
+    /// A search goes through one index for each name or user of the filter.
+    pub index: usize,
+    /// The job's end time and number: its key in the index.
+    pub end: u64,
+    pub job: u32,
+    /// The last task that was looked at, if the job has more.
+    pub task: Option<String>,
+}
+
+/// Ends the jobs that `squeue` shows for this filter.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct Cancellation {
+    pub filter: JobFilter,
+    pub after: Option<Cursor>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Cancelled {
+    pub cancelled: u64,
+    /// The number of selected jobs that were not cancelled.
+    pub refused: u64,
+    /// The reasons for the first of those.
+    pub reasons: Vec<String>,
+    /// If this is set, more jobs are selected: the same request with this cursor goes on.
+    pub next: Option<Cursor>,
+}

@@ -1,0 +1,279 @@
+//! Jobs and tasks as coordinators show them. Times are in milliseconds since 1970.
+//!
+//! Members may be added. A reader ignores those that it does not know, and takes the default for those that are missing.
+
+use crate::filter::Cursor;
+use lote_types::model::{HostChoice, JobState, TaskState};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+/// One page of the answer to a [`JobQuery`](crate::filter::JobQuery).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobPage {
+    /// The cluster's time.
+    pub now: u64,
+    pub jobs: Vec<JobView>,
+    /// The first job is the last of the page before, with more of its tasks.
+    pub continues: bool,
+    /// Where the next page begins; `None` on the last page.
+    pub next: Option<Cursor>,
+}
+
+/// The jobs of several pages.
+#[derive(Debug, Clone, Default)]
+pub struct JobList {
+    /// The cluster's time at the last page.
+    pub now: u64,
+    jobs: BTreeMap<u64, JobView>,
+}
+
+impl JobList {
+    /// Adds a page, and returns where the next one begins. A job that ended between two pages comes twice; the later view counts.
+    pub fn add(&mut self, page: JobPage) -> Option<Cursor> {
+        self.now = page.now;
+        for (place, mut job) in page.jobs.into_iter().enumerate() {
+            if let Some(mut earlier) = self.jobs.remove(&job.number).filter(|_| page.continues && place == 0)
+            {
+                earlier.tasks.append(&mut job.tasks);
+                earlier.waiting.append(&mut job.waiting);
+                let omitted = earlier.omitted + job.omitted;
+                job = JobView { tasks: earlier.tasks, waiting: earlier.waiting, omitted, ..job };
+            }
+            self.jobs.insert(job.number, job);
+        }
+        page.next
+    }
+
+    /// The jobs in the order of their numbers.
+    pub fn into_jobs(self) -> impl Iterator<Item = JobView> {
+        self.jobs.into_values().map(|mut job| {
+            job.waiting.sort_unstable_by_key(|range| range.first);
+            job.waiting.dedup_by(|next, range| {
+                let is_joined = range.last + 1 == next.first && range.why == next.why;
+                if is_joined {
+                    range.last = next.last;
+                }
+                is_joined
+            });
+            job
+        })
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobView {
+    pub number: u64,
+    pub id: String,
+    /// The id, if the job has no name or the caller may not read the job.
+    pub name: String,
+    /// `None` if the account itself owns the job.
+    pub owner: Option<String>,
+    pub pool: String,
+    #[serde(with = "JobStateName")]
+    pub state: JobState,
+    pub standing: JobStatus,
+    pub priority: i64,
+    pub created: u64,
+    pub ended: Option<u64>,
+    pub max_parallel_tasks: i64,
+    pub cores: u32,
+    #[serde(rename = "memoryMiB")]
+    pub memory_mib: u64,
+    pub gpus: u32,
+    pub time_limit_ms: Option<u64>,
+    pub limits: Vec<String>,
+    /// The numbers of the jobs that this job waits for.
+    pub after: Vec<u64>,
+    /// When a job that is held starts by itself.
+    pub starts_at: Option<u64>,
+    pub hosts: Option<HostChoice>,
+    /// Empty if the caller may not read the job.
+    pub metadata: BTreeMap<String, String>,
+    pub active: u64,
+    pub running: u64,
+    pub succeeded: u64,
+    pub failed: u64,
+    /// The tasks that have started, were ended, or have an id that is no number.
+    pub tasks: Vec<TaskView>,
+    pub waiting: Vec<WaitingTasks>,
+    /// The number of ended tasks that the query asked to leave out.
+    pub omitted: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TaskView {
+    /// The task's id.
+    pub task: String,
+    #[serde(with = "TaskStateName")]
+    pub state: TaskState,
+    /// The task was ended on request, and its processes are not gone yet.
+    pub is_ending: bool,
+    /// `None` unless the task has failed.
+    pub result: Option<FailureCause>,
+    pub exit_code: Option<i32>,
+    pub host: Option<String>,
+    pub started: Option<u64>,
+    pub ended: Option<u64>,
+    pub requeues: u32,
+    /// This and `cpu_ms` are looked up only if the query asks for them.
+    #[serde(rename = "peakMiB")]
+    pub peak_mib: Option<u64>,
+    pub cpu_ms: Option<u64>,
+}
+
+/// Tasks with consecutive numbers that wait for the same reason.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitingTasks {
+    pub first: u64,
+    pub last: u64,
+    pub why: WaitCause,
+}
+
+/// Why a task waits, in a word.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum WaitCause {
+    Dependency,
+    Held,
+    Backoff,
+    /// The job runs as many tasks at once as it may.
+    Parallel,
+    Limit,
+    Pool,
+    /// Also stands for a word of a later build.
+    #[serde(other)]
+    Resources,
+}
+
+/// Why a task failed, in a word.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum FailureCause {
+    Memory,
+    WallClock,
+    /// A user or a program ended the task.
+    Ended,
+    /// The task lost its host too often.
+    Host,
+    /// The task's process did not start.
+    Start,
+    /// Also stands for a word of a later build.
+    #[serde(other)]
+    ExitCode,
+}
+
+/// A job's status as users see it, in one word.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum JobStatus {
+    Running,
+    #[default]
+    Waiting,
+    /// All of the job's tasks have ended, and it accepts more.
+    Idle,
+    Disabled,
+    Ending,
+    Deleting,
+    Done,
+    Failed,
+    Cancelled,
+    /// The job did not run, because a job that it depends on did not end in the required way.
+    Skipped,
+    #[serde(rename = "timeout")]
+    TimedOut,
+}
+
+impl JobStatus {
+    pub const ALL: [JobStatus; 11] = [
+        JobStatus::Running,
+        JobStatus::Waiting,
+        JobStatus::Idle,
+        JobStatus::Disabled,
+        JobStatus::Ending,
+        JobStatus::Deleting,
+        JobStatus::Done,
+        JobStatus::Failed,
+        JobStatus::Cancelled,
+        JobStatus::Skipped,
+        JobStatus::TimedOut,
+    ];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            JobStatus::Running => "running",
+            JobStatus::Waiting => "waiting",
+            JobStatus::Idle => "idle",
+            JobStatus::Disabled => "disabled",
+            JobStatus::Ending => "ending",
+            JobStatus::Deleting => "deleting",
+            JobStatus::Done => "done",
+            JobStatus::Failed => "failed",
+            JobStatus::Cancelled => "cancelled",
+            JobStatus::Skipped => "skipped",
+            JobStatus::TimedOut => "timeout",
+        }
+    }
+}
+
+impl FromStr for JobStatus {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<JobStatus, String> {
+        let found = JobStatus::ALL.into_iter().find(|standing| standing.as_str() == text);
+        found.ok_or_else(|| {
+            let all = JobStatus::ALL.map(JobStatus::as_str).join(", ");
+            format!("`{text}` is no state of a job; these are: {all}")
+        })
+    }
+}
+
+/// The names of [`JobState`] in answers, which differ from those in the stored state.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "JobState", rename_all = "camelCase")]
+enum JobStateName {
+    Active,
+    Disabling,
+    Disabled,
+    Enabling,
+    Terminating,
+    Completed,
+    Deleting,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "TaskState", rename_all = "camelCase")]
+enum TaskStateName {
+    Active,
+    Preparing,
+    Running,
+    Completed,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn job(number: u64, task: &str, waiting: (u64, u64)) -> JobView {
+        let waiting = vec![WaitingTasks { first: waiting.0, last: waiting.1, why: WaitCause::Held }];
+        let tasks = vec![TaskView { task: task.to_owned(), ..TaskView::default() }];
+        JobView { number, tasks, waiting, omitted: 1, ..JobView::default() }
+    }
+
+    #[test]
+    fn pages_give_each_job_once_and_whole() {
+        let mut list = JobList::default();
+        list.add(JobPage { jobs: vec![job(9, "a", (1, 1)), job(4, "b", (10, 19))], ..JobPage::default() });
+        let jobs = vec![job(4, "c", (2, 9)), job(9, "d", (5, 5))];
+        list.add(JobPage { jobs, continues: true, ..JobPage::default() });
+        let told = |job: JobView| {
+            let tasks: String = job.tasks.iter().map(|task| task.task.as_str()).collect();
+            let ranges: Vec<_> = job.waiting.iter().map(|range| (range.first, range.last)).collect();
+            format!("{} {tasks} {ranges:?} {}", job.number, job.omitted)
+        };
+        assert_eq!(list.into_jobs().map(told).collect::<Vec<_>>(), ["4 bc [(2, 19)] 2", "9 d [(5, 5)] 1"]);
+    }
+}
