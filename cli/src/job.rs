@@ -11,6 +11,8 @@ use crate::{
 };
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_shared::spec::StartConditions;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -112,7 +114,7 @@ pub enum Job {
     Delete(job_several::Jobs),
     /// Start no more tasks of these jobs until `lote job release`; running tasks continue.
     Hold(job_several::Jobs),
-    /// Let jobs continue that were held, or that wait for another job.
+    /// Lift the hold of jobs; a job that is not held starts without waiting for other jobs or its begin time.
     Release(job_several::Jobs),
 }
 
@@ -320,10 +322,14 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
     }
 }
 
-/// Whether it begins when others have ended.
+/// Whether a disabled job starts by itself: after other jobs, or at its begin time.
 async fn awaits(client: &Client, job: &str) -> bool {
     let found = client.get_patiently(&format!("/lote/inspect/jobs/{job}")).await;
-    found.is_ok_and(|found| found["awaits"].as_array().is_some_and(|jobs| !jobs.is_empty()))
+    found.is_ok_and(|found| match StartConditions::deserialize(&found["start"]) {
+        Ok(start) => !start.hold.is_whole(),
+        // A coordinator of a release.
+        Err(_) => found["awaits"].as_array().is_some_and(|jobs| !jobs.is_empty()),
+    })
 }
 
 /// What the first of a job's waiting tasks wait for, if that is known.

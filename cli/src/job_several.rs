@@ -2,6 +2,7 @@
 
 use crate::client::{Client, code_of, part, refused};
 use crate::job_list::{Filter, newest};
+use crate::job_start;
 use crate::members::{Common, client};
 use crate::output::{self, Output};
 use crate::submit::files;
@@ -9,6 +10,7 @@ use crate::submit::tasks::CALLS_AT_ONCE;
 use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
 use lote_coordinator::api::ops::jobs::{JobStatus, SHOWN_MAX};
+use lote_shared::spec::StartChange;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -70,17 +72,11 @@ impl JobAction {
                 Ok("is being removed".to_owned())
             }
             JobAction::Hold => {
-                if let Some(other) = awaited(client, job).await? {
-                    bail!("it waits for the job {other} and starts after it; a job cannot be held as well");
-                }
-                client.post(&format!("{path}/disable"), &json!({ "disableTasks": "wait" })).await?;
+                job_start::change(client, job, &StartChange::Hold(Vec::new())).await?;
                 Ok("starts no more tasks; `lote job release` lets it continue".to_owned())
             }
             JobAction::Release => {
-                let other = awaited(client, job).await?;
-                client.post(&format!("{path}/enable"), &json!({})).await?;
-                let told = other.map(|other| format!("starts without waiting for the job {other}"));
-                Ok(told.unwrap_or_else(|| "continues".to_owned()))
+                Ok(job_start::released(&job_start::change(client, job, &StartChange::Proceed).await?))
             }
         }
     }
@@ -127,12 +123,6 @@ pub async fn main(deed: JobAction, jobs: &Jobs) -> anyhow::Result<ExitCode> {
         [job] => one(&client, jobs.common.output, deed, job).await,
         several => each(&client, jobs.common.output, deed, several).await,
     }
-}
-
-/// The job that this one waits for, if it does.
-async fn awaited(client: &Client, job: &str) -> anyhow::Result<Option<String>> {
-    let details = client.get(&format!("/lote/inspect/jobs/{}", part(job))).await?;
-    Ok(details["awaits"][0].as_str().map(str::to_owned))
 }
 
 async fn one(client: &Client, output: Output, deed: JobAction, job: &str) -> anyhow::Result<ExitCode> {

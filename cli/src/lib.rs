@@ -28,6 +28,7 @@ mod job_cat;
 mod job_list;
 mod job_retry;
 mod job_several;
+pub mod job_start;
 mod job_tasks;
 mod limit;
 mod login;

@@ -9,6 +9,7 @@ use crate::state::audit::{Agent, AuditedChange};
 use crate::state::blobs::BlobAction;
 use crate::state::command::{NodeChange, ScheduleChange};
 use crate::state::{Action, ClusterVersion};
+use lote_shared::spec::StartChange;
 
 tokio::task_local! {
     static AGENT: Agent;
@@ -71,6 +72,14 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
         }
         Action::JobPatch { job, .. } | Action::JobRequest { job, .. } | Action::JobFollow { job, .. } => {
             ("change job", job.to_string())
+        }
+        Action::JobStart { job, change } => {
+            let name = match change {
+                StartChange::Hold(_) => "hold job",
+                StartChange::Release(_) | StartChange::Proceed => "release job",
+                StartChange::NotBefore(_) | StartChange::After { .. } => "change job",
+            };
+            (name, job.to_string())
         }
         Action::JobDisable { job, .. } => ("hold job", job.to_string()),
         Action::JobEnable { job, .. } => ("release job", job.to_string()),

@@ -236,8 +236,8 @@ def test_several_jobs_at_a_time(own, gate):
     assert jobs["sort"]["taskCounts"]["active"] == 1 and "align" not in jobs
     shown = in_terminal([str(binary()), "job", "list", "--data-dir", str(own.data_dir)], lines=14, columns=80)
     assert len(shown) <= 12 and max(map(len, shown)) <= 80 and shown[1].startswith("plot "), shown
-    code, text = said("hold", "sort")
-    assert code != 0 and "it waits for the job align and starts after it" in text, text
+    assert said("hold", "sort")[0] == 0
+    assert "is released and still waits for the job align" in said("release", "sort")[1]
     assert said("hold", "align") == (0, "job align starts no more tasks; `lote job release` lets it continue\n")
     assert '"align"' in said("list", "--state", "disabled", "--output", "json")[1]
     assert said("release", "align") == (0, "job align continues\n")

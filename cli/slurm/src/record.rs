@@ -103,10 +103,9 @@ impl Job {
 
 fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
     let row = |part, task: Task, state, reason| Row { job: job.clone(), part, state, reason, task, now };
-    let of_waiting = |waiting: &WaitingTasks| match job.starts_at {
-        _ if job.is_over() => State::of_unstarted(job.standing),
-        Some(_) => (State::Pending, Reason::Begin),
-        None => State::of_waiting(waiting.why),
+    let of_waiting = |waiting: &WaitingTasks| match job.is_over() {
+        true => State::of_unstarted(job.standing),
+        false => State::of_waiting(waiting.why),
     };
     if !job.is_array() {
         let (state, reason) = match (job.tasks.as_slice(), job.waiting.as_slice()) {

@@ -2,6 +2,7 @@
 
 use crate::VERSION;
 use crate::call::{self, Call, Command, End};
+use crate::dependency;
 use crate::hostlist;
 use crate::machines::Partitions;
 use crate::record::{Part, Row};
@@ -10,9 +11,11 @@ use crate::times::{self, Clock};
 use crate::update;
 use lote_api::filter::JobQuery;
 use lote_cli::client::{Client, part};
+use lote_cli::job_start;
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_shared::model::HostChoice;
+use lote_shared::spec::StartChange;
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -47,8 +50,8 @@ pub const WORDS: &[(&str, &str)] = &[
     ("show hostnames [LIST]", "one name a line; also of `SLURM_JOB_NODELIST`"),
     ("show hostlist NAMES", "the shortest way to write names"),
     ("show reservation", "there are none"),
-    ("hold N", "keeps tasks that wait from starting"),
-    ("release N", "the opposite"),
+    ("hold N", "keeps a job, or tasks of an array, from starting"),
+    ("release N", "lifts the hold; a begin time and dependencies stay"),
     ("requeue N", "starts a job, or a task of an array, again"),
     ("update JobId=N NAME=VALUE…", update::MEMBERS),
     ("ping", "whether the cluster answers"),
@@ -345,16 +348,13 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
         let (job, index) = number(text.trim_start_matches("JobId=")).ok_or_else(|| unknown(&text))?;
         let queue = ask(&client, JobQuery::numbers([job])).await?;
         let rows = queue.rows(true);
-        let rows: Vec<&Row> =
-            rows.iter().filter(|row| index.as_ref().is_none_or(|index| covers(row, index))).collect();
+        let tasks = index.as_deref().map(dependency::tasks).transpose().map_err(failed)?.unwrap_or_default();
+        let is_meant = |row: &&Row| tasks.is_empty() || tasks.iter().any(|task| covers(row, task.as_str()));
+        let rows: Vec<&Row> = rows.iter().filter(is_meant).collect();
         let Some(first) = rows.first() else { return Err(unknown(&text)) };
         let id = part(&first.job.id);
         let refuse = |error: anyhow::Error| End::Failed(format!("{} for job {text}", call::said(&error)));
         match verb {
-            "hold" | "uhold" | "release" if index.is_some() => {
-                return Err(failed(format!("{verb} is for whole jobs: `scontrol {verb} {job}`")));
-            }
-            "release" => drop(client.post(&format!("/jobs/{id}/enable"), &json!({})).await.map_err(refuse)?),
             "requeue" => {
                 // A task that asks for itself may have begun a moment ago, which the cluster hears later.
                 let is_alone = rows.len() == 1;
@@ -370,8 +370,9 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
                 }
             }
             _ => {
-                let body = json!({ "disableTasks": "wait" });
-                client.post(&format!("/jobs/{id}/disable"), &body).await.map_err(refuse)?;
+                let change =
+                    if verb == "release" { StartChange::Release(tasks) } else { StartChange::Hold(tasks) };
+                job_start::change(&client, &first.job.id, &change).await.map_err(refuse)?;
             }
         }
     }

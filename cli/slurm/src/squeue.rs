@@ -341,11 +341,7 @@ pub fn value(row: &Row, name: &str, clock: &Clock) -> String {
         }
         "prioritylong" => (job.priority + 1_000).to_string(),
         "prioritynormalized" => format!("{:.6}", (job.priority + 1_000) as f64 / 2_000.0),
-        "dependency" => {
-            let jobs: Vec<String> =
-                job.after.iter().map(|job| format!("afterany:{job}(unfulfilled)")).collect();
-            if jobs.is_empty() { none() } else { jobs.join(",") }
-        }
+        "dependency" => crate::dependency::shown(&job.start).unwrap_or_else(none),
         "licenses" => {
             if job.limits.is_empty() {
                 none()

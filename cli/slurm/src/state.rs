@@ -55,6 +55,7 @@ pub enum Reason {
     None,
     Resources,
     Dependency,
+    DependencyNever,
     Held,
     Begin,
     ArrayLimit,
@@ -71,6 +72,7 @@ impl Reason {
             Reason::None => "None",
             Reason::Resources => "Resources",
             Reason::Dependency => "Dependency",
+            Reason::DependencyNever => "DependencyNeverSatisfied",
             Reason::Held => "JobHeldUser",
             Reason::Begin => "BeginTime",
             Reason::ArrayLimit => "JobArrayTaskLimit",
@@ -132,6 +134,7 @@ impl State {
 
     pub fn of_waiting(why: WaitCause) -> (State, Reason) {
         let reason = match why {
+            WaitCause::Never => Reason::DependencyNever,
             WaitCause::Dependency => Reason::Dependency,
             WaitCause::Held => Reason::Held,
             WaitCause::Backoff => Reason::Begin,

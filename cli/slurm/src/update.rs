@@ -1,17 +1,19 @@
 //! `scontrol update JobId=N NAME=VALUE…`: changes of a job that waits or runs.
 
-use crate::call::{self, End};
+use crate::call::End;
 use crate::choice;
 use crate::dependency;
 use crate::order::{METADATA, Order};
 use crate::record::{Part, Row};
 use crate::squeue::{ask, covers, number};
+use crate::state::State;
 use crate::times;
 use lote_api::filter::JobQuery;
 use lote_cli::client::{Client, part};
-use lote_cli::clock;
 use lote_cli::submit::sbatch::seconds;
+use lote_cli::{clock, job_start};
 use lote_shared::model::{HostChoice, Timestamp};
+use lote_shared::spec::StartChange;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -21,6 +23,8 @@ const TASKS_MAX: usize = 1_000;
 const PRIORITY_BASE: i64 = 1_000;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOKS_MAX: u32 = 200;
+/// How long a job is kept from starting while it moves to another pool.
+const PAUSE_MS: u64 = 60_000;
 
 /// What may be changed, and what the manual says of it.
 pub const MEMBERS: &str = "TimeLimit, Priority, Partition, Dependency, StartTime, ArrayTaskThrottle, Features, ReqNodeList, ExcNodeList, \
@@ -32,8 +36,7 @@ enum Change {
     TimeLimit(Option<u64>),
     Priority(i64),
     Partition(String),
-    Dependency(String),
-    Start(u64),
+    Start(StartChange),
     Parallel(i64),
     Features(String),
     Hosts(String),
@@ -51,8 +54,15 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
             _ => return Err(format!("{}; it is 1 to 2000, and usually 1000", wrong())),
         },
         "partition" => Change::Partition(value.to_owned()),
-        "dependency" => Change::Dependency(value.to_owned()),
-        "starttime" | "eligibletime" => Change::Start(times::read(value, now).ok_or_else(wrong)?),
+        "dependency" => {
+            let (jobs, any) =
+                dependency::parse(value).map_err(|why| format!("Job dependency problem: {why}"))?;
+            Change::Start(StartChange::After { jobs, any })
+        }
+        "starttime" | "eligibletime" => {
+            let at = times::read(value, now).ok_or_else(wrong)?;
+            Change::Start(StartChange::NotBefore((at > now).then_some(Timestamp(at))))
+        }
         "arraytaskthrottle" => {
             let most = value.parse::<i64>().ok().filter(|most| (0..=i32::MAX.into()).contains(most));
             Change::Parallel(most.ok_or_else(wrong).map(|most| if most == 0 { -1 } else { most })?)
@@ -163,25 +173,10 @@ async fn of_job(
         Change::TimeLimit(_) => return Ok(()),
         Change::Priority(priority) => json!({ "priority": priority }),
         Change::Parallel(most) => json!({ "maxParallelTasks": most }),
-        Change::Partition(pool) => {
-            return while_held(client, rows, &json!({ "poolInfo": { "poolId": pool } }), true).await;
-        }
-        Change::Start(at) if at > clock::wall().0 => {
-            return while_held(client, rows, &json!({ "enableAt": Timestamp(at).to_string() }), false).await;
-        }
-        Change::Start(_) => {
-            return client.post(&format!("{path}/enable"), &json!({})).await.map(drop).map_err(End::from);
-        }
-        Change::Dependency(text) if text.is_empty() => {
-            return client.post(&format!("{path}/enable"), &json!({})).await.map(drop).map_err(End::from);
-        }
-        Change::Dependency(text) => {
-            check_waits(rows)?;
-            let jobs = dependency::find(client, &text, order).await?;
-            let jobs: Vec<Value> =
-                jobs.iter().map(|other| json!({ "id": other.id, "end": other.end })).collect();
-            let path = format!("/lote{path}/after");
-            return client.post(&path, &json!({ "jobs": jobs })).await.map(drop).map_err(End::from);
+        Change::Partition(pool) => return move_to(client, rows, &pool).await,
+        Change::Start(change) => {
+            check_some_wait(rows)?;
+            return job_start::change(client, &job.id, &change).await.map(drop).map_err(End::from);
         }
         Change::Features(text) => {
             hosts.labels = choose(Some(&text), None, None)?.labels;
@@ -211,33 +206,45 @@ async fn of_job(
     client.patch(&path, &body).await.map_err(End::from)
 }
 
-/// Some things can change only while no task has begun.
-fn check_waits(rows: &[Row]) -> Result<(), End> {
-    match rows.iter().any(|row| row.task.started.is_some()) {
-        true => Err(End::Failed("Job is no longer pending execution".to_owned())),
-        false => Ok(()),
-    }
+fn not_pending() -> End {
+    End::Failed("Job is no longer pending execution".to_owned())
 }
 
-/// Holds a job, changes it, and releases it if it was not held before and is to go on.
-async fn while_held(client: &Client, rows: &[Row], body: &Value, goes_on: bool) -> Result<(), End> {
-    check_waits(rows)?;
-    let path = format!("/jobs/{}", part(&rows[0].job.id));
-    let was_active = rows[0].job.state == lote_shared::model::JobState::Active;
-    client.post(&format!("{path}/disable"), &json!({ "disableTasks": "requeue" })).await?;
-    let mut looks = 0;
-    while client.get(&path).await?["state"] != "disabled" {
-        looks += 1;
-        if looks == LOOKS_MAX {
-            return Err(End::Failed("Job is no longer pending execution".to_owned()));
+/// A begin time and dependencies concern the tasks that wait.
+fn check_some_wait(rows: &[Row]) -> Result<(), End> {
+    if rows.iter().any(|row| row.state == State::Pending) { Ok(()) } else { Err(not_pending()) }
+}
+
+/// Moves a job of which no task has begun to another pool. Only a disabled job can move.
+async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
+    if rows.iter().any(|row| row.task.started.is_some()) {
+        return Err(not_pending());
+    }
+    let job = &rows[0].job;
+    let path = format!("/jobs/{}", part(&job.id));
+    // A begin time leaves the job's hold and dependencies as they are, and passes by itself if this command is interrupted.
+    let pauses = !job.start.blocks_job();
+    if pauses {
+        job_start::change(client, &job.id, &StartChange::NotBefore(Some(clock::wall().plus_ms(PAUSE_MS))))
+            .await?;
+    }
+    let moved = async {
+        for _ in 0..LOOKS_MAX {
+            if client.get(&path).await?["state"] == "disabled" {
+                return client
+                    .patch(&path, &json!({ "poolInfo": { "poolId": pool } }))
+                    .await
+                    .map_err(End::from);
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        Err(not_pending())
+    };
+    let moved = moved.await;
+    if pauses {
+        job_start::change(client, &job.id, &StartChange::NotBefore(None)).await?;
     }
-    let changed = client.patch(&path, body).await;
-    if was_active && (goes_on || changed.is_err()) {
-        client.post(&format!("{path}/enable"), &json!({})).await?;
-    }
-    changed.map_err(|error| End::Failed(call::said(&error)))
+    moved
 }
 
 #[cfg(test)]
@@ -253,7 +260,7 @@ mod tests {
             Change::TimeLimit(Some(3_600)),
             Change::Priority(1),
             Change::Parallel(-1),
-            Change::Start(now + 60_000),
+            Change::Start(StartChange::NotBefore(Some(Timestamp(now + 60_000)))),
         ];
         assert_eq!(read(&words, now), Ok(("12".to_owned(), expected)));
         for (words, why) in [

@@ -4,8 +4,8 @@ use super::batch::{self, BatchApi};
 use super::management;
 use super::ops::{
     self, Ops, account, applications, arrays, audit, backup, events, failures, following, identity, inspect,
-    jobs, links, logins, members, nodes, partitions, people, queue, resources, retention, status, storage,
-    submit, tunnels, upgrade, usage,
+    jobs, links, logins, members, nodes, partitions, people, queue, resources, retention, start, status,
+    storage, submit, tunnels, upgrade, usage,
 };
 use super::versions;
 use crate::console::{self, Console};
@@ -46,6 +46,7 @@ impl Pages {
         partitions::service(config);
         arrays::service(config);
         following::service(config);
+        start::service(config);
         resources::service(config);
         usage::service(config);
         retention::service(config);

@@ -4,6 +4,7 @@
 
 use crate::filter::Cursor;
 use lote_types::model::{HostChoice, JobState, TaskState};
+use lote_types::spec::StartConditions;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -89,6 +90,8 @@ pub struct JobView {
     pub after: Vec<u64>,
     /// When a job that is held starts by itself.
     pub starts_at: Option<u64>,
+    /// The conditions that keep the job, or some of its tasks, from starting.
+    pub start: StartConditions,
     pub hosts: Option<HostChoice>,
     /// Empty if the caller may not read the job.
     pub metadata: BTreeMap<String, String>,
@@ -138,6 +141,8 @@ pub struct WaitingTasks {
 #[serde(rename_all = "camelCase")]
 pub enum WaitCause {
     Dependency,
+    /// The dependency can no longer be met.
+    Never,
     Held,
     Backoff,
     /// The job runs as many tasks at once as it may.

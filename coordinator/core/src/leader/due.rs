@@ -32,6 +32,7 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
                 (job.account, Action::JobEnable { job: job.id.clone(), condition })
             })),
             Deadline::Drain(host) => commands.push((CLUSTER, Action::HostDrainDue { host })),
+            Deadline::JobBegin(job) => commands.push((account_of(job), Action::JobBegin { job })),
             Deadline::Retry(task) => retries.push(task),
             Deadline::Schedule(schedule) => commands.push((CLUSTER, Action::ScheduleCheck { schedule })),
         }

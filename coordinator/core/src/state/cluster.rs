@@ -13,12 +13,13 @@ use super::cursors::CursorRecord;
 use super::idempotency::ReplyCache;
 use super::index::{Account, Deadline, Host, Job, Node, Pool, Schedule, ShownState, TaskIndexEntry};
 use super::jobs::failures::Failures;
+use super::jobs::following::Followers;
 use super::members::Membership;
 use super::people::Person;
 use super::people::ledger::TaskRunTimes;
 use super::people::recent::TurnRules;
 use super::pools::resources::ResourceAccounting;
-use super::records::{ChoreRecord, SubtaskRecord, TaskRecord};
+use super::records::{ChoreRecord, SubtaskRecord, TaskPlace, TaskRecord};
 use super::reply::{Refusal, RefusalCode, Version};
 use super::runs::containers::ContainerRecord;
 use super::runs::gangs::Gang;
@@ -156,8 +157,9 @@ pub struct Cluster {
     /// The latest [`super::pools::nodes::DEPARTED_MAX`] removed nodes.
     pub(super) departed: BTreeMap<NodeKey, DepartedNode>,
     pub(super) jobs: BTreeMap<JobKey, Job>,
-    /// Maps each job to the jobs that wait for it to end.
-    pub(super) followers: BTreeMap<JobKey, BTreeSet<JobKey>>,
+    pub(super) followers: Followers,
+    /// Maps each job to its retries. The job itself may have been deleted.
+    pub(super) retries: BTreeMap<JobKey, BTreeSet<JobKey>>,
     pub(super) schedules: BTreeMap<ScheduleKey, Schedule>,
     /// The last key given to a schedule.
     pub(super) last_schedule: ScheduleKey,
@@ -237,6 +239,8 @@ impl Cluster {
             Action::CertificateChange { change } => self.change_certificates(step, change),
             Action::JobsMake { jobs } => self.make_jobs(step, jobs),
             Action::JobFollow { job, others } => self.follow_jobs(step, job, others),
+            Action::JobStart { job, change } => self.change_start(step, job, change),
+            Action::JobBegin { job } => self.begin_job(step, *job),
             Action::JobRequest { job, request } => {
                 self.request_resources(step, job, &(**request).clone().into())
             }
@@ -384,6 +388,10 @@ impl Cluster {
                 self.exit_job(step, job, action);
             } else if let Some(job) = step.deliveries.pop_first() {
                 self.settle_deliveries(step, job);
+            } else if let Some(task) = step.gates.pop_first() {
+                self.settle_gate(step, task);
+            } else if let Some(job) = step.gated_jobs.pop_first() {
+                self.regate(step, job);
             } else if let Some(task) = step.gangs.pop_first() {
                 self.settle_gang(step, task);
             } else if let Some(job) = step.jobs.pop_first() {
@@ -434,11 +442,14 @@ impl Cluster {
         change: impl FnOnce(&mut TaskRecord),
     ) {
         let Some(task) = self.tasks.get_mut(key) else { return };
-        let (before, started) = (TaskIndexEntry::of(task), task.started);
+        let (before, started, place) = (TaskIndexEntry::of(task), task.started, task.place);
         change(task);
         task.note_retry(started);
         let (after, run) = (TaskIndexEntry::of(task), TaskRunTimes::of(task, started));
         let (account, job) = (task.account, task.job);
+        let is_ready_anew = task.place == TaskPlace::Ready && place != TaskPlace::Ready;
+        let has_moved = (before.shown, before.held.is_some()) != (after.shown, after.held.is_some());
+        let followed = (has_moved && !self.followers.is_empty()).then(|| task.id.clone());
         step.put(keys::task(account, key), &*task);
         if let Some(first) = self.jobs.get_mut(&job).and_then(|job| job.arrays.set_apart(key)) {
             step.stretches.insert((account, job, first));
@@ -451,6 +462,12 @@ impl Cluster {
         }
         self.note_spent(step, run, &before, Some(&after));
         self.move_standing(key, job, Some(before), Some(after));
+        if is_ready_anew && self.job(job).is_some_and(|job| job.spec.start.is_some()) {
+            step.gates.insert(key);
+        }
+        if let Some(id) = followed {
+            self.tell_of_task(step, job, &id);
+        }
         if self.gangs.contains_key(&key) {
             step.gangs.insert(key);
         }

@@ -33,7 +33,9 @@ use lote_types::model::{
 };
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{AttemptReport, NodePhase};
-use lote_types::spec::{JobPatch, JobSpec, PoolPatch, PoolRulesPatch, PoolSpec, ScheduleSpec, TaskSpec};
+use lote_types::spec::{
+    JobPatch, JobSpec, PoolPatch, PoolRulesPatch, PoolSpec, ScheduleSpec, StartChange, TaskSpec,
+};
 use lote_types::versions::job::ResourceRequest;
 use serde::{Deserialize, Serialize};
 
@@ -159,6 +161,8 @@ pub enum CursorKey {
     Releases(JobKey),
     /// Adding the remaining tasks of a task array.
     Array(JobKey),
+    /// Applying a job's start conditions to each of its tasks. Since cluster version 11.
+    Gates(JobKey),
 }
 
 /// Every kind of state change. Add new variants only at the end; [`Action::since`] returns the cluster version that each one needs.
@@ -598,6 +602,15 @@ pub enum Action {
     /// The time of a host's planned drain has come.
     HostDrainDue {
         host: HostKey,
+    },
+    /// Sets or lifts one of a job's start conditions.
+    JobStart {
+        job: JobId,
+        change: StartChange,
+    },
+    /// A job's begin time has come; no-op if it has not.
+    JobBegin {
+        job: JobKey,
     },
     /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]

@@ -71,6 +71,8 @@ pub(super) enum Work {
     Array,
     /// Deletes a job, or all jobs of a schedule, without waiting for release tasks.
     Discard,
+    /// Applies a job's start conditions to each of its tasks.
+    Gates,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +140,7 @@ impl Cluster {
                 self.schedule_slice(step, schedule, work == Work::Discard, &mut record.position)
             }
             (CursorKey::Releases(job), _) => self.release_slice(step, job),
+            (CursorKey::Gates(job), _) => self.gate_slice(step, job, &mut record.position),
             (CursorKey::Array(job), _) => self.array_slice(step, job, &mut record.position),
         };
         if done {
@@ -158,11 +161,12 @@ impl Cluster {
                 }
                 step.jobs.insert(job);
             }
-            (CursorKey::Releases(job), _) => {
+            (CursorKey::Releases(job) | CursorKey::Gates(job), _) => {
                 step.jobs.insert(job);
             }
             (CursorKey::Array(job), _) => {
                 self.drop_empty_array(step, job, None);
+                self.tell_of_start(step, job);
                 step.jobs.insert(job);
             }
             (CursorKey::Pool(pool), _) => {

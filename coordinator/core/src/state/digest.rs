@@ -127,6 +127,9 @@ impl Cluster {
             if let Some(since) = job.ready_since {
                 sink.add(since);
             }
+            if !job.dependent.is_empty() || !job.superseded.tasks.is_empty() {
+                sink.add((&job.dependent, &job.superseded));
+            }
             if !job.used.is_nothing() {
                 sink.add(job.used);
             }

@@ -11,6 +11,7 @@ use super::accounts::access::AccessToken;
 use super::accounts::certificates::Certificate;
 use super::jobs::dependencies::Dependencies;
 use super::jobs::names::Names;
+use super::jobs::retries::Superseded;
 use super::jobs::search::JobSearchIndex;
 use super::jobs::times::Times;
 use super::jobs::wishes::JobHostsAndStart;
@@ -52,6 +53,8 @@ pub enum Deadline {
     JobEnable(JobKey),
     /// Propose `HostDrainDue`.
     Drain(HostKey),
+    /// Propose `JobBegin`.
+    JobBegin(JobKey),
 }
 
 #[derive(Debug, Clone)]
@@ -306,6 +309,9 @@ pub(super) struct Job {
     pub held: TaskSet,
     /// Failed tasks, ordered by their end time.
     pub failed: BTreeSet<(Timestamp, TaskKey)>,
+    /// Tasks that wait for other tasks, or at their gate.
+    pub dependent: TaskSet,
+    pub superseded: Superseded,
     pub dependencies: Dependencies,
     pub arrays: Arrays,
     /// The job's preparation and release tasks, by kind and node.
@@ -346,6 +352,8 @@ impl Job {
             open_subtasks: BTreeSet::new(),
             held: TaskSet::default(),
             failed: BTreeSet::new(),
+            dependent: TaskSet::default(),
+            superseded: Superseded::default(),
             dependencies: Dependencies::default(),
             arrays: Arrays::default(),
             chores: BTreeMap::new(),

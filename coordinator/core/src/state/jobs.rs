@@ -7,11 +7,14 @@ pub(super) mod auto_pools;
 pub(super) mod dependencies;
 pub(super) mod failures;
 pub(super) mod following;
+pub(super) mod gates;
 mod managers;
 pub(super) mod names;
 pub mod retention;
+pub(super) mod retries;
 pub(super) mod schedules;
 pub(super) mod search;
+pub(super) mod start;
 pub(super) mod times;
 pub(super) mod timetable;
 mod whole;
@@ -34,7 +37,7 @@ use lote_types::model::{
     AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId, ScheduleKey,
     TaskFailureAction, TaskKey, Timestamp,
 };
-use lote_types::spec::{JobPatch, JobSpec};
+use lote_types::spec::{JobPatch, JobSpec, StartConditions};
 use std::sync::Arc;
 use wishes::JobHostsAndStart;
 
@@ -65,8 +68,8 @@ fn ended(state: JobState) -> Result<(), Refusal> {
     }
 }
 
-/// Returns the job's deadlines: wall clock, grace time when empty, removal of preparations, and timed enabling.
-fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 4] {
+/// Returns the job's deadlines: wall clock, grace time when empty, removal of preparations, timed enabling, and begin time.
+fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 5] {
     let record = &job.record;
     let limit = record.spec.constraints.max_wall_clock.as_limit_ms();
     let wall_clock = limit.filter(|_| ended(record.state).is_ok()).map(|ms| record.created.plus_ms(ms));
@@ -76,6 +79,7 @@ fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 4] {
         record.empty_grace_until.map(|at| (at, Deadline::JobEmptyGrace(record.key))),
         leftovers::removal(record),
         enable_at.map(|at| (at, Deadline::JobEnable(record.key))),
+        record.begins_at().map(|at| (at, Deadline::JobBegin(record.key))),
     ]
 }
 
@@ -137,17 +141,17 @@ impl Cluster {
     }
 
     pub(super) fn add_job(&mut self, step: &mut Step, spec: &JobSpec) -> Reply {
-        let spec = self.check_new_job(step, spec, 0)?;
+        let spec = self.check_new_job(step, spec, &[])?;
         let (_, version) = self.insert_job(step, step.account, spec, None);
         Ok(Outcome::Record(version))
     }
 
-    /// Checks that the account may create this job, counting `before` other new jobs against its quota. Returns the spec to store.
+    /// Checks that the account may create this job, after the `new` jobs of the same command. Returns the spec to store.
     pub(super) fn check_new_job(
         &mut self,
         step: &Step,
         spec: &JobSpec,
-        before: u32,
+        new: &[(JobId, JobKey)],
     ) -> Result<JobSpec, Refusal> {
         if spec.id.schedule().is_some() {
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
@@ -164,12 +168,14 @@ impl Cluster {
         if taken {
             return Err(RefusalCode::JobScheduleWithSameIdExists.into());
         }
-        if account.jobs_active.saturating_add(before) >= most {
+        if account.jobs_active.saturating_add(u32::try_from(new.len()).unwrap_or(u32::MAX)) >= most {
             return Err(RefusalCode::ActiveJobAndScheduleQuotaReached.into());
         }
         self.check_manager(step.account, spec)?;
         let request = spec.request.as_deref().map(|request| self.read_request(request)).transpose()?;
-        Ok(JobSpec { request, ..spec.clone() })
+        let start = spec.start.clone().map(|start| self.admit_start(step, *start, new)).transpose()?;
+        let retry_of = spec.retry_of.map(|job| self.check_retry(step.account, job)).transpose()?;
+        Ok(JobSpec { request, start: start.and_then(StartConditions::for_spec), retry_of, ..spec.clone() })
     }
 
     /// Creates a job. The caller must have checked that its id is unused.
@@ -189,6 +195,7 @@ impl Cluster {
         self.give_default_memory(account, &mut spec);
         let has_failed = failure.is_some();
         let manager = spec.manager.clone().filter(|_| !has_failed);
+        step.jobs.extend(spec.start.as_ref().map(|_| key));
         let version = self.next_version(step);
         let record = JobRecord::new(key, account, spec, version);
         let mut job = Job::new(JobRecord { scheduling_error: failure.map(Box::new), ..record });
@@ -231,6 +238,7 @@ impl Cluster {
         let key = record.key;
         self.jobs.insert(key, job);
         self.enter_follower(key);
+        self.enter_retry(key);
         Ok(())
     }
 
@@ -267,7 +275,7 @@ impl Cluster {
             let (account, id) = (record.account, record.id.clone());
             step.schedules.extend(self.schedule_of(account, &id));
             if matches!(after.2, JobState::Completed | JobState::Deleting) {
-                step.jobs.extend(self.followers.get(&key).into_iter().flatten().copied());
+                self.tell_of_end(step, key);
             }
         }
         step.jobs.insert(key);
@@ -391,8 +399,9 @@ impl Cluster {
         condition: &Condition,
         tasks: DisableTasks,
     ) -> Reply {
-        let record = self.job_to_change(step, id, condition)?;
-        let key = record.key;
+        let key = self.job_to_change(step, id, condition)?.key;
+        self.hold_disabled(step, key);
+        let record = &self.job_named(step, id)?.record;
         let option = match record.state {
             JobState::Disabled => return Ok(Outcome::Record(record.version)),
             JobState::Enabling => return Err(RefusalCode::OperationInvalidForCurrentState.into()),
@@ -416,11 +425,12 @@ impl Cluster {
     }
 
     pub(super) fn enable_job(&mut self, step: &mut Step, id: &JobId, condition: &Condition) -> Reply {
-        let record = self.job_to_change(step, id, condition)?;
+        let key = self.job_to_change(step, id, condition)?.key;
+        self.lift_conditions(step, key);
+        let record = &self.job_named(step, id)?.record;
         if matches!(record.state, JobState::Active | JobState::Enabling) {
             return Ok(Outcome::Record(record.version));
         }
-        let key = record.key;
         Ok(Outcome::Record(self.begin_enable(step, key)))
     }
 
@@ -544,16 +554,21 @@ impl Cluster {
             ExitJobAction::Terminate => {
                 self.begin_terminate(step, key, REASON_TASK_FAILED, false);
             }
-            // A job that is already disabling or disabled keeps its own option.
-            ExitJobAction::Disable if job.record.state == JobState::Active => {
-                self.begin_disable(step, key, DisableTasks::Requeue);
+            ExitJobAction::Disable => {
+                // A job that is already disabling or disabled keeps its own option.
+                if job.record.state == JobState::Active {
+                    self.begin_disable(step, key, DisableTasks::Requeue);
+                }
+                self.hold_disabled(step, key);
             }
-            ExitJobAction::Disable => {}
         }
     }
 
     /// Makes the follow-up changes after a job or its tasks changed.
     pub(super) fn settle_job(&mut self, step: &mut Step, key: JobKey) {
+        if self.settle_start(step, key) {
+            return;
+        }
         let Some(job) = self.jobs.get(&key) else { return };
         let working = self.cursors.contains_key(&CursorKey::Job(key));
         let record = &job.record;
@@ -639,7 +654,10 @@ impl Cluster {
         self.drop_cursor(step, CursorKey::Job(key));
         self.drop_cursor(step, CursorKey::Deliveries(key));
         self.drop_job_pool(step, key);
+        self.drop_cursor(step, CursorKey::Gates(key));
         self.set_awaited(step, key, Vec::new());
+        self.leave_follower(key);
+        self.leave_retries(step, key);
         let Some(job) = self.jobs.remove(&key) else { return };
         for deadline in deadlines(&job).into_iter().flatten() {
             self.deadlines.remove(&deadline);

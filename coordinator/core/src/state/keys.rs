@@ -537,6 +537,7 @@ pub fn cursor(cursor: CursorKey) -> RowKey {
         CursorKey::Schedule(schedule) => (4, schedule.0),
         CursorKey::Releases(job) => (5, job.0),
         CursorKey::Array(job) => (6, job.0),
+        CursorKey::Gates(job) => (7, job.0),
     };
     let mut rest = [tag; 5];
     rest[1..].copy_from_slice(&number.to_be_bytes());

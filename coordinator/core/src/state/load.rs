@@ -287,6 +287,7 @@ impl Cluster {
             cluster.load_subtask(subtask)?;
         }
         cluster.enter_tasks()?;
+        cluster.load_superseded();
         cluster.load_people(recent);
         cluster.load_samples(samples);
         for (task, took_ms) in past_times {

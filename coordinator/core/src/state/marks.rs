@@ -26,10 +26,9 @@ impl<T: Ord> Marks<T> {
         }
     }
 
-    pub fn remove(&mut self, thing: &T) {
-        if let Ok(at) = self.find(thing) {
-            self.falling.remove(at);
-        }
+    /// Returns whether the thing was there.
+    pub fn remove(&mut self, thing: &T) -> bool {
+        self.find(thing).map(|at| self.falling.remove(at)).is_ok()
     }
 
     pub fn pop_first(&mut self) -> Option<T> {

@@ -370,9 +370,13 @@ impl Cluster {
             }
             TaskPlace::Preparing { node, .. } => return Some(WaitReason::Preparing { node }),
             TaskPlace::Waiting { until: Timestamp::MAX } => return Some(WaitReason::TooOld),
-            _ if job.record.state != JobState::Active => return Some(job.why_not_active()),
+            _ if job.record.state != JobState::Active => return Some(self.why_not_active(&job.record)),
             TaskPlace::Waiting { until } => return Some(WaitReason::Backoff { until }),
-            TaskPlace::Dependent => return self.explain_dependency(job, key),
+            TaskPlace::Dependent => {
+                return self
+                    .explain_dependency(job, key)
+                    .or_else(|| self.explain_gate(task).map(WaitReason::Start));
+            }
             TaskPlace::Ready => {}
         }
         if let Some(node) = task.held_by() {

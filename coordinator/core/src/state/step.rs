@@ -33,6 +33,9 @@ pub(super) struct Step<'a> {
     pub managers: Marks<JobKey>,
     /// Jobs with a newly satisfied dependency that tasks wait for.
     pub deliveries: Marks<JobKey>,
+    /// Tasks whose gate must be checked, and jobs for all of whose tasks it must (`jobs::gates`).
+    pub gates: Marks<TaskKey>,
+    pub gated_jobs: Marks<JobKey>,
     pub schedules: Marks<ScheduleKey>,
     /// Multi-node tasks that this command changed.
     pub gangs: Marks<TaskKey>,
@@ -70,6 +73,8 @@ impl<'a> Step<'a> {
             exits: BTreeMap::new(),
             managers: Marks::default(),
             deliveries: Marks::default(),
+            gates: Marks::default(),
+            gated_jobs: Marks::default(),
             schedules: Marks::default(),
             gangs: Marks::default(),
             jobs: Marks::default(),

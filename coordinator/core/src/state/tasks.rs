@@ -102,6 +102,7 @@ impl Cluster {
         step.put_task_spec(account, key, &task.spec);
         self.move_standing(key, job_key, None, Some(TaskIndexEntry::of(&record)));
         self.tasks.insert(key, record);
+        self.note_run(step, job_key, &task.spec.id);
         step.jobs.insert(job_key);
         Ok(version)
     }
@@ -216,7 +217,7 @@ impl Cluster {
         let version = self.next_version(step);
         let now = step.now;
         // A task that was terminated while waiting for dependencies waits for them again.
-        let place = self.place_by_dependencies(job, key);
+        let place = self.place_by_dependencies(step, job, key);
         self.change_task(step, key, |task| {
             task.version = version;
             task.move_to(place, now);
@@ -280,6 +281,7 @@ impl Cluster {
         }
         if let Some(job) = self.jobs.get_mut(&task.job) {
             job.tasks.remove(&task.id);
+            job.superseded.tasks.remove(key);
             if let Some(node) = task.last_node.filter(|node| self.nodes.contains_key(node)) {
                 let directory = TaskDirectory {
                     job_id: job.record.id.as_str().to_owned(),
@@ -289,6 +291,8 @@ impl Cluster {
                 step.event(Event::Clean { node, directory });
             }
         }
+        self.note_run(step, task.job, &task.id);
+        self.tell_of_removal(step, task.job, &task.id);
         let rows = self.leave_array(step, &task);
         self.untie_task(step, task.job, task.account, key, rows == StoredTaskRows::All);
         self.forget_gang(step, &task);

@@ -226,7 +226,11 @@ impl Action {
     /// The first version at which this action may be proposed. A build that supports only older versions cannot decode the action
     /// and would stop at its log entry.
     pub fn since(&self) -> ClusterVersion {
+        let is_new = |job: &JobSpec| job.start.is_some() || job.retry_of.is_some();
         match self {
+            Action::JobStart { .. } | Action::JobBegin { .. } => ClusterVersion::V11,
+            Action::JobAdd { spec } if is_new(spec) => ClusterVersion::V11,
+            Action::JobsMake { jobs } if jobs.iter().any(|job| is_new(&job.spec)) => ClusterVersion::V11,
             Action::ApplicationChange { change: PackageChange::Make, .. }
             | Action::NodeChange { change: NodeChange::Deallocate(_) | NodeChange::Start, .. }
             | Action::AccountKeys { .. }

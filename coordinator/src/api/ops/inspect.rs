@@ -220,7 +220,8 @@ fn of_job(cluster: &Cluster, job: &JobRecord) -> Value {
         "succeeded": job.counts.succeeded,
         "failed": job.counts.failed,
         "waiting": waiting.collect::<Vec<_>>(),
-        "awaits": job.awaited.iter().map(|other| other.id.to_string()).collect::<Vec<_>>(),
+        "awaits": cluster.awaited_jobs(job).iter().map(|other| other.id.to_string()).collect::<Vec<_>>(),
+        "start": cluster.start_conditions(job),
     })
 }
 

@@ -26,6 +26,7 @@ pub struct JobStatusInputs<'a> {
     /// The name of the job's state in the Batch interface.
     pub state: &'a str,
     pub terminate_reason: &'a str,
+    /// A disabled job starts by itself, after other jobs or at its begin time.
     pub waits_for_jobs: bool,
     pub active: u64,
     pub running: u64,
@@ -56,10 +57,7 @@ impl JobStatusInputs<'_> {
 
 /// Names the unfinished jobs that this job waits for: `align`, `align and 3 more`.
 fn awaited(cluster: &Cluster, job: &JobRecord) -> Option<String> {
-    let is_held = matches!(job.state, JobState::Disabled | JobState::Disabling);
-    let others = job.awaited.iter().filter(|_| is_held);
-    let mut open =
-        others.filter(|other| cluster.job(other.job).is_some_and(|other| other.state != JobState::Completed));
+    let mut open = cluster.awaited_jobs(job).into_iter();
     let first = open.next()?;
     Some(match open.count() {
         0 => first.id.to_string(),
@@ -75,7 +73,7 @@ pub fn standing(cluster: &Cluster, job: &JobRecord) -> JobStatus {
     JobStatusInputs {
         state: job.state.as_str(),
         terminate_reason: job.terminate_reason.as_deref().unwrap_or_default(),
-        waits_for_jobs: !job.awaited.is_empty(),
+        waits_for_jobs: !cluster.start_conditions(job).hold.is_whole(),
         active: counts.active,
         running: counts.running,
         failed: counts.failed,

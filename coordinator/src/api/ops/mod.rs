@@ -23,6 +23,7 @@ pub mod people;
 pub mod queue;
 pub mod resources;
 pub mod retention;
+pub mod start;
 pub mod status;
 pub mod storage;
 pub mod submit;

@@ -13,7 +13,7 @@ use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
 use crate::state::query::WaitReason;
-use crate::state::{Cluster, Ending, JobRecord, ROW_VERSION, TaskPlace, TaskRecord, keys};
+use crate::state::{Cluster, Ending, JobRecord, Obstacle, ROW_VERSION, TaskPlace, TaskRecord, keys};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::filter::{CANCEL_PATH, Cursor, JOBS_PATH, JobQuery, TaskDetail};
@@ -119,9 +119,10 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
         gpus: resources.gpus,
         time_limit_ms: limit,
         limits: request.map(|request| request.limits.clone()).unwrap_or_default(),
-        starts_at: cluster.enable_at(job.key).map(|at| at.0),
+        starts_at: cluster.start_conditions(job).not_before.map(|at| at.0),
+        start: cluster.start_conditions(job).into_owned(),
         hosts: job.spec.others.get("hosts"),
-        after: job.awaited.iter().map(|other| other.job.0.into()).collect(),
+        after: cluster.awaited_jobs(job).iter().map(|other| other.key.0.into()).collect(),
         metadata: metadata.map(|item| (item.name.clone(), item.value.clone())).collect(),
         active: counts.active,
         running: counts.running,
@@ -251,7 +252,7 @@ fn cause(failure: &FailureInfo) -> FailureCause {
         "FailureExitCode" => FailureCause::ExitCode,
         "TaskOverMemory" => FailureCause::Memory,
         "TaskEnded" if *failure == FailureInfo::wall_clock() => FailureCause::WallClock,
-        "TaskEnded" => FailureCause::Ended,
+        "TaskEnded" | FailureInfo::SKIPPED => FailureCause::Ended,
         "MaxInternalRetryCountReached" => FailureCause::Host,
         _ => FailureCause::Start,
     }
@@ -260,9 +261,10 @@ fn cause(failure: &FailureInfo) -> FailureCause {
 /// Why a task waits, in a word.
 fn word(why: &WaitReason) -> WaitCause {
     match why {
-        WaitReason::JobAwaits { .. } | WaitReason::Dependency { .. } => WaitCause::Dependency,
-        WaitReason::JobNotActive { .. } => WaitCause::Held,
-        WaitReason::Backoff { .. } => WaitCause::Backoff,
+        WaitReason::Start(Obstacle::Awaits { .. }) | WaitReason::Dependency { .. } => WaitCause::Dependency,
+        WaitReason::Start(Obstacle::Never(_)) => WaitCause::Never,
+        WaitReason::JobNotActive { .. } | WaitReason::Start(Obstacle::Held) => WaitCause::Held,
+        WaitReason::Backoff { .. } | WaitReason::Start(Obstacle::NotBefore(_)) => WaitCause::Backoff,
         WaitReason::ParallelLimit { .. } => WaitCause::Parallel,
         WaitReason::Limit { .. } | WaitReason::Share { .. } => WaitCause::Limit,
         WaitReason::NoPool { .. } | WaitReason::PoolDeleting | WaitReason::NoReadyNode { .. } => {

@@ -142,6 +142,14 @@ impl FailureInfo {
         FailureInfo::user("TaskEnded", "Task Was Ended by User Request")
     }
 
+    /// The code of [`FailureInfo::skipped`].
+    pub const SKIPPED: &str = "TaskDependencyFailed";
+
+    /// The task never ran, because the task of another job that it waited for had this `outcome`.
+    pub fn skipped(outcome: &str) -> FailureInfo {
+        FailureInfo::user(FailureInfo::SKIPPED, format!("The task was skipped ({outcome})"))
+    }
+
     /// The task used more memory than it had requested.
     pub fn over_memory(used_mib: u64, limit_mib: u64) -> FailureInfo {
         let message =

@@ -2,8 +2,8 @@
 
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
-    AllTasksAction, Demand, EnvironmentSetting, JobConstraints, JobId, MetadataItem, Others, PoolId, Span,
-    TaskConstraints, TaskFailureAction,
+    AllTasksAction, Demand, EnvironmentSetting, JobConstraints, JobId, JobKey, MetadataItem, Others, PoolId,
+    Span, TaskConstraints, TaskFailureAction,
 };
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +47,9 @@ pub struct JobSpec {
     /// The conditions that still keep the job, or some of its tasks, from starting. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start: Option<Box<StartConditions>>,
+    /// The job whose tasks this job runs again, and of which it counts as a part. Since cluster version 11.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retry_of: Option<JobKey>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub others: Others,
 }
@@ -74,6 +77,7 @@ impl JobSpec {
             environment: Vec::new(),
             metadata: Vec::new(),
             start: None,
+            retry_of: None,
             others: Others::default(),
         }
     }

@@ -1,7 +1,7 @@
 //! When a job may start: a hold, a begin time and dependencies. Each is set and lifted by itself, and the job starts when none is left.
 
 use super::is_default;
-use crate::model::{JobEnd, JobId, JobKey, TaskId, Timestamp};
+use crate::model::{AwaitedJob, JobEnd, JobId, JobKey, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -109,6 +109,13 @@ pub struct JobDependency {
 impl JobDependency {
     pub fn new(on: OtherJob, until: Until) -> JobDependency {
         JobDependency { on, task: None, until, found: None, is_met: false }
+    }
+}
+
+impl From<&AwaitedJob> for JobDependency {
+    fn from(other: &AwaitedJob) -> JobDependency {
+        let dependency = JobDependency::new(OtherJob::Id(other.id.clone()), other.end.into());
+        JobDependency { found: Some(other.job), ..dependency }
     }
 }
 

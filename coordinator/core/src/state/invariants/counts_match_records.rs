@@ -4,6 +4,7 @@
 use super::super::cluster::Cluster;
 use super::super::index::{Deadline, Hold, ManagerTaskStatus, NodeCounts, NodeLoad, ShownState};
 use super::super::jobs::counts_as_active;
+use super::super::jobs::following::Followers;
 use super::super::jobs::search::{JobSearchIndex, end_of};
 use super::super::records::{ChoreKind, ChorePlace, TaskCounts};
 use super::super::tasks::task_set::TaskSet;
@@ -192,14 +193,9 @@ fn check_nodes(cluster: &Cluster) -> Result<(), String> {
 
 /// Checks the index of which jobs wait for which.
 fn check_followers(cluster: &Cluster) -> Result<(), String> {
-    let mut expected: BTreeMap<JobKey, BTreeSet<JobKey>> = BTreeMap::new();
-    for (key, job) in &cluster.jobs {
-        for other in &job.record.awaited {
-            expected.entry(other.job).or_default().insert(*key);
-        }
-    }
-    let found = cluster.followers.iter().filter(|(_, jobs)| !jobs.is_empty());
-    let found: BTreeMap<_, _> = found.map(|(key, jobs)| (*key, jobs.clone())).collect();
+    let mut expected = Followers::default();
+    cluster.all_jobs().for_each(|job| expected.enter(job));
+    let (found, expected) = (&cluster.followers, &expected);
     ensure(found == expected, || format!("{found:?} wait, by their records {expected:?}"))
 }
 

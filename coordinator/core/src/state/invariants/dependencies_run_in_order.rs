@@ -12,6 +12,8 @@ pub(super) fn check(
     let open = job.dependencies.open_by_definition(task.key);
     let key = task.key;
     match task.place {
+        // It waits at its gate, which `start_conditions_are_kept` checks.
+        TaskPlace::Dependent if !open && job.record.spec.start.is_some() => Ok(()),
         TaskPlace::Dependent => {
             ensure(open, || format!("task {key} waits for others, all of which satisfied"))?;
             let watched = job.dependencies.watched(key);

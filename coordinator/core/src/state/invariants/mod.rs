@@ -14,12 +14,14 @@ mod dependencies_run_in_order;
 mod every_waiting_task_has_a_reason;
 mod fenced_attempts_change_nothing;
 mod gangs_are_whole;
+mod latest_runs_count;
 mod members_keep_their_numbers;
 mod one_live_attempt_per_task;
 mod preparations_come_first;
 mod quotas_respected;
 mod resources_are_counted;
 mod slots_never_oversubscribed;
+mod start_conditions_are_kept;
 mod terminated_jobs_start_nothing;
 mod time_never_runs_backwards;
 
@@ -123,7 +125,8 @@ type ObservationCheck = fn(&Observation) -> Result<(), String>;
 type TaskCheck = fn(&PreviousState, &Cluster, Option<&TaskSummary>, &TaskRecord) -> Result<(), String>;
 
 /// The invariants of single tasks, each with its name.
-const OF_TASKS: [(&str, TaskCheck); 4] = [
+const OF_TASKS: [(&str, TaskCheck); 5] = [
+    ("start_conditions_are_kept", start_conditions_are_kept::check_task),
     ("dependencies_run_in_order", dependencies_run_in_order::check),
     ("completed_tasks_stay_completed", completed_tasks_stay_completed::check),
     ("fenced_attempts_change_nothing", fenced_attempts_change_nothing::check),
@@ -141,7 +144,9 @@ const OF_ALL_TASKS: [(&str, ObservationCheck); 6] = [
 ];
 
 /// All other invariants, each with its name.
-const OF_ALL: [(&str, Check); 6] = [
+const OF_ALL: [(&str, Check); 8] = [
+    ("start_conditions_are_kept", start_conditions_are_kept::check),
+    ("latest_runs_count", latest_runs_count::check),
     ("arrays_know_their_tasks", arrays_know_their_tasks::check),
     ("gangs_are_whole", gangs_are_whole::check),
     ("preparations_come_first", preparations_come_first::check),

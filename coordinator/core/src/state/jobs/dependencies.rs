@@ -12,6 +12,7 @@
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::CursorKey;
 use crate::state::cursors::{CursorRecord, Work};
+use crate::state::index::Job;
 use crate::state::intervals::Intervals;
 use crate::state::keys::{self, RowKey};
 use crate::state::records::TaskPlace;
@@ -287,18 +288,29 @@ impl Cluster {
         task: TaskKey,
         ties: &TaskTies,
     ) -> TaskPlace {
-        let Some(record) = self.jobs.get_mut(&job).filter(|_| !ties.is_empty()) else {
-            return TaskPlace::Ready;
-        };
-        step.put(keys::task_ties(step.account, task), ties);
-        record.dependencies.enter(task, Arc::new(ties.clone()));
-        self.place_by_dependencies(job, task)
+        if let Some(record) = self.jobs.get_mut(&job).filter(|_| !ties.is_empty()) {
+            step.put(keys::task_ties(step.account, task), ties);
+            record.dependencies.enter(task, Arc::new(ties.clone()));
+        }
+        self.place_by_dependencies(step, job, task)
     }
 
-    /// Returns the state of a task that is about to run or rerun: dependent if a dependency is still unsatisfied, else ready.
-    pub(in crate::state) fn place_by_dependencies(&mut self, job: JobKey, task: TaskKey) -> TaskPlace {
-        let waits = self.jobs.get_mut(&job).is_some_and(|job| job.dependencies.watch(task, usize::MAX));
-        if waits { TaskPlace::Dependent } else { TaskPlace::Ready }
+    /// Returns the state of a task that is about to run or rerun: dependent if a dependency is still unsatisfied, else ready. In a job
+    /// with conditions for single tasks it is dependent until its gate is checked.
+    pub(in crate::state) fn place_by_dependencies(
+        &mut self,
+        step: &mut Step,
+        job: JobKey,
+        task: TaskKey,
+    ) -> TaskPlace {
+        let Some(job) = self.jobs.get_mut(&job) else { return TaskPlace::Ready };
+        let has_gate = job.record.spec.start.as_ref().is_some_and(|start| start.blocks_tasks());
+        step.gates.extend(has_gate.then_some(task));
+        if job.dependencies.watch(task, usize::MAX) || has_gate {
+            TaskPlace::Dependent
+        } else {
+            TaskPlace::Ready
+        }
     }
 
     /// Unregisters a task from the dependency that it was waiting on.
@@ -442,7 +454,9 @@ impl Cluster {
 
     /// Registers a dependent task with the dependency that it waits on, after the state was loaded.
     pub(in crate::state) fn enter_dependent(&mut self, job: JobKey, task: TaskKey) -> Result<(), LoadError> {
-        if self.place_by_dependencies(job, task) == TaskPlace::Dependent {
+        let waits =
+            |job: &mut Job| job.dependencies.watch(task, usize::MAX) || job.record.spec.start.is_some();
+        if self.jobs.get_mut(&job).is_some_and(waits) {
             return Ok(());
         }
         Err(LoadError::Inconsistent(format!("task {task} waits for others and has nothing to wait for")))

@@ -1,39 +1,106 @@
-//! Job dependencies: jobs that start only after other jobs have ended.
+//! Job dependencies: which jobs wait for which, and whether a dependency is met.
 //!
-//! A waiting job is disabled, and is rechecked whenever an awaited job completes or is deleted. It is enabled once all awaited jobs have
-//! ended as required, and terminated as soon as one ends otherwise. Enabling it by hand cancels the wait.
+//! A dependency that is met stays met, as the other job may be deleted before the rest end. One that has failed is judged anew each time,
+//! as a retry may repair the other job. `start` acts on the verdicts.
+//!
+//! Before cluster version 11 the awaited jobs are in the job's record instead, and a job that was made then keeps them there. Such a job
+//! is enabled once all have ended as required, and terminated as soon as one ends otherwise.
 
+use super::start::check_hold;
 use crate::state::cluster::Cluster;
-use crate::state::command::Condition;
-use crate::state::index::Job;
+use crate::state::command::{Condition, CursorKey};
+use crate::state::records::{JobRecord, TaskPlace};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::rows::JobChange;
 use crate::state::step::Step;
-use crate::state::tasks::wait_reason::WaitReason;
+use crate::state::version::ClusterVersion;
+use crate::state::{JobFilter, NOT_YET};
 use lote_types::model::{
-    AFTER_VARIABLE, AwaitedJob, DisableTasks, EnvironmentSetting, JobEnd, JobId, JobKey, JobState,
+    AFTER_VARIABLE, AwaitedJob, DisableTasks, EnvironmentSetting, JobEnd, JobId, JobKey, JobState, TaskId,
+    TaskResult, TaskState,
 };
+use lote_types::spec::{Hold, IfNever, JobDependency, OtherJob, StartConditions, Until};
 use std::collections::BTreeSet;
-use std::collections::btree_map::Entry;
 
 /// Maximum number of jobs that one job may wait for.
 pub const AWAITED_MAX: usize = 100;
-const REASON: &str = "JobDependencyFailed";
+/// The terminate reason of a job whose dependencies can no longer be met.
+pub(super) const REASON_SKIPPED: &str = "JobDependencyFailed";
 
-impl Job {
-    /// The wait reason for this job's tasks while the job is not active.
-    pub(in crate::state) fn why_not_active(&self) -> WaitReason {
-        match (self.record.state, self.record.awaited.as_slice()) {
-            (JobState::Disabling | JobState::Disabled, [first, ..]) => {
-                WaitReason::JobAwaits { job: first.id.clone() }
-            }
-            (state, _) => WaitReason::JobNotActive { state },
-        }
+/// The changes of a job that concern a follower, besides the job's end.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Interest {
+    End,
+    Start,
+    EachTask,
+    Task(TaskId),
+}
+
+/// The index from each awaited job to its followers. It is sorted by interest, so that a task's end finds only those that it concerns.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::state) struct Followers(BTreeSet<(JobKey, Interest, JobKey)>);
+
+impl Followers {
+    fn entries(job: &JobRecord) -> impl Iterator<Item = (JobKey, Interest, JobKey)> {
+        let unmet = job.spec.start.iter().flat_map(|start| start.unmet()).filter_map(|dependency| {
+            let interest = match (&dependency.task, dependency.until) {
+                (Some(task), _) => Interest::Task(task.clone()),
+                (None, Until::Started) => Interest::Start,
+                (None, Until::Each) => Interest::EachTask,
+                (None, _) => Interest::End,
+            };
+            Some((dependency.found?, interest, job.key))
+        });
+        job.awaited.iter().map(|other| (other.job, Interest::End, job.key)).chain(unmet)
+    }
+
+    pub fn enter(&mut self, job: &JobRecord) {
+        self.0.extend(Followers::entries(job));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// All followers of a job.
+    pub fn of(&self, job: JobKey) -> BTreeSet<JobKey> {
+        let from = self.0.range((job, Interest::End, JobKey(0))..);
+        from.take_while(|(other, ..)| *other == job).map(|(.., follower)| *follower).collect()
+    }
+
+    fn with(&self, job: JobKey, interest: Interest) -> impl Iterator<Item = JobKey> {
+        let range = (job, interest.clone(), JobKey(0))..=(job, interest, JobKey(u32::MAX));
+        self.0.range(range).map(|(.., follower)| *follower)
     }
 }
 
+fn invalid(why: impl Into<String>) -> Refusal {
+    Refusal::new(RefusalCode::InvalidPropertyValue).because(why.into())
+}
+
+/// The dependencies that the commands of the releases name.
+pub(super) fn on_ends(others: &[(JobId, JobEnd)]) -> Vec<JobDependency> {
+    others.iter().map(|(id, end)| JobDependency::new(OtherJob::Id(id.clone()), (*end).into())).collect()
+}
+
+/// The form in which a job's record has these `resolved` dependencies before cluster version 11.
+pub(super) fn for_record(others: &[(JobId, JobEnd)], resolved: Vec<JobDependency>) -> Vec<AwaitedJob> {
+    let pair = |((_, end), dependency): (&(JobId, JobEnd), JobDependency)| match dependency.on {
+        OtherJob::Id(id) => Some(AwaitedJob { job: dependency.found?, id, end: *end }),
+        _ => None,
+    };
+    others.iter().zip(resolved).filter_map(pair).collect()
+}
+
+fn check_count(count: usize, least: usize) -> Result<(), Refusal> {
+    if (least..=AWAITED_MAX).contains(&count) {
+        return Ok(());
+    }
+    Err(invalid(format!("A job can wait for 1 to {AWAITED_MAX} others, not for {count}.")))
+}
+
 impl Cluster {
-    /// Makes a job wait for `others`, replacing the jobs that it waited for before.
+    /// Makes a job wait for `others`, replacing the jobs that it waited for before. Its running tasks are requeued.
     pub(in crate::state) fn follow_jobs(
         &mut self,
         step: &mut Step,
@@ -42,134 +109,311 @@ impl Cluster {
     ) -> Reply {
         let record = self.job_to_change(step, id, &Condition::default())?;
         let (key, version, is_active) = (record.key, record.version, record.state == JobState::Active);
-        let awaited = self.find_awaited(step, others, &[])?;
-        if self.leads_to(&awaited, key) {
-            let why = format!("Job `{id}` would wait for itself.");
-            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        let is_released_form = record.spec.start.is_none();
+        check_count(others.len(), 1)?;
+        let after = self.resolve(step, &on_ends(others), false, &[])?;
+        self.check_cycle((key, id), &after)?;
+        if self.version() >= ClusterVersion::V11 {
+            let mut start = StartConditions { after, after_any: false, ..self.conditions_of(key) };
+            if is_released_form {
+                // Programs disable a job while they add its tasks, and count on this command to start it.
+                start.hold = Hold::default();
+            }
+            self.adopt_start(step, key, start);
+        } else {
+            self.set_awaited(step, key, for_record(others, after));
         }
-        self.set_awaited(step, key, awaited);
         step.jobs.insert(key);
         let version = if is_active { self.begin_disable(step, key, DisableTasks::Requeue) } else { version };
         Ok(Outcome::Record(version))
     }
 
-    /// Resolves the ids of the jobs to wait for. `new` lists the jobs that the same command creates.
-    pub(super) fn find_awaited(
+    /// Checks the conditions of a new job, and returns them as they are stored. `new` lists the jobs that the same command creates.
+    pub(super) fn admit_start(
         &mut self,
         step: &Step,
-        others: &[(JobId, JobEnd)],
+        start: StartConditions,
         new: &[(JobId, JobKey)],
-    ) -> Result<Vec<AwaitedJob>, Refusal> {
-        if others.is_empty() || others.len() > AWAITED_MAX {
-            let why = format!("A job can wait for 1 to {AWAITED_MAX} others, not for {}.", others.len());
-            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+    ) -> Result<StartConditions, Refusal> {
+        check_hold(&start.hold)?;
+        let start =
+            StartConditions { after: self.resolve(step, &start.after, start.after_any, new)?, ..start };
+        match self.never_met(&start).filter(|_| start.if_never == IfNever::Refuse) {
+            Some(dependency) => {
+                Err(Refusal::new(RefusalCode::JobDependencyFailed).because(self.outcome_of(dependency)))
+            }
+            None => Ok(start),
         }
-        let mut awaited = Vec::new();
-        for (other, end) in others {
-            let missing =
-                |refusal: Refusal| refusal.because(format!("There is no job `{other}` to wait for."));
-            let (id, job) = match new.iter().find(|(id, _)| id == other) {
-                Some(new) => new.clone(),
-                None => {
-                    let job = &self.job_named(step, other).map_err(missing)?.record;
-                    (job.id.clone(), job.key)
-                }
+    }
+
+    /// Checks dependencies, and finds the jobs that they name.
+    pub(super) fn resolve(
+        &mut self,
+        step: &Step,
+        wanted: &[JobDependency],
+        any: bool,
+        new: &[(JobId, JobKey)],
+    ) -> Result<Vec<JobDependency>, Refusal> {
+        check_count(wanted.len(), 0)?;
+        let mut resolved = Vec::new();
+        for JobDependency { on, task, until, .. } in wanted {
+            if *until == Until::Each && (task.is_some() || (any && wanted.len() > 1)) {
+                return Err(invalid("A dependency task by task names a whole job, and has no alternatives."));
+            }
+            let missing = |name: String| {
+                Refusal::new(RefusalCode::JobNotFound).because(format!("There is no job {name} to wait for."))
             };
-            awaited.push(AwaitedJob { job, id, end: *end });
-        }
-        Ok(awaited)
-    }
-
-    /// Refuses if an awaited job can no longer meet its condition, for example it failed but had to succeed. The refusal gives its outcome.
-    pub(super) fn check_ends(&self, awaited: &[AwaitedJob]) -> Result<(), Refusal> {
-        // Jobs that are still being created have not ended.
-        let mut known = awaited.iter().filter(|other| self.jobs.contains_key(&other.job));
-        match known.find(|other| self.has_ended(other) == Some(false)) {
-            Some(other) => {
-                Err(Refusal::new(RefusalCode::JobDependencyFailed).because(self.outcome_of(other)))
+            let (id, key) = match on {
+                OtherJob::Singleton if task.is_some() || *until != Until::Ended => {
+                    return Err(invalid("A singleton waits for the end of whole jobs."));
+                }
+                OtherJob::Singleton => {
+                    resolved.push(JobDependency::new(OtherJob::Singleton, Until::Ended));
+                    continue;
+                }
+                OtherJob::Number(number) => {
+                    let job = self.job(*number).filter(|job| job.account == step.account);
+                    job.map(|job| (job.id.clone(), job.key)).ok_or_else(|| missing(number.0.to_string()))?
+                }
+                OtherJob::Id(other) => match new.iter().find(|(id, _)| id == other) {
+                    Some(new) => new.clone(),
+                    None => {
+                        let job = self.job_named(step, other);
+                        let why = format!("There is no job `{other}` to wait for.");
+                        let job = &job.map_err(|refusal| refusal.because(why))?.record;
+                        (job.id.clone(), job.key)
+                    }
+                },
+            };
+            if let Some(task) = task {
+                TaskId::new(task.as_str()).map_err(|error| invalid(error.to_string()))?;
+                self.check_tasks_exist(key, std::slice::from_ref(task))?;
             }
-            None => Ok(()),
+            let dependency = JobDependency::new(OtherJob::Id(id), *until);
+            resolved.push(JobDependency { task: task.clone(), found: Some(key), ..dependency });
         }
+        Ok(resolved)
     }
 
-    /// Whether one of the `awaited` jobs is `wanted` or waits for it, directly or transitively. Detects dependency cycles.
-    fn leads_to(&self, awaited: &[AwaitedJob], wanted: JobKey) -> bool {
-        let mut next: Vec<JobKey> = awaited.iter().map(|other| other.job).collect();
+    /// Refuses dependencies by which a job would wait for itself, directly or through other jobs.
+    pub(super) fn check_cycle(
+        &self,
+        (key, id): (JobKey, &JobId),
+        after: &[JobDependency],
+    ) -> Result<(), Refusal> {
+        let mut next: Vec<JobKey> = after.iter().filter_map(|dependency| dependency.found).collect();
         let mut seen = BTreeSet::new();
-        while let Some(key) = next.pop() {
-            if key == wanted {
-                return true;
+        while let Some(other) = next.pop() {
+            for run in self.runs(other).filter(|run| seen.insert(run.key)) {
+                if run.key == key {
+                    return Err(invalid(format!("Job `{id}` would wait for itself.")));
+                }
+                next.extend(self.start_conditions(run).unmet().filter_map(|dependency| dependency.found));
             }
-            let job = self.jobs.get(&key).filter(|_| seen.insert(key));
-            let waits =
-                job.filter(|job| matches!(job.record.state, JobState::Disabling | JobState::Disabled));
-            next.extend(waits.into_iter().flat_map(|job| &job.record.awaited).map(|other| other.job));
         }
-        false
+        Ok(())
     }
 
     pub(in crate::state) fn set_awaited(&mut self, step: &mut Step, key: JobKey, awaited: Vec<AwaitedJob>) {
-        let Some(job) = self.jobs.get_mut(&key) else { return };
-        if awaited.is_empty() && job.record.awaited.is_empty() {
+        if awaited.is_empty() && self.job(key).is_none_or(|job| job.awaited.is_empty()) {
             return;
         }
-        for old in &job.record.awaited {
-            if let Entry::Occupied(mut followers) = self.followers.entry(old.job) {
-                followers.get_mut().remove(&key);
-                if followers.get().is_empty() {
-                    followers.remove();
-                }
-            }
-        }
+        self.leave_follower(key);
+        let Some(job) = self.jobs.get_mut(&key) else { return };
         job.record.awaited = awaited;
         job.store(step, JobChange::Awaited);
         self.enter_follower(key);
     }
 
-    /// Adds a job to `followers`, the index from each awaited job to the jobs that wait for it.
-    pub(in crate::state) fn enter_follower(&mut self, key: JobKey) {
-        let Some(job) = self.jobs.get(&key) else { return };
-        for other in &job.record.awaited {
-            self.followers.entry(other.job).or_default().insert(key);
+    pub(super) fn enter_follower(&mut self, key: JobKey) {
+        if let Some(job) = self.jobs.get(&key) {
+            self.followers.enter(&job.record);
         }
     }
 
-    /// Whether an awaited job ended as required; `None` if it has not ended.
-    fn has_ended(&self, other: &AwaitedJob) -> Option<bool> {
-        let job = self.jobs.get(&other.job).map(|job| &job.record);
-        let counts = match job.map(|job| job.state) {
-            Some(JobState::Completed) => job?.counts,
-            // Deletion removes the job's tasks one by one, so its outcome is no longer known.
-            None | Some(JobState::Deleting) => return Some(other.end == JobEnd::Any),
-            Some(_) => return None,
-        };
-        // A terminated job with unfinished tasks has not succeeded: those tasks will never run.
-        let has_succeeded = counts.failed + counts.active + counts.running == 0;
-        Some(match other.end {
-            JobEnd::Any => true,
-            JobEnd::Succeeded => has_succeeded,
-            JobEnd::Failed => !has_succeeded,
-        })
+    pub(super) fn leave_follower(&mut self, key: JobKey) {
+        for entry in self.jobs.get(&key).into_iter().flat_map(|job| Followers::entries(&job.record)) {
+            self.followers.0.remove(&entry);
+        }
     }
 
-    /// Describes the outcome of an ended job in one line.
-    fn outcome_of(&self, other: &AwaitedJob) -> String {
-        match self.jobs.get(&other.job).map(|job| &job.record).filter(|job| job.state == JobState::Completed)
-        {
-            Some(job) => {
-                let never = job.counts.active + job.counts.running;
-                let rest = if never > 0 { format!(", {never} never run") } else { String::new() };
-                format!(
-                    "{}: {} succeeded, {} failed{rest}",
-                    other.id, job.counts.succeeded, job.counts.failed
-                )
+    /// The jobs whose followers a change of `job` concerns: that job, and the job that it retries.
+    fn followed(&self, job: JobKey) -> impl Iterator<Item = JobKey> + use<> {
+        [job].into_iter().chain(self.job(job).and_then(|job| job.spec.retry_of))
+    }
+
+    /// Has the followers of a job checked, because it has ended or its outcome has changed.
+    pub(in crate::state) fn tell_of_end(&self, step: &mut Step, job: JobKey) {
+        for job in self.followed(job) {
+            step.jobs.extend(self.followers.of(job));
+            step.gated_jobs.extend(self.followers.with(job, Interest::EachTask));
+        }
+    }
+
+    /// Has the followers checked that wait for the start of a job, if none of its tasks waits any more.
+    pub(in crate::state) fn tell_of_start(&self, step: &mut Step, job: JobKey) {
+        if self.job(job).is_some_and(|job| self.latest_counts(job).active == 0) {
+            step.jobs.extend(self.followers.with(job, Interest::Start));
+        }
+    }
+
+    /// Has the followers checked that wait for this task, or for the start of its job.
+    pub(in crate::state) fn tell_of_task(&self, step: &mut Step, job: JobKey, id: &TaskId) {
+        for job in self.followed(job) {
+            step.jobs.extend(self.followers.with(job, Interest::Task(id.clone())));
+            self.tell_of_start(step, job);
+            for follower in self.followers.with(job, Interest::EachTask) {
+                let open = self.jobs.get(&follower).filter(|job| job.record.takes_tasks().is_ok());
+                match open.and_then(|job| job.tasks.get(id)) {
+                    Some(task) if step.spend() => step.gates.insert(task),
+                    Some(_) => step.gated_jobs.insert(follower),
+                    None => {}
+                }
             }
-            None => format!("{}: deleted", other.id),
+        }
+    }
+
+    /// Has the followers of a job checked because one of its tasks was deleted, which may change the job's outcome.
+    pub(in crate::state) fn tell_of_removal(&self, step: &mut Step, job: JobKey, id: &TaskId) {
+        match self.job(job).filter(|_| step.version >= ClusterVersion::V11).map(|job| job.state) {
+            None | Some(JobState::Deleting) => {}
+            Some(JobState::Completed) => self.tell_of_end(step, job),
+            Some(_) => self.tell_of_task(step, job, id),
+        }
+    }
+
+    /// Whether a dependency is met, or can no longer be met; `None` while that is open. For `each` this is the verdict for all tasks.
+    pub(in crate::state) fn verdict(&self, dependency: &JobDependency) -> Option<bool> {
+        let other = dependency.found.unwrap_or_default();
+        match (&dependency.task, dependency.until) {
+            _ if dependency.is_met => Some(true),
+            // Only `progress` can tell that no earlier job is left.
+            _ if dependency.on == OtherJob::Singleton => None,
+            // The command that is being checked creates that job.
+            _ if other > self.meta.last_job => None,
+            (Some(task), until) => self.task_verdict(other, task, until),
+            (None, Until::Each) => self.job_verdict(other, Until::Succeeded).filter(|is_met| *is_met),
+            (None, until) => self.job_verdict(other, until),
+        }
+    }
+
+    pub(super) fn job_verdict(&self, key: JobKey, until: Until) -> Option<bool> {
+        let Some(job) = self.job(key).filter(|job| job.state != JobState::Deleting) else {
+            // Deletion removes the job's tasks one by one, so its outcome is no longer known.
+            return Some(matches!(until, Until::Started | Until::Ended));
+        };
+        let counts = self.latest_counts(job);
+        if self.runs(key).any(|run| run.state != JobState::Completed) {
+            let is_whole = !self.cursors.contains_key(&CursorKey::Array(key));
+            let has_started = is_whole && counts.active == 0 && counts.running + counts.completed() > 0;
+            return (until == Until::Started && has_started).then_some(true);
+        }
+        // A terminated job with unfinished tasks has not succeeded: those tasks will never run.
+        Some(meets(until, counts.failed + counts.active + counts.running == 0))
+    }
+
+    pub(super) fn task_verdict(&self, job: JobKey, id: &TaskId, until: Until) -> Option<bool> {
+        let is_there = self.job(job).is_some_and(|job| job.state != JobState::Deleting);
+        let Some(task) = self.latest_task(job, id).filter(|_| is_there) else {
+            return self
+                .job_verdict(job, Until::Ended)
+                .map(|_| matches!(until, Until::Started | Until::Ended));
+        };
+        match task.place {
+            // The processes of a cancelled task may live until its node confirms the end.
+            TaskPlace::Completed { result } if task.held_by().is_none() => {
+                Some(meets(until, result == TaskResult::Success))
+            }
+            _ if until == Until::Started && task.state() != TaskState::Active => Some(true),
+            _ => {
+                self.job(task.job).filter(|run| run.state == JobState::Completed).map(|_| meets(until, false))
+            }
+        }
+    }
+
+    /// If the dependencies as a whole can no longer be met, one that has failed.
+    pub(in crate::state) fn never_met<'a>(&self, start: &'a StartConditions) -> Option<&'a JobDependency> {
+        let has_failed = |dependency: &JobDependency| self.verdict(dependency) == Some(false);
+        let failed = start.after.iter().find(|dependency| has_failed(dependency));
+        failed.filter(|_| !start.after_any || start.after.iter().all(has_failed))
+    }
+
+    /// If a dependency was met or a singleton has another job to wait for: the dependencies to store, and the outcomes of those met.
+    /// None are left to store once the job's need is met.
+    pub(in crate::state) fn progress(
+        &self,
+        job: &JobRecord,
+        start: &StartConditions,
+    ) -> Option<(Vec<JobDependency>, Vec<String>)> {
+        let mut changed = Vec::new();
+        let mut outcomes = Vec::new();
+        for (at, dependency) in start.after.iter().enumerate().filter(|(_, dependency)| !dependency.is_met) {
+            if dependency.on == OtherJob::Singleton {
+                let is_open = |other: JobKey| self.job(other).is_some_and(is_in_the_way);
+                if !dependency.found.is_some_and(is_open) {
+                    let found = self.namesake_before(job);
+                    changed.push((at, found, found.is_none()));
+                }
+            } else if self.verdict(dependency) == Some(true) {
+                changed.push((at, dependency.found, true));
+                outcomes.extend((dependency.until != Until::Started).then(|| self.outcome_of(dependency)));
+            }
+        }
+        if changed.is_empty() {
+            return None;
+        }
+        let mut after = start.after.clone();
+        for (at, found, is_met) in changed {
+            if let Some(dependency) = after.get_mut(at) {
+                (dependency.found, dependency.is_met) = (found, is_met);
+            }
+        }
+        let met = after.iter().filter(|dependency| dependency.is_met).count();
+        if met == after.len() || (start.after_any && met > 0) {
+            after.clear();
+        }
+        Some((after, outcomes))
+    }
+
+    /// The latest earlier job with this job's name and owner that has not ended.
+    fn namesake_before(&self, job: &JobRecord) -> Option<JobKey> {
+        let (name, owner) = (self.job_name(job.key)?, self.owner(job.key));
+        let earlier = self.jobs_in(job.account, JobFilter::Named(name), NOT_YET, Some((NOT_YET, job.key)));
+        let mut open = earlier.filter(|(_, other)| is_in_the_way(other)).map(|(_, other)| other.key);
+        open.find(|other| self.job_name(*other) == Some(name) && self.owner(*other) == owner)
+    }
+
+    /// Describes the outcome of the job or task of a dependency in one line.
+    pub(super) fn outcome_of(&self, dependency: &JobDependency) -> String {
+        let id = match &dependency.on {
+            OtherJob::Id(id) => id.to_string(),
+            OtherJob::Number(number) => number.0.to_string(),
+            OtherJob::Singleton => "singleton".to_owned(),
+        };
+        let job =
+            dependency.found.and_then(|job| self.job(job)).filter(|job| job.state != JobState::Deleting);
+        match (job, &dependency.task) {
+            (None, _) => format!("{id}: deleted"),
+            (Some(job), Some(task)) => {
+                let end = match self.latest_task(job.key, task).map(|task| task.place) {
+                    Some(TaskPlace::Completed { result: TaskResult::Success }) => "succeeded",
+                    Some(TaskPlace::Completed { result: TaskResult::Failure }) => "failed",
+                    Some(_) => "never run",
+                    None => "deleted",
+                };
+                format!("{id}: task {task} {end}")
+            }
+            (Some(job), None) => {
+                let counts = self.latest_counts(job);
+                let never = counts.active + counts.running;
+                let rest = if never > 0 { format!(", {never} never run") } else { String::new() };
+                format!("{id}: {} succeeded, {} failed{rest}", counts.succeeded, counts.failed)
+            }
         }
     }
 
     /// Appends the outcomes of awaited jobs to a job's environment, for its tasks to read.
-    fn tell_after(&mut self, step: &mut Step, key: JobKey, lines: &[String]) {
+    pub(super) fn tell_after(&mut self, step: &mut Step, key: JobKey, lines: &[String]) {
         let Some(job) = self.jobs.get_mut(&key).filter(|_| !lines.is_empty()) else { return };
         let (environment, value) = (&mut job.record.spec_mut().environment, lines.join("\n"));
         match environment.iter_mut().find(|setting| setting.name == AFTER_VARIABLE) {
@@ -179,13 +423,13 @@ impl Cluster {
         job.store(step, JobChange::Description);
     }
 
-    /// Rechecks a disabled, waiting job: enables it if all awaited jobs ended as required, terminates it if one did not.
+    /// Rechecks a disabled job whose record has awaited jobs: enables it if all ended as required, terminates it if one did not.
     pub(in crate::state) fn settle_follower(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let awaited = &job.record.awaited;
-        let ends: Vec<Option<bool>> = awaited.iter().map(|other| self.has_ended(other)).collect();
+        let ends: Vec<Option<bool>> = awaited.iter().map(|other| self.verdict(&other.into())).collect();
         let told = awaited.iter().zip(&ends).filter(|(_, end)| end.is_some());
-        let told: Vec<String> = told.map(|(other, _)| self.outcome_of(other)).collect();
+        let told: Vec<String> = told.map(|(other, _)| self.outcome_of(&other.into())).collect();
         let open: Vec<AwaitedJob> = awaited
             .iter()
             .zip(&ends)
@@ -195,7 +439,7 @@ impl Cluster {
         self.tell_after(step, key, &told);
         if ends.contains(&Some(false)) {
             self.set_awaited(step, key, Vec::new());
-            self.begin_terminate(step, key, REASON, false);
+            self.begin_terminate(step, key, REASON_SKIPPED, false);
         } else if open.is_empty() {
             self.begin_enable(step, key);
         } else if open.len() < ends.len() {
@@ -205,10 +449,24 @@ impl Cluster {
     }
 }
 
+/// Whether the end of a job or task meets a dependency.
+fn meets(until: Until, has_succeeded: bool) -> bool {
+    match until {
+        Until::Started | Until::Ended => true,
+        Until::Succeeded | Until::Each => has_succeeded,
+        Until::Failed => !has_succeeded,
+    }
+}
+
+/// Whether a job keeps a later singleton of its name from starting.
+fn is_in_the_way(job: &JobRecord) -> bool {
+    !matches!(job.state, JobState::Completed | JobState::Deleting)
+}
+
 #[cfg(test)]
 mod tests {
     use crate::state::testing::*;
-    use crate::state::{Action, RefusalCode, Reply};
+    use crate::state::{Action, ClusterVersion, RefusalCode, Reply};
     use lote_types::model::*;
 
     fn wait(w: &mut World, job: &str, others: &[(&str, JobEnd)]) -> Reply {
@@ -231,9 +489,19 @@ mod tests {
         assert_eq!(state(w, job), JobState::Completed);
     }
 
+    /// A cluster that keeps awaited jobs in the record, and one that keeps them in the spec.
+    fn worlds() -> [World; 2] {
+        let mut released = World::unsaid();
+        released.ok(Action::VersionRaise { to: ClusterVersion::V10, witnesses: Vec::new() });
+        [released, World::new()]
+    }
+
     #[test]
     fn a_job_begins_when_others_have_ended_as_it_needs_them() {
-        let mut w = World::new();
+        worlds().into_iter().for_each(begins_after_others);
+    }
+
+    fn begins_after_others(mut w: World) {
         w.pool("p", 1, 4);
         for job in ["good", "bad", "after", "else", "never"] {
             w.job(job, "p");
@@ -278,7 +546,10 @@ mod tests {
 
     #[test]
     fn a_job_that_is_enabled_by_hand_or_whose_others_had_ended_waits_no_longer() {
-        let mut w = World::new();
+        worlds().into_iter().for_each(waits_no_longer);
+    }
+
+    fn waits_no_longer(mut w: World) {
         w.pool("p", 1, 4);
         w.job("first", "p");
         w.job("second", "p");

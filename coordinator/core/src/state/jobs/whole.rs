@@ -1,14 +1,16 @@
 //! Creates jobs atomically in one command, together with their job dependencies, resource request and initial tasks.
 
 use super::JobRecord;
+use super::following::{for_record, on_ends};
 use crate::state::cluster::Cluster;
 use crate::state::command::{FirstTasks, WholeJob};
 use crate::state::index::Job;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
 use crate::state::step::Step;
 use crate::state::tasks::check_count;
+use crate::state::version::ClusterVersion;
 use lote_types::model::{AwaitedJob, DisableTasks, JobId, JobKey, TaskKey};
-use lote_types::spec::JobSpec;
+use lote_types::spec::{IfNever, JobSpec, StartConditions};
 
 /// Maximum jobs per command. With 100 tasks each, they stay within the limit on records changed per command.
 const JOBS_PER_COMMAND_MAX: usize = 10;
@@ -50,10 +52,18 @@ impl Cluster {
         if new.iter().any(|(id, _)| *id == job.spec.id) {
             return Err(RefusalCode::JobExists.into());
         }
-        let spec = self.check_new_job(step, &job.spec, u32::try_from(new.len()).unwrap_or(u32::MAX))?;
-        let awaited =
-            if job.after.is_empty() { Vec::new() } else { self.find_awaited(step, &job.after, new)? };
-        self.check_ends(&awaited)?;
+        let mut spec = self.check_new_job(step, &job.spec, new)?;
+        let mut awaited = Vec::new();
+        if !job.after.is_empty() {
+            let mut start = spec.start.take().map(|start| *start).unwrap_or_default();
+            start.after.extend(on_ends(&job.after));
+            let start =
+                self.admit_start(step, StartConditions { if_never: IfNever::Refuse, ..start }, new)?;
+            match self.version() >= ClusterVersion::V11 {
+                true => spec.start = start.for_spec(),
+                false => awaited = for_record(&job.after, start.after),
+            }
+        }
         let record = JobRecord::new(key, step.account, spec.clone(), Version::default());
         self.check_first_tasks(Job::new(record), &job.tasks)?;
         Ok((spec, awaited))
@@ -118,7 +128,6 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::ClusterVersion;
     use crate::state::command::{Action, SteppedRange, TaskArray};
     use crate::state::testing::*;
     use lote_types::model::*;

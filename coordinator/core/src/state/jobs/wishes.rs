@@ -6,7 +6,7 @@ use crate::state::index::{Job, Node};
 use crate::state::rows::JobChange;
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
-use lote_types::model::{HostChoice, JobKey, JobState, Timestamp};
+use lote_types::model::{HostChoice, JobKey, Timestamp};
 use lote_types::spec::JobSpec;
 use serde_json::Value;
 
@@ -47,12 +47,6 @@ impl Cluster {
         };
         let host = self.hosts.get(&node.record.host).map(|host| &host.record);
         host.is_some_and(|host| choice.admits(&host.name, &host.capacity))
-    }
-
-    /// The time at which a disabled job will be enabled automatically.
-    pub fn enable_at(&self, key: JobKey) -> Option<Timestamp> {
-        let job = self.jobs.get(&key).filter(|job| job.record.state == JobState::Disabled)?;
-        job.wishes.enable_at
     }
 
     /// Parses a job's host choice and start time again after its spec has changed.
@@ -143,13 +137,13 @@ mod tests {
         let mut w = World::new();
         let at = w.now.plus_ms(60_000);
         job(&mut w, &format!(r#"{{"enableAt":"{at}"}}"#));
-        let key = w.job_record("j").key;
+        let begins = |w: &World| w.cluster.start_conditions(w.job_record("j")).not_before;
         let due =
             |w: &World| due::commands(w.now, &w.cluster).into_iter().map(|(_, act)| act).collect::<Vec<_>>();
-        assert_eq!((due(&w), w.cluster.enable_at(key)), (vec![], None), "it is not held");
+        assert_eq!((due(&w), begins(&w)), (vec![], None), "it is not held");
         w.disable("j", DisableTasks::Requeue).unwrap();
         w.obey();
-        assert_eq!((due(&w), w.cluster.enable_at(key)), (vec![], Some(at)));
+        assert_eq!((due(&w), begins(&w)), (vec![], Some(at)));
         assert_eq!(w.reload().digest(), w.cluster.digest());
         w.pass_ms(60_000);
         let commands = due(&w);
@@ -158,6 +152,6 @@ mod tests {
         assert_eq!(w.job_record("j").state, JobState::Active);
         w.disable("j", DisableTasks::Requeue).unwrap();
         w.obey();
-        assert_eq!((due(&w), w.cluster.enable_at(key)), (vec![], None));
+        assert_eq!((due(&w), begins(&w)), (vec![], None));
     }
 }

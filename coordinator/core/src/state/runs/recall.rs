@@ -94,6 +94,21 @@ impl Cluster {
         }
     }
 
+    /// Completes a waiting task whose start condition can no longer be met.
+    pub(in crate::state) fn skip_task(&mut self, step: &mut Step, key: TaskKey, failure: FailureInfo) {
+        let Some(task) = self.tasks.get(key) else { return };
+        let (attempt, ending) = (task.attempt_ref(), task.ending.filter(|ending| *ending == Ending::Closed));
+        let done = Completion {
+            at: step.now,
+            exit_code: None,
+            failure: Some(failure),
+            ending,
+            end: FinalEnd::Ended,
+        };
+        self.complete(step, key, None, done);
+        self.note_failure(step, attempt, "");
+    }
+
     /// Applies the deallocation option of a node action to a task (`task-execution.md` §14).
     pub(in crate::state) fn end_by_option(
         &mut self,

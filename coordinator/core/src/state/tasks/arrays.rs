@@ -392,15 +392,17 @@ impl Cluster {
                 && let Some(job) = self.jobs.get_mut(&job_key)
             {
                 job.dependencies.enter(key, ties.clone());
-                // All tasks of the segment get the same result, because satisfied dependencies reach the newest waiting tasks last.
-                record.dependent = self.place_by_dependencies(job_key, key) == TaskPlace::Dependent;
             }
+            // All tasks of the segment get the same result, because satisfied dependencies reach the newest waiting tasks last.
+            record.dependent = self.place_by_dependencies(step, job_key, key) == TaskPlace::Dependent;
             let task = record.task(&array, offset);
             if let Some(job) = self.jobs.get_mut(&job_key) {
                 job.note_manager(&task.id, key, task.created);
             }
             self.move_standing(key, job_key, None, Some(TaskIndexEntry::of(&task)));
+            let id = task.id.clone();
             self.tasks.insert(key, task);
+            self.note_run(step, job_key, &id);
             alive += 1;
         }
         if let Some(job) = self.jobs.get_mut(&job_key).filter(|_| alive > 0) {

@@ -145,15 +145,20 @@ impl Cluster {
         let ready = job.ready.values().map(|tasks| (tasks.first(), tasks.len()));
         let dependent = job.dependencies.watchers().take(WAITED_FOR_MAX);
         let dependent = dependent.map(|tasks| (tasks.first().copied(), tasks.len()));
-        manager.into_iter().chain([gangs]).chain(ready).chain(dependent).filter_map(|(first, tasks)| {
-            let first = first?;
-            Some(WaitingGroup {
-                tasks,
-                example: self.task(first)?.id.clone(),
-                reason: self.explain_task(first)?,
-                never: self.never(first),
-            })
-        })
+        let at_gate = job.dependent.len().saturating_sub(job.dependencies.waiting());
+        let first_at_gate = || job.dependent.iter().find(|task| job.dependencies.watched(*task).is_none());
+        let gated = ((at_gate > 0).then(first_at_gate).flatten(), at_gate);
+        manager.into_iter().chain([gangs]).chain(ready).chain(dependent).chain([gated]).filter_map(
+            |(first, tasks)| {
+                let first = first?;
+                Some(WaitingGroup {
+                    tasks,
+                    example: self.task(first)?.id.clone(),
+                    reason: self.explain_task(first)?,
+                    never: self.never(first),
+                })
+            },
+        )
     }
 }
 

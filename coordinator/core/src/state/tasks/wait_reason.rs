@@ -1,8 +1,9 @@
 //! Why tasks wait, in words.
 
 use crate::state::jobs::dependencies::Dependency;
+use crate::state::jobs::start::Obstacle;
 use crate::state::people::shares::Share;
-use lote_types::model::{JobId, JobState, Mib, NodeKey, PoolId, Resources, TaskState, Timestamp};
+use lote_types::model::{JobState, Mib, NodeKey, PoolId, Resources, TaskState, Timestamp};
 use std::fmt;
 
 /// Why an active task does not run.
@@ -11,10 +12,8 @@ pub enum WaitReason {
     JobNotActive {
         state: JobState,
     },
-    /// Its job begins when this one has ended.
-    JobAwaits {
-        job: JobId,
-    },
+    /// A start condition of its job is not met.
+    Start(Obstacle),
     /// Its retry is due then.
     Backoff {
         until: Timestamp,
@@ -138,6 +137,7 @@ impl WaitReason {
             WaitReason::Share { share, .. } => share.needs > share.each.into(),
             WaitReason::NoPool { .. }
             | WaitReason::NoGpuType { .. }
+            | WaitReason::Start(Obstacle::Never(_))
             | WaitReason::PoolDeleting
             | WaitReason::TooOld
             | WaitReason::TooLarge { .. }
@@ -155,7 +155,7 @@ impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             WaitReason::JobNotActive { state } => write!(f, "its job is {}", state.as_str()),
-            WaitReason::JobAwaits { job } => write!(f, "its job begins when job `{job}` has ended"),
+            WaitReason::Start(obstacle) => obstacle.fmt(f),
             WaitReason::Backoff { until } => write!(f, "its retry is due at {until}"),
             WaitReason::Dependency { on, state: None } => write!(f, "it depends on {on}, which is not there"),
             WaitReason::Dependency { on, state: Some(TaskState::Completed) } => {

@@ -4,6 +4,7 @@ mod gangs;
 mod nodes;
 mod resources;
 mod scaling;
+mod start;
 
 use crate::state::audit::{Agent, AuditedChange};
 use crate::state::command::{
@@ -457,7 +458,8 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
             };
             Action::JobPatch { job, condition, patch: Box::new(patch) }
         }
-        19 | 63 => Action::JobDisable { job, condition, tasks: pick(&DISABLES, b) },
+        63 | 68..=70 => start::action(cluster, job, a, b, c),
+        19 => Action::JobDisable { job, condition, tasks: pick(&DISABLES, b) },
         20 if b.is_multiple_of(3) => {
             let end = pick(&[JobEnd::Any, JobEnd::Succeeded, JobEnd::Failed], c);
             Action::JobFollow { job, others: vec![(job_id(&format!("j{}", b % 4)), end)] }

@@ -19,6 +19,7 @@ mod reference;
 mod replay;
 mod schedules;
 mod special;
+mod start;
 mod stuck;
 mod tasks;
 mod times;

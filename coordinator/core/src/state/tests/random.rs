@@ -4,7 +4,7 @@
 use crate::state::command::{Action, Command, IdempotencyKey};
 use crate::state::testing::random::{Op, history, numbers};
 use crate::state::testing::*;
-use crate::state::{Batch, ChoreKind, ChorePlace, Cluster, Ending, TaskPlace, TaskRecord};
+use crate::state::{Batch, ChoreKind, ChorePlace, Cluster, Ending, Obstacle, TaskPlace, TaskRecord};
 use lote_types::model::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,6 +68,10 @@ fn random_histories_reach_the_interesting_places() {
         "managed",
         "with an auto pool",
         "of an array",
+        "held apart",
+        "waits for a counterpart",
+        "skipped with its counterpart",
+        "superseded",
     ];
     for round in 0..400 {
         let ops: Vec<Op> = (0..800).map(|_| (next() as u8, next(), next(), next())).collect();
@@ -98,6 +102,18 @@ fn random_histories_reach_the_interesting_places() {
             for task in world.cluster.all_tasks() {
                 if task.started.is_some() && world.cluster.array_task_spec(task.key).is_some() {
                     reached.entry("of an array").or_default().insert((round, task.key));
+                }
+                let why = world.cluster.explain_gate(task).filter(|_| task.place == TaskPlace::Dependent);
+                for (goal, fact) in [
+                    ("held apart", why == Some(Obstacle::Held)),
+                    ("waits for a counterpart", matches!(why, Some(Obstacle::Awaits { .. }))),
+                    (
+                        "skipped with its counterpart",
+                        task.failure.as_ref().is_some_and(|why| why.code == FailureInfo::SKIPPED),
+                    ),
+                    ("superseded", world.cluster.is_superseded(task)),
+                ] {
+                    reached.entry(goal).or_default().extend(fact.then_some((round, task.key)));
                 }
                 let facts = [
                     task.started.is_some(),

@@ -42,6 +42,7 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
         auto_pool,
         request: None,
         start: None,
+        retry_of: None,
         manager,
         preparation,
         release,

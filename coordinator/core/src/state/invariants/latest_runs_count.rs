@@ -1,0 +1,20 @@
+//! The counts of a job with retries are those of the latest run of each of its tasks.
+
+use super::super::records::TaskCounts;
+use super::{Cluster, PreviousState, TaskIndexEntry, ensure};
+use std::collections::BTreeMap;
+
+pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> {
+    for job in cluster.retries.keys().filter_map(|first| cluster.job(*first)) {
+        let runs = cluster.all_jobs().filter(|run| run.first_run() == job.key);
+        let tasks = runs.flat_map(|run| cluster.tasks_of(run.key, None));
+        let latest: BTreeMap<_, _> = tasks.map(|task| (task.id.clone(), TaskIndexEntry::of(task))).collect();
+        let mut expected = TaskCounts::default();
+        latest.values().for_each(|task| expected.shift(task.shown, task.slots, true));
+        let found = cluster.latest_counts(job);
+        ensure(found == expected, || {
+            format!("job {} counts {found:?}, its runs give {expected:?}", job.key)
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,186 @@
+//! Retries that belong to their job (since cluster version 11).
+//!
+//! In Azure's interface a completed job stays completed, so a retry is a job of its own whose spec names the first job. The first job
+//! and its retries are the job's *runs*. Of the tasks with one id, the one in the latest run counts, and the others are *superseded*.
+//! Dependencies and Lote's own views go by the tasks that count. All of this is derived from the records, and none of it is stored.
+
+use super::following::REASON_SKIPPED;
+use crate::state::cluster::Cluster;
+use crate::state::index::{Job, TaskIndexEntry};
+use crate::state::records::{JobRecord, TaskCounts, TaskRecord};
+use crate::state::reply::{Refusal, RefusalCode};
+use crate::state::step::Step;
+use crate::state::tasks::task_set::TaskSet;
+use lote_types::model::{AccountId, JobKey, JobState, TaskId, TaskKey};
+use lote_types::spec::Until;
+
+/// Most retries of one job. Each look at a task asks all of them.
+pub const RETRIES_MAX: usize = 100;
+
+/// The tasks of a job that a later run has too.
+#[derive(Debug, Clone, Default)]
+pub(in crate::state) struct Superseded {
+    pub tasks: TaskSet,
+    pub counts: TaskCounts,
+}
+
+impl Superseded {
+    /// Follows a change of one of the job's tasks.
+    pub fn shift(&mut self, task: TaskKey, standing: &TaskIndexEntry, enter: bool) {
+        if self.tasks.contains(task) {
+            self.counts.shift(standing.shown, standing.slots, enter);
+        }
+    }
+}
+
+impl JobRecord {
+    /// The job that this one retries, or else this job.
+    pub fn first_run(&self) -> JobKey {
+        self.spec.retry_of.unwrap_or(self.key)
+    }
+
+    /// Whether the job has ended because its dependencies could not be met.
+    pub fn is_skipped(&self) -> bool {
+        self.terminate_reason.as_deref() == Some(REASON_SKIPPED)
+    }
+}
+
+impl Cluster {
+    /// Returns the first run of the job that a new job retries.
+    pub(super) fn check_retry(&self, account: AccountId, of: JobKey) -> Result<JobKey, Refusal> {
+        let job = self.job(of).filter(|job| job.account == account).ok_or(RefusalCode::JobNotFound)?;
+        if self.retries.get(&job.first_run()).is_some_and(|retries| retries.len() >= RETRIES_MAX) {
+            let why = format!("The job `{}` has {RETRIES_MAX} retries; --id makes a job of its own.", job.id);
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        }
+        Ok(job.first_run())
+    }
+
+    pub(super) fn enter_retry(&mut self, key: JobKey) {
+        if let Some(first) = self.job(key).and_then(|job| job.spec.retry_of) {
+            self.retries.entry(first).or_default().insert(key);
+        }
+    }
+
+    /// Takes a job that is about to be removed out of the index.
+    pub(super) fn leave_retries(&mut self, step: &mut Step, key: JobKey) {
+        let Some(first) = self.job(key).and_then(|job| job.spec.retry_of) else { return };
+        self.tell_of_end(step, key);
+        if self.retries.get_mut(&first).is_some_and(|retries| retries.remove(&key) && retries.is_empty()) {
+            self.retries.remove(&first);
+        }
+    }
+
+    fn run_jobs(&self, job: JobKey) -> impl DoubleEndedIterator<Item = &Job> {
+        let retries = self.retries.get(&job).into_iter().flatten().copied();
+        [job].into_iter().chain(retries).filter_map(|run| self.jobs.get(&run))
+    }
+
+    /// A job and its retries, the oldest first. A retry that is asked for by itself has only itself.
+    pub fn runs(&self, job: JobKey) -> impl DoubleEndedIterator<Item = &JobRecord> {
+        self.run_jobs(job).map(|run| &run.record)
+    }
+
+    /// The run whose state stands for the job: the latest that has not ended, or else the latest.
+    pub fn current_run<'a>(&'a self, job: &'a JobRecord) -> &'a JobRecord {
+        if job.state == JobState::Deleting || !self.retries.contains_key(&job.key) {
+            return job;
+        }
+        let runs = || self.runs(job.key).rev().filter(|run| run.state != JobState::Deleting);
+        runs().find(|run| run.state != JobState::Completed).or_else(|| runs().next()).unwrap_or(job)
+    }
+
+    /// Whether the job is shown as a part of the job that it retries.
+    pub fn is_part_of_another(&self, job: &JobRecord) -> bool {
+        let first = job.spec.retry_of.and_then(|first| self.job(first));
+        first.is_some_and(|first| first.state != JobState::Deleting)
+    }
+
+    /// The task with this id in the latest run that has one.
+    pub fn latest_task(&self, job: JobKey, id: &TaskId) -> Option<&TaskRecord> {
+        self.tasks.get(self.run_jobs(job).rev().find_map(|run| run.tasks.get(id))?)
+    }
+
+    /// Whether a later run has a task with the same id.
+    pub fn is_superseded(&self, task: &TaskRecord) -> bool {
+        self.jobs.get(&task.job).is_some_and(|job| job.superseded.tasks.contains(task.key))
+    }
+
+    /// The task counts of a job, by the latest run of each task.
+    pub fn latest_counts(&self, job: &JobRecord) -> TaskCounts {
+        if !self.retries.contains_key(&job.key) {
+            return self.task_counts(job);
+        }
+        let sum = |of: fn(&TaskCounts) -> u64| -> u64 {
+            let counted = |run: &Job| of(&run.record.counts).saturating_sub(of(&run.superseded.counts));
+            self.run_jobs(job.key).map(counted).sum()
+        };
+        TaskCounts {
+            active: sum(|counts| counts.active),
+            running: sum(|counts| counts.running),
+            succeeded: sum(|counts| counts.succeeded),
+            failed: sum(|counts| counts.failed),
+            active_slots: sum(|counts| counts.active_slots),
+            running_slots: sum(|counts| counts.running_slots),
+            succeeded_slots: sum(|counts| counts.succeeded_slots),
+            failed_slots: sum(|counts| counts.failed_slots),
+        }
+    }
+
+    /// The latest runs of the jobs that needed `job` to succeed, and that are skipped or may have skipped tasks.
+    pub fn skipped_followers(&self, job: JobKey) -> Vec<&JobRecord> {
+        let is_let_down = |follower: &&JobRecord| {
+            let mut unmet = follower.spec.start.iter().flat_map(|start| start.unmet());
+            let is_latest =
+                self.runs(follower.first_run()).next_back().map(|run| run.key) == Some(follower.key);
+            is_latest
+                && follower.state != JobState::Deleting
+                && unmet.any(|dependency| match dependency.until {
+                    _ if dependency.found != Some(job) => false,
+                    Until::Succeeded => follower.is_skipped(),
+                    Until::Each => true,
+                    _ => false,
+                })
+        };
+        let followers = self.followers.of(job).into_iter().filter_map(|follower| self.job(follower));
+        followers.filter(is_let_down).collect()
+    }
+
+    /// Notes that a task was added to a job or removed from it, which may change the task that counts for its id.
+    pub(in crate::state) fn note_run(&mut self, step: &mut Step, job: JobKey, id: &TaskId) {
+        let first = self.job(job).map(JobRecord::first_run).filter(|first| self.retries.contains_key(first));
+        if let Some(first) = first {
+            self.mark_superseded(first, id);
+            self.tell_of_task(step, job, id);
+        }
+    }
+
+    fn mark_superseded(&mut self, first: JobKey, id: &TaskId) {
+        let tasks: Vec<TaskKey> = self.run_jobs(first).filter_map(|run| run.tasks.get(id)).collect();
+        for key in &tasks {
+            let Some(task) = self.tasks.get(*key) else { continue };
+            let Some(job) = self.jobs.get_mut(&task.job) else { continue };
+            let (standing, superseded) = (TaskIndexEntry::of(task), &mut job.superseded);
+            superseded.shift(*key, &standing, false);
+            if tasks.last() == Some(key) {
+                superseded.tasks.remove(*key);
+            } else {
+                superseded.tasks.insert(*key);
+            }
+            superseded.shift(*key, &standing, true);
+        }
+    }
+
+    /// Finds the superseded tasks after the state was loaded.
+    pub(in crate::state) fn load_superseded(&mut self) {
+        for (first, retries) in self.retries.clone() {
+            for retry in retries {
+                let tasks = self.jobs.get(&retry).into_iter().flat_map(|job| job.tasks.iter());
+                for id in tasks.map(|(id, _)| id).collect::<Vec<_>>() {
+                    self.mark_superseded(first, &id);
+                    self.tidy();
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! The start conditions of a job: hold, begin time and dependencies (since cluster version 11).
+//!
+//! The conditions are in the job's spec, and the job's state follows from them: [`Cluster::settle_start`] removes those that are met,
+//! keeps the job disabled while one blocks it, and skips the job if its dependencies can no longer be met. `following` judges the
+//! dependencies, and `gates` applies the conditions that concern single tasks.
+//!
+//! A job without that field is under the rules of the releases, where all three are the one state `disabled`. It gets the field at the
+//! first change of a condition.
+
+use super::following::REASON_SKIPPED;
+use crate::state::cluster::Cluster;
+use crate::state::command::{Condition, CursorKey};
+use crate::state::records::JobRecord;
+use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
+use crate::state::step::Step;
+use crate::state::tasks::wait_reason::WaitReason;
+use lote_types::model::{DisableTasks, JobId, JobKey, JobState, TaskId, Timestamp};
+use lote_types::spec::{Hold, IfNever, JobDependency, StartChange, StartConditions, Until};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::fmt;
+
+/// Most tasks that are held or released apart from their job. Their ids are in the job's row.
+pub const HELD_APART_MAX: usize = 1_000;
+
+/// The start condition that keeps a task from starting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Obstacle {
+    /// A person holds the task, but not its whole job.
+    Held,
+    NotBefore(Timestamp),
+    /// The task waits for a job, or for one task of that job.
+    Awaits {
+        job: JobId,
+        task: Option<TaskId>,
+        until: Until,
+    },
+    /// The dependencies can no longer be met; the text gives the outcome of the other job.
+    Never(String),
+    /// The state is still applying a change of the conditions to the job's tasks.
+    Changing,
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::Held => f.write_str("it is held"),
+            Obstacle::NotBefore(at) => write!(f, "its job begins at {at}"),
+            Obstacle::Awaits { job, task: Some(task), until: Until::Each } => {
+                write!(f, "it begins when task `{task}` of job `{job}` has succeeded")
+            }
+            Obstacle::Awaits { job, task, until } => {
+                let task = task.as_ref().map_or_else(String::new, |task| format!("task `{task}` of "));
+                let event = if *until == Until::Started { "started" } else { "ended" };
+                write!(f, "its job begins when {task}job `{job}` has {event}")
+            }
+            Obstacle::Never(outcome) => write!(
+                f,
+                "its dependency cannot be met ({outcome}); retry that job, or `lote job release` starts this one"
+            ),
+            Obstacle::Changing => f.write_str("the start conditions of its job are being changed"),
+        }
+    }
+}
+
+impl JobRecord {
+    /// The time at which [`Action::JobBegin`](crate::state::Action::JobBegin) is due.
+    pub(super) fn begins_at(&self) -> Option<Timestamp> {
+        self.spec.start.as_ref()?.not_before.filter(|_| self.takes_tasks().is_ok())
+    }
+
+    fn is_disabled(&self) -> bool {
+        matches!(self.state, JobState::Disabling | JobState::Disabled)
+    }
+}
+
+pub(super) fn check_hold(hold: &Hold) -> Result<(), Refusal> {
+    let invalid = |why: String| Refusal::new(RefusalCode::InvalidPropertyValue).because(why);
+    if hold.except.len() > HELD_APART_MAX {
+        return Err(invalid(format!(
+            "At most {HELD_APART_MAX} tasks can be held or released apart from their job; hold or release the whole job."
+        )));
+    }
+    let wrong = hold.except.iter().find_map(|task| TaskId::new(task.as_str()).err());
+    wrong.map_or(Ok(()), |error| Err(invalid(format!("A held task has an invalid id: {error}."))))
+}
+
+impl Cluster {
+    /// The conditions that keep a job from starting, also for a job of a release. A job that has ended has none.
+    pub fn start_conditions<'a>(&self, job: &'a JobRecord) -> Cow<'a, StartConditions> {
+        match job.spec.start.as_deref() {
+            Some(start) if job.takes_tasks().is_ok() => Cow::Borrowed(start),
+            _ if !job.is_disabled() => Cow::default(),
+            _ => {
+                let after: Vec<JobDependency> = job.awaited.iter().map(JobDependency::from).collect();
+                let not_before = self.jobs.get(&job.key).and_then(|job| job.wishes.enable_at);
+                let hold = Hold::of_job(after.is_empty() && not_before.is_none());
+                Cow::Owned(StartConditions { hold, not_before, after, ..StartConditions::default() })
+            }
+        }
+    }
+
+    /// The jobs that a job waits for and that have not ended, each once.
+    pub fn awaited_jobs(&self, job: &JobRecord) -> Vec<&JobRecord> {
+        let mut seen = BTreeSet::new();
+        let start = self.start_conditions(job);
+        let others = start.unmet().filter_map(|dependency| self.job(dependency.found?));
+        others
+            .filter(|other| self.current_run(other).state != JobState::Completed && seen.insert(other.key))
+            .collect()
+    }
+
+    /// The wait reason for a job's tasks while the job is not active.
+    pub(in crate::state) fn why_not_active(&self, job: &JobRecord) -> WaitReason {
+        let start = self.start_conditions(job);
+        if !job.is_disabled() || start.hold.is_whole() {
+            return WaitReason::JobNotActive { state: job.state };
+        }
+        let open = |dependency: &&JobDependency| {
+            dependency.until != Until::Each && self.verdict(dependency).is_none()
+        };
+        let awaits = start.unmet().filter(open).find_map(|dependency| {
+            let job = self.job(dependency.found?)?.id.clone();
+            Some(Obstacle::Awaits { job, task: dependency.task.clone(), until: dependency.until })
+        });
+        let never = self.never_met(&start).map(|dependency| Obstacle::Never(self.outcome_of(dependency)));
+        let obstacle = never.or(awaits).or(start.not_before.map(Obstacle::NotBefore));
+        WaitReason::Start(obstacle.unwrap_or(Obstacle::Changing))
+    }
+
+    pub(in crate::state) fn change_start(
+        &mut self,
+        step: &mut Step,
+        id: &JobId,
+        change: &StartChange,
+    ) -> Reply {
+        let key = self.job_to_change(step, id, &Condition::default())?.key;
+        let mut start = self.conditions_of(key);
+        match change {
+            StartChange::Hold(tasks) | StartChange::Release(tasks) => {
+                self.check_tasks_exist(key, tasks)?;
+                start.hold.set(tasks, matches!(change, StartChange::Hold(_)));
+                check_hold(&start.hold)?;
+            }
+            StartChange::Proceed if start.hold.is_empty() => start = StartConditions::default(),
+            StartChange::Proceed => start.hold = Hold::default(),
+            StartChange::NotBefore(at) => start.not_before = *at,
+            StartChange::After { jobs, any } => {
+                start.after = self.resolve(step, jobs, *any, &[])?;
+                start.after_any = *any;
+                self.check_cycle((key, id), &start.after)?;
+            }
+        }
+        let may_close_gates = matches!(change, StartChange::Hold(_) | StartChange::After { .. });
+        self.adopt_start(step, key, start);
+        self.regate_now(step, key);
+        // Tasks that the cursor has not reached must not start in the meantime.
+        let is_active = self.job(key).is_some_and(|job| job.state == JobState::Active);
+        if may_close_gates && is_active && self.cursors.contains_key(&CursorKey::Gates(key)) {
+            self.begin_disable(step, key, DisableTasks::Wait);
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn conditions_of(&self, key: JobKey) -> StartConditions {
+        self.job(key).map(|job| self.start_conditions(job).into_owned()).unwrap_or_default()
+    }
+
+    /// Refuses an id that no task of the job has, and that no array has reserved.
+    pub(super) fn check_tasks_exist(&self, key: JobKey, tasks: &[TaskId]) -> Result<(), Refusal> {
+        let Some(job) = self.jobs.get(&key) else { return Ok(()) };
+        let missing = tasks.iter().find(|task| !job.tasks.has(task) && !self.is_of_pending_array(key, task));
+        missing.map_or(Ok(()), |task| {
+            let why = format!("The job `{}` has no task `{task}`.", job.record.id);
+            Err(Refusal::new(RefusalCode::TaskNotFound).because(why))
+        })
+    }
+
+    /// Sets a job's conditions, and removes the forms that the releases had for them.
+    pub(super) fn adopt_start(&mut self, step: &mut Step, key: JobKey, start: StartConditions) {
+        self.set_awaited(step, key, Vec::new());
+        self.forget_start(step, key);
+        self.set_start(step, key, Some(start));
+    }
+
+    fn set_start(&mut self, step: &mut Step, key: JobKey, start: Option<StartConditions>) {
+        let Some(old) = self.job(key).map(|job| job.spec.start.as_deref()) else { return };
+        if old == start.as_ref() {
+            return;
+        }
+        if [old, start.as_ref()].into_iter().flatten().any(StartConditions::blocks_tasks) {
+            step.gated_jobs.insert(key);
+        }
+        let version = self.next_version(step);
+        self.leave_follower(key);
+        self.change_job(step, key, |record| {
+            record.version = version;
+            record.spec_mut().start = start.map(Box::new);
+        });
+        self.enter_follower(key);
+    }
+
+    /// Azure's `disable` is a hold, so that the job stays disabled when its other conditions are met.
+    pub(super) fn hold_disabled(&mut self, step: &mut Step, key: JobKey) {
+        if let Some(start) = self.job(key).and_then(|job| job.spec.start.as_deref()) {
+            let start = StartConditions { hold: Hold::of_job(true), ..start.clone() };
+            self.set_start(step, key, Some(start));
+        }
+    }
+
+    /// Azure's `enable` lifts all conditions.
+    pub(super) fn lift_conditions(&mut self, step: &mut Step, key: JobKey) {
+        if self.job(key).is_some_and(|job| job.spec.start.is_some()) {
+            self.set_start(step, key, Some(StartConditions::default()));
+        }
+    }
+
+    /// Has the job's conditions checked because its begin time has come. Refused if that time has not come.
+    pub(in crate::state) fn begin_job(&mut self, step: &mut Step, key: JobKey) -> Reply {
+        if self.job(key).and_then(JobRecord::begins_at).is_none_or(|at| at > step.now) {
+            return Err(RefusalCode::Fenced.into());
+        }
+        step.jobs.insert(key);
+        Ok(Outcome::Done)
+    }
+
+    /// Takes one step to bring a job in line with its conditions. Returns whether it changed the job, which is then settled again.
+    pub(super) fn settle_start(&mut self, step: &mut Step, key: JobKey) -> bool {
+        let Some(job) = self.job(key).filter(|job| job.takes_tasks().is_ok()) else { return false };
+        let Some(start) = job.spec.start.as_deref() else { return false };
+        if start.not_before.is_some_and(|at| at <= step.now) {
+            let start = StartConditions { not_before: None, ..start.clone() };
+            self.set_start(step, key, Some(start));
+            return true;
+        }
+        if let Some((after, outcomes)) = self.progress(job, start) {
+            let start = StartConditions { after, ..start.clone() };
+            self.tell_after(step, key, &outcomes);
+            self.set_start(step, key, Some(start));
+            return true;
+        }
+        // A skipped job gets all tasks of its array first, as a retry of the other job lets them run after all.
+        let may_skip = start.if_never != IfNever::Wait && !self.cursors.contains_key(&CursorKey::Array(key));
+        if may_skip && let Some(dependency) = self.never_met(start) {
+            let outcome = self.outcome_of(dependency);
+            self.tell_after(step, key, &[outcome]);
+            self.begin_terminate(step, key, REASON_SKIPPED, false);
+            return true;
+        }
+        let is_gating = self.cursors.contains_key(&CursorKey::Gates(key));
+        match (job.is_disabled(), start.blocks_job()) {
+            (false, true) => drop(self.begin_disable(step, key, DisableTasks::Wait)),
+            (true, false) if !is_gating => drop(self.begin_enable(step, key)),
+            (false, false) if !is_gating && start.is_empty() => self.set_start(step, key, None),
+            _ => return false,
+        }
+        true
+    }
+}

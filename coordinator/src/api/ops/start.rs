@@ -1,0 +1,98 @@
+//! `/lote/jobs/{job}/start`: sets or lifts one of a job's start conditions, and answers with the conditions that the job had before.
+
+use super::refuse;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
+use crate::auth::rights::Right;
+use crate::state::{Action, ClusterVersion, Condition};
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_shared::model::{AccountId, DisableTasks, JobEnd, JobId, Others};
+use lote_shared::spec::{JobDependency, JobPatch, OtherJob, StartChange, StartConditions, Until};
+
+/// Registers the route; call this before registering any catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(For::May(Right::Change), Method::POST, "/lote/jobs/{job}/start", post);
+}
+
+async fn post(
+    Caller { account, .. }: Caller,
+    job: web::Path<String>,
+    batch::SignedJson(wanted): batch::SignedJson<StartChange>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    match change(&api, account, &job, wanted).await {
+        Ok(before) => HttpResponse::Ok().json(before),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// Changes the conditions of a job, or of its retry if that has not ended. Returns the conditions before the change.
+pub(crate) async fn change(
+    api: &BatchApi,
+    account: AccountId,
+    job: &str,
+    change: StartChange,
+) -> Result<StartConditions, Error> {
+    let (job, before) = api.engine.read(|cluster| {
+        let job = cluster.job(lookup::job_key(cluster, account, job)?).ok_or(Code::JobNotFound)?;
+        let run = cluster.current_run(job);
+        Ok::<_, Error>((run.id.clone(), cluster.start_conditions(run).into_owned()))
+    })?;
+    let version = api.engine.version();
+    let actions = match version >= ClusterVersion::V11 {
+        true => vec![Action::JobStart { job, change }],
+        false => in_released_form(api, account, &job, &before, &change).ok_or_else(|| {
+            Error::new(Code::InvalidPropertyValue).because(format!(
+                "This change needs cluster version 11, and the cluster is at {version}; `lote upgrade status` shows what keeps it there."
+            ))
+        })?,
+    };
+    for action in actions {
+        api.engine.propose(account, action).await??;
+    }
+    Ok(before)
+}
+
+/// The commands that make a change below cluster version 11, where a job has one condition at a time. `None` if none do.
+fn in_released_form(
+    api: &BatchApi,
+    account: AccountId,
+    job: &JobId,
+    before: &StartConditions,
+    change: &StartChange,
+) -> Option<Vec<Action>> {
+    let (job, condition) = (|| job.clone(), Condition::default);
+    let disable = || Action::JobDisable { job: job(), condition: condition(), tasks: DisableTasks::Wait };
+    let enable_if = |is_set: bool| is_set.then(|| Action::JobEnable { job: job(), condition: condition() });
+    let (is_held, has_time, waits) = (before.hold.all, before.not_before.is_some(), !before.after.is_empty());
+    let awaited = |dependency: &JobDependency| {
+        let id = match &dependency.on {
+            OtherJob::Id(id) => id.clone(),
+            OtherJob::Number(number) => api.engine.read(|cluster| {
+                cluster.job(*number).filter(|job| job.account == account).map(|job| job.id.clone())
+            })?,
+            OtherJob::Singleton => return None,
+        };
+        let ends = [JobEnd::Any, JobEnd::Succeeded, JobEnd::Failed];
+        let end = ends.into_iter().find(|end| Until::from(*end) == dependency.until)?;
+        dependency.task.is_none().then_some((id, end))
+    };
+    Some(match change {
+        StartChange::Hold(tasks) if tasks.is_empty() && !has_time && !waits => vec![disable()],
+        StartChange::Release(tasks) if tasks.is_empty() => Vec::from_iter(enable_if(is_held)),
+        StartChange::Proceed => Vec::from_iter(enable_if(true)),
+        StartChange::NotBefore(None) => Vec::from_iter(enable_if(has_time)),
+        StartChange::NotBefore(Some(at)) if !is_held && !waits => {
+            let mut others = Others::default();
+            others.set("enableAt", at.to_string().into());
+            let patch = Box::new(JobPatch { others: Some(others), ..JobPatch::default() });
+            vec![Action::JobPatch { job: job(), condition: condition(), patch }, disable()]
+        }
+        StartChange::After { jobs, .. } if jobs.is_empty() => Vec::from_iter(enable_if(waits)),
+        StartChange::After { jobs, any: false } if !is_held && !has_time => {
+            vec![Action::JobFollow { job: job(), others: jobs.iter().map(awaited).collect::<Option<_>>()? }]
+        }
+        _ => return None,
+    })
+}
