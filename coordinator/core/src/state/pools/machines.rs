@@ -146,7 +146,7 @@ mod tests {
             "needs 1 core; the machine with most of it has 0 cores free"
         );
         assert_eq!(
-            w.cluster.grant_of(first[0]),
+            w.cluster.grant_of(first[0], None),
             Default::default(),
             "a job that asks for no core is held to none"
         );

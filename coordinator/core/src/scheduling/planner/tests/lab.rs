@@ -288,7 +288,8 @@ impl Lab {
         self.ends.insert((self.w.now.plus_ms(self.runs[&job] * MINUTE_MS), node, attempt));
         let others = self.w.cluster.subtasks_of(attempt.task).skip(1).map(|subtask| subtask.node);
         let hosts = std::iter::once(node).chain(others).map(|node| self.w.node(node).host).collect();
-        self.started.entry(job).or_default().push((self.minute(), hosts));
+        let minute = self.minute();
+        self.started.entry(job).or_default().push((minute, hosts));
     }
 
     pub fn minute(&self) -> u64 {

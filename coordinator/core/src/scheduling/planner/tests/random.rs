@@ -39,7 +39,7 @@ fn backfilling_never_delays_the_first_overdue_job_and_all_jobs_end() {
         let mut dice = Dice(seed);
         let mut lab = Lab::new(&[size(8, 0), size(8, 2), size(16, 4)]);
         lab.rules(PoolRulesPatch { overdue_s: Some(Some(1_200)), ..PoolRulesPatch::default() });
-        let (mut jobs, mut shown) = (Vec::new(), None);
+        let (mut jobs, mut shown) = (Vec::new(), promise(&lab));
         while lab.minute() < 200 || lab.w.cluster.open_jobs().any(|job| job.counts.active > 0) {
             assert!(lab.minute() < 5_000, "seed {seed}: some job never starts");
             if lab.minute() < 200 && dice.below(4) == 0 {
