@@ -134,7 +134,12 @@ async fn copy_request(ask: &PageRequest, old: JobKey, new: &str) -> Result<(), E
     let request = engine.read(|cluster| cluster.job(old).map(|job| job.spec.request.clone()));
     if let Some(request) = request.ok_or(Code::JobNotFound)? {
         let job = JobId::new(new).map_err(|_| Code::JobNotFound)?;
-        engine.propose(ask.visitor.caller.account, Action::JobRequest { job, request }).await??;
+        engine
+            .propose(
+                ask.visitor.caller.account,
+                Action::JobRequest { job, request: Box::new((*request).into()) },
+            )
+            .await??;
     }
     Ok(())
 }

@@ -85,6 +85,7 @@ pub fn spec(pool: &mut Members, id: PoolId) -> Result<PoolSpec, Error> {
         id,
         vm_size,
         follows_machines: false,
+        rules: Default::default(),
         target_dedicated: dedicated.unwrap_or(0),
         target_low_priority: low_priority.unwrap_or(0),
         auto_scale,
