@@ -286,7 +286,16 @@ impl Client {
 
     /// As [`Client::post`], for something with this id.
     pub async fn make(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
-        let answer = self.batch(Method::POST, path, Some(serde_json::to_vec(body)?), Repeat::Never).await;
+        self.make_with(path, body, id, Repeat::Never).await
+    }
+
+    /// As [`Client::make`], for a request with a key that keeps the cluster from making the thing twice.
+    pub async fn make_repeatable(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
+        self.make_with(path, body, id, Repeat::Safe).await
+    }
+
+    async fn make_with(&self, path: &str, body: &Value, id: &str, repeat: Repeat) -> anyhow::Result<Vec<u8>> {
+        let answer = self.batch(Method::POST, path, Some(serde_json::to_vec(body)?), repeat).await;
         answer.map_err(|mut error| {
             if let Some(refused) = error.downcast_mut::<Refused>() {
                 id.clone_into(&mut refused.made);

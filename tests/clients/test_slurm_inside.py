@@ -82,8 +82,8 @@ def test_output_goes_to_files_of_the_user(lote, tmp_path):
 
 
 def test_a_file_that_cannot_be_opened_fails_the_task(lote, tmp_path):
-    code, said, _ = lote("job", "submit", "--wait", "--here", "--stdout", "none/x", "--", "true")
-    assert code == 1 and f"the output cannot go to `{tmp_path}/none/x`" in said and "No such file" in said
+    code, said, _ = lote("job", "submit", "--wait", "--here", "--stdout", "/dev/null/x", "--", "true")
+    assert code == 1 and "cannot write its output to /dev/null/x" in said and "Not a directory" in said, said
     if os.getuid() == 0:
         # Tasks run as a user of their pool then, who has no files here.
         code, _, complained = lote("job", "submit", "--cwd", ".", "--stdout", "x", "--", "true")

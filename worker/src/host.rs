@@ -427,6 +427,7 @@ impl Host {
             | Event::KnowsTerms
             | Event::KnowsBounds
             | Event::KnowsTerminals
+            | Event::KnowsStart(_)
             | Event::Listing { .. }
             | Event::Bye => return,
         };

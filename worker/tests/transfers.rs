@@ -262,6 +262,8 @@ impl Task {
             environment,
             producer: None,
             reader: Reader::Worker,
+            groups: Vec::new(),
+            folder: None,
         }
     }
 

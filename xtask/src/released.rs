@@ -86,7 +86,14 @@ const RELEASES: [Release; 3] = [
             ),
         ],
     },
-    Release { commit: "8974e15", is_before_task_users: false, corrected: &[] },
+    Release {
+        commit: "8974e15",
+        is_before_task_users: false,
+        corrected: &[(
+            "test_slurm_inside.py::test_a_file_that_cannot_be_opened_fails_the_task",
+            "the missing folder of an output file is created",
+        )],
+    },
 ];
 
 /// Opens the folders that each release has written.

@@ -59,11 +59,9 @@ fn run(name: &str, call: Call, script: &str, command: Vec<String>) -> Result<Exi
     let counts = |name: &str| OPTIONS.iter().any(|known| known.name == name && known.does != Does::Nothing);
     let call = call.only(counts);
     let work = async {
-        let script = Script::of_words(script, command);
+        let script = Script::of_words(name, script, command);
         let lines = sbatch::lines(&call, "", std::iter::empty())?;
-        let Some((client, mut submit)) = sbatch::prepare(script, lines, sbatch::Kind::Terminal).await? else {
-            return Ok(ExitCode::SUCCESS);
-        };
+        let (client, mut submit) = sbatch::prepare(script, lines, sbatch::Kind::Terminal).await?;
         let number = |submit: &Submit| {
             submit.batch.as_ref().and_then(|batch| batch.number.get().copied()).unwrap_or_default()
         };

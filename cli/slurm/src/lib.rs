@@ -14,7 +14,6 @@ mod machines;
 #[cfg(test)]
 mod manual;
 pub mod order;
-mod pattern;
 mod record;
 #[cfg(test)]
 mod released;

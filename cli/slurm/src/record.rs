@@ -219,7 +219,7 @@ impl Row {
             Part::One(index) => Some(index),
             _ => None,
         };
-        let path = crate::pattern::fill(pattern, &self.job.order, self.job.number, index);
+        let path = crate::order::file_name(pattern, &self.job.order, self.job.number, index);
         path.replace("%N", self.task.host.as_deref().unwrap_or("%N"))
     }
 }

@@ -2,29 +2,29 @@
 
 use crate::call::{self, Call, Command, End};
 use crate::dependency;
-use crate::inside::hosts::GATHER;
 use crate::machines::Partitions;
-use crate::order::{Array, METADATA, Order, VARIABLE};
+use crate::order::{Array, Order};
 use crate::squeue::ask;
 use crate::state::State;
-use crate::{choice, pattern, times, user};
+use crate::{choice, times, user};
 use lote_api::filter::JobQuery;
 use lote_cli::client::{Client, code_of};
 use lote_cli::clock;
-use lote_cli::submit::batch::{Batch, folder};
+use lote_cli::submit::batch::Batch;
 use lote_cli::submit::output::Warning;
 use lote_cli::submit::place::PlaceOptions;
 use lote_cli::submit::resources::Wants;
 use lote_cli::submit::sbatch::{Directive, OPTIONS, directives};
+use lote_cli::submit::send::Unconfirmed;
 use lote_cli::submit::slurm::Lines;
 use lote_cli::submit::{self, Submit};
-use lote_shared::model::{HostChoice, Timestamp};
-use serde_json::{Map, Value, json};
+use lote_shared::model::{HostChoice, OutputTo, Timestamp};
+use lote_shared::spec::process::Limit;
+use lote_shared::spec::{Hold, StartConditions};
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 pub const COMMAND: Command = Command { name: "sbatch", options: OPTIONS, operands: "[SCRIPT [ARGUMENT…]]" };
@@ -35,8 +35,6 @@ const VARIABLES: [(&str, &str); 4] =
 /// Options that take lists of names.
 const LISTS: [&str; 7] =
     ["partition", "constraint", "nodelist", "exclude", "dependency", "licenses", "reservation"];
-/// Names the folder with the settings of a cluster.
-const CLUSTER: &str = "LOTE_DATA_DIR";
 /// As Slurm has it.
 const SCRIPT_MAX: u64 = 4 * 1024 * 1024;
 /// Of one job.
@@ -61,6 +59,11 @@ fn failed(why: impl std::fmt::Display) -> End {
 }
 
 pub fn refused(error: &anyhow::Error) -> End {
+    if let Some(Unconfirmed { why, .. }) = error.downcast_ref() {
+        return failed(format!(
+            "It is not known whether the job was submitted: {why}\nLook with `squeue --me` and `sacct` before you submit it again"
+        ));
+    }
     match code_of(error) {
         "PoolNotFound" => failed(format!(
             "invalid partition specified: {}\nBatch job submission failed: Invalid partition name specified",
@@ -77,17 +80,20 @@ pub struct Script {
     /// For people.
     pub path: String,
     pub arguments: Vec<String>,
+    /// The first word of the task's command line.
+    pub program: String,
 }
 
 impl Script {
     /// One of our own, which runs these words.
-    pub fn of_words(text: &str, words: Vec<String>) -> Script {
+    pub fn of_words(program: &str, text: &str, words: Vec<String>) -> Script {
         let name = words.first().map(Path::new).and_then(Path::file_name);
         Script {
             text: text.to_owned(),
             name: name.map_or_else(|| "interactive".to_owned(), |name| name.to_string_lossy().into_owned()),
             path: "(null)".to_owned(),
             arguments: words,
+            program: program.to_owned(),
         }
     }
 
@@ -102,6 +108,7 @@ impl Script {
                 name: "wrap".to_owned(),
                 path: "(null)".to_owned(),
                 arguments: vec![],
+                program: "wrap".to_owned(),
             });
         }
         let (file, arguments) = match call.operands.split_first() {
@@ -145,6 +152,7 @@ impl Script {
             name: name.unwrap_or_else(|| "sbatch".to_owned()),
             path: path.map_or_else(|| "(null)".to_owned(), |path| path.display().to_string()),
             arguments,
+            program: file.map_or("sbatch", String::as_str).to_owned(),
         })
     }
 }
@@ -230,18 +238,10 @@ struct Wishes {
     /// When it starts, in milliseconds since 1970; `None`: as soon as it can.
     begins: Option<u64>,
     hosts: Option<HostChoice>,
-    /// Where commands in the job find the cluster.
-    cluster: Option<PathBuf>,
+    limits: Vec<Limit>,
 }
 
 impl Wishes {
-    /// Members of the job.
-    fn of_job(&self) -> Map<String, Value> {
-        let begins = self.begins.map(|at| ("enableAt", json!(Timestamp(at).to_string())));
-        let hosts = self.hosts.as_ref().map(|hosts| ("hosts", json!(hosts)));
-        begins.into_iter().chain(hosts).map(|(name, value)| (name.to_owned(), value)).collect()
-    }
-
     fn take(lines: &mut Lines, kind: Kind) -> Result<Wishes, End> {
         let begins = begins(lines)?;
         let text = |line: Option<Directive>| line.map(|line| line.value);
@@ -265,7 +265,7 @@ impl Wishes {
             dependency: lines.take("dependency").map(|line| line.value),
             begins,
             hosts,
-            cluster: folder(),
+            limits: limits(lines.take("propagate").map(|line| line.value).as_deref())?,
         })
     }
 }
@@ -281,6 +281,23 @@ fn begins(lines: &mut Lines) -> Result<Option<u64>, End> {
     match other.filter(|_| at > now) {
         Some(other) => Err(failed(format!("--begin has no equal here beside --{other}: take one of them"))),
         None => Ok(Some(at).filter(|at| *at > now)),
+    }
+}
+
+/// The limits that `--propagate` names. Slurm takes all of them along unless it is told otherwise.
+fn limits(list: Option<&str>) -> Result<Vec<Limit>, End> {
+    let list = list.unwrap_or_default().to_uppercase();
+    let named = |name: &str| {
+        let found = Limit::ALL.iter().find(|(_, known)| *known == name.trim_start_matches("RLIMIT_"));
+        found.map(|(limit, _)| *limit).ok_or_else(|| {
+            let known = Limit::ALL.map(|(_, name)| name).join(", ");
+            failed(format!("--propagate: `{name}` is no limit; write ALL, NONE, or some of {known}"))
+        })
+    };
+    match list.as_str() {
+        "" | "ALL" => Ok(Limit::ALL.map(|(limit, _)| limit).into()),
+        "NONE" => Ok(Vec::new()),
+        list => list.split(',').map(named).collect(),
     }
 }
 
@@ -341,84 +358,67 @@ fn order(lines: &mut Lines, script: &Script, folder: &Path) -> Order {
     }
 }
 
-impl Order {
-    /// Adds what a job asks of machines.
-    fn complete(&mut self, lines: &mut Lines, submit: &mut Submit) -> Result<(), End> {
-        let for_each_core = lines.0.iter().any(|line| line.option == "mem-per-cpu");
-        let least = lines.parsed::<u32>("mincpus").map_err(failed)?;
-        let has_tasks = lines.0.iter().any(|line| line.option == "ntasks");
-        let asked = lines.fill(submit).map_err(failed)?;
-        if let Some(line) = lines.0.iter().find(|line| line.option == "gres" || line.option == "mem") {
-            return Err(failed(format!("{} has no equal here: GPUs alone are counted", line.at())));
-        }
-        let tasks = self.ntasks_per_node.or(asked.tasks.map(|tasks| tasks.div_ceil(self.nodes)));
-        let cores = match self.nodes {
-            1 => submit.wants.cores.unwrap_or(1),
-            _ => tasks.unwrap_or(1).saturating_mul(asked.cores.unwrap_or(1)),
-        };
-        let cores = cores.max(least.unwrap_or(1));
-        submit.wants.cores = Some(cores);
-        let memory = submit.wants.memory.map(|memory| memory.mib());
-        self.cpus = cores.saturating_mul(self.nodes);
-        self.cpus_per_task = asked.cores;
-        self.ntasks = match (self.nodes, self.ntasks_per_node) {
-            (2.., Some(each)) if !has_tasks => Some(each.saturating_mul(self.nodes)),
-            _ => asked.tasks,
-        };
-        self.gpus = submit.wants.gpus;
-        self.mem_per_cpu_mib = memory.filter(|_| for_each_core).map(|mib| mib / u64::from(cores));
-        self.mem_per_node_mib = memory.filter(|_| !for_each_core);
-        self.time_limit_s = submit.time_limit.map(|limit| limit.0);
-        self.array = submit.array.as_ref().map(|numbers| Array {
-            min: numbers.ranges().first().map_or(0, |range| range.first),
-            max: numbers.last(),
-            step: numbers.ranges().first().map_or(1, |range| range.step),
-            count: numbers.count(),
-            most: submit.max_parallel,
-        });
-        if self.stdout.is_empty() {
-            let usual = if self.array.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" };
-            self.stdout = usual.to_owned();
-        }
-        Ok(())
+/// Adds what a job asks of machines.
+fn complete(order: &mut Order, lines: &mut Lines, submit: &mut Submit) -> Result<(), End> {
+    let for_each_core = lines.0.iter().any(|line| line.option == "mem-per-cpu");
+    let least = lines.parsed::<u32>("mincpus").map_err(failed)?;
+    let has_tasks = lines.0.iter().any(|line| line.option == "ntasks");
+    let asked = lines.fill(submit).map_err(failed)?;
+    if let Some(line) = lines.0.iter().find(|line| line.option == "gres" || line.option == "mem") {
+        return Err(failed(format!("{} has no equal here: GPUs alone are counted", line.at())));
     }
-
-    /// Where output goes, as a whole path.
-    fn file(&self, pattern: &str, number: u64, index: &str) -> String {
-        let name = match index {
-            "{}" => pattern::fill_for_all(pattern, self, number).unwrap_or_default(),
-            index => pattern::fill(pattern, self, number, index.parse().ok()),
-        };
-        Path::new(&self.work_dir).join(name).display().to_string()
+    let tasks = order.ntasks_per_node.or(asked.tasks.map(|tasks| tasks.div_ceil(order.nodes)));
+    let cores = match order.nodes {
+        1 => submit.wants.cores.unwrap_or(1),
+        _ => tasks.unwrap_or(1).saturating_mul(asked.cores.unwrap_or(1)),
+    };
+    let cores = cores.max(least.unwrap_or(1));
+    submit.wants.cores = Some(cores);
+    let memory = submit.wants.memory.map(|memory| memory.mib());
+    order.cpus = cores.saturating_mul(order.nodes);
+    order.cpus_per_task = asked.cores;
+    order.ntasks = match (order.nodes, order.ntasks_per_node) {
+        (2.., Some(each)) if !has_tasks => Some(each.saturating_mul(order.nodes)),
+        _ => asked.tasks,
+    };
+    order.gpus = submit.wants.gpus;
+    order.mem_per_cpu_mib = memory.filter(|_| for_each_core).map(|mib| mib / u64::from(cores));
+    order.mem_per_node_mib = memory.filter(|_| !for_each_core);
+    order.time_limit_s = submit.time_limit.map(|limit| limit.0);
+    order.array = submit.array.as_ref().map(|numbers| Array {
+        min: numbers.ranges().first().map_or(0, |range| range.first),
+        max: numbers.last(),
+        step: numbers.ranges().first().map_or(1, |range| range.step),
+        count: numbers.count(),
+        most: submit.max_parallel,
+    });
+    if order.stdout.is_empty() {
+        let usual = if order.array.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" };
+        order.stdout = usual.to_owned();
     }
+    Ok(())
+}
 
-    fn members(&self, wishes: &Wishes, number: u64, index: &str) -> Value {
-        let for_steps = wishes.warning.as_ref().filter(|warning| !warning.is_for_shell());
-        let steps_signal = for_steps.map(|warning| warning.member().signal.clone());
-        let order = Order { number, steps_signal, ..self.clone() };
-        let stdout = self.file(&self.stdout, number, index);
-        let stderr =
-            self.stderr.as_ref().map_or_else(|| stdout.clone(), |stderr| self.file(stderr, number, index));
-        let mut variables = vec![json!({ "name": VARIABLE, "value": json!(order).to_string() })];
-        variables.extend(wishes.cluster.iter().map(|path| json!({ "name": CLUSTER, "value": path })));
-        let mut members = json!({
-            "environmentSettings": variables,
-            // `scontrol requeue` in the job asks with it.
-            "authenticationTokenSettings": { "access": ["job"] },
-        });
-        if wishes.kind == Kind::Files {
-            members["outputTo"] =
-                json!({ "stdout": stdout, "stderr": stderr, "append": wishes.is_appending });
-        }
-        if self.nodes > 1 {
-            let coordination = format!("/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm {GATHER}'");
-            members["multiInstanceSettings"] =
-                json!({ "numberOfInstances": self.nodes, "coordinationCommandLine": coordination });
-        }
-        if let Some(warning) = &wishes.warning {
-            members["warnBefore"] = json!(warning.member());
-        }
-        members
+/// The job of a script, as far as `lote job submit` has no options for it.
+fn batch(mut order: Order, script: &Script, wishes: &Wishes) -> Batch {
+    let for_steps = wishes.warning.as_ref().filter(|warning| !warning.is_for_shell());
+    order.steps_signal = for_steps.map(|warning| warning.member().signal.clone());
+    let stderr = order.stderr.as_ref().unwrap_or(&order.stdout);
+    let output = OutputTo {
+        stdout: Some(order.stdout.clone()),
+        stderr: Some(stderr.clone()),
+        append: wishes.is_appending,
+    };
+    Batch {
+        command: [&script.program].into_iter().chain(&script.arguments).cloned().collect(),
+        output: matches!(wishes.kind, Kind::Files | Kind::Test).then_some(output),
+        limits: wishes.limits.clone(),
+        warning: wishes.warning.as_ref().map(|warning| warning.member().clone()),
+        hosts: wishes.hosts.clone(),
+        takes_node: wishes.takes_node,
+        is_test: wishes.kind == Kind::Test,
+        order,
+        ..Batch::default()
     }
 }
 
@@ -433,11 +433,12 @@ async fn run(call: Call) -> Result<u8, End> {
     let (is_parsable, is_quiet) = (call.has("parsable"), call.has("quiet"));
     let waits = lines.take("wait").is_some();
     let kind = if call.has("test-only") { Kind::Test } else { Kind::Files };
-    let Some((client, submit)) = prepare(script, lines, kind).await? else {
+    let (client, submit) = prepare(script, lines, kind).await?;
+    submit::make(&client, &submit).await.map_err(|error| refused(&error))?;
+    if kind == Kind::Test {
         eprintln!("sbatch: the job would be accepted");
         return Ok(0);
-    };
-    submit::make(&client, &submit).await.map_err(|error| refused(&error))?;
+    }
     let number = submit.batch.as_ref().and_then(|batch| batch.number.get().copied()).unwrap_or_default();
     match (is_quiet, is_parsable) {
         (_, true) => println!("{number}"),
@@ -447,24 +448,26 @@ async fn run(call: Call) -> Result<u8, End> {
     if waits { wait(&client, number).await } else { Ok(0) }
 }
 
-/// The job of a script, as it is to be submitted; `None` for a test.
-pub async fn prepare(script: Script, mut lines: Lines, kind: Kind) -> Result<Option<(Client, Submit)>, End> {
+/// The job of a script, as it is to be submitted.
+pub async fn prepare(script: Script, mut lines: Lines, kind: Kind) -> Result<(Client, Submit), End> {
     let folder = std::env::current_dir().map_err(|error| failed(format!("getcwd failed: {error}")))?;
     let wishes = Wishes::take(&mut lines, kind)?;
     let mut order = order(&mut lines, &script, &folder);
     let place =
         PlaceOptions::of_batch(PathBuf::from(&order.work_dir), wishes.exports.iter().map(String::as_str));
-    let mut submit = Submit::of_batch(script.text, place);
-    order.complete(&mut lines, &mut submit)?;
-    if kind == Kind::Test {
-        return Ok(None);
-    }
+    let mut submit = Submit::of_batch(script.text.clone(), place);
+    complete(&mut order, &mut lines, &mut submit)?;
     let client = call::client().map_err(|error| refused(&error))?;
     let partitions = Partitions::ask(&client).await.map_err(|end| match end {
         End::Failed(why) => failed(format!("Batch job submission failed: {why}")),
         end => end,
     })?;
-    submit.pool = partitions.named(&wishes.partitions).map(str::to_owned);
+    let named = partitions.named(&wishes.partitions);
+    let wanted = named.or_else(|| partitions.usual());
+    let found =
+        partitions.partitions.iter().find(|one| Some(one.pool.as_str()) == wanted && one.state == "active");
+    submit.pool = named.or(found.map(|found| found.pool.as_str())).map(str::to_owned);
+    let pool_slots = found.map(|found| found.slots_per_node);
     let memory = submit.wants.memory.map_or(0, |memory| memory.mib());
     let needs = [u64::from(order.cpus / order.nodes), order.gpus.unwrap_or(0).into(), memory];
     let (pool, hosts) = (submit.pool.as_deref(), wishes.hosts.as_ref());
@@ -489,25 +492,13 @@ pub async fn prepare(script: Script, mut lines: Lines, kind: Kind) -> Result<Opt
             end => end,
         })?;
     }
-    let patterns = [Some(&order.stdout), order.stderr.as_ref()];
-    let fits_all = |pattern: &String| pattern::fill_for_all(pattern, &order, 0).is_some();
-    // Tasks of an array have one node each.
-    let is_alike = order.nodes == 1
-        && patterns.into_iter().flatten().all(fits_all)
-        && !order.work_dir.contains("{}")
-        && !script.arguments.iter().any(|word| word.contains("{}"));
-    submit.batch = Some(Batch {
-        name: order.name.clone(),
-        arguments: script.arguments,
-        metadata: vec![(METADATA.to_owned(), json!(order).to_string())],
-        is_held: wishes.is_held || wishes.begins.is_some(),
-        others: wishes.of_job(),
-        takes_node: wishes.takes_node,
-        is_alike,
-        members: Box::new(move |number, index| order.members(&wishes, number, index)),
-        number: OnceLock::new(),
-    });
-    Ok(Some((client, submit)))
+    let start = StartConditions {
+        hold: Hold::of_job(wishes.is_held),
+        not_before: wishes.begins.map(Timestamp),
+        ..lote_cli::submit::after::conditions(&submit.after).map_err(failed)?
+    };
+    submit.batch = Some(Batch { start, pool_slots, ..batch(order, &script, &wishes) });
+    Ok((client, submit))
 }
 
 /// Until no task is left; the highest exit code, or 1 for another failure.
@@ -551,10 +542,11 @@ mod tests {
             name: "run.sh".to_owned(),
             path: "/x/run.sh".to_owned(),
             arguments: vec![],
+            program: "run.sh".to_owned(),
         };
         let mut order = order(&mut lines, &script, Path::new("/home/anna"));
         let mut submit = Submit::of_batch(text, PlaceOptions::default());
-        order.complete(&mut lines, &mut submit).map_err(said)?;
+        complete(&mut order, &mut lines, &mut submit).map_err(said)?;
         Ok((order, submit))
     }
 
@@ -597,15 +589,16 @@ mod tests {
         };
         let (order, _) = ordered("-a 0-3%2 -D out --error /dev/null", "", &[]).unwrap();
         let line = "--signal=B:SIGUSR2@90 --open-mode=append --export=NONE,A='x,y'";
-        let members = order.members(&wishes(line), 12, "3");
-        assert_eq!(
-            members["outputTo"],
-            json!({ "stdout": "/home/anna/out/slurm-12_3.out", "stderr": "/dev/null", "append": true })
-        );
-        assert_eq!(members["warnBefore"], json!({ "signal": "SIGUSR2", "seconds": 90, "shellOnly": true }));
+        let script = Script::of_words("x", "", vec![]);
+        let made = batch(order.clone(), &script, &wishes(line));
+        let (stdout, stderr) = (Some("slurm-%A_%a.out".to_owned()), Some("/dev/null".to_owned()));
+        assert_eq!(made.output, Some(OutputTo { stdout, stderr, append: true }));
+        assert_eq!(made.order.work_dir, "/home/anna/out");
+        assert_eq!(made.warning.map(|warning| (warning.seconds, warning.shell_only)), Some((90, true)));
         assert_eq!(wishes(line).exports, ["NONE", "A=x,y"]);
-        let of_all = order.members(&wishes(""), 12, "{}");
-        assert_eq!(of_all["outputTo"]["stdout"], "/home/anna/out/slurm-12_{}.out");
+        let limits =
+            ["", "--propagate=NONE", "--propagate=stack,NOFILE"].map(|line| wishes(line).limits.len());
+        assert_eq!(limits, [10, 0, 2]);
         assert_eq!(order.array, Some(Array { min: 0, max: 3, step: 1, count: 4, most: Some(2) }));
     }
 
@@ -618,6 +611,7 @@ mod tests {
             ("", "#SBATCH hetjob", "submit a job for each"),
             ("--gres=fpga:1", "", "GPUs alone are counted"),
             ("--begin=tomorrow --hold", "", "take one of them"),
+            ("--propagate=HEAP", "", "`HEAP` is no limit"),
             ("--begin=soon", "", "Invalid --begin"),
             ("--signal=@3", "", "write it like USR1@120"),
             ("--time=soon", "", "no time that sbatch knows"),

@@ -1,10 +1,10 @@
 //! `--after`: jobs that have to have ended first, and how.
 
-use crate::client::{Client, code_of, part, refused};
+use crate::client::{code_of, refused};
 use crate::output::cell;
 use anyhow::anyhow;
-use lote_shared::model::AFTER_VARIABLE;
-use serde_json::{Value, json};
+use lote_shared::model::JobId;
+use lote_shared::spec::{IfNever, JobDependency, OtherJob, StartConditions, Until};
 use std::convert::Infallible;
 use std::str::FromStr;
 
@@ -28,9 +28,19 @@ impl FromStr for After {
     }
 }
 
-/// As requests have them.
-pub fn body(others: &[After]) -> Value {
-    others.iter().map(|other| json!({ "id": other.id, "end": other.end })).collect()
+/// The start conditions of a job that waits for these others. The cluster refuses the job if it can never start.
+pub fn conditions(others: &[After]) -> anyhow::Result<StartConditions> {
+    let dependency = |After { id, end }: &After| {
+        let id = JobId::new(id).map_err(|_| anyhow!("--after: there is no job `{id}`"))?;
+        let until = match *end {
+            "succeeded" => Until::Succeeded,
+            "failed" => Until::Failed,
+            _ => Until::Ended,
+        };
+        Ok(JobDependency::new(OtherJob::Id(id), until))
+    };
+    let after = others.iter().map(dependency).collect::<anyhow::Result<_>>()?;
+    Ok(StartConditions { after, if_never: IfNever::Refuse, ..StartConditions::default() })
 }
 
 /// A refusal to make a job that was to wait for others, in words for people if one of them is the reason.
@@ -39,21 +49,6 @@ pub fn explain(error: anyhow::Error, others: &[After]) -> anyhow::Error {
         REASON => anyhow!(said(others, refused::detail_of(&error))),
         _ => error,
     }
-}
-
-/// Why a job has ended that was to wait for others, if one of them is the reason.
-pub async fn obstacle(client: &Client, job: &str, others: &[After]) -> Option<anyhow::Error> {
-    if others.is_empty() {
-        return None;
-    }
-    let found = client.get(&format!("/jobs/{}", part(job))).await.ok()?;
-    if found["executionInfo"]["terminateReason"] != REASON {
-        return None;
-    }
-    let settings = found["commonEnvironmentSettings"].as_array().into_iter().flatten();
-    let told = settings.filter(|setting| setting["name"] == AFTER_VARIABLE);
-    let told: String = told.filter_map(|setting| setting["value"].as_str()).collect();
-    Some(anyhow!(said(others, &told)))
 }
 
 /// `told`: how those ended that have, a line each, as tasks are told it.
@@ -85,11 +80,6 @@ fn said(others: &[After], told: &str) -> String {
         "a job that this one was to wait for did not end as --after has it; `lote job list` shows them"
             .to_owned()
     })
-}
-
-/// Whether tasks were refused since their job is over.
-pub fn is_over(error: &anyhow::Error) -> bool {
-    ["JobCompleted", "JobTerminating"].contains(&code_of(error))
 }
 
 #[cfg(test)]

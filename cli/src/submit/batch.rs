@@ -2,41 +2,40 @@
 
 use super::Submit;
 use super::place::PlaceOptions;
-use crate::client::{Client, part};
+use crate::client::Client;
 use crate::members;
-use anyhow::Context;
-use serde_json::{Map, Value, json};
-use std::fmt;
+use lote_api::submission::Submission;
+use lote_shared::model::{EnvironmentSetting, HostChoice, OutputTo, WarnBefore};
+use lote_shared::spec::StartConditions;
+use lote_shared::spec::process::Limit;
+use lote_shared::spec::slurm::Order;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-/// Members of a task, by the job's number and the task's own in an array; that is `{}` for all tasks of one at once.
-pub type Members = dyn Fn(u64, &str) -> Value + Send + Sync;
+/// Names the folder with the settings of a cluster.
+const CLUSTER: &str = "LOTE_DATA_DIR";
 
 /// What such a job has beyond the options of `lote job submit`.
+#[derive(Debug, Default)]
 pub struct Batch {
-    /// What people call it; others may have the same name.
-    pub name: String,
-    /// Of its script.
-    pub arguments: Vec<String>,
-    pub metadata: Vec<(String, String)>,
-    /// It starts when it is released.
-    pub is_held: bool,
-    /// Further members of the job.
-    pub others: Map<String, Value>,
+    pub order: Order,
+    /// The script's name and its arguments.
+    pub command: Vec<String>,
+    /// With Slurm's patterns; `None`: the cluster keeps the output.
+    pub output: Option<OutputTo>,
+    /// The resource limits that the job takes from this process.
+    pub limits: Vec<Limit>,
+    pub warning: Option<WarnBefore>,
+    pub start: StartConditions,
+    pub hosts: Option<HostChoice>,
+    /// The slots of each node of the job's pool, if the command has seen that the pool exists.
+    pub pool_slots: Option<u32>,
     /// Each task has a node to itself.
     pub takes_node: bool,
-    /// Whether tasks of an array differ by `{}` alone.
-    pub is_alike: bool,
-    pub members: Box<Members>,
+    /// The job is checked and not submitted.
+    pub is_test: bool,
     /// Known when the job is there.
     pub number: OnceLock<u64>,
-}
-
-impl fmt::Debug for Batch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Batch").field("name", &self.name).finish_non_exhaustive()
-    }
 }
 
 impl Submit {
@@ -61,45 +60,26 @@ pub fn client() -> anyhow::Result<Client> {
 }
 
 /// The folder with the settings of that cluster, if it is on this machine. Jobs may submit others.
-pub fn folder() -> Option<PathBuf> {
+fn folder() -> Option<PathBuf> {
     std::path::absolute(usual::<members::Common>().data_dir).ok().filter(|folder| folder.is_dir())
 }
 
 impl Batch {
-    pub fn describe(&self, job: &mut Value) {
-        job["displayName"] = json!(self.name);
-        for (name, value) in &self.others {
-            job[name] = value.clone();
-        }
-        let items = self.metadata.iter().map(|(name, value)| json!({ "name": name, "value": value }));
-        let old = job["metadata"].as_array().cloned().unwrap_or_default();
-        job["metadata"] = old.into_iter().chain(items).collect();
-    }
-
-    /// Finds the number of a job that was made just now, and keeps it from running if it is to be held.
-    pub async fn begin(&self, client: &Client, id: &str) -> anyhow::Result<()> {
-        let found = client.get(&format!("/lote/queue?ids={id}")).await?;
-        let number = found["jobs"][0]["number"].as_u64().context("the cluster does not count its jobs")?;
-        let _ = self.number.set(number);
-        if self.is_held {
-            let body = json!({ "disableTasks": "requeue" });
-            client.post(&format!("/jobs/{}/disable", part(id)), &body).await.context("--hold")?;
-        }
-        Ok(())
-    }
-
-    /// Gives a task what it has as one of this job.
-    pub fn complete(&self, task: &mut Value, index: &str) {
-        let Value::Object(members) = (self.members)(self.number.get().copied().unwrap_or_default(), index)
-        else {
-            return;
+    pub(super) fn complete(&self, submission: &mut Submission) {
+        let own = |limit: &Limit| {
+            (*limit, rustix::process::getrlimit(lote_worker::keeper::setup::resource(*limit)).current)
         };
-        for (name, value) in members {
-            match (&mut task[&name], value) {
-                // Variables of its own come to those that it has.
-                (Value::Array(old), Value::Array(new)) => old.extend(new),
-                (old, new) => *old = new,
-            }
+        submission.process.limits = self.limits.iter().map(own).collect();
+        submission.process.output.clone_from(&self.output);
+        submission.process.slurm = Some(Box::new(self.order.clone()));
+        if let Some(folder) = folder() {
+            submission.environment.retain(|setting| setting.name != CLUSTER);
+            let value = folder.to_string_lossy().into_owned();
+            submission.environment.push(EnvironmentSetting { name: CLUSTER.to_owned(), value });
         }
+        submission.warning.clone_from(&self.warning);
+        submission.hosts.clone_from(&self.hosts);
+        submission.start = self.start.clone();
+        submission.dry_run = self.is_test;
     }
 }

@@ -9,7 +9,6 @@ mod input;
 pub mod lists;
 pub mod notify;
 pub mod output;
-pub mod patterns;
 pub mod person;
 pub mod place;
 mod plan;
@@ -19,49 +18,37 @@ pub mod resources;
 mod results;
 pub mod run;
 pub mod sbatch;
+pub mod send;
 pub mod sent;
 pub mod shell;
 pub mod slurm;
 pub mod tasks;
 pub mod text;
 mod what;
-mod whole;
 
-use crate::client::{Client, code_of, part, refused};
+use crate::client::{Client, code_of};
 use crate::duration::Seconds;
 use crate::members::{Common, client, show};
-use crate::numbers::{Numbers, Range};
+use crate::numbers::Numbers;
 use crate::output::Output;
 use crate::{collect, job, secrets, temporary};
 use after::After;
-use anyhow::{Context, anyhow, ensure};
+use anyhow::ensure;
 use batch::Batch;
 use files::Carried;
-use indicatif::{ProgressBar, ProgressStyle};
-use lists::List;
-use lote_coordinator::api::made;
+use lote_api::submission::Tasks;
 use lote_coordinator::clock;
-use lote_shared::model::{OutputTo, Terminal};
+use lote_shared::model::Terminal;
 use place::PlaceOptions;
 use plan::{Plan, There};
 use resources::Wants;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use tasks::{Into, Part, Parts, TASKS_PER_CALL, add_all, end_with_tasks};
-use what::What;
-use whole::Whole;
 
-/// What a task of a range finds its number in, and one of `--each` its line.
-const INDEX: &str = "LOTE_ARRAY_INDEX";
-const ENTRY: &str = "LOTE_ENTRY";
-/// Stands for the number of a task in words.
-const PLACEHOLDER: &str = "{}";
 /// Letters of a job's name in its id, which may have 64, also with `-notify` behind it.
 const ID_BEGINS_MAX: usize = 48;
-/// Longest name of a task, in letters.
-const NAME_MAX: usize = 1_000;
 
 #[derive(Debug, clap::Args)]
 pub struct Submit {
@@ -230,153 +217,45 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     // What is wrong with the list is known before there is a job.
     let many = Many::of(submit)?;
     let there = There::find(client, submit).await?;
-    let Plan { id, job, task, what, container, origin } = Plan::make(client, submit, &many, &there).await?;
-    let There { pool, found, place, person } = there;
-    let parts = || tasks_of(&many, &task, &what, submit.batch.as_ref());
-    // Tasks that name the number of their job are made when it is there.
-    let mut parts_now = submit.batch.is_none().then(parts);
-    let first = parts_now.as_mut().and_then(|parts| parts.next_part(true));
-    let ends = parts_now.as_mut().is_some_and(Parts::is_empty);
-    let of_task = task["environmentSettings"].as_array().map_or(&[][..], Vec::as_slice);
-    let notify = submit.notify.as_ref().map(|notify| notify::of_job(notify, &job, of_task, &place));
-    let notify = notify.transpose().context("--notify")?;
-    let (after, resources) = (submit.after.clone(), submit.wants.body());
-    let new = Whole { job, after, resources, tasks: first, ends };
-    let jobs: Vec<Whole> = std::iter::once(new).chain(notify).collect();
-    whole::make(client, person.as_ref(), &jobs).await?;
-    if let Some(container) = &container {
+    let Plan { submission, origin } = Plan::make(client, submit, many, &there).await?;
+    let (id, count, sent) = (submission.id.clone(), submission.tasks.count(), submission.sent.clone());
+    let receipt = send::all(client, there.person.as_ref(), submission, &submit.after).await?;
+    if let Some(container) = &sent {
         origin.remember(client, &id, container);
     }
-    if let Some(batch) = &submit.batch
-        && let Err(error) = batch.begin(client, &id).await
-    {
-        client.delete(&format!("/jobs/{}", part(&id))).await?;
-        return Err(error);
+    if let Some(batch) = &submit.batch {
+        let _ = batch.number.set(receipt.number);
     }
-    if found.is_err_and(|error| code_of(&error) == "PoolNotFound") {
-        eprintln!("lote: there is no pool `{pool}` yet; the job waits for it");
+    if there.found.is_err_and(|error| code_of(&error) == "PoolNotFound") {
+        eprintln!("lote: there is no pool `{}` yet; the job waits for it", there.pool);
     }
-    let count = many.count();
-    let style = ProgressStyle::with_template("{bar:40} {pos}/{len} tasks added")?;
-    let bar = if count > 1 { ProgressBar::new(count).with_style(style) } else { ProgressBar::hidden() };
-    match jobs.first().and_then(|new| new.tasks.as_ref()) {
-        Some(Part::Array(range, _)) => tasks::await_array(client, &id, *range, &bar).await?,
-        Some(Part::Few(tasks)) => bar.inc(tasks.len() as u64),
-        None => {}
-    }
-    if !ends {
-        let into = Into { client, job: &id, person: person.as_ref() };
-        if let Err(error) = add_all(into, parts_now.unwrap_or_else(parts), &bar).await {
-            return Err(not_added(client, &id, submit, error).await);
-        }
-        end_with_tasks(client, &id).await?;
-    }
-    bar.finish_and_clear();
     Ok((id, count))
 }
 
-/// Why tasks could not be added. A job that has none goes, and its name is free again.
-async fn not_added(client: &Client, id: &str, submit: &Submit, error: anyhow::Error) -> anyhow::Error {
-    let obstacle =
-        if after::is_over(&error) { after::obstacle(client, id, &submit.after).await } else { None };
-    let counts = client.get(&format!("/jobs/{}/taskcounts", part(id))).await.unwrap_or_default();
-    let count = |state: &str| counts["taskCounts"][state].as_u64();
-    let is_empty = ["active", "running", "completed"].iter().all(|state| count(state) == Some(0));
-    if is_empty || obstacle.is_some() {
-        let notify = submit.notify.as_ref().map(|_| notify::id(id));
-        for id in notify.iter().map(String::as_str).chain([id]) {
-            // It may have ended with the job, and a cluster that does not answer keeps both.
-            let _ = client.delete(&format!("/jobs/{}", part(id))).await;
-        }
-        return obstacle.unwrap_or(error);
-    }
-    anyhow!(
-        "{}; the job `{id}` stays with the tasks that were added, and `lote job delete {id}` removes it",
-        refused::text(&error)
-    )
+/// The tasks of a job, and the command that they share.
+struct Many {
+    tasks: Tasks,
+    /// Without the words that list the tasks.
+    command: Vec<String>,
 }
 
-/// What tasks are made of.
-enum Many<'a> {
-    One,
-    Numbers(&'a Numbers),
-    List(List),
-}
-
-impl Many<'_> {
-    fn of(submit: &Submit) -> anyhow::Result<Many<'_>> {
-        Ok(match (&submit.array, &submit.each) {
-            (Some(numbers), _) => Many::Numbers(numbers),
-            (None, Some(file)) => {
-                Many::List(lists::of_lines(file, submit.colsep.as_deref(), &submit.command)?)
+impl Many {
+    fn of(submit: &Submit) -> anyhow::Result<Many> {
+        let command = submit.command.clone();
+        let list = match (&submit.array, &submit.each) {
+            (Some(numbers), _) => {
+                let tasks = Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() };
+                return Ok(Many { tasks, command });
             }
-            (None, None) => lists::of_words(&submit.command)?.map_or(Many::One, Many::List),
+            (None, Some(file)) => Some(lists::of_lines(file, submit.colsep.as_deref(), &command)?),
+            (None, None) => lists::of_words(&command)?,
+        };
+        Ok(match list {
+            Some(list) => Many {
+                tasks: Tasks::List { first: 1, entries: list.entries().collect() },
+                command: list.command,
+            },
+            None => Many { tasks: Tasks::One, command },
         })
     }
-
-    /// How many tasks that are.
-    fn count(&self) -> u64 {
-        match self {
-            Many::One => 1,
-            Many::Numbers(numbers) => numbers.count(),
-            Many::List(list) => list.count() as u64,
-        }
-    }
-}
-
-/// The tasks, each of which is like this one.
-fn tasks_of<'a>(many: &'a Many<'_>, task: &'a Value, what: &'a What, batch: Option<&'a Batch>) -> Parts<'a> {
-    // Words are joined last: whatever takes the place of `{}` is one of them, or a part.
-    let one = move |id: String, command: &[String], setting: Option<(&str, &str)>| {
-        let mut task = task.clone();
-        task["commandLine"] = shell_words::join(command).into();
-        if let Some((name, value)) = setting {
-            let mut settings = task["environmentSettings"].as_array().cloned().unwrap_or_default();
-            settings.push(json!({ "name": name, "value": value }));
-            task["environmentSettings"] = settings.into();
-            made::fill_inputs(&mut task, value);
-        }
-        let files = task.get_mut(OutputTo::MEMBER).and_then(Value::as_object_mut);
-        for path in files.into_iter().flat_map(Map::values_mut) {
-            if let Value::String(text) = path {
-                *text = text.replace(PLACEHOLDER, &id);
-            }
-        }
-        made::fill_stores(&mut task, &id);
-        task["id"] = id.into();
-        task
-    };
-    let numbers = match many {
-        Many::One => {
-            let mut task = one("1".to_owned(), &what.words(), None);
-            batch.iter().for_each(|batch| batch.complete(&mut task, ""));
-            return Parts::few(std::iter::once(task));
-        }
-        Many::List(list) => {
-            return Parts::few((1_u64..).zip(list.entries()).map(move |(number, entry)| {
-                let command = what.running(&entry.command);
-                let mut task = one(number.to_string(), &command, Some((ENTRY, entry.name.as_str())));
-                task["displayName"] = entry.name.chars().take(NAME_MAX).collect::<String>().into();
-                task
-            }));
-        }
-        Many::Numbers(numbers) => numbers,
-    };
-    let mut of_all = task.clone();
-    batch.iter().for_each(|batch| batch.complete(&mut of_all, PLACEHOLDER));
-    let is_alike = numbers.width() == 0 && batch.is_none_or(|batch| batch.is_alike);
-    let is_array = move |range: &Range| is_alike && range.count() > TASKS_PER_CALL as u64;
-    let arrays = numbers.ranges().iter().filter(|range| is_array(range));
-    let arrays = arrays.map(|range| (*range, of_all.clone())).collect();
-    let few = numbers.ranges().iter().filter(move |range| !is_array(range));
-    let tasks = few.flat_map(|range| numbers.texts(std::slice::from_ref(range))).map(move |text| {
-        let Some(batch) = batch else {
-            let words = what.words().into_iter().map(|word| word.replace(PLACEHOLDER, &text));
-            return one(text.clone(), &words.collect::<Vec<_>>(), Some((INDEX, text.as_str())));
-        };
-        let mut task = one(text.clone(), &what.words(), None);
-        batch.complete(&mut task, &text);
-        task
-    });
-    Parts::with_arrays(arrays, tasks)
 }

@@ -1,11 +1,8 @@
 //! `--notify`: a job of one task that begins when the submitted one has ended, on its pool and as its user.
 
-use super::after::After;
-use super::place::{PlaceOptions, Start};
-use super::tasks::Part;
-use super::whole::Whole;
 use anyhow::{Context, ensure};
-use serde_json::{Value, json};
+use lote_api::submission::Notification;
+use lote_shared::model::EnvironmentSetting;
 
 /// Of such a job's metadata; it has the name of the other one.
 pub use lote_shared::model::NOTIFY_METADATA as METADATA;
@@ -21,8 +18,6 @@ else
     wget -q -T 30 -O - --header='Content-Type: application/json' --post-data="$text" -i -
 fi"#;
 
-const TRIES_MORE: u32 = 5;
-
 pub fn is_url(notify: &str) -> bool {
     ["http://", "https://"].iter().any(|scheme| notify.starts_with(scheme))
 }
@@ -33,43 +28,18 @@ fn quoted(url: &str) -> anyhow::Result<String> {
     Ok(url.as_str().replace('\\', "%5C").replace('"', "%22"))
 }
 
-/// Of the job that tells of another.
+/// The id of the job that tells of another.
 pub fn id(other: &str) -> String {
-    format!("{other}-notify")
+    Notification::id(other)
 }
 
-/// The job that tells of `job`, which has its pool, priority and environment.
-pub fn of_job(
-    notify: &str,
-    job: &Value,
-    environment: &[Value],
-    place: &PlaceOptions,
-) -> anyhow::Result<Whole> {
-    let other = job["id"].as_str().unwrap_or_default();
+/// The command that tells of the end of the job `other`.
+pub fn of_job(notify: &str, other: &str) -> anyhow::Result<Notification> {
     let id = id(other);
     ensure!(id.len() <= 64, "the job's name is too long for one more, `{id}`; --id gives it a shorter one");
-    let mut own = json!({
-        "id": id, "poolInfo": job["poolInfo"], "priority": job["priority"],
-        "metadata": [{ "name": METADATA, "value": other }],
-    });
-    if !job["commonEnvironmentSettings"].is_null() {
-        own["commonEnvironmentSettings"] = job["commonEnvironmentSettings"].clone();
-    }
-    let mut environment = environment.to_vec();
-    let script = if is_url(notify) {
-        environment.push(json!({ "name": VARIABLE, "value": quoted(notify)? }));
-        POST
-    } else {
-        notify
+    let (script, environment) = match is_url(notify) {
+        true => (POST, vec![EnvironmentSetting { name: VARIABLE.to_owned(), value: quoted(notify)? }]),
+        false => (notify, Vec::new()),
     };
-    let command = ["/bin/sh", "-c", script].map(str::to_owned);
-    let line = shell_words::join(place.command(&command, Start::Command));
-    // The service that it posts to may be away for a moment.
-    let mut task =
-        json!({ "id": "1", "commandLine": line, "constraints": { "maxTaskRetryCount": TRIES_MORE } });
-    if !environment.is_empty() {
-        task["environmentSettings"] = environment.into();
-    }
-    let after = vec![After { id: other.to_owned(), end: "any" }];
-    Ok(Whole { job: own, after, resources: None, tasks: Some(Part::Few(vec![task])), ends: true })
+    Ok(Notification { command: ["/bin/sh", "-c", script].map(str::to_owned).into(), environment })
 }

@@ -1,11 +1,11 @@
 //! Files for what a command writes, and the signal before its time is over.
 
-use super::patterns;
 use super::person::Person;
 use super::place::PlaceOptions;
 use crate::client::Client;
 use anyhow::{Context, bail, ensure};
 use lote_shared::model::{OutputTo, WarnBefore, signal_number};
+use lote_shared::typed::patterns;
 use std::path::PathBuf;
 use std::str::FromStr;
 

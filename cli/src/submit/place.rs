@@ -3,24 +3,14 @@
 use super::{env_file, text};
 use crate::secrets;
 use anyhow::{Context, ensure};
+use lote_shared::spec::process::{FUNCTION_PREFIX as FUNCTION, Process};
+use rustix::fs::Mode;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// Of the metadata of pools whose tasks run where they are submitted.
 pub const HERE: &str = "lote-here";
-/// Names the folder of [`ENTER`].
-pub const FOLDER: &str = "LOTE_SUBMIT_DIR";
-/// What a file that travels is called if it is the script, or what the command reads.
-pub const SCRIPT: &str = "lote-script";
-pub const INPUT: &str = "lote-stdin";
-/// The same of the list of hashes of all others.
-pub const SUMS: &str = "lote-sums";
-
-/// Goes to the folder first. A task whose user may not enter it says who that is.
-const ENTER: &str = "cd -- \"$LOTE_SUBMIT_DIR\" || { echo \"lote: this task runs as $(id -un 2>/dev/null || id -u), who cannot \
-                     enter $LOTE_SUBMIT_DIR\" >&2; exit 126; }; ";
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct PlaceOptions {
@@ -42,49 +32,6 @@ pub struct PlaceOptions {
     /// Programs read what `sbatch` prints.
     #[arg(skip)]
     is_batch: bool,
-}
-
-/// Has functions that this shell exports, quoted. Shells pass on no variables with names like theirs.
-const FUNCTIONS: &str = "LOTE_FUNCTIONS";
-const FUNCTION: &str = "BASH_FUNC_";
-/// A folder of one's own login need not be on the node's machine.
-const TEMPORARY: &str = "TMPDIR";
-const CHECK_TEMPORARY: &str = "[ -d \"$TMPDIR\" ] || unset TMPDIR; ";
-
-/// Has the text of the script or the input, where no files travel with a task.
-pub const TEXT: &str = "LOTE_TEXT";
-
-/// Goes before a command whose script or input comes in [`TEXT`].
-pub fn unpacked(name: &str) -> String {
-    format!(
-        "f=\"$AZ_BATCH_TASK_WORKING_DIR/{name}\"; printf %s \"${TEXT}\" > \"$f\" && chmod 700 \"$f\" || exit 126; unset {TEXT} f; "
-    )
-}
-
-/// Goes before a command that comes with files, to see that they are as they were sent: `sums` is what the file [`SUMS`] has to say of so
-/// many others, and there are no more.
-pub fn compared(sums: &[u8], count: usize) -> String {
-    let hash: String = Sha256::digest(sums).iter().map(|byte| format!("{byte:02x}")).collect();
-    format!(
-        "(cd \"$AZ_BATCH_TASK_WORKING_DIR\" && [ \"$(sha256sum < {SUMS})\" = \"{hash}  -\" ] && \
-         [ \"$(find . -type f | wc -l)\" -eq {} ] && sha256sum -c {SUMS} >/dev/null) || \
-         {{ echo 'lote: files were changed on their way' >&2; exit 126; }}; ",
-        count + 1
-    )
-}
-
-/// How the command gets its program and its input.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Start {
-    Command,
-    /// The travelling file is the program.
-    Script,
-    /// It names no program of its own: `bash` runs it, or `sh` where there is none.
-    Lines,
-    /// The command reads the travelling file.
-    Reads,
-    /// The travelling file is a script for Slurm, and starts with what such scripts find.
-    Batch,
 }
 
 impl PlaceOptions {
@@ -132,30 +79,14 @@ impl PlaceOptions {
         }
     }
 
-    /// The words of a task's command line.
-    pub fn command(&self, command: &[String], start: Start) -> Vec<String> {
-        let mut before = if self.is_shared() { ENTER.to_owned() } else { String::new() };
-        if self.export_all && std::env::var_os(TEMPORARY).is_some() {
-            before += CHECK_TEMPORARY;
-        }
-        let has_functions = self.export_all && exported().any(|(name, _)| name.starts_with(FUNCTION));
-        let file = |name: &str| format!("\"$AZ_BATCH_TASK_WORKING_DIR/{name}\"");
-        let (program, input) = match start {
-            Start::Command if before.is_empty() && !has_functions => return command.to_vec(),
-            Start::Command => (String::new(), String::new()),
-            Start::Script => (file(SCRIPT) + " ", String::new()),
-            Start::Lines => (format!("\"$(command -v bash || echo sh)\" {} ", file(SCRIPT)), String::new()),
-            Start::Batch => (format!("\"$LOTE_PROGRAM\" slurm inside {} ", file(SCRIPT)), String::new()),
-            Start::Reads => (String::new(), format!(" < {}", file(INPUT))),
-        };
-        let run = match has_functions {
-            false => format!("exec {program}\"$@\"{input}"),
-            true => format!(
-                "set -- {program}\"$@\"; eval \"set -- ${FUNCTIONS} \\\"\\$@\\\"\"; unset {FUNCTIONS}; exec env \"$@\"{input}"
-            ),
-        };
-        let shell = ["/bin/sh", "-c", &format!("{before}{run}"), "lote"].map(str::to_owned);
-        shell.into_iter().chain(command.iter().cloned()).collect()
+    /// Where the process of a task starts. A command that runs here has the umask that it would have had here.
+    pub fn process(&self) -> anyhow::Result<Process> {
+        Ok(Process {
+            folder: self.folder()?,
+            umask: self.here.then(own_umask),
+            checks_tmpdir: self.export_all && std::env::var_os("TMPDIR").is_some(),
+            ..Process::default()
+        })
     }
 
     /// What later sources say wins: everything, the place, the file, single ones. `key`: of the account, which stays here.
@@ -165,13 +96,7 @@ impl PlaceOptions {
             let own = exported().filter(|(name, _)| is_exported(name) || name.starts_with(FUNCTION));
             let (secret, own): (Vec<_>, Vec<_>) =
                 own.partition(|(name, value)| secrets::is_variable(name, value, key));
-            let (functions, own): (Vec<_>, Vec<_>) =
-                own.into_iter().partition(|(name, _)| name.starts_with(FUNCTION));
             found.extend(own);
-            if !functions.is_empty() {
-                let functions = functions.iter().map(|(name, value)| format!("{name}={value}"));
-                found.insert(FUNCTIONS.to_owned(), shell_words::join(functions));
-            }
             let names = secret.into_iter().map(|(name, _)| name);
             // That our own settings are for us alone needs no word.
             let names: Vec<String> = names.filter(|name| !name.starts_with("LOTE_")).collect();
@@ -184,9 +109,6 @@ impl PlaceOptions {
         }
         if self.here {
             found.extend(exported().filter(|(name, _)| ["HOME", "PATH"].contains(&name.as_str())));
-        }
-        if let Some(folder) = self.folder()? {
-            found.insert(FOLDER.to_owned(), folder);
         }
         if let Some(file) = &self.env_file {
             let read = env_file::read(&text::read(file)?, |name| std::env::var(name).ok());
@@ -217,6 +139,13 @@ impl PlaceOptions {
         let name = folder.to_str().with_context(|| format!("{} is not UTF-8", folder.display()))?;
         Ok(Some(name.to_owned()))
     }
+}
+
+/// The umask can be read only by setting it.
+fn own_umask() -> u32 {
+    let own = rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    rustix::process::umask(own);
+    own.bits()
 }
 
 /// The variables of this process that are text.
@@ -257,7 +186,7 @@ mod tests {
             ..PlaceOptions::default()
         };
         let found = place.environment("").unwrap();
-        let expected = [("CORES", "8"), ("EMPTY", ""), ("LICENCE", "a b"), (FOLDER, "/a b")];
+        let expected = [("CORES", "8"), ("EMPTY", ""), ("LICENCE", "a b")];
         assert_eq!(found, expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
         let wrong = |variable: &str| {
             PlaceOptions { variables: vec![variable.to_owned()], ..PlaceOptions::default() }.environment("")
@@ -269,17 +198,9 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_command_stays_as_it_is() {
-        let command = ["render", "{}"].map(str::to_owned);
-        assert_eq!(PlaceOptions::default().command(&command, Start::Command), command);
-        let there = PlaceOptions { cwd: Some("/x".into()), ..PlaceOptions::default() }
-            .command(&command, Start::Reads);
-        assert!(there[2].starts_with("cd -- ") && there[2].ends_with("/lote-stdin\""), "{there:?}");
-        assert_eq!(there[3..], ["lote", "render", "{}"]);
-        let script = PlaceOptions::default().command(&[], Start::Lines);
-        assert_eq!(
-            script[2],
-            "exec \"$(command -v bash || echo sh)\" \"$AZ_BATCH_TASK_WORKING_DIR/lote-script\" \"$@\""
-        );
+    fn a_plain_command_needs_no_process() {
+        assert_eq!(PlaceOptions::default().process().unwrap(), Process::default());
+        let there = PlaceOptions { cwd: Some("/x".into()), ..PlaceOptions::default() }.process().unwrap();
+        assert_eq!(there, Process { folder: Some("/x".to_owned()), ..Process::default() });
     }
 }

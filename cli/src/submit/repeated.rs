@@ -4,7 +4,7 @@ use super::plan::{Plan, There};
 use super::{Many, Submit, lists, slurm};
 use crate::client::Client;
 use anyhow::{bail, ensure};
-use lote_coordinator::api::made;
+use lote_coordinator::api::ops::submission::specs::for_schedule;
 use serde_json::Value;
 
 impl Submit {
@@ -22,7 +22,7 @@ impl Submit {
             (is_many, "several tasks", ONE),
             (self.max_parallel.is_some(), "--max-parallel", ONE),
             (!self.after.is_empty(), "--after", "a schedule starts its jobs by the time alone"),
-            (wants.body().is_some(), "--cores, --memory, --gpus and --needs", SLOTS),
+            (wants.request().is_some(), "--cores, --memory, --gpus and --needs", SLOTS),
             (!self.stored.is_nothing(), "--store", OUTPUT),
             (streams.is_typed(), "--stdout and --stderr", OUTPUT),
             (streams.warning(true)?.is_some(), "--signal", ONE),
@@ -50,9 +50,9 @@ pub async fn specification(client: &Client, submit: &mut Submit) -> anyhow::Resu
         );
         there.place = submit.place.clone();
     }
-    let Plan { job, task, .. } = Plan::make(client, submit, &Many::One, &there).await?;
+    let Plan { submission, .. } = Plan::make(client, submit, Many::of(submit)?, &there).await?;
     if there.found.is_err() {
         eprintln!("lote: there is no pool `{}` yet; jobs wait for it", there.pool);
     }
-    Ok(made::specification(&job, &task))
+    Ok(for_schedule(&submission))
 }

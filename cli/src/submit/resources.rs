@@ -2,8 +2,8 @@
 
 use crate::client::{Client, part};
 use crate::output::plain;
+use lote_shared::model::{Demand, Resources};
 pub use lote_shared::typed::Memory;
-use serde_json::{Value, json};
 use std::str::FromStr;
 
 /// `x2` or `2`.
@@ -43,19 +43,17 @@ impl Wants {
         self.cores.is_some() || self.memory.is_some() || self.gpus.is_some()
     }
 
-    /// As requests have it; `None`: tasks ask for nothing but slots.
-    pub fn body(&self) -> Option<Value> {
+    /// `None`: tasks ask for nothing but slots.
+    pub fn request(&self) -> Option<Demand> {
         let Wants { cores, memory, gpus, retry_memory, needs } = self;
-        if cores.is_none() && memory.is_none() && gpus.is_none() && needs.is_empty() {
-            return None;
-        }
-        Some(json!({
-            "cores": cores.unwrap_or(0),
-            "memoryMiB": memory.map_or(0, Memory::mib),
-            "gpus": gpus.unwrap_or(0),
-            "memoryGrowth": retry_memory.map_or(0, |growth| growth.0),
-            "limits": needs,
-        }))
+        let resources = Resources {
+            cores: cores.unwrap_or(0),
+            memory_mib: memory.map_or(0, Memory::mib),
+            gpus: gpus.unwrap_or(0),
+        };
+        let memory_growth = retry_memory.map_or(0, |growth| growth.0);
+        let request = Demand { resources, memory_growth, limits: needs.clone(), ..Demand::default() };
+        (request != Demand::default()).then_some(request)
     }
 }
 

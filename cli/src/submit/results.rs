@@ -2,9 +2,9 @@
 
 use crate::client::Client;
 use anyhow::{Context, ensure};
+use lote_api::submission::Store;
 use lote_coordinator::api::made;
 use lote_coordinator::clock;
-use serde_json::Value;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Stored {
@@ -22,7 +22,7 @@ impl Stored {
     }
 
     /// The output files of each task of this job.
-    pub async fn files(&self, client: &Client, job: &str) -> anyhow::Result<Option<Value>> {
+    pub async fn files(&self, client: &Client, job: &str) -> anyhow::Result<Option<Store>> {
         if self.is_nothing() {
             return Ok(None);
         }
@@ -34,6 +34,6 @@ impl Stored {
         let key = client.identity();
         let url =
             made::store_url(&client.blob_endpoint, (&client.account, &key), &self.store_in, clock::wall());
-        Ok(Some(made::stores(&url, job, &self.patterns)))
+        Ok(Some(Store { url, patterns: self.patterns.clone() }))
     }
 }

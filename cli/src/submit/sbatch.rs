@@ -110,7 +110,12 @@ pub const OPTIONS: &[OptionSpec] = &[
     ignored("prefer", ' ', Value, "--constraint chooses hosts"),
     ignored("priority", ' ', Value, "jobs of one owner run in turn"),
     ignored("profile", ' ', Value, "usage is measured all the time"),
-    ignored("propagate", ' ', Maybe, "limits are the host's"),
+    works(
+        "propagate",
+        ' ',
+        Maybe,
+        "the `ulimit` values that the job takes from here: `ALL` (the default), `NONE`, or a list as `STACK,NOFILE`",
+    ),
     works("qos", 'q', Value, "kept and shown"),
     works("quiet", 'Q', Nothing, "prints nothing"),
     refused("reboot", ' ', Nothing, "`lote node reboot` does it"),

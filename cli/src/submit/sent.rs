@@ -3,11 +3,11 @@
 //! That is remembered on this machine. In the job itself others of the account could name any file of ours, and have it sent to them.
 
 use super::files::{Content, Files, Summed, sum_up};
-use super::place::{INPUT, SCRIPT};
 use super::text;
 use crate::client::{Client, Listed};
 use anyhow::Context;
 use lote_coordinator::clock;
+use lote_shared::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Metadata};

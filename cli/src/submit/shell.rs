@@ -57,7 +57,7 @@ pub async fn open(
     let here = Here::look()?;
     let size = TerminalSize { rows: here.rows, columns: here.columns };
     submit.terminal = Some(Terminal { size, term: here.term });
-    let name = submit.batch.as_ref().map_or("shell", |batch| batch.name.as_str());
+    let name = submit.batch.as_ref().map_or("shell", |batch| batch.order.name.as_str());
     let job = submit.id.clone().unwrap_or_else(|| named(name));
     submit.id = Some(job.clone());
     // From here on there may be something to end.

@@ -1,13 +1,13 @@
 //! What a submitted command consists of: its words, as nodes are to run them, and the files that it needs there.
 
 use super::files::Files;
-use super::place::{INPUT, PlaceOptions, SCRIPT, SUMS, Start, TEXT, compared, unpacked};
+use super::place::PlaceOptions;
 use super::{Submit, text};
 use crate::collect::is_wanted;
+use lote_shared::spec::process::{FileSums, INPUT_FILE, Process, SCRIPT_FILE, SUMS_FILE, Start};
+use sha2::{Digest, Sha256};
 use std::path::{Component, Path};
 
-/// The same in a variable.
-const TEXT_MAX: usize = 100_000;
 /// What files that a command only names may have together; who means more says so.
 const NAMED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// These run a script that is named behind them. There is a `python3.13` as well.
@@ -19,37 +19,25 @@ const PYTHON: &str = "python";
 
 #[derive(Debug)]
 pub struct What {
-    /// What has the command run where it is to run, if that takes something.
-    shell: Vec<String>,
-    command: Vec<String>,
+    pub start: Start,
+    /// For a script: its name and its arguments.
+    pub command: Vec<String>,
     pub files: Files,
 }
 
 impl What {
-    /// The words of a task's command line.
-    pub fn words(&self) -> Vec<String> {
-        self.running(&self.command)
-    }
-
-    /// The same of one that runs another command.
-    pub fn running(&self, command: &[String]) -> Vec<String> {
-        self.shell.iter().chain(command).cloned().collect()
-    }
-
     /// `command`: without what stands for many.
     pub fn of(submit: &Submit, command: &[String], place: &PlaceOptions) -> anyhow::Result<What> {
         let mut files = Files::of(&submit.carried)?;
         let Some(program) = command.first() else {
             let script = text::of_script(submit.input.clone().unwrap_or_default());
-            let arguments = submit.batch.as_ref().map(|batch| batch.arguments.clone());
-            let start = match arguments {
-                Some(_) => Start::Batch,
-                None if script.starts_with(b"#!") => Start::Script,
-                None => Start::Lines,
-            };
-            files.add_text(SCRIPT, script);
-            let command = arguments.unwrap_or_default();
-            return Ok(What { shell: place.command(&[], start), command, files });
+            let start = if script.starts_with(b"#!") { Start::Script } else { Start::ShellScript };
+            files.add_text(SCRIPT_FILE, script);
+            let command = submit
+                .batch
+                .as_ref()
+                .map_or_else(|| vec![SCRIPT_FILE.to_owned()], |batch| batch.command.clone());
+            return Ok(What { start, command, files });
         };
         if command.len() == 1 && program.contains(char::is_whitespace) && !Path::new(program).exists() {
             eprintln!(
@@ -70,25 +58,23 @@ impl What {
         }
         let start = match &submit.input {
             Some(input) => {
-                files.add_text(INPUT, input.clone());
-                Start::Reads
+                files.add_text(INPUT_FILE, input.clone());
+                Start::CommandWithInput
             }
             None => Start::Command,
         };
-        Ok(What { shell: place.command(&[], start), command: command.to_vec(), files })
+        Ok(What { start, command: command.to_vec(), files })
     }
 
-    /// For tasks that run as a person: others must not change on its way what they get. A short script or input comes in a variable, and
-    /// files are compared with their hashes before the command begins.
-    pub fn bind(&mut self) -> anyhow::Result<Option<(String, String)>> {
-        let name = [SCRIPT, INPUT].into_iter().find(|name| self.files.has(name));
-        let text = name.and_then(|name| Some((name, self.files.take_text(name)?)));
-        let mut variable = None;
-        if let Some((name, text)) = text {
+    /// For tasks that run as a person: others must not change on its way what they get. A short script or input becomes a part of the
+    /// task, and files are compared with their hashes before the command begins.
+    pub fn bind(&mut self, process: &mut Process) -> anyhow::Result<()> {
+        if let Some((name, text)) =
+            self.start.file().and_then(|name| Some((name, self.files.take_text(name)?)))
+        {
             match String::from_utf8(text) {
-                Ok(text) if text.len() <= TEXT_MAX && !text.contains('\0') => {
-                    self.begin_with(&unpacked(name));
-                    variable = Some((TEXT.to_owned(), text));
+                Ok(text) if text.len() <= Process::TEXT_MAX && !text.contains('\0') => {
+                    process.text = Some(text)
                 }
                 Ok(text) => self.files.add_text(name, text.into_bytes()),
                 Err(error) => self.files.add_text(name, error.into_bytes()),
@@ -96,16 +82,11 @@ impl What {
         }
         if !self.files.is_empty() {
             let (sums, count) = self.files.sums()?;
-            self.begin_with(&compared(sums.as_bytes(), count));
-            self.files.add_text(SUMS, sums.into_bytes());
+            let hash = Sha256::digest(&sums).iter().map(|byte| format!("{byte:02x}")).collect();
+            process.sums = Some(FileSums { hash, count: count.try_into()? });
+            self.files.add_text(SUMS_FILE, sums.into_bytes());
         }
-        Ok(variable)
-    }
-
-    fn begin_with(&mut self, line: &str) {
-        if let Some(shell) = self.shell.get_mut(2) {
-            shell.insert_str(0, line);
-        }
+        Ok(())
     }
 }
 

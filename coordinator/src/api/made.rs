@@ -58,16 +58,6 @@ pub fn input_of(files: &Value) -> Option<String> {
     (input(&from) == *files).then_some(from)
 }
 
-/// Gives a task of several the inputs that are its own: `{}` in them stands for its number or line.
-pub fn fill_inputs(task: &mut Value, value: &str) {
-    let files = task.get_mut("resourceFiles").and_then(Value::as_array_mut);
-    for prefix in files.into_iter().flatten().filter_map(|files| files.get_mut("blobPrefix")) {
-        if let Some(text) = prefix.as_str().filter(|text| text.contains(PLACEHOLDER)) {
-            *prefix = json!(text.replace(PLACEHOLDER, value));
-        }
-    }
-}
-
 /// Where results are stored by default.
 pub const RESULTS: &str = "results";
 
@@ -88,15 +78,6 @@ pub fn stores(url: &str, job: &str, patterns: &[String]) -> Value {
         })
     };
     patterns.iter().map(store).collect()
-}
-
-/// Gives a task its own place there.
-pub fn fill_stores(task: &mut Value, id: &str) {
-    let files = task.get_mut("outputFiles").and_then(Value::as_array_mut);
-    for file in files.into_iter().flatten() {
-        let path = &mut file["destination"]["container"]["path"];
-        *path = json!(path.as_str().unwrap_or_default().replace(PLACEHOLDER, id));
-    }
 }
 
 /// The container and the pattern of a file that [`stores`] made for this task.
@@ -146,13 +127,9 @@ mod tests {
         }
         assert_eq!(input_of(&json!({ "httpUrl": "https://h/x", "filePath": "x" })), None);
         let url = store_url("http://h/a", ("a", b"key"), "frames", Timestamp(0));
-        let mut task = json!({ "outputFiles": stores(&url, "job", &["out/*.png".to_owned()]) });
-        fill_stores(&mut task, "7");
+        let task = json!({ "outputFiles": stores(&url, "job", &["out/*.png".to_owned()]) });
         let stored = Some(("frames".to_owned(), "out/*.png".to_owned()));
-        assert_eq!(store_of(&task["outputFiles"][0], "job", "7"), stored);
+        assert_eq!(store_of(&task["outputFiles"][0], "job", PLACEHOLDER), stored);
         assert_eq!(store_of(&task["outputFiles"][0], "job", "8"), None);
-        let mut task = json!({ "resourceFiles": [input("scenes/{}"), input("tools")] });
-        fill_inputs(&mut task, "a b.blend");
-        assert_eq!(task["resourceFiles"], json!([input("scenes/a b.blend"), input("tools")]));
     }
 }

@@ -5,7 +5,7 @@ use super::management;
 use super::ops::{
     self, Ops, account, applications, arrays, audit, backup, events, failures, following, identity, inspect,
     jobs, links, logins, members, nodes, partitions, people, queue, resources, retention, start, status,
-    storage, submit, tunnels, upgrade, usage,
+    storage, submission, submit, tunnels, upgrade, usage,
 };
 use super::versions;
 use crate::console::{self, Console};
@@ -53,6 +53,7 @@ impl Pages {
         failures::service(config);
         people::service(config);
         logins::service(config, self.passes.clone());
+        submission::service(config);
         submit::service(config);
         tunnels::service(config, Arc::clone(&self.hosts));
         events::service(config, self.task_events.clone());

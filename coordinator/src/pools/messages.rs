@@ -16,9 +16,11 @@ use crate::state::Cluster;
 use lote_shared::model::{
     AccountId, AttemptRef, Container, EnvironmentSetting, JobKey, NodeKey, ResourceFile, ResourceSource,
 };
-use lote_shared::protocol::host::{LeaderMessage, NodeGrant, Part};
+use lote_shared::protocol::host::{LeaderMessage, NodeGrant, PROTOCOL_LABEL, Part};
+use lote_shared::spec::process::PROCESS_PROTOCOL;
 use lote_shared::spec::{StartTask, TaskSpec};
 use lote_shared::versions::host::is_first_release;
+use lote_shared::versions::process::to_shell_line;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -150,6 +152,13 @@ impl MessageBuilder {
             if let Some(container) = &mut spec.container {
                 engine.read(|cluster| add_registries(cluster, node, container));
             }
+            if matches!(part, Part::Coordination { .. }) {
+                // The process describes the task's own command.
+                spec.process = None;
+            }
+            if spec.process.is_some() && !engine.read(|cluster| reads_process(cluster, node)) {
+                to_shell_line(&mut spec);
+            }
             *bytes += weigh(&spec);
             Some((spec, part))
         })
@@ -264,6 +273,12 @@ impl MessageBuilder {
     }
 }
 
+/// Whether the node's worker starts a task's process itself. A worker of a release needs a shell line.
+fn reads_process(cluster: &Cluster, node: NodeKey) -> bool {
+    let host = cluster.node(node).and_then(|node| cluster.host(node.host));
+    host.is_some_and(|host| host.capacity.number(PROTOCOL_LABEL) >= PROCESS_PROTOCOL)
+}
+
 /// Estimates how many bytes a task takes in a message.
 fn weigh(spec: &TaskSpec) -> usize {
     let environment = spec.environment.iter().map(|setting| setting.name.len() + setting.value.len() + 16);
@@ -277,7 +292,8 @@ fn weigh(spec: &TaskSpec) -> usize {
     });
     let outputs = spec.output_files.iter().map(|file| file.pattern.len() + file.destination.url.len() + 64);
     let parts = environment.chain(inputs).chain(outputs).sum::<usize>();
-    parts + spec.command_line.len() + spec.others.as_str().len() + 128
+    let process = spec.process.as_ref().and_then(|process| serde_json::to_string(process).ok());
+    parts + process.map_or(0, |text| text.len()) + spec.command_line.len() + spec.others.as_str().len() + 128
 }
 
 /// Prepends the pool's image registries to the container's own. For the same server the later entry wins, so the container's does.

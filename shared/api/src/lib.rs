@@ -1,4 +1,5 @@
 //! The requests and answers of Lote's own interface, which coordinators and commands share. Plain data, sent as JSON.
 
 pub mod filter;
+pub mod submission;
 pub mod views;

@@ -29,6 +29,7 @@ use lote_shared::model::{
 };
 use lote_shared::protocol::host::Part;
 use lote_shared::spec::StartTask;
+use lote_shared::spec::process::Process;
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -310,9 +311,11 @@ impl AttemptActor {
                         if is_filled { directories::release(&directories, owner) } else { Ok(()) }
                     });
                     let output = self.output_to().map(|to| (to, self.user.clone().ok().flatten()));
+                    let opens_itself = self.process().is_some();
                     let work = async move {
                         let prepared = work.await.map_err(|fault| fault.to_string())?;
                         Ok(match (prepared, output) {
+                            (Ok(()), Some((_, user))) if opens_itself => output::check_user(user.as_ref()),
                             (Ok(()), Some((to, user))) => output::prepare(to, user).await,
                             (prepared, _) => prepared,
                         })
@@ -364,6 +367,8 @@ impl AttemptActor {
                         environment: self.environment(),
                         producer: self.producer(),
                         reader: self.reader(),
+                        folder: self.process().and_then(|process| process.folder.clone()).map(PathBuf::from),
+                        groups: self.terms().groups,
                     };
                     let work = async move {
                         let files: Vec<&OutputFile> = files.iter().collect();
@@ -377,14 +382,8 @@ impl AttemptActor {
                     }
                 }
                 Effect::Launch => match self.launch() {
-                    Ok((spawn, more)) => {
-                        // Forbid tasks that run as the submitting user to gain privileges: such users are in their pool's group, and root
-                        // in a container may write to the pool's directories.
-                        let is_root = matches!(self.subject.identity(), UserIdentity::Person(person) if person.is_root());
-                        let is_bound = self.host.task_users == TaskUsers::People && !is_root;
-                        let terminal = self.terminal().map(|terminal| terminal.size);
-                        let knows = self.host.keeper_knows;
-                        self.host.ask_keeper(knows.spawn(spawn, more, self.terms(), is_bound, terminal));
+                    Ok((spawn, options)) => {
+                        self.host.ask_keeper(self.host.keeper_knows.spawn(spawn, options));
                         self.watch_terminal();
                         self.watch_mark(ctx);
                         self.watch_container(ctx);
@@ -426,11 +425,19 @@ impl AttemptActor {
     fn output_to(&self) -> Option<OutputTo> {
         let to = match &self.subject {
             AttemptSubject::Task(work) if !matches!(work.launch.part, Part::Coordination { .. }) => {
-                OutputTo::of(&work.launch.spec.others)
+                work.launch.spec.output_to()
             }
             _ => None,
         };
         to.map(|to| to.on(&self.host.name))
+    }
+
+    /// How the task's command starts, if the task says so.
+    fn process(&self) -> Option<&Process> {
+        match &self.subject {
+            AttemptSubject::Task(work) => work.launch.spec.process.as_deref(),
+            AttemptSubject::Start { .. } => None,
+        }
     }
 
     fn warning(&self) -> Option<WarnBefore> {

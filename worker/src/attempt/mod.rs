@@ -26,6 +26,7 @@ mod output;
 pub mod own;
 pub mod packages;
 pub mod pattern;
+mod process;
 mod reason;
 mod traces;
 pub mod transfer;

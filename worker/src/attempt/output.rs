@@ -1,6 +1,7 @@
 //! Output that goes to files of the task's user.
 //!
-//! They are opened twice. First by us with the rights of that user, so that a task whose files cannot be opened fails with the reason.
+//! A task with a `Process` opens its files itself (`keeper/setup.rs`). The files of `outputTo`, from the Batch interface, are opened twice.
+//! First by us with the rights of that user, so that a task whose files cannot be opened fails with the reason.
 //! Then by a shell round the command, since the keeper makes the files of the task's directory alone.
 
 use crate::users::rights::acting_in;
@@ -14,14 +15,20 @@ use std::time::Duration;
 /// A file server that is away would keep a task from being ended.
 const OPEN_WITHIN: Duration = Duration::from_secs(60);
 
-/// Makes the files, and empties them unless the output is to be appended.
-pub async fn prepare(to: OutputTo, user: Option<User>) -> Result<(), FailureInfo> {
-    if user.as_ref().is_some_and(|user| is_own(user.credentials.user)) {
+/// Refuses output files for a user of a pool, who has no files outside the node.
+pub fn check_user(user: Option<&User>) -> Result<(), FailureInfo> {
+    if user.is_some_and(|user| is_own(user.credentials.user)) {
         return Err(FailureInfo::user(
             "CommandLaunchFailed",
             "the output of a task goes to files of a user only if the task runs as that user: with --here, or on workers that run as them",
         ));
     }
+    Ok(())
+}
+
+/// Makes the files, and empties them unless the output is to be appended.
+pub async fn prepare(to: OutputTo, user: Option<User>) -> Result<(), FailureInfo> {
+    check_user(user.as_ref())?;
     let paths: Vec<String> = to.paths().map(str::to_owned).collect();
     let opened = tokio::task::spawn_blocking(move || {
         paths.iter().find_map(|path| {

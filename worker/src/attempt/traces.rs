@@ -61,7 +61,11 @@ pub fn look(place: &TraceSources) -> Traces {
         };
         file.and_then(end_of).unwrap_or_default()
     };
-    let stderr = end(to.and_then(|to| to.stderr.as_ref()), place.directories.stderr());
+    // A process that failed before it had opened the user's files wrote its reason to the task's own.
+    let mut stderr = end(None, place.directories.stderr());
+    if let Some(path) = to.and_then(|to| to.stderr.as_ref()).filter(|_| stderr.is_empty()) {
+        stderr = end(Some(path), place.directories.stderr());
+    }
     let disk = Disk::of(&place.node_root, place.reserved_disk_bytes).ok().filter(Disk::is_low);
     // One that cannot be read says nothing.
     let low = disk.map(|disk| (disk, taken(&place.directories.directory)));

@@ -9,7 +9,7 @@ use crate::beneath::open_without_magic;
 use crate::files::open_below;
 use crate::keeper::wire::Credentials;
 use crate::layout::TaskLayout;
-use crate::users::rights::acting_as;
+use crate::users::rights::acting_in;
 use futures::stream::{self, StreamExt};
 use lote_shared::model::{FailureInfo, OutputFile, Producer};
 use rustix::fs::OFlags;
@@ -33,6 +33,10 @@ pub struct UploadContext {
     /// Whose files they are.
     pub producer: Option<Producer>,
     pub reader: Reader,
+    /// The further groups of the task's user.
+    pub groups: Vec<u32>,
+    /// The folder in which the task ran, if that is not its working directory. Relative patterns begin there.
+    pub folder: Option<PathBuf>,
 }
 
 /// With whose rights files are looked for and read.
@@ -56,7 +60,7 @@ impl UploadContext {
     /// Does something with files as the task could.
     fn as_task<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         match self.reader {
-            Reader::Task(credentials) => acting_as(credentials, work)?,
+            Reader::Task(credentials) => acting_in(credentials, &self.groups, work)?,
             Reader::Worker | Reader::Container => work(),
         }
     }
@@ -220,7 +224,7 @@ impl Uploaded {
 
 fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
     let text = expand(&file.pattern, |name| place.environment.get(name).map(String::as_str));
-    let pattern = Pattern::parse(&text, &place.directories.working());
+    let pattern = Pattern::parse(&text, &place.folder.clone().unwrap_or_else(|| place.directories.working()));
     // What the task could read, wherever links lead. Only of a container we see more than it does, and less: there, what is
     // outside of the directories that it shares with its node is unknown to us, names included.
     let shared = match place.reader {
@@ -247,7 +251,7 @@ fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
         }
     }
     // Elsewhere on the machine there is much that is closed to a task, and nothing of its own.
-    let own = |path: &Path| lies_in(path, &place.node_root);
+    let own = |path: &Path| place.folder.iter().chain([&place.node_root]).any(|own| lies_in(path, own));
     let was_given_up = |obstacle: &Obstacle| obstacle.path == pattern.base;
     wanted
         .obstacles
@@ -363,6 +367,8 @@ mod tests {
             environment: [("AZ_BATCH_TASK_DIR".to_owned(), task.to_string_lossy().into_owned())].into(),
             producer: None,
             reader: Reader::Worker,
+            groups: Vec::new(),
+            folder: None,
         };
         let check = |pattern: &str, path: &str, expected: &[&str]| {
             let file = OutputFile {

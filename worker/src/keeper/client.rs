@@ -6,6 +6,7 @@
 
 use super::SOCKET;
 use super::sockets::socket_path;
+use super::start::Options;
 use super::wire::{self, Event, Exit, More, Request, Running, Spawn, Terminal, Terms};
 use lote_shared::model::TerminalSize;
 use lote_shared::open_files;
@@ -61,19 +62,19 @@ pub struct Knows {
     bounds: bool,
     /// [`Request::SpawnInTerminal`].
     pub terminals: bool,
+    /// The level of [`Request::Start`]; 0 for a keeper of a release.
+    pub start: u32,
 }
 
 impl Knows {
-    /// Starts an attempt, with as much of what is said of it as the keeper takes.
-    pub fn spawn(
-        self,
-        spawn: Spawn,
-        more: More,
-        terms: Terms,
-        is_bound: bool,
-        terminal: Option<TerminalSize>,
-    ) -> Request {
+    /// Starts an attempt, with as many of its options as the keeper takes. A keeper of a release takes no setup.
+    pub fn spawn(self, spawn: Spawn, options: Options) -> Request {
         let spawn = Box::new(spawn);
+        if self.start > 0 {
+            // If the options had no JSON form, the keeper would refuse the empty text.
+            return Request::Start(spawn, serde_json::to_string(&options).unwrap_or_default());
+        }
+        let Options { more, terms, is_bound, terminal, setup: _ } = options;
         if let Some(TerminalSize { rows, columns }) = terminal {
             Request::SpawnInTerminal(spawn, more, Box::new(terms), Terminal { rows, columns, is_bound })
         } else if self.bounds && is_bound {
@@ -196,8 +197,16 @@ fn start(config: &Config) -> Result<std::process::Child, Error> {
 
 async fn greet(stream: UnixStream) -> Result<Connection, Error> {
     let (mut reading, mut writing) = stream.into_split();
-    let known =
-        [wire::NOTHING, wire::PEAKS, wire::RESULTS, wire::MORE, wire::TERMS, wire::BOUNDS, wire::TERMINALS];
+    let known = [
+        wire::NOTHING,
+        wire::PEAKS,
+        wire::RESULTS,
+        wire::MORE,
+        wire::TERMS,
+        wire::BOUNDS,
+        wire::TERMINALS,
+        wire::START,
+    ];
     let known = known.map(|key| Request::Acknowledge { key: key.to_owned() });
     let greeting: Vec<Request> = iter::once(Request::Hello).chain(known).chain([Request::List]).collect();
     writing.write_all(&wire::encode(&greeting)?).await?;
@@ -213,6 +222,7 @@ async fn greet(stream: UnixStream) -> Result<Connection, Error> {
                 Event::KnowsTerms => knows.terms = true,
                 Event::KnowsBounds => knows.bounds = true,
                 Event::KnowsTerminals => knows.terminals = true,
+                Event::KnowsStart(level) => knows.start = level,
                 Event::Listing { running, exited } => {
                     let Some(boot) = boot else { return Err(Error::Gone) };
                     let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);

@@ -26,8 +26,10 @@ mod groups;
 mod mains;
 mod manners;
 mod meter;
+pub mod setup;
 mod sockets;
 pub(crate) mod spawn;
+pub mod start;
 pub mod sys;
 mod table;
 pub mod terminals;
@@ -72,11 +74,12 @@ const EVENTS_PER_FRAME_MAX: usize = 1024;
 /// `__WNOTHREAD`: wait only for children of the calling thread.
 const WAIT_NO_THREAD: u32 = 0x2000_0000;
 /// What a worker asks whether we know it, and the answer.
-const KNOWN: [(&str, Event); 4] = [
+const KNOWN: [(&str, Event); 5] = [
     (wire::MORE, Event::KnowsMore),
     (wire::TERMS, Event::KnowsTerms),
     (wire::BOUNDS, Event::KnowsBounds),
     (wire::TERMINALS, Event::KnowsTerminals),
+    (wire::START, Event::KnowsStart(start::LEVEL)),
 ];
 
 #[derive(Debug, thiserror::Error)]
@@ -533,33 +536,19 @@ impl Keeper {
                 state.table.outbox.push_back(Event::Hello { boot: self.boot, process });
                 self.writer.notify_all();
             }
-            Request::Spawn(spawn) => {
-                self.take(state, *spawn, More::default(), Conditions::default(), now_ms);
-            }
-            Request::SpawnWith(spawn, more) => self.take(state, *spawn, more, Conditions::default(), now_ms),
-            Request::SpawnOn(spawn, more, terms) => {
-                self.take(state, *spawn, more, Conditions { terms: *terms, ..Conditions::default() }, now_ms);
-            }
-            Request::SpawnBound(spawn, more, terms) => {
-                let conditions = Conditions { terms: *terms, is_bound: true, ..Conditions::default() };
-                self.take(state, *spawn, more, conditions, now_ms);
-            }
-            Request::SpawnInTerminal(spawn, more, terms, terminal) => {
-                match terminals::Ends::open(terminal.rows, terminal.columns) {
-                    Ok(ends) => {
-                        let (is_bound, terminal) = (terminal.is_bound, Some(ends));
-                        let conditions =
-                            Conditions { terms: *terms, is_bound, terminal, ..Conditions::default() };
-                        self.take(state, *spawn, more, conditions, now_ms);
-                    }
-                    Err(error) => {
-                        let message = format!("no terminal can be made: {error}");
-                        let (key, error) = (spawn.key, SpawnError::Launch);
-                        state.table.outbox.push_back(Event::NotSpawned { key, error, message });
-                        self.writer.notify_all();
-                    }
+            Request::Start(..)
+            | Request::Spawn(_)
+            | Request::SpawnWith(..)
+            | Request::SpawnOn(..)
+            | Request::SpawnBound(..)
+            | Request::SpawnInTerminal(..) => match start::Asked::of(request).map(start::Asked::open) {
+                Some((spawn, Ok((more, conditions)))) => self.take(state, spawn, more, conditions, now_ms),
+                Some((spawn, Err((error, message)))) => {
+                    state.table.outbox.push_back(Event::NotSpawned { key: spawn.key, error, message });
+                    self.writer.notify_all();
                 }
-            }
+                None => {}
+            },
             Request::Signal { key, signal } => {
                 if let Some(entry) = state.table.entries.get(&key) {
                     let only = entry.main.filter(|_| signal < 0);

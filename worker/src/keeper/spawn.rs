@@ -1,5 +1,7 @@
 //! From a [`Spawn`] request to a process: program look-up, streams, environment, failure kinds.
 
+use super::setup::Steps;
+use super::start::Setup;
 use super::sys;
 use super::terminals::Ends;
 use super::wire::{Credentials, Spawn, SpawnError, Terms};
@@ -30,6 +32,8 @@ pub struct Conditions {
     pub is_bound: bool,
     /// What it reads from and writes to, in place of files.
     pub terminal: Option<Ends>,
+    /// With a setup, the process looks for its program itself.
+    pub setup: Option<Box<Setup>>,
 }
 
 /// Starts the process and returns its id. `marker` is the value of [`MARKER`], `group` the control group that it is born into if
@@ -41,7 +45,7 @@ pub fn spawn(
     null: &File,
     group: Option<&File>,
 ) -> Result<u32, Failure> {
-    let Conditions { credentials, terms, is_bound, terminal } = conditions;
+    let Conditions { credentials, terms, is_bound, terminal, setup } = conditions;
     let terminal = terminal.as_ref().map(|terminal| &terminal.theirs);
     let launch = |what: &str, error: io::Error| (SpawnError::Launch, format!("{what}: {error}"));
     let create = |path: &str| {
@@ -60,12 +64,13 @@ pub fn spawn(
             .map_err(|e| launch("the terminal cannot be given to its user", e))?;
     }
     // The streams are there, whatever becomes of the command.
-    let program = find_program(request)?;
-    let text = |text: &[u8]| {
-        CString::new(text).map_err(|_| {
-            (SpawnError::Launch, "the command line or the environment contains a NUL character".to_owned())
-        })
+    let program = match setup {
+        None => find_program(request)?,
+        Some(_) => request.arguments.first().map(PathBuf::from).unwrap_or_default(),
     };
+    let has_nul =
+        |_| (SpawnError::Launch, "the command line or the environment contains a NUL character".to_owned());
+    let text = |text: &[u8]| CString::new(text).map_err(has_nul);
     let arguments = request.arguments.iter().map(|a| text(a.as_bytes())).collect::<Result<Vec<_>, _>>()?;
     let mut environment = Vec::with_capacity(request.environment.len() + 1);
     for (name, value) in &request.environment {
@@ -78,6 +83,8 @@ pub fn spawn(
         }
     }
     environment.push(text(format!("{MARKER}={marker}").as_bytes())?);
+    let steps = setup.as_ref().map(|setup| Steps::new(setup, request, (&arguments, &environment)));
+    let steps = steps.transpose().map_err(has_nul)?;
     let image = sys::Image {
         program: &text(program.as_os_str().as_bytes())?,
         arguments: &arguments,
@@ -87,6 +94,7 @@ pub fn spawn(
         stdout: terminal.map_or(stdout.as_fd(), AsFd::as_fd),
         stderr: terminal.map_or(stderr.as_fd(), AsFd::as_fd),
         has_terminal: terminal.is_some(),
+        steps: steps.as_ref(),
     };
     let start = || match credentials {
         None => sys::spawn(&image),

@@ -9,6 +9,7 @@
 
 #![allow(unsafe_code)]
 
+use super::setup::Steps;
 use super::tree;
 use super::wire::{Credentials, Usage};
 use rustix::process::{getegid, geteuid};
@@ -145,6 +146,8 @@ pub struct Image<'a> {
     pub stderr: BorrowedFd<'a>,
     /// `stdin` is the terminal of its session.
     pub has_terminal: bool,
+    /// The process carries these out, and they find its program. It starts as a copy of the keeper, which does not wait for them.
+    pub steps: Option<&'a Steps>,
 }
 
 fn check(code: libc::c_int) -> io::Result<()> {
@@ -187,7 +190,9 @@ pub fn keep_files() {
 /// descriptors of ours are close-on-exec ([`keep_files`], and Rust's default).
 pub fn spawn(image: &Image<'_>) -> io::Result<u32> {
     match directory_adder() {
-        Some(add_directory) if !image.has_terminal => by_posix_spawn(image, add_directory),
+        Some(add_directory) if !image.has_terminal && image.steps.is_none() => {
+            by_posix_spawn(image, add_directory)
+        }
         _ => start(image, None, None),
     }
 }
@@ -310,6 +315,9 @@ pub fn spawn_as(
 fn start(image: &Image<'_>, rights: Option<Rights>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> {
     let (arguments, environment) = (pointers(image.arguments), pointers(image.environment));
     let mut birth = Birth { image, rights, arguments: &arguments, environment: &environment, failure: 0 };
+    if image.steps.is_some() {
+        return by_fork(&birth, group);
+    }
     match in_our_memory(&mut birth, group) {
         None => by_fork(&birth, group),
         Some(_) if birth.failure != 0 => Err(io::Error::from_raw_os_error(birth.failure)),
@@ -466,6 +474,9 @@ unsafe fn become_program(birth: &Birth<'_>) -> io::Error {
             && rights.as_ref().is_none_or(becomes)
             && succeeded(libc::chdir(image.directory.as_ptr()));
         if is_ready {
+            if let Some(steps) = image.steps {
+                steps.run(environment.as_ptr().cast());
+            }
             libc::execve(image.program.as_ptr(), arguments.as_ptr().cast(), environment.as_ptr().cast());
         }
     }
@@ -525,6 +536,7 @@ mod tests {
                 stdout: output.as_fd(),
                 stderr: output.as_fd(),
                 has_terminal: false,
+                steps: None,
             };
             let child = rustix::process::Pid::from_raw(spawn(&image).unwrap().cast_signed());
             rustix::process::waitpid(child, rustix::process::WaitOptions::empty()).unwrap();

@@ -122,6 +122,9 @@ pub enum Request {
     /// It reads from a terminal and writes to it; workers find that by the key ([`super::terminals`]). Only for keepers that have said
     /// [`Event::KnowsTerminals`].
     SpawnInTerminal(Box<Spawn>, More, Box<Terms>, Terminal),
+    /// Replaces the five requests above; the text is the JSON of [`super::start::Options`]. Only for keepers that have said
+    /// [`Event::KnowsStart`].
+    Start(Box<Spawn>, String),
 }
 
 /// Acknowledged after the hello by workers that want to hear [`Event::KnowsMore`]; older keepers pass over it.
@@ -132,6 +135,8 @@ pub const TERMS: &str = "terms";
 pub const BOUNDS: &str = "bounds";
 /// The same for [`Event::KnowsTerminals`].
 pub const TERMINALS: &str = "terminals";
+/// The same for [`Event::KnowsStart`].
+pub const START: &str = "start";
 
 /// Who ended an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -226,6 +231,8 @@ pub enum Event {
         key: String,
         members: String,
     },
+    /// This keeper knows [`Request::Start`], with the options of this [`super::start::LEVEL`].
+    KnowsStart(u32),
 }
 
 /// Acknowledged by workers that know [`Event::UsedAtMost`].

@@ -238,6 +238,7 @@ impl Cluster {
             }
             Action::CertificateChange { change } => self.change_certificates(step, change),
             Action::JobsMake { jobs } => self.make_jobs(step, jobs),
+            Action::JobsCheck { jobs } => self.try_jobs(step, jobs),
             Action::JobFollow { job, others } => self.follow_jobs(step, job, others),
             Action::JobStart { job, change } => self.change_start(step, job, change),
             Action::JobBegin { job } => self.begin_job(step, *job),

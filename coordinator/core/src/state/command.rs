@@ -136,6 +136,16 @@ pub enum FirstTasks {
     Array(Box<TaskArray>),
 }
 
+impl FirstTasks {
+    /// The tasks, or the template of the array.
+    pub fn specs(&self) -> &[TaskAdd] {
+        match self {
+            FirstTasks::Few(tasks) => tasks,
+            FirstTasks::Array(array) => std::slice::from_ref(&array.task),
+        }
+    }
+}
+
 /// A sequence of `count` numbers that starts at `first` and rises by `step`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SteppedRange {
@@ -611,6 +621,10 @@ pub enum Action {
     /// A job's begin time has come; no-op if it has not.
     JobBegin {
         job: JobKey,
+    },
+    /// Gives the refusal that [`Action::JobsMake`] would give, and changes nothing.
+    JobsCheck {
+        jobs: Vec<WholeJob>,
     },
     /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]

@@ -35,6 +35,7 @@ impl Action {
                 | Action::NodeGone { .. }
                 | Action::NodeRebooted { .. }
                 | Action::NodeReport { .. }
+                | Action::JobsCheck { .. }
                 | Action::JobExpire { .. }
                 | Action::JobCheckComplete { .. }
                 | Action::Recalled { .. }

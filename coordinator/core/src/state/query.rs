@@ -454,7 +454,9 @@ impl Cluster {
             return WaitReason::TooLarge { needs, largest };
         }
         if !is_chosen {
-            return WaitReason::NoChosenHost;
+            let mut nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
+            let is_too_old = nodes.any(|node| self.accepts(node) && self.is_chosen(job, node));
+            return if is_too_old { WaitReason::OldWorkers } else { WaitReason::NoChosenHost };
         }
         if let Some(wanted) = job.request().and_then(|demand| demand.gpu_type.clone()).filter(|_| !has_type) {
             return WaitReason::NoGpuType { wanted };
@@ -602,7 +604,9 @@ impl<'a> ReadyPool<'a> {
     /// Whether the job has a preparation task or restricts its hosts, so that not every node can run its tasks at once.
     pub fn chooses_nodes(&self, job: JobKey) -> bool {
         let Some(job) = self.cluster.jobs.get(&job) else { return false };
-        job.wishes.chooses_hosts() || job.record.spec.preparation.as_deref().is_some()
+        job.wishes.chooses_hosts()
+            || job.record.spec.worker_protocol > 0
+            || job.record.spec.preparation.is_some()
     }
 
     /// How many more tasks of the job may be assigned before it reaches `maxParallelTasks`.

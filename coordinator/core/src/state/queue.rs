@@ -14,6 +14,7 @@ type UseOrderKey = (Reverse<i16>, u64, u64, JobKey);
 /// What a job asks of machines. If a task of one job fits nowhere, the planner skips all jobs of that shape at once.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Shape {
+    worker_protocol: u32,
     demand: Option<Demand>,
     hosts: Option<HostChoice>,
 }
@@ -144,7 +145,11 @@ impl Job {
             used_slots: self.used_slots,
             turn: self.turn,
             since: self.waiting_since(),
-            shape: Arc::new(Shape { demand: self.request().cloned(), hosts: self.host_choice().cloned() }),
+            shape: Arc::new(Shape {
+                demand: self.request().cloned(),
+                hosts: self.host_choice().cloned(),
+                worker_protocol: self.record.spec.worker_protocol,
+            }),
         })
     }
 }

@@ -11,7 +11,7 @@
 
 use super::access::{AccessChange, Rights};
 use super::cluster::Cluster;
-use super::command::{Action, NodeChange, PackageChange};
+use super::command::{Action, NodeChange, PackageChange, TaskAdd};
 use super::keys;
 use super::reply::{MembershipCode as Code, Outcome, Refusal, RefusalCode, Reply};
 use super::step::{ROW_VERSION, Step};
@@ -226,9 +226,15 @@ impl Action {
     /// The first version at which this action may be proposed. A build that supports only older versions cannot decode the action
     /// and would stop at its log entry.
     pub fn since(&self) -> ClusterVersion {
-        let is_new = |job: &JobSpec| job.start.is_some() || job.retry_of.is_some();
+        let is_new = |job: &JobSpec| job.start.is_some() || job.retry_of.is_some() || job.worker_protocol > 0;
+        let has_process = |tasks: &[TaskAdd]| tasks.iter().any(|task| task.spec.process.is_some());
         match self {
             Action::JobStart { .. } | Action::JobBegin { .. } => ClusterVersion::V11,
+            Action::TasksAdd { tasks, .. } if has_process(tasks) => ClusterVersion::V11,
+            Action::ArrayAdd { array, .. } if array.task.spec.process.is_some() => ClusterVersion::V11,
+            Action::JobsMake { jobs } if jobs.iter().any(|job| has_process(job.tasks.specs())) => {
+                ClusterVersion::V11
+            }
             Action::JobAdd { spec } if is_new(spec) => ClusterVersion::V11,
             Action::JobsMake { jobs } if jobs.iter().any(|job| is_new(&job.spec)) => ClusterVersion::V11,
             Action::ApplicationChange { change: PackageChange::Make, .. }
@@ -256,6 +262,7 @@ impl Action {
                 ClusterVersion::V10
             }
             Action::HostTrust { .. } | Action::TaskRequeue { .. } => ClusterVersion::V10,
+            Action::JobsCheck { .. } => ClusterVersion::V11,
             Action::Facts { attempts } => versions::command::facts_since(attempts),
             Action::By { action, .. } => ClusterVersion::V10.max(action.since()),
             Action::PoolAdd { spec } if spec.follows_machines => ClusterVersion::V10,

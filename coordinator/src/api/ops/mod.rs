@@ -26,6 +26,7 @@ pub mod retention;
 pub mod start;
 pub mod status;
 pub mod storage;
+pub mod submission;
 pub mod submit;
 pub mod tunnels;
 pub mod turn;

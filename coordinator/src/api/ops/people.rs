@@ -124,6 +124,24 @@ pub(super) fn run_as(add: &mut TaskAdd, person: &Person) -> Result<(), Error> {
     Ok(())
 }
 
+/// Checks that the caller may add tasks to the job `id`, which run as `person` if there is one.
+pub(super) async fn may_add(
+    api: &BatchApi,
+    caller: (&Who, AccountId),
+    id: &str,
+    person: Option<&Person>,
+) -> Result<(), Error> {
+    let subject = access::judge_job(api, caller, Right::Change, id).await?;
+    // A task that runs as this user must not take variables and names from another user's job.
+    match subject.owner.zip(person) {
+        Some((owner, person)) if owner != person.name => Err(refused(format!(
+            "The voucher is for `{}`, and the job belongs to another person.",
+            person.name
+        ))),
+        _ => Ok(()),
+    }
+}
+
 async fn propose(
     api: &BatchApi,
     (who, account): (&Who, AccountId),
@@ -131,12 +149,7 @@ async fn propose(
     vouched: &VouchedRequest,
 ) -> Result<Value, Error> {
     let person = vouched.person(api, who)?;
-    // A task that runs as this user must not take variables and names from another user's job.
-    let subject = access::judge_job(api, (who, account), Right::Change, id).await?;
-    if subject.owner.is_some_and(|owner| owner != person.name) {
-        let why = format!("The voucher is for `{}`, and the job belongs to another person.", person.name);
-        return Err(refused(why));
-    }
+    may_add(api, (who, account), id, Some(person)).await?;
     let version = api.engine.version();
     if version < ClusterVersion::V9 {
         let why = format!("Tasks that run as people need cluster version 9; the cluster is at {version}.");

@@ -1,4 +1,4 @@
-//! `/lote/jobs`: creates jobs together with their first tasks, for `lote job submit`. Either all jobs are created or
+//! `/lote/jobs`: creates jobs together with their first tasks, for the `lote job submit` of release 8974e15. Either all jobs are created or
 //! none. Signed like a Batch request.
 
 use super::arrays::Array;
@@ -107,12 +107,6 @@ async fn propose(api: &BatchApi, (who, account): (&Who, AccountId), request: Req
         jobs.jobs.into_iter().map(|job| job.read(who, person)).collect::<Result<_, _>>()?;
     api.engine.propose(account, Action::JobsMake { jobs }).await??;
     Ok(())
-}
-
-/// Creates jobs on behalf of a console page; `body` has the same form as in an API request.
-pub(crate) async fn make_all(api: &BatchApi, caller: &Caller, body: Value) -> Result<(), Error> {
-    let who = api.engine.read(|cluster| caller.who(cluster));
-    propose(api, (&who, caller.account), Request::Plain(body)).await
 }
 
 async fn make(

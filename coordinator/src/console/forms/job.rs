@@ -1,30 +1,23 @@
 //! The form for a new job, also for one that is like another with changes.
 
-use super::new_job::{ENTRY, Many, NewJob, Tasks};
+use super::new_job::{Many, NewJob};
 use super::{Field, Typed, like};
 use crate::api::batch::Caller;
 use crate::api::batch::errors::Error;
-use crate::api::batch::operations::Operation;
 use crate::api::made;
-use crate::api::ops::resources::ResourcesBody;
-use crate::api::ops::submit;
+use crate::api::ops::submission::{self, specs::ENTRY};
 use crate::auth::rights::Right;
 use crate::console::PageRequest;
 use crate::console::address::{Address, link};
 use crate::console::results::stored;
-use crate::console::retry::add;
+use lote_api::submission::{Store, Submission};
 use lote_shared::model::{Demand, JobId, Resources};
 use lote_shared::typed::duration::Seconds;
 use lote_shared::typed::numbers::Numbers;
 use lote_shared::typed::{Memory, script, shell};
 use maud::{Markup, html};
-use serde_json::{Value, json};
 
-/// Of tasks that go in one command with their job.
-const FIRST_BYTES: usize = 150_000;
 const CONTAINERS_SHOWN: usize = 200;
-/// Tasks of one request.
-const TASKS_PER_CALL: usize = 100;
 
 pub async fn begin(ask: &PageRequest, address: &Address) -> Typed {
     let mut typed = Typed::default();
@@ -280,7 +273,7 @@ pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
 }
 
 /// Where each task stores its results, in a container that is made if it is missing.
-async fn stores(ask: &PageRequest, typed: &mut Typed, job: &NewJob, id: &str) -> Option<Value> {
+async fn stores(ask: &PageRequest, typed: &mut Typed, job: &NewJob) -> Option<Store> {
     let (patterns, container) = &job.stores;
     if patterns.is_empty() {
         return None;
@@ -303,7 +296,7 @@ async fn stores(ask: &PageRequest, typed: &mut Typed, job: &NewJob, id: &str) ->
     })?;
     let endpoint = format!("{}/{name}", ask.console.blob_url);
     let url = made::store_url(&endpoint, (&name, &key), container, (ask.console.api.clock)());
-    Some(made::stores(&url, id, patterns))
+    Some(Store { url, patterns: patterns.clone() })
 }
 
 pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>, Error> {
@@ -313,9 +306,9 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
         "" => format!("job-{}", &uuid::Uuid::new_v4().simple().to_string()[..8]),
         id => id.to_owned(),
     };
-    let stores = if typed.is_good() { stores(ask, typed, &job, &id).await } else { None };
-    let tasks = match job.tasks(stores) {
-        Ok(tasks) if typed.is_good() => tasks,
+    let stores = if typed.is_good() { stores(ask, typed, &job).await } else { None };
+    let new = match job.submission(&id, stores) {
+        Ok(new) if typed.is_good() => Submission { key: uuid::Uuid::new_v4().simple().to_string(), ..new },
         Ok(_) => return Ok(None),
         Err(why) => {
             if typed.is_good() {
@@ -324,40 +317,8 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
             return Ok(None);
         }
     };
-    let (mut new, mut rest) = (json!({ "job": job.job() }), Vec::new());
-    new["job"]["id"] = json!(id);
-    if job.request != Demand::default() {
-        new["resources"] = json!(ResourcesBody::from(&job.request));
-    }
-    match tasks {
-        Tasks::Array(array) => new["array"] = array,
-        Tasks::Few(mut first) => {
-            let size = first.first().map_or(1, |task| task.to_string().len().max(1));
-            rest = first.split_off(first.len().min((FIRST_BYTES / size).clamp(1, TASKS_PER_CALL)));
-            new["tasks"] = json!(first);
-        }
-    }
-    if rest.is_empty() {
-        new["job"]["onAllTasksComplete"] = json!("terminatejob");
-    }
-    submit::make_all(&ask.console.api, &ask.visitor.caller, json!({ "jobs": [new] })).await?;
-    if !rest.is_empty() {
-        add_rest(ask, &id, &rest).await?;
+    for request in new.into_requests() {
+        submission::submit(&ask.console.api, &ask.visitor.caller, &request, None).await?;
     }
     Ok(Some(link(&["jobs", &id])))
-}
-
-/// Adds the remaining tasks and sets the job to end once they complete. Deletes the job if a step fails, since a partial job is useless.
-async fn add_rest(ask: &PageRequest, id: &str, rest: &[Value]) -> Result<(), Error> {
-    let added = async {
-        for page in rest.chunks(TASKS_PER_CALL) {
-            add(ask, id, page).await?;
-        }
-        ask.perform(Operation::JobPatch, &[id], &json!({ "onAllTasksComplete": "terminatejob" })).await
-    };
-    if let Err(error) = added.await {
-        let _ = ask.perform(Operation::JobDelete, &[id], &Value::Null).await;
-        return Err(error);
-    }
-    Ok(())
 }

@@ -1,16 +1,20 @@
 //! Fills in the job form (`NewJob`) from an existing job, so that a user can submit a copy. Not every job can be copied.
 
-use super::new_job::{ENTRY, INDEX, Many, NewJob};
+use super::new_job::{Many, NewJob};
 use crate::api::batch::call::Query;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::operations::Operation;
 use crate::api::batch::response::Body;
 use crate::api::made;
+use crate::api::ops::submission::specs::{ENTRY, INDEX};
 use crate::console::PageRequest;
 use actix_web::http::header::HeaderMap;
-use lote_shared::model::{Demand, JobId, Span};
+use lote_shared::model::{Demand, JobId, Span, TaskId};
+use lote_shared::spec::TaskSpec;
+use lote_shared::spec::process::Process;
 use lote_shared::typed::lists::List;
 use lote_shared::typed::shell;
+use lote_shared::versions::process::to_shell_line;
 use serde_json::Value;
 
 /// Maximum number of individual tasks in a job that is copied: one page of the task list.
@@ -93,7 +97,19 @@ pub async fn like(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCop
         None if !tasks["odata.nextLink"].is_null() => return Ok(Err(NotCopyable::TooMany)),
         None => many(all),
     };
-    Ok(described(&spec, all, many, request))
+    let (engine, account) = (&ask.console.api.engine, ask.visitor.caller.account);
+    let first = engine.read(|cluster| cluster.first_task(cluster.job_by_id(account, id)?.key));
+    let first = first.map(|task| engine.task_spec(account, task)).transpose()?.flatten();
+    Ok(described(&spec, all, many, request).map(|job| with_process(job, first.and_then(|task| task.process))))
+}
+
+/// The form has no fields for a task's folder or script, so the copy gets a shell line and variables with the same effect.
+fn with_process(mut job: NewJob, process: Option<Box<Process>>) -> NewJob {
+    let mut task = TaskSpec { process, ..TaskSpec::new(TaskId::of_number(1), shell::join(&job.words)) };
+    to_shell_line(&mut task);
+    job.words = shell::split(&task.command_line).unwrap_or(job.words);
+    job.variables.extend(task.environment.into_iter().map(|setting| (setting.name, setting.value)));
+    job
 }
 
 fn described(
@@ -303,7 +319,8 @@ mod tests {
             job.command(),
             "lote job submit --pool p --array 1 --priority 7 --retries 2 --time-limit 1m30s --env 'TEAM=a b' -- x {}"
         );
-        assert_eq!((&job.job()["priority"], &job.task()["commandLine"]), (&json!(7), &json!("x {}")));
+        let submission = job.submission("j", None).unwrap();
+        assert_eq!((submission.priority, submission.command.join(" ")), (7, "x {}".to_owned()));
         one["resourceFiles"] = json!([{ "httpUrl": "https://h/x", "filePath": "x" }]);
         let found = many(std::slice::from_ref(&one));
         let refused = described(&spec, std::slice::from_ref(&one), found, Demand::default());

@@ -1,21 +1,15 @@
 //! A job as people describe it: in a form, or by `lote job submit`. Pure.
 
 use crate::api::made;
-use lote_shared::model::{Demand, FILES_METADATA};
+use lote_api::submission::{Store, Submission, Tasks};
+use lote_shared::model::{Demand, EnvironmentSetting};
 use lote_shared::typed::duration::Seconds;
 use lote_shared::typed::lists::List;
 use lote_shared::typed::numbers::Numbers;
 use lote_shared::typed::shell;
-use serde_json::{Value, json};
 
-/// What a task has its line in.
-pub const ENTRY: &str = "LOTE_ENTRY";
-/// What a task has its number in.
-pub const INDEX: &str = "LOTE_ARRAY_INDEX";
 /// Tasks that are made one by one.
 const FEW_MAX: u64 = 100_000;
-/// Longest name of a task, in letters.
-const NAME_MAX: usize = 1_000;
 
 /// What stands for a task each.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,13 +41,6 @@ pub struct NewJob {
     pub inputs: Vec<String>,
     /// Patterns of files that are stored, and the container.
     pub stores: (Vec<String>, String),
-}
-
-/// The tasks of a job, as the interface takes them.
-#[derive(Debug, PartialEq)]
-pub enum Tasks {
-    Array(Value),
-    Few(Vec<Value>),
 }
 
 impl NewJob {
@@ -111,88 +98,42 @@ impl NewJob {
         shell::pasted(&words)
     }
 
-    /// As `POST /jobs` takes it, without an id.
-    pub fn job(&self) -> Value {
-        let mut job = json!({ "poolInfo": { "poolId": self.pool }, "priority": self.priority });
-        if let Some(most) = self.max_parallel {
-            job["maxParallelTasks"] = most.into();
-        }
-        if !self.variables.is_empty() {
-            let pairs = self.variables.iter().map(|(name, value)| json!({ "name": name, "value": value }));
-            job["commonEnvironmentSettings"] = pairs.collect();
-        }
-        if let Some(files) = self.inputs.iter().find(|input| input.starts_with(made::FILES_PREFIX)) {
-            job["metadata"] = json!([{ "name": FILES_METADATA, "value": files }]);
-        }
-        job
-    }
-
-    /// What each of its tasks is like.
-    pub fn task(&self) -> Value {
-        let mut task = json!({
-            "commandLine": shell::join(&self.words),
-            "requiredSlots": self.slots.max(1),
-            "constraints": { "maxTaskRetryCount": self.retries },
-        });
-        if let Some(seconds) = self.limit_s {
-            task["constraints"]["maxWallClockTime"] = format!("PT{seconds}S").into();
-        }
-        if !self.inputs.is_empty() {
-            task["resourceFiles"] = self.inputs.iter().map(|input| made::input(input)).collect();
-        }
-        task
-    }
-
-    /// `stores`: their output files. An error says what is wrong with the numbers.
-    pub fn tasks(&self, stores: Option<Value>) -> Result<Tasks, String> {
-        let mut like = self.task();
-        if let Some(stores) = stores {
-            like["outputFiles"] = stores;
-        }
-        let one = |id: &str, words: &[String], setting: Option<(&str, &str)>| {
-            let mut task = like.clone();
-            made::fill_stores(&mut task, id);
-            task["id"] = id.into();
-            task["commandLine"] = shell::join(words).into();
-            if let Some((name, value)) = setting {
-                task["environmentSettings"] = json!([{ "name": name, "value": value }]);
-                made::fill_inputs(&mut task, value);
-            }
-            task
-        };
-        Ok(match &self.many {
-            Many::One => Tasks::Few(vec![one("1", &self.words, None)]),
+    /// The job with the id `id`. An error says what is wrong with the numbers.
+    pub fn submission(&self, id: &str, store: Option<Store>) -> Result<Submission, String> {
+        let tasks = match &self.many {
+            Many::One => Tasks::One,
             Many::Numbers(text) => {
                 let numbers: Numbers = text.parse()?;
-                match numbers.ranges() {
-                    [range] if numbers.width() == 0 => Tasks::Array(
-                        json!({ "first": range.first, "last": range.last, "step": range.step, "task": like }),
-                    ),
-                    _ if numbers.count() > FEW_MAX => {
-                        return Err(format!(
-                            "these are more than {FEW_MAX} tasks; write them as one range, e.g. 1-200000"
-                        ));
-                    }
-                    ranges => {
-                        let numbered = numbers.texts(ranges).map(|number| {
-                            let words: Vec<String> =
-                                self.words.iter().map(|word| word.replace("{}", &number)).collect();
-                            one(&number, &words, Some((INDEX, &number)))
-                        });
-                        Tasks::Few(numbered.collect())
-                    }
+                if (numbers.ranges().len() > 1 || numbers.width() > 0) && numbers.count() > FEW_MAX {
+                    return Err(format!(
+                        "these are more than {FEW_MAX} tasks; write them as one range, e.g. 1-200000"
+                    ));
                 }
+                Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() }
             }
             Many::Lines(lines) => {
                 let entries = lines.iter().map(|line| vec![line.clone()]).collect();
                 let list = List { command: self.words.clone(), entries, is_plain: false };
-                let listed = (1_u64..).zip(list.entries()).map(|(number, entry)| {
-                    let mut task = one(&number.to_string(), &entry.command, Some((ENTRY, &entry.name)));
-                    task["displayName"] = entry.name.chars().take(NAME_MAX).collect::<String>().into();
-                    task
-                });
-                Tasks::Few(listed.collect())
+                Tasks::List { first: 1, entries: list.entries().collect() }
             }
+        };
+        let variables = self.variables.iter().cloned();
+        Ok(Submission {
+            id: id.to_owned(),
+            pool: self.pool.clone(),
+            command: self.words.clone(),
+            tasks,
+            environment: variables.map(|(name, value)| EnvironmentSetting { name, value }).collect(),
+            sent: self.inputs.iter().find(|input| input.starts_with(made::FILES_PREFIX)).cloned(),
+            inputs: self.inputs.clone(),
+            store,
+            slots: Some(self.slots.max(1)),
+            request: Some(self.request.clone()).filter(|request| *request != Default::default()),
+            priority: self.priority,
+            max_parallel: self.max_parallel,
+            time_limit_s: self.limit_s,
+            retries: self.retries,
+            ..Submission::default()
         })
     }
 }

@@ -3,7 +3,7 @@
 use super::{Field, Typed, job};
 use crate::api::batch::errors::Error;
 use crate::api::batch::operations::Operation;
-use crate::api::made;
+use crate::api::ops::submission::specs::for_schedule;
 use crate::console::PageRequest;
 use crate::console::address::link;
 use lote_shared::model::Timestamp;
@@ -82,7 +82,8 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
     if !typed.is_good() {
         return Ok(None);
     }
-    let specification = made::specification(&job.job(), &job.task());
+    // Only the numbers of several tasks can be wrong, and a schedule's job has one task.
+    let specification = for_schedule(&job.submission("", None).unwrap_or_default());
     let body = json!({ "id": id, "schedule": times, "jobSpecification": specification });
     ask.perform(Operation::ScheduleAdd, &[], &body).await?;
     Ok(Some(link(&["schedules", &id])))

@@ -33,6 +33,9 @@ pub struct JobSpec {
     /// The cores, memory, GPUs and limits that each of its tasks asks for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Box<Demand>>,
+    /// The job's tasks run only on workers with at least this version of the hosts' protocol. From cluster version 11 on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub worker_protocol: u32,
     #[serde(default, skip_serializing_if = "is_default")]
     pub manager: Option<Box<ManagerTask>>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -71,6 +74,7 @@ impl JobSpec {
             uses_task_dependencies: false,
             allow_task_preemption: false,
             request: None,
+            worker_protocol: 0,
             manager: None,
             preparation: None,
             release: None,

@@ -43,7 +43,9 @@ macro_rules! stored_as_text {
 mod job;
 mod patch;
 mod pool;
+pub mod process;
 mod schedule;
+pub mod slurm;
 mod start;
 mod task;
 

@@ -1,8 +1,10 @@
 //! The specification of a task, as the user submits it (`jobs-and-tasks.md` §5).
 
 use super::is_default;
+use super::process::Process;
 use crate::model::{
-    Container, EnvironmentSetting, Others, OutputFile, PackageReference, ResourceFile, TaskId, UserIdentity,
+    Container, EnvironmentSetting, Others, OutputFile, OutputTo, PackageReference, ResourceFile, TaskId,
+    UserIdentity,
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +16,9 @@ pub struct TaskSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub display_name: Option<String>,
     pub command_line: String,
+    /// Where and how the command starts; `None` for a task from the Batch interface, which starts in its working directory.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub process: Option<Box<Process>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub container: Option<Box<Container>>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -47,6 +52,7 @@ impl TaskSpec {
             id,
             display_name: None,
             command_line,
+            process: None,
             container: None,
             multi_instance: None,
             packages: Vec::new(),
@@ -58,6 +64,37 @@ impl TaskSpec {
             affinity_id: String::new(),
             others: Others::default(),
         }
+    }
+
+    /// The files of the task's user that take its output, if any.
+    pub fn output_to(&self) -> Option<OutputTo> {
+        match &self.process {
+            Some(process) => process.output_of(self.id.as_str()),
+            None => OutputTo::of(&self.others),
+        }
+    }
+
+    /// Tells a task from Slurm's commands the number of its job.
+    pub fn set_job_number(&mut self, number: u64) {
+        if let Some(order) = self.process.as_mut().and_then(|process| process.slurm.as_mut()) {
+            order.number = number;
+        }
+    }
+
+    /// Replaces `{}` by the task's id in the paths to which the task writes and stores. Slurm's jobs have other patterns.
+    pub fn fill_outputs(&mut self) {
+        let fill = |path: String| path.replace("{}", self.id.as_str());
+        for file in &mut self.output_files {
+            file.destination.path = fill(std::mem::take(&mut file.destination.path));
+        }
+        if let Some(process) = self.process.as_mut().filter(|process| process.slurm.is_none()) {
+            process.output = process.output.take().map(|to| to.map(fill));
+        }
+    }
+
+    /// Whether `sbatch`, `srun` or `salloc` submitted the task.
+    pub fn is_of_slurm(&self) -> bool {
+        self.process.as_ref().is_some_and(|process| process.slurm.is_some())
     }
 }
 

@@ -1,5 +1,7 @@
 //! Commands for each element of a list, by the rules of GNU parallel.
 
+use serde::{Deserialize, Serialize};
+
 /// One list, and the command without it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct List {
@@ -11,7 +13,7 @@ pub struct List {
 }
 
 /// What one task runs, and what tells it from the others.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub command: Vec<String>,
     pub name: String,

@@ -5,6 +5,7 @@ pub mod lists;
 mod memory;
 pub mod moment;
 pub mod numbers;
+pub mod patterns;
 pub mod script;
 pub mod shell;
 

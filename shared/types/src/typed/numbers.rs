@@ -1,5 +1,6 @@
 //! The numbers of `lote job submit --array`: ranges and single ones, in any order.
 
+use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
 /// Tasks of one job.
@@ -12,7 +13,7 @@ const WIDTH_MAX: usize = 64;
 const STEP: [char; 2] = [':', 'x'];
 
 /// Numbers from the first to the last, in steps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
     pub first: u64,
     pub last: u64,
@@ -29,7 +30,7 @@ impl Range {
         self.first + (self.count() - 1) * self.step
     }
 
-    fn numbers(self) -> impl Iterator<Item = u64> {
+    pub fn numbers(self) -> impl Iterator<Item = u64> {
         (0..self.count()).map(move |place| self.first + place * self.step)
     }
 }

@@ -3,8 +3,8 @@
 //! Older releases have no protocol version. A host advertises its features as labels, and the leader requests each kind of attempt detail
 //! (such as resource usage) with a separate message. Workers also save grants and launches in this format, to allow a downgrade.
 
-use super::all;
 use super::task::{StartTask, TaskSpec};
+use super::{all, process};
 use crate::model::{
     AccountId, AttemptFacts, AttemptRef, Grant, HostCapacity, HostKey, Machine, NodeError, NodeKey,
     StartTaskInfo, TaskKey, Timestamp, Usage,
@@ -172,7 +172,8 @@ impl From<NodeGrant> for today::NodeGrant {
 }
 
 impl From<today::TaskLaunch> for TaskLaunch {
-    fn from(launch: today::TaskLaunch) -> TaskLaunch {
+    fn from(mut launch: today::TaskLaunch) -> TaskLaunch {
+        process::save(&mut launch.spec);
         let today::TaskLaunch { attempt, job, slots, wall_clock_ms, retention_ms, last_try, spec, .. } =
             launch;
         TaskLaunch { attempt, job, slots, wall_clock_ms, retention_ms, last_try, spec: spec.into() }
@@ -182,7 +183,8 @@ impl From<today::TaskLaunch> for TaskLaunch {
 impl TaskLaunch {
     pub fn join(self, part: Part, grant: Grant) -> today::TaskLaunch {
         let TaskLaunch { attempt, job, slots, wall_clock_ms, retention_ms, last_try, spec } = self;
-        let spec = spec.into();
+        let mut spec = spec.into();
+        process::restore(&mut spec);
         today::TaskLaunch { attempt, job, slots, wall_clock_ms, retention_ms, last_try, part, grant, spec }
     }
 }

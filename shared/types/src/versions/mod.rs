@@ -8,6 +8,7 @@
 pub mod host;
 pub mod job;
 pub mod pool;
+pub mod process;
 pub mod task;
 
 /// Converts each item of a list.

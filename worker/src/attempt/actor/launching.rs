@@ -5,15 +5,19 @@ use crate::attempt::container::{self, Trust};
 use crate::attempt::environment::{Sources, environment};
 use crate::attempt::kept::{KEPT_VERSION, SavedAttempt};
 use crate::attempt::words::words;
-use crate::attempt::{coordination, output};
+use crate::attempt::{coordination, output, process};
 use crate::keeper::spawn::find_program;
+use crate::keeper::start::Options;
 use crate::keeper::wire::{More, Spawn, SpawnError, Terms};
 use crate::machine::{Machine, Seat};
-use crate::users::group_of;
 use crate::users::rights::acting_as;
+use crate::users::{TaskUsers, group_of};
 use lote_shared::model::{AFTER_VARIABLE, EnvironmentSetting, Terminal, UserIdentity};
 use lote_shared::protocol::codec;
 use lote_shared::protocol::host::{Part, TaskLaunch};
+use lote_shared::spec::TaskSpec;
+use lote_shared::versions::process::to_shell_line;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
@@ -21,10 +25,34 @@ use std::sync::Arc;
 
 impl AttemptActor {
     pub(super) fn environment(&self) -> BTreeMap<String, String> {
+        match &self.subject {
+            AttemptSubject::Task(work) => self.environment_of(Some(&work.launch.spec)),
+            AttemptSubject::Start { .. } => self.environment_of(None),
+        }
+    }
+
+    /// The name of the user that the attempt runs as.
+    fn user_name(&self) -> &str {
+        let user = self.user.as_ref().ok().and_then(Option::as_ref);
+        user.map_or(self.host.user.as_str(), |user| &user.name)
+    }
+
+    /// The task as the keeper gets it. A shell line replaces its process for a keeper of a release, and for a task that compares its files
+    /// with their hashes, which `sha256sum` does as the task's user.
+    fn spec_to_start(&self) -> Option<Cow<'_, TaskSpec>> {
+        let AttemptSubject::Task(work) = &self.subject else { return None };
+        let mut spec = Cow::Borrowed(&work.launch.spec);
+        if self.process().is_some_and(|process| self.host.keeper_knows.start == 0 || process.sums.is_some()) {
+            to_shell_line(spec.to_mut());
+        }
+        Some(spec)
+    }
+
+    fn environment_of(&self, spec: Option<&TaskSpec>) -> BTreeMap<String, String> {
         let of_job: Vec<EnvironmentSetting>;
         let (task, settings): (_, &[EnvironmentSetting]) = match &self.subject {
             AttemptSubject::Task(work) => {
-                let (job, spec) = (&work.job, &work.launch.spec);
+                let (job, spec) = (&work.job, spec.unwrap_or(&work.launch.spec));
                 // The proof of the submitting user (voucher) covers the task but not always its job, so distrust the job's environment.
                 let is_vouched = matches!(spec.user_identity, UserIdentity::Person(_));
                 let told = job.environment.iter().filter(|setting| setting.name == AFTER_VARIABLE);
@@ -33,17 +61,19 @@ impl AttemptActor {
             }
             AttemptSubject::Start { task, .. } => (None, &task.environment),
         };
-        let user = self.user.as_ref().ok().and_then(Option::as_ref);
-        let user = user.map_or(self.host.user.as_str(), |user| &user.name);
         let mut all = environment(&Sources {
             grant: &self.node.grant,
             node: &self.node.layout,
             directories: &self.directories,
             task,
             settings,
-            user: (!self.is_in_container()).then_some(user),
+            user: (!self.is_in_container()).then_some(self.user_name()),
             reserved_disk_bytes: self.host.reserved_disk_bytes,
         });
+        if let Some(process) = spec.and_then(|spec| spec.process.as_deref()) {
+            all.extend(process.variables().chain(process.functions.clone()).map(|one| (one.name, one.value)));
+            all.extend(process.folder.clone().map(|folder| ("PWD".to_owned(), folder)));
+        }
         let seat = self.seat.iter().flat_map(|seat| seat.settings());
         all.extend(seat.map(|(name, value)| (name.to_owned(), value)));
         self.host.trust.tell(&mut all, self.is_in_container());
@@ -115,7 +145,8 @@ impl AttemptActor {
     }
 
     /// Builds the request that makes the keeper (task supervisor) start the attempt's process.
-    pub(super) fn launch(&self) -> Result<(Spawn, More), (SpawnError, String)> {
+    pub(super) fn launch(&self) -> Result<(Spawn, Options), (SpawnError, String)> {
+        let spec = self.spec_to_start();
         let (command_line, leave_children, kept) = match &self.subject {
             AttemptSubject::Task(work) => {
                 let (started_ms, job) = (self.started.ms, (*work.job).clone());
@@ -130,7 +161,7 @@ impl AttemptActor {
                     Part::Whole => SavedAttempt::Task { started_ms, job, launch },
                     part => SavedAttempt::Part { started_ms, job, launch, part },
                 };
-                (&work.launch.spec.command_line, false, kept)
+                (&spec.as_deref().unwrap_or(&work.launch.spec).command_line, false, kept)
             }
             AttemptSubject::Start { task, .. } => {
                 (&task.command_line, true, SavedAttempt::Start { started_ms: self.started.ms })
@@ -146,7 +177,20 @@ impl AttemptActor {
             self.make_empty_streams();
             return Err(failed("the command line has a quote that is not closed"));
         };
-        let environment = self.environment();
+        let (arguments, setup) = match spec.as_ref().and_then(|spec| spec.process.as_deref()) {
+            None => (arguments, None),
+            Some(wanted) => {
+                let place = process::Place {
+                    working: &self.directories.working(),
+                    program: &self.host.program,
+                    who: format!("{} on {}", self.user_name(), self.host.name),
+                    output: self.output_to(),
+                };
+                let (arguments, setup) = process::start(wanted, arguments, place);
+                (arguments, Some(Box::new(setup)))
+            }
+        };
+        let environment = self.environment_of(spec.as_deref());
         let (mark, container) = (self.mark(), self.container().cloned());
         let mut more = More { credentials: self.credentials(), ..More::default() };
         let trust = Trust::new(self.host.task_users, group_of(&self.node.grant));
@@ -202,11 +246,16 @@ impl AttemptActor {
             find_program(&spawn)?;
             spawn.arguments = coordination::wrap(spawn.arguments, text(mark)?);
         }
-        if let Some(to) = self.output_to().filter(|_| container.is_none()) {
+        if let Some(to) = self.output_to().filter(|_| container.is_none() && self.process().is_none()) {
             find_program(&spawn)?;
             spawn.arguments = output::wrap(&to, spawn.arguments);
         }
-        Ok((spawn, more))
+        // Forbid tasks that run as the submitting user to gain privileges: such users are in their pool's group, and root in a container
+        // may write to the pool's directories.
+        let is_root = matches!(self.subject.identity(), UserIdentity::Person(person) if person.is_root());
+        let is_bound = self.host.task_users == TaskUsers::People && !is_root;
+        let terminal = self.terminal().map(|terminal| terminal.size);
+        Ok((spawn, Options { more, terms: self.terms(), is_bound, terminal, setup }))
     }
 
     /// Creates empty stdout and stderr files, so that users can fetch them even though the command never started.

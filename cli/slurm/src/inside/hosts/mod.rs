@@ -18,7 +18,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub const GATHER: &str = "gather";
+const GATHER: &str = "gather";
 pub const AGENT: &str = "agent";
 const FILE: &str = "slurm-hosts.json";
 /// Hosts may be busy with files of the task.

@@ -92,7 +92,12 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("preserve-env", 'E', Nothing, "numbers of tasks come from the options"),
     ignored("priority", ' ', Value, "jobs of one owner run in turn"),
     ignored("profile", ' ', Value, "usage is measured all the time"),
-    ignored("propagate", ' ', Maybe, "limits are the host's"),
+    works(
+        "propagate",
+        ' ',
+        Maybe,
+        "outside a job, as for `sbatch`; a step has the limits of the shell that starts it",
+    ),
     works("pty", ' ', Maybe, "the program has the terminal"),
     works("qos", 'q', Value, "kept and shown"),
     works("quiet", 'Q', Nothing, "nothing but errors"),

@@ -25,7 +25,7 @@ pub fn run(call: Call) -> Result<ExitCode, End> {
         return Err(failed(format!("--jobid={id} has no equal here: a step runs in the job that starts it")));
     }
     let name = call.operands[0].rsplit('/').next().unwrap_or_default().to_owned();
-    let mut script = Script::of_words(SCRIPT, step(&call));
+    let mut script = Script::of_words("srun", SCRIPT, step(&call));
     script.name = name;
     // Those without an effect were named when they were read.
     let counts = |name: &str| {
@@ -34,9 +34,7 @@ pub fn run(call: Call) -> Result<ExitCode, End> {
     };
     let lines = sbatch::lines(&call.only(counts), "", std::iter::empty()).map_err(own)?;
     let work = async {
-        let Some((client, mut submit)) = sbatch::prepare(script, lines, Kind::Command).await? else {
-            return Ok(ExitCode::SUCCESS);
-        };
+        let (client, mut submit) = sbatch::prepare(script, lines, Kind::Command).await?;
         let attended = attend(&client, &mut submit).await.map_err(|error| sbatch::refused(&error))?;
         Ok(match attended {
             ControlFlow::Continue(task) => code_of_task(&task)?,

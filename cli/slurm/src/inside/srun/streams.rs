@@ -2,7 +2,7 @@
 
 use super::options::{Step, Stream};
 use super::{Job, StepId};
-use lote_cli::submit::patterns;
+use lote_shared::typed::patterns;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};

@@ -11,6 +11,7 @@ use crate::state::tasks::check_count;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{AwaitedJob, DisableTasks, JobId, JobKey, TaskKey};
 use lote_types::spec::{IfNever, JobSpec, StartConditions};
+use std::borrow::Cow;
 
 /// Maximum jobs per command. With 100 tasks each, they stay within the limit on records changed per command.
 const JOBS_PER_COMMAND_MAX: usize = 10;
@@ -18,6 +19,24 @@ const JOBS_PER_COMMAND_MAX: usize = 10;
 impl Cluster {
     /// Creates the jobs. Checks all of them before creating the first, so that a refusal leaves nothing behind.
     pub(in crate::state) fn make_jobs(&mut self, step: &mut Step, jobs: &[WholeJob]) -> Reply {
+        let checked = self.check_jobs(step, jobs)?;
+        for (job, (spec, awaited)) in jobs.iter().zip(checked) {
+            self.make_whole_job(step, spec, awaited, &job.tasks)?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Gives the refusal that `make_jobs` would give, and changes nothing.
+    pub(in crate::state) fn try_jobs(&mut self, step: &Step, jobs: &[WholeJob]) -> Reply {
+        self.check_jobs(step, jobs).map(|_| Outcome::Done)
+    }
+
+    /// Checks the jobs of one command; returns the result of `check_whole_job` for each.
+    fn check_jobs(
+        &mut self,
+        step: &Step,
+        jobs: &[WholeJob],
+    ) -> Result<Vec<(JobSpec, Vec<AwaitedJob>)>, Refusal> {
         if jobs.is_empty() || jobs.len() > JOBS_PER_COMMAND_MAX {
             let why = format!("{} jobs at once; 1 to {JOBS_PER_COMMAND_MAX} can be made", jobs.len());
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
@@ -35,10 +54,7 @@ impl Cluster {
             checked.push(self.check_whole_job(step, job, key, &new).map_err(named)?);
             new.push((job.spec.id.clone(), key));
         }
-        for (job, (spec, awaited)) in jobs.iter().zip(checked) {
-            self.make_whole_job(step, spec, awaited, &job.tasks)?;
-        }
-        Ok(Outcome::Done)
+        Ok(checked)
     }
 
     /// Checks one job; returns the spec to store and the jobs to wait for. `new` lists the jobs that this command creates before it.
@@ -89,7 +105,7 @@ impl Cluster {
             self.begin_disable(step, key, DisableTasks::Requeue);
             step.budget = budget;
         }
-        match tasks {
+        match &*numbered(tasks, key) {
             FirstTasks::Array(array) => drop(self.insert_array(step, key, array)?),
             FirstTasks::Few(tasks) => {
                 for task in tasks {
@@ -123,6 +139,19 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+/// Gives tasks from Slurm's commands the number of their job, which their submission could not know.
+fn numbered(tasks: &FirstTasks, job: JobKey) -> Cow<'_, FirstTasks> {
+    let mut tasks = Cow::Borrowed(tasks);
+    if tasks.specs().iter().any(|task| task.spec.is_of_slurm()) {
+        let all = match tasks.to_mut() {
+            FirstTasks::Array(array) => std::slice::from_mut(&mut array.task),
+            FirstTasks::Few(tasks) => tasks,
+        };
+        all.iter_mut().for_each(|task| task.spec.set_job_number(job.0.into()));
+    }
+    tasks
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use crate::state::rows::JobChange;
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{HostChoice, JobKey, Timestamp};
+use lote_types::protocol::host::PROTOCOL_LABEL;
 use lote_types::spec::JobSpec;
 use serde_json::Value;
 
@@ -42,6 +43,18 @@ impl Job {
 impl Cluster {
     /// Whether the node is on a host that the job may use.
     pub(in crate::state) fn may_use(&self, job: &Job, node: &Node) -> bool {
+        self.is_chosen(job, node) && self.has_worker_for(job, node)
+    }
+
+    /// Whether the node's worker is new enough to run the job's tasks as they ask.
+    pub(in crate::state) fn has_worker_for(&self, job: &Job, node: &Node) -> bool {
+        let needed = job.record.spec.worker_protocol;
+        let host = || self.hosts.get(&node.record.host);
+        needed == 0 || host().is_some_and(|host| host.record.capacity.number(PROTOCOL_LABEL) >= needed)
+    }
+
+    /// Whether the node's host has the names and labels that the job asks for.
+    pub(in crate::state) fn is_chosen(&self, job: &Job, node: &Node) -> bool {
         let Some(choice) = job.wishes.hosts.as_ref().filter(|_| self.version() >= ClusterVersion::V10) else {
             return true;
         };

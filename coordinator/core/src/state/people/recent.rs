@@ -181,7 +181,8 @@ mod tests {
     #[test]
     fn nothing_overflows() {
         let running = ComputeAmount { millicores: u64::MAX, gpus: u64::MAX };
-        let mut recent = RecentUsage { running: Work { charged: running, ..Work::default() }, ..RecentUsage::default() };
+        let mut recent =
+            RecentUsage { running: Work { charged: running, ..Work::default() }, ..RecentUsage::default() };
         recent.add(recent.running.charged, u64::MAX, TurnRules::MOST);
         for ms in [0, 1, HOUR_MS, u64::MAX] {
             recent.advance(Timestamp(ms), TurnRules::MOST);

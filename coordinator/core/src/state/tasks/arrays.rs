@@ -67,7 +67,9 @@ impl TaskArray {
             }
         };
         let mut spec = self.task.spec.clone();
-        fill(&mut spec.command_line);
+        if !spec.is_of_slurm() {
+            fill(&mut spec.command_line);
+        }
         for file in &mut spec.resource_files {
             fill(&mut file.file_path);
             match &mut file.source {
@@ -78,9 +80,6 @@ impl TaskArray {
                 _ => {}
             }
         }
-        for file in &mut spec.output_files {
-            fill(&mut file.destination.path);
-        }
         if spec.others.as_str().contains(PLACEHOLDER)
             && let Some(to) = OutputTo::of(&spec.others)
         {
@@ -90,6 +89,7 @@ impl TaskArray {
         spec.environment.retain(|setting| setting.name != INDEX);
         spec.environment.push(EnvironmentSetting { name: INDEX.to_owned(), value: id.as_str().to_owned() });
         spec.id = id;
+        spec.fill_outputs();
         spec
     }
 }

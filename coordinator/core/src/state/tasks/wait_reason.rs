@@ -121,6 +121,8 @@ pub enum WaitReason {
     MachineUnknown,
     /// Its job may use certain hosts alone, and none of them takes tasks.
     NoChosenHost,
+    /// The workers that it could use are too old to run it as it asks.
+    OldWorkers,
     /// It will be given out next.
     Dispatching,
 }
@@ -208,6 +210,9 @@ impl fmt::Display for WaitReason {
             }
             WaitReason::NoChosenHost => f.write_str(
                 "its job names hosts or labels, and no such host of its pool takes tasks (`lote host list`)",
+            ),
+            WaitReason::OldWorkers => f.write_str(
+                "the workers of its pool are too old for Slurm's scripts, terminals and warning signals; upgrade one (`lote host list`)",
             ),
             WaitReason::NoNodeForManager => f.write_str(
                 "it is a manager task, and no node is free of other tasks and of the kind it may use",

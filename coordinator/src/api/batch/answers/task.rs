@@ -86,6 +86,9 @@ fn write_spec(object: &mut Object, spec: &TaskSpec) {
         object.object("affinityInfo", |object| object.text("affinityId", &spec.affinity_id));
     }
     user_identity(object, &spec.user_identity);
+    if let Some(to) = spec.process.as_ref().and_then(|_| spec.output_to()) {
+        object.echo(&serde_json::json!({ OutputTo::MEMBER: to }).to_string());
+    }
     object.echo(spec.others.as_str());
 }
 

@@ -43,6 +43,7 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
         request: None,
         start: None,
         retry_of: None,
+        worker_protocol: 0,
         manager,
         preparation,
         release,

@@ -1,0 +1,232 @@
+//! A job as a user submits it. Every command fills one [`Submission`] and posts it to [`PATH`].
+
+use lote_types::model::{Demand, EnvironmentSetting, HostChoice, Terminal, WarnBefore};
+use lote_types::spec::StartConditions;
+use lote_types::spec::process::Process;
+use lote_types::typed::lists::Entry;
+use lote_types::typed::numbers::Range;
+use serde::{Deserialize, Serialize};
+
+pub const PATH: &str = "/lote/submissions";
+
+/// A range with more numbers is stored once, as an array.
+const FEW_MAX: u64 = 100;
+/// Maximum number of tasks in one request that are stored one by one.
+pub const SINGLE_TASKS_MAX: u64 = 5_000;
+/// Maximum size of the list in one request. The request's limit is 1 MiB, and a voucher quotes the request once more.
+const LIST_BYTES_MAX: usize = 150_000;
+
+/// The coordinator sets the job's number and owner, and the user that its tasks run as. A request can set none of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct Submission {
+    /// Chosen by the client. A caller who repeats a request with its key within ten minutes gets the first answer, and no second job.
+    pub key: String,
+    /// Checks the job and gives the same refusals, but creates nothing.
+    pub dry_run: bool,
+    pub id: String,
+    /// A name for people, which need not be unique.
+    pub name: Option<String>,
+    pub pool: String,
+
+    /// The words of the command, or a script's name and arguments. A list has its own command for each task.
+    pub command: Vec<String>,
+    pub tasks: Tasks,
+    /// The job exists, and this request only adds tasks to it ([`Submission::into_requests`]).
+    pub continues: bool,
+    /// A later request adds more tasks, so the job does not end with these.
+    pub has_more: bool,
+
+    pub process: Process,
+    pub environment: Vec<EnvironmentSetting>,
+    /// The container with the files that were sent for this job. It is deleted with the last job that names it.
+    pub sent: Option<String>,
+    /// The files that each task gets, as `CONTAINER` or `CONTAINER/PREFIX`. `{}` is the task's number or line.
+    pub inputs: Vec<String>,
+    pub store: Option<Store>,
+    pub terminal: Option<Terminal>,
+
+    /// The slots that each task takes; `None` is one.
+    pub slots: Option<u16>,
+    pub request: Option<Demand>,
+    pub hosts: Option<HostChoice>,
+    pub priority: i16,
+    pub max_parallel: Option<u32>,
+    pub start: StartConditions,
+
+    pub time_limit_s: Option<u64>,
+    pub warning: Option<WarnBefore>,
+    /// −1 retries a task until it succeeds.
+    pub retries: i32,
+    pub notification: Option<Notification>,
+    pub keep: bool,
+    pub share: bool,
+}
+
+/// The tasks of a job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub enum Tasks {
+    #[default]
+    One,
+    /// A task for each number, whose id is the number with at least `width` digits. The id replaces `{}` in the command.
+    Numbers { ranges: Vec<Range>, width: usize },
+    /// A task for each entry; the ids count up from `first`.
+    List { first: u64, entries: Vec<Entry> },
+}
+
+/// The files that each task stores when it ends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Store {
+    /// The container's URL, with a signature that allows writing.
+    pub url: String,
+    /// Relative to the folder in which the task runs.
+    pub patterns: Vec<String>,
+}
+
+/// A command that runs as a job of its own when the submitted job has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Notification {
+    pub command: Vec<String>,
+    /// Variables in addition to those of the submitted job.
+    pub environment: Vec<EnvironmentSetting>,
+}
+
+impl Notification {
+    /// The id of the job that reports on the job `other`.
+    pub fn id(other: &str) -> String {
+        format!("{other}-notify")
+    }
+}
+
+/// The answer to a [`Submission`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Receipt {
+    /// The job's number; 0 after a dry run.
+    pub number: u64,
+    /// The tasks of an array that the cluster is still adding by itself.
+    pub tasks_to_come: u64,
+}
+
+impl Tasks {
+    pub fn count(&self) -> u64 {
+        match self {
+            Tasks::One => 1,
+            Tasks::Numbers { ranges, .. } => ranges.iter().map(|range| range.count()).sum(),
+            Tasks::List { entries, .. } => entries.len() as u64,
+        }
+    }
+}
+
+impl Submission {
+    /// The number of nodes on which each task runs.
+    pub fn nodes(&self) -> u32 {
+        self.process.slurm.as_ref().map_or(1, |order| order.nodes.max(1))
+    }
+
+    /// Whether the tasks of this range are stored once, as an array.
+    pub fn is_array(&self, range: Range) -> bool {
+        matches!(self.tasks, Tasks::Numbers { width: 0, .. }) && self.nodes() == 1 && range.count() > FEW_MAX
+    }
+
+    /// Returns the requests that submit the job: one, unless it has more tasks than one request may have.
+    pub fn into_requests(mut self) -> impl Iterator<Item = Submission> {
+        let parts = match &mut self.tasks {
+            Tasks::One => vec![Tasks::One],
+            Tasks::List { first, entries } => divide_list(*first, std::mem::take(entries)),
+            Tasks::Numbers { ranges, width } => {
+                let (ranges, width) = (std::mem::take(ranges), *width);
+                let parts = divide_ranges(ranges, |range| self.is_array(range));
+                parts.into_iter().map(|ranges| Tasks::Numbers { ranges, width }).collect()
+            }
+        };
+        let count = parts.len();
+        parts.into_iter().enumerate().map(move |(at, tasks)| Submission {
+            key: format!("{}-{at}", self.key),
+            continues: at > 0,
+            has_more: at + 1 < count,
+            tasks,
+            ..self.clone()
+        })
+    }
+}
+
+fn divide_list(mut first: u64, all: Vec<Entry>) -> Vec<Tasks> {
+    let (mut parts, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for entry in all {
+        let size = entry.command.iter().chain([&entry.name]).map(|word| word.len() + 3).sum::<usize>() + 20;
+        let count = entries.len() as u64;
+        if count == SINGLE_TASKS_MAX || (count > 0 && bytes + size > LIST_BYTES_MAX) {
+            parts.push(Tasks::List { first, entries: std::mem::take(&mut entries) });
+            (first, bytes) = (first + count, 0);
+        }
+        bytes += size;
+        entries.push(entry);
+    }
+    parts.push(Tasks::List { first, entries });
+    parts
+}
+
+fn divide_ranges(all: Vec<Range>, is_array: impl Fn(Range) -> bool) -> Vec<Vec<Range>> {
+    let (mut parts, mut ranges, mut room) = (Vec::new(), Vec::new(), SINGLE_TASKS_MAX);
+    for mut range in all {
+        if !is_array(range) {
+            while range.count() > room {
+                if room > 0 {
+                    ranges.push(Range { last: range.first + (room - 1) * range.step, ..range });
+                    range.first += room * range.step;
+                }
+                parts.push(std::mem::take(&mut ranges));
+                room = SINGLE_TASKS_MAX;
+            }
+            room -= range.count();
+        }
+        ranges.push(range);
+    }
+    parts.push(ranges);
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn requests(tasks: Tasks) -> Vec<Submission> {
+        Submission { tasks, ..Submission::default() }.into_requests().collect()
+    }
+
+    #[test]
+    fn arrays_of_any_size_take_one_request() {
+        let ranges =
+            ["1-5", "7", "10-5000000", "6000000-9000000:3"].map(|range| range.parse().unwrap()).to_vec();
+        let tasks = Tasks::Numbers { ranges, width: 0 };
+        let [only] = &requests(tasks.clone())[..] else { panic!("several requests") };
+        assert_eq!((&only.tasks, only.continues, only.has_more), (&tasks, false, false));
+    }
+
+    #[test]
+    fn several_requests_have_each_task_once() {
+        let ranges = ["1-10000:2", "20000-26000"].map(|range| range.parse().unwrap()).to_vec();
+        let padded = requests(Tasks::Numbers { ranges, width: 6 });
+        let flags: Vec<_> =
+            padded.iter().map(|one| (one.tasks.count(), one.continues, one.has_more)).collect();
+        assert_eq!(flags, [(5_000, false, true), (5_000, true, true), (1_001, true, false)]);
+        assert_eq!(
+            padded[2].tasks,
+            Tasks::Numbers { ranges: vec!["25000-26000".parse().unwrap()], width: 6 }
+        );
+        assert_ne!(padded[0].key, padded[1].key);
+
+        let entry = |number: u64| Entry { command: vec!["x".repeat(500)], name: number.to_string() };
+        let mut next = 1;
+        for request in requests(Tasks::List { first: 1, entries: (1..=1_000).map(entry).collect() }) {
+            let Tasks::List { first, entries } = request.tasks else { panic!("no list") };
+            assert!(first == next && entries[0] == entry(first) && entries.len() < 300);
+            next += entries.len() as u64;
+        }
+        assert_eq!(next, 1_001);
+    }
+}

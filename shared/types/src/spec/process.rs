@@ -1,0 +1,224 @@
+//! How the process of a task starts, if `lote` or `sbatch` submitted the task: its folder, script, umask, limits and output files.
+//!
+//! From cluster version 11 on. Workers and keepers of the releases get a shell line that does the same ([`crate::versions::process`]).
+
+use super::is_default;
+use super::slurm::{self, Order};
+use crate::model::{EnvironmentSetting, OutputTo};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The variable that names [`Process::folder`].
+pub const FOLDER_VARIABLE: &str = "LOTE_SUBMIT_DIR";
+/// The files in the task's working directory that hold the script, the standard input and the hashes of all other files.
+pub const SCRIPT_FILE: &str = "lote-script";
+pub const INPUT_FILE: &str = "lote-stdin";
+pub const SUMS_FILE: &str = "lote-sums";
+/// The first version of the hosts' protocol whose workers read a [`Process`].
+pub const PROCESS_PROTOCOL: u32 = 11;
+
+/// Maximum length of a path in bytes, as on Linux.
+const PATH_MAX: usize = 4_095;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Process {
+    /// The absolute path at which the command runs; `None`: the task's working directory.
+    #[serde(skip_serializing_if = "is_default")]
+    pub folder: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub start: Start,
+    /// The content of [`Start::file`]; `None` if that file is one of the task's resource files.
+    #[serde(skip_serializing_if = "is_default")]
+    pub text: Option<String>,
+    /// Lets a task that runs as a person check that its resource files have not changed since they were sent.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sums: Option<FileSums>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub umask: Option<u32>,
+    /// Soft resource limits in the kernel's units; a value of `None` is unlimited. The machine's hard limits cap them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub limits: BTreeMap<Limit, Option<u64>>,
+    /// Files of the task's user that take the output. With [`Process::slurm`] the paths have Slurm's patterns, and may be relative.
+    #[serde(skip_serializing_if = "is_default")]
+    pub output: Option<OutputTo>,
+    /// Exported shell functions. They are apart from the other variables because `sh` drops variables with such names.
+    #[serde(skip_serializing_if = "is_default")]
+    pub functions: Vec<EnvironmentSetting>,
+    /// Unsets `TMPDIR` if the machine lacks that folder, which may belong to the submitter's login.
+    #[serde(skip_serializing_if = "is_default")]
+    pub checks_tmpdir: bool,
+    /// Set for a script from `sbatch`, `srun` or `salloc`, which then starts with Slurm's variables.
+    #[serde(skip_serializing_if = "is_default")]
+    pub slurm: Option<Box<Order>>,
+}
+
+/// What the task's command line starts. For a script, the first word is only its name, and the other words are its arguments.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Start {
+    #[default]
+    Command,
+    /// The command, with [`INPUT_FILE`] as its standard input.
+    CommandWithInput,
+    /// [`SCRIPT_FILE`], which has a `#!` line.
+    Script,
+    /// [`SCRIPT_FILE`], run by `bash`, or by `sh` on a machine without `bash`.
+    ShellScript,
+}
+
+impl Start {
+    /// The file in the task's working directory that this start needs.
+    pub fn file(self) -> Option<&'static str> {
+        match self {
+            Start::Command => None,
+            Start::CommandWithInput => Some(INPUT_FILE),
+            Start::Script | Start::ShellScript => Some(SCRIPT_FILE),
+        }
+    }
+
+    pub fn is_script(self) -> bool {
+        self.file() == Some(SCRIPT_FILE)
+    }
+}
+
+/// Identifies the content of [`SUMS_FILE`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileSums {
+    /// The SHA-256 hash of that file, in hexadecimal digits.
+    pub hash: String,
+    /// The number of files that it lists.
+    pub count: u32,
+}
+
+/// A resource limit of a process (`ulimit`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Limit {
+    As,
+    Core,
+    Cpu,
+    Data,
+    Fsize,
+    Memlock,
+    Nofile,
+    Nproc,
+    Rss,
+    Stack,
+}
+
+impl Limit {
+    /// Each limit with its name in `sbatch --propagate`.
+    pub const ALL: [(Limit, &str); 10] = [
+        (Limit::As, "AS"),
+        (Limit::Core, "CORE"),
+        (Limit::Cpu, "CPU"),
+        (Limit::Data, "DATA"),
+        (Limit::Fsize, "FSIZE"),
+        (Limit::Memlock, "MEMLOCK"),
+        (Limit::Nofile, "NOFILE"),
+        (Limit::Nproc, "NPROC"),
+        (Limit::Rss, "RSS"),
+        (Limit::Stack, "STACK"),
+    ];
+}
+
+impl Process {
+    /// Maximum length of [`Process::text`] in bytes. It has to fit into one variable for the workers of the releases.
+    pub const TEXT_MAX: usize = 100_000;
+
+    /// The output files of the task `id`, as absolute paths in which only `%N`, the host, is left to replace.
+    pub fn output_of(&self, id: &str) -> Option<OutputTo> {
+        let to = self.output.clone()?;
+        let Some(order) = &self.slurm else { return Some(to) };
+        let index = order.array.as_ref().and_then(|_| id.parse().ok());
+        let folder = Path::new(self.folder.as_deref().unwrap_or("/"));
+        let name = |pattern: String| slurm::file_name(&pattern, order, order.number, index);
+        Some(to.map(|pattern| folder.join(name(pattern)).display().to_string()))
+    }
+
+    /// The variables that tell the command about this process.
+    pub fn variables(&self) -> impl Iterator<Item = EnvironmentSetting> {
+        let order = self.slurm.as_ref().and_then(|order| serde_json::to_string(order).ok());
+        let all = [(FOLDER_VARIABLE, self.folder.clone()), (slurm::VARIABLE, order)];
+        all.into_iter()
+            .filter_map(|(name, value)| Some(EnvironmentSetting { name: name.into(), value: value? }))
+    }
+
+    /// Refuses what no worker could do, with the reason.
+    pub fn check(&self) -> Result<(), String> {
+        let ensure = |holds: bool, why: &str| if holds { Ok(()) } else { Err(why.to_owned()) };
+        let is_path = |path: &str| !path.is_empty() && path.len() <= PATH_MAX && !path.contains('\0');
+        ensure(
+            self.folder.as_deref().is_none_or(|folder| is_path(folder) && folder.starts_with('/')),
+            "the folder must be an absolute path of at most 4095 bytes",
+        )?;
+        let is_file = |path: &str| is_path(path) && path.starts_with('/') && !path.ends_with('/');
+        ensure(
+            self.output_of("0").is_none_or(|to| to.paths().all(is_file)),
+            "the output must go to the path of a file, with at most 4095 bytes",
+        )?;
+        let is_text = |text: &str| text.len() <= Process::TEXT_MAX && !text.contains('\0');
+        ensure(
+            self.text.as_deref().is_none_or(|text| is_text(text) && self.start.file().is_some()),
+            "the text must be a script or an input of at most 100000 bytes, without NUL",
+        )?;
+        let is_hash = |hash: &str| hash.len() == 64 && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
+        ensure(
+            self.sums.as_ref().is_none_or(|sums| is_hash(&sums.hash)),
+            "the files' hash is no SHA-256 hash",
+        )?;
+        ensure(self.umask.is_none_or(|umask| umask <= 0o777), "the umask must be at most 0777")?;
+        let is_function = |EnvironmentSetting { name, value }: &EnvironmentSetting| {
+            name.starts_with(FUNCTION_PREFIX) && !name.contains(['=', '\0']) && !value.contains('\0')
+        };
+        ensure(self.functions.iter().all(is_function), "a function must be a variable as bash exports it")?;
+        ensure(
+            self.slurm.is_none() || self.start == Start::Script,
+            "a job from Slurm's commands needs a script",
+        )
+    }
+}
+
+/// Begins the names of the variables in which bash exports functions.
+pub const FUNCTION_PREFIX: &str = "BASH_FUNC_";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn writing_to(stdout: &str) -> Process {
+        let output = OutputTo { stdout: Some(stdout.to_owned()), ..OutputTo::default() };
+        Process { folder: Some("/a%j".to_owned()), output: Some(output), ..Process::default() }
+    }
+
+    #[test]
+    fn slurms_patterns_are_filled_for_each_task() {
+        let order = Order { number: 12, array: Some(slurm::Array::default()), ..Order::default() };
+        let stdout = |pattern: &str| {
+            let process = Process { slurm: Some(Box::new(order.clone())), ..writing_to(pattern) };
+            process.output_of("7").unwrap().stdout.unwrap()
+        };
+        assert_eq!(stdout("logs/%A_%3a.%N"), "/a%j/logs/12_007.%N");
+        assert_eq!(stdout("/dev/null"), "/dev/null");
+        assert_eq!(writing_to("/x/%j").output_of("7").unwrap().stdout.unwrap(), "/x/%j");
+    }
+
+    #[test]
+    fn what_no_worker_could_do_is_refused() {
+        let plain = Process::default;
+        assert_eq!(writing_to("/x").check(), Ok(()));
+        for (wrong, why) in [
+            (writing_to("x"), "the output"),
+            (writing_to("/x/"), "the output"),
+            (Process { folder: Some("x".to_owned()), ..plain() }, "the folder"),
+            (Process { text: Some("x".to_owned()), ..plain() }, "the text"),
+            (Process { umask: Some(0o1000), ..plain() }, "the umask"),
+            (Process { sums: Some(FileSums { hash: "$(x)".to_owned(), count: 1 }), ..plain() }, "hash"),
+            (Process { slurm: Some(Box::default()), ..plain() }, "needs a script"),
+        ] {
+            assert!(wrong.check().unwrap_err().contains(why), "{wrong:?}");
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The options of a job from `sbatch`, `srun` or `salloc`, as its own processes and Slurm's other commands need them.
+
+use crate::typed::patterns;
+use serde::{Deserialize, Serialize};
+
+/// The variable of a task that has its [`Order`] as JSON, and the metadata of the job with the same.
+pub const VARIABLE: &str = "LOTE_SLURM";
+pub const METADATA: &str = "slurm";
+
+/// Numbers and texts are those that `sbatch` was given; what was not asked for is absent.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Order {
+    /// The number of the job; 0 in a submission and in the job's metadata. The cluster sets it in the tasks when it creates the job.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub number: u64,
+    pub name: String,
+    pub user: String,
+    pub uid: u32,
+    pub gid: u32,
+    pub partition: String,
+    pub submit_host: String,
+    pub submit_dir: String,
+    /// Where it runs.
+    pub work_dir: String,
+    /// The script with its arguments, for people.
+    pub command: String,
+    /// File names with the patterns `%N`, `%a`, `%A` and `%j` as they were given.
+    pub stdout: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stderr: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub array: Option<Array>,
+    pub nodes: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ntasks: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ntasks_per_node: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpus_per_task: Option<u32>,
+    /// Of the whole job: tasks by cores.
+    pub cpus: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mem_per_node_mib: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mem_per_cpu_mib: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<u32>,
+    /// `--gpus`, as it was given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpus_asked: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_limit_s: Option<u64>,
+    /// The signal before the time limit, if it is for steps: the shell of the script ignores it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub steps_signal: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub qos: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub comment: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wckey: Option<String>,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// The numbers of `--array`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Array {
+    pub min: u64,
+    pub max: u64,
+    pub step: u64,
+    pub count: u64,
+    /// `%8` of `0-99%8`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub most: Option<u32>,
+}
+
+/// Above all numbers of jobs, which have 32 bits.
+const OF_TASKS: u64 = 10_000_000_000;
+
+/// The number that a task of an array has besides `JOB_INDEX`. It follows from these two, so that all who need it come to the same.
+pub fn own_number(job: u64, index: u64) -> u64 {
+    job.saturating_mul(OF_TASKS).saturating_add(index)
+}
+
+/// The job that a number names, and its task if it is of an array.
+pub fn job_of(number: u64) -> (u64, Option<u64>) {
+    match number / OF_TASKS {
+        0 => (number, None),
+        job => (job, Some(number % OF_TASKS)),
+    }
+}
+
+/// The value of `%a` in a job that is no array.
+const NO_INDEX: u64 = 4_294_967_294;
+
+/// Replaces the patterns in a name from `--output` or `--error`, except `%N`: the host is known only where the job runs.
+pub fn file_name(pattern: &str, order: &Order, job: u64, index: Option<u64>) -> String {
+    patterns::fill(pattern, |letter| {
+        Some(match letter {
+            'A' => job.to_string(),
+            'j' | 'J' => index.map_or(job, |index| own_number(job, index)).to_string(),
+            'a' => index.unwrap_or(NO_INDEX).to_string(),
+            'b' => (index? % 10).to_string(),
+            'x' => order.name.clone(),
+            'u' => order.user.clone(),
+            // The script is the first task on the first node.
+            'n' | 't' => "0".to_owned(),
+            's' => "batch".to_owned(),
+            _ => return None,
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_are_replaced_as_by_slurm() {
+        let order = Order { name: "fit".to_owned(), user: "anna".to_owned(), ..Order::default() };
+        for (pattern, expected) in [
+            ("slurm-%j.out", "slurm-12.out"),
+            ("%x-%A_%a.%u.log", "fit-12_4294967294.anna.log"),
+            ("%5j-%N-100%%", "00012-%N-100%"),
+            ("%J_%t", "12_0"),
+        ] {
+            assert_eq!(file_name(pattern, &order, 12, None), expected);
+        }
+        assert_eq!(file_name("%A_%3a", &order, 12, Some(7)), "12_007");
+        assert_eq!(file_name("%j", &order, 12, Some(7)), "120000000007");
+    }
+
+    #[test]
+    fn tasks_of_arrays_have_numbers_of_their_own() {
+        assert_eq!(own_number(12, 3), 120_000_000_003);
+        for (job, index) in [(1, 0), (12, 3), (800_000_000, 4_000_000)] {
+            assert_eq!(job_of(own_number(job, index)), (job, Some(index)));
+        }
+        assert_eq!(job_of(u64::from(u32::MAX)), (u64::from(u32::MAX), None));
+    }
+}

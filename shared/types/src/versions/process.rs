@@ -1,0 +1,174 @@
+//! A task's [`Process`] in the form of the releases: a shell line around the command, and variables.
+//!
+//! This is the only converter. The leader uses it for workers of a release, a worker for a keeper of a release, and a coordinator for
+//! tasks that it stores below cluster version 11.
+
+use crate::model::{EnvironmentSetting, OutputTo};
+use crate::spec::TaskSpec;
+use crate::spec::process::{
+    FOLDER_VARIABLE, FileSums, INPUT_FILE, Limit, Process, SCRIPT_FILE, SUMS_FILE, Start,
+};
+use crate::typed::shell;
+use serde_json::Value;
+use shell_words::quote;
+
+/// The variable that holds the script or the input.
+pub const TEXT_VARIABLE: &str = "LOTE_TEXT";
+/// The variable that holds the exported functions, quoted.
+const FUNCTIONS: &str = "LOTE_FUNCTIONS";
+/// The property of `others` that holds the process in a worker's record of a running attempt.
+const SAVED: &str = "process";
+/// Workers before release 8974e15 do not set `LOTE_HOST`.
+const HOST: &str = "\"${LOTE_HOST:-$(uname -n)}\"";
+const ENTER: &str = "cd -- \"$LOTE_SUBMIT_DIR\" || { echo \"lote: this task runs as $(id -un 2>/dev/null || id -u), who cannot \
+                     enter $LOTE_SUBMIT_DIR\" >&2; exit 126; }; ";
+
+/// Replaces the task's process by a command line and variables with the same effect. Leaves other tasks as they are.
+pub fn to_shell_line(task: &mut TaskSpec) {
+    let Some(process) = task.process.take().filter(|process| **process != Process::default()) else { return };
+    let setting = |name: &str, value| EnvironmentSetting { name: name.to_owned(), value };
+    let mut variables: Vec<_> = process.variables().collect();
+    variables.extend(process.text.clone().map(|text| setting(TEXT_VARIABLE, text)));
+    if !process.functions.is_empty() {
+        let functions = process.functions.iter().map(|one| format!("{}={}", one.name, one.value));
+        variables.push(setting(FUNCTIONS, shell_words::join(functions)));
+    }
+    task.environment.retain(|old| variables.iter().all(|new| new.name != old.name));
+    task.environment.extend(variables);
+    if process.folder.is_some() {
+        for file in task.output_files.iter_mut().filter(|file| !file.pattern.starts_with(['/', '$'])) {
+            file.pattern = format!("${{{FOLDER_VARIABLE}}}/{}", file.pattern);
+        }
+    }
+    // The name of a script becomes the shell's `$0`, so that only the arguments are in `$@`.
+    let name = if process.start.is_script() { "" } else { " lote" };
+    let line = shell::join(&["/bin/sh".to_owned(), "-c".to_owned(), script(&process, task.id.as_str())]);
+    task.command_line = format!("{line}{name} {}", task.command_line);
+}
+
+fn script(process: &Process, id: &str) -> String {
+    let file = |name: &str| format!("\"$AZ_BATCH_TASK_WORKING_DIR/{name}\"");
+    let mut line = process.sums.as_ref().map(compare).unwrap_or_default();
+    if let Some(name) = process.start.file().filter(|_| process.text.is_some()) {
+        let file = file(name);
+        line += &format!(
+            "printf %s \"${TEXT_VARIABLE}\" > {file} && chmod 700 {file} || exit 126; unset {TEXT_VARIABLE}; "
+        );
+    }
+    line.extend(process.umask.map(|umask| format!("umask {umask:03o}; ")));
+    line.extend(process.folder.as_ref().map(|_| ENTER));
+    line.extend(process.output_of(id).as_ref().map(redirect));
+    if process.checks_tmpdir {
+        line += "[ -d \"$TMPDIR\" ] || unset TMPDIR; ";
+    }
+    line.extend(process.limits.iter().map(|(limit, value)| ulimit(*limit, *value)));
+    let (program, input) = match process.start {
+        Start::Command => (String::new(), String::new()),
+        Start::CommandWithInput => (String::new(), format!(" < {}", file(INPUT_FILE))),
+        _ if process.slurm.is_some() => {
+            (format!("\"$LOTE_PROGRAM\" slurm inside {} ", file(SCRIPT_FILE)), String::new())
+        }
+        Start::Script => (file(SCRIPT_FILE) + " ", String::new()),
+        Start::ShellScript => {
+            (format!("\"$(command -v bash || echo sh)\" {} ", file(SCRIPT_FILE)), String::new())
+        }
+    };
+    line + &match process.functions.is_empty() {
+        true => format!("exec {program}\"$@\"{input}"),
+        false => format!(
+            "set -- {program}\"$@\"; eval \"set -- ${FUNCTIONS} \\\"\\$@\\\"\"; unset {FUNCTIONS}; exec env \"$@\"{input}"
+        ),
+    }
+}
+
+/// Checks that the working directory has the listed files, unchanged, and no others.
+fn compare(FileSums { hash, count }: &FileSums) -> String {
+    format!(
+        "(cd \"$AZ_BATCH_TASK_WORKING_DIR\" && [ \"$(sha256sum < {SUMS_FILE})\" = \"{hash}  -\" ] && \
+         [ \"$(find . -type f | wc -l)\" -eq {} ] && sha256sum -c {SUMS_FILE} >/dev/null) || \
+         {{ echo 'lote: files were changed on their way' >&2; exit 126; }}; ",
+        u64::from(*count) + 1
+    )
+}
+
+/// The shell opens the files itself: a worker of 8974e15 would open them without the umask, and older workers not at all.
+fn redirect(to: &OutputTo) -> String {
+    let word = |path: &str| path.split("%N").map(quote).collect::<Vec<_>>().join(HOST);
+    let mut line = String::new();
+    for path in to.paths() {
+        let folder = path.rsplit_once('/').map(|(folder, _)| folder).filter(|folder| !folder.is_empty());
+        line.extend(folder.map(word).map(|folder| format!("[ -d {folder} ] || mkdir -p {folder}; ")));
+        line += &format!("true {} {} || exit 126; ", if to.append { ">>" } else { ">" }, word(path));
+    }
+    line.extend(to.stdout.as_deref().map(|path| format!("exec >> {}; ", word(path))));
+    line.extend(to.stderr.as_deref().map(|path| format!("exec 2>> {}; ", word(path))));
+    line
+}
+
+fn ulimit(limit: Limit, value: Option<u64>) -> String {
+    let (option, unit) = match limit {
+        Limit::As => ('v', 1_024),
+        Limit::Core => ('c', 512),
+        Limit::Cpu => ('t', 1),
+        Limit::Data => ('d', 1_024),
+        Limit::Fsize => ('f', 512),
+        Limit::Memlock => ('l', 1_024),
+        Limit::Nofile => ('n', 1),
+        Limit::Nproc => ('u', 1),
+        Limit::Rss => ('m', 1_024),
+        Limit::Stack => ('s', 1_024),
+    };
+    let value = value.map_or_else(|| "unlimited".to_owned(), |value| (value / unit).to_string());
+    let otherwise = match limit {
+        // dash has another letter for this limit.
+        Limit::Nproc => format!("-p {value}"),
+        _ => format!("-{option} $(ulimit -H -{option})"),
+    };
+    format!("{{ ulimit -S -{option} {value} || ulimit -S {otherwise}; }} 2>/dev/null; ")
+}
+
+/// Moves the process into `others`, for a worker's record of a running attempt, which has the format of the releases.
+pub(super) fn save(task: &mut TaskSpec) {
+    let Some(process) = task.process.take() else { return };
+    // The process has started, so the record needs only the places of its results.
+    let Process { folder, output, slurm, .. } = *process;
+    let kept = Process { folder, output, slurm, ..Process::default() };
+    task.others.set(SAVED, serde_json::to_value(kept).unwrap_or_default());
+}
+
+/// Reverses [`save`].
+pub(super) fn restore(task: &mut TaskSpec) {
+    if let Some(process) = task.others.get(SAVED) {
+        task.process = Some(process);
+        task.others.set(SAVED, Value::Null);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::TaskId;
+
+    fn task(command_line: &str, process: Process) -> TaskSpec {
+        let plain = TaskSpec::new(TaskId::new("7").unwrap(), command_line.to_owned());
+        TaskSpec { process: Some(Box::new(process)), ..plain }
+    }
+
+    #[test]
+    fn a_plain_command_stays_as_it_is() {
+        let mut plain = task("render {}", Process::default());
+        to_shell_line(&mut plain);
+        assert_eq!((plain.command_line.as_str(), plain.process), ("render {}", None));
+    }
+
+    #[test]
+    fn a_record_of_an_attempt_keeps_the_places_of_its_results() {
+        let folder = Some("/a".to_owned());
+        let before = task("x", Process { folder, ..Process::default() });
+        let mut saved = before.clone();
+        save(&mut saved);
+        assert_eq!(saved.process, None);
+        restore(&mut saved);
+        assert_eq!(saved, before);
+    }
+}

@@ -1,0 +1,174 @@
+//! Every case runs twice, by the keeper's own steps and by the shell line for the releases, and both have to give the same result.
+
+use super::*;
+use crate::attempt::words::words;
+use crate::keeper::spawn::{Conditions, spawn};
+use crate::keeper::wire::Spawn;
+use lote_shared::model::{EnvironmentSetting, TaskId};
+use lote_shared::spec::TaskSpec;
+use lote_shared::spec::process::Limit;
+use lote_shared::versions::process::to_shell_line;
+use rustix::process::{Pid, Resource, WaitOptions, getrlimit, waitpid};
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+
+/// Starts the task with `root` as its directory.
+fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
+    let text = |name: &str| root.join(name).to_str().unwrap().to_owned();
+    let mut arguments = words(&task.command_line).unwrap();
+    let (mut variables, mut setup) = (task.environment.clone(), None);
+    if let Some(process) = &task.process {
+        let output = process.output_of(task.id.as_str()).map(|to| to.on("n1"));
+        let place = Place { working: &root.join("wd"), program: "", who: "ann on n1".to_owned(), output };
+        let started = start(process, arguments, place);
+        (arguments, setup) = (started.0, Some(Box::new(started.1)));
+        variables.extend(process.variables().chain(process.functions.clone()));
+    }
+    let usual = [
+        ("PATH", "/usr/bin:/bin".to_owned()),
+        ("AZ_BATCH_TASK_WORKING_DIR", text("wd")),
+        ("LOTE_HOST", "n1".to_owned()),
+        ("TMPDIR", text("absent")),
+    ];
+    let usual = usual.map(|(name, value)| (name.to_owned(), value));
+    let request = Spawn {
+        arguments,
+        environment: usual
+            .into_iter()
+            .chain(variables.into_iter().map(|one| (one.name, one.value)))
+            .collect(),
+        directory: text("wd"),
+        stdout: text("stdout"),
+        stderr: text("stderr"),
+        ..Spawn::default()
+    };
+    let (conditions, null) =
+        (Conditions { setup, ..Conditions::default() }, File::open("/dev/null").unwrap());
+    Pid::from_raw(spawn(&request, &conditions, "test", &null, None).unwrap().cast_signed())
+}
+
+fn exit_code(child: Option<Pid>) -> i32 {
+    waitpid(child, WaitOptions::empty()).unwrap().unwrap().1.exit_status().unwrap()
+}
+
+fn folders() -> tempfile::TempDir {
+    let root = tempfile::tempdir().unwrap();
+    ["wd", "my folder"].iter().for_each(|name| fs::create_dir(root.path().join(name)).unwrap());
+    root
+}
+
+fn task(line: &str, process: Process) -> TaskSpec {
+    TaskSpec { process: Some(Box::new(process)), ..TaskSpec::new(TaskId::new("7").unwrap(), line.to_owned()) }
+}
+
+/// `process` gets the path of a folder of the user. `check` gets the exit code, what the task wrote, and that folder.
+fn both(line: &str, process: impl Fn(&str) -> Process, check: impl Fn(i32, &str, &Path)) {
+    for is_released in [false, true] {
+        let root = folders();
+        let folder = root.path().join("my folder");
+        let mut task = task(line, process(folder.to_str().unwrap()));
+        if is_released {
+            to_shell_line(&mut task);
+        }
+        println!("{}", task.command_line);
+        let code = exit_code(begin(root.path(), &task));
+        let said = ["stdout", "stderr"].map(|name| fs::read_to_string(root.path().join(name)).unwrap());
+        check(code, &said.concat(), &folder);
+    }
+}
+
+fn within(folder: &str) -> Process {
+    Process { folder: Some(folder.to_owned()), ..Process::default() }
+}
+
+#[test]
+fn a_script_runs_in_its_folder_with_its_arguments() {
+    for (start, first) in [(Start::Script, "#!/bin/sh\n"), (Start::ShellScript, "")] {
+        let text =
+            Some(format!("{first}echo \"${{0##*/}} $# $1 $2 ${{TMPDIR-none}} ${{LOTE_TEXT-none}}\"; pwd"));
+        let process =
+            |folder: &str| Process { start, text: text.clone(), checks_tmpdir: true, ..within(folder) };
+        both("run.sh 'a b' #c", process, |code, said, folder| {
+            assert_eq!(
+                (code, said),
+                (0, &*format!("lote-script 2 a b #c none none\n{}\n", folder.display()))
+            );
+        });
+    }
+}
+
+#[test]
+fn a_command_reads_its_input_and_has_the_exported_functions() {
+    let function =
+        EnvironmentSetting { name: "BASH_FUNC_shout%%".to_owned(), value: "() { tr a-z A-Z; }".to_owned() };
+    let process = |_: &str| Process {
+        start: Start::CommandWithInput,
+        text: Some("quiet\n".to_owned()),
+        functions: vec![function.clone()],
+        ..Process::default()
+    };
+    both("bash -c shout", process, |code, said, _| assert_eq!((code, said), (0, "QUIET\n")));
+}
+
+#[test]
+fn output_files_get_their_folders_and_the_umask() {
+    let process = |folder: &str| {
+        let path = Some(format!("{folder}/logs/%N/$x.out"));
+        let output = Some(OutputTo { stdout: path.clone(), stderr: path, append: false });
+        Process { umask: Some(0o027), output, ..within(folder) }
+    };
+    both("sh -c 'echo out; echo err >&2; : > made'", process, |code, said, folder| {
+        assert_eq!((code, said), (0, ""));
+        assert_eq!(fs::read_to_string(folder.join("logs/n1/$x.out")).unwrap(), "out\nerr\n");
+        let mode = |name: &str| fs::metadata(folder.join(name)).unwrap().permissions().mode() & 0o777;
+        assert_eq!(["logs", "logs/n1/$x.out", "made"].map(mode), [0o750, 0o640, 0o640]);
+    });
+}
+
+#[test]
+fn limits_are_set_up_to_the_hard_limits_of_the_machine() {
+    let limits = [(Limit::Stack, Some(4 << 20)), (Limit::Nofile, None), (Limit::Nproc, Some(1_999))];
+    let process = |_: &str| Process { limits: limits.into(), ..Process::default() };
+    let files = getrlimit(Resource::Nofile).maximum.unwrap();
+    both("bash -c 'ulimit -s; ulimit -n; ulimit -u'", process, |code, said, _| {
+        assert_eq!((code, said), (0, &*format!("4096\n{files}\n1999\n")));
+    });
+}
+
+#[test]
+fn a_failure_names_the_path() {
+    both(
+        "true",
+        |folder| within(&format!("{folder}/none")),
+        |code, said, folder| {
+            assert!(
+                code == 126 && said.contains(&format!("cannot enter {}/none", folder.display())),
+                "{said}"
+            );
+        },
+    );
+    let output = Some(OutputTo { stdout: Some("/dev/null/x".to_owned()), ..OutputTo::default() });
+    both(
+        "true",
+        |_| Process { output: output.clone(), ..Process::default() },
+        |code, said, _| {
+            assert!(code == 126 && said.contains("/dev/null/x"), "{said}");
+        },
+    );
+    both("no-such-program", within, |code, said, _| {
+        assert!(code == 127 && said.contains("no-such-program"), "{said}");
+    });
+}
+
+/// A pipe without a reader blocks whoever opens it, like a file server that is away.
+#[test]
+fn the_keeper_does_not_wait_for_a_path_of_the_user() {
+    use rustix::fs::{CWD, FileType, Mode, mknodat};
+    let root = folders();
+    let pipe = root.path().join("pipe");
+    mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
+    let output = Some(OutputTo { stdout: pipe.to_str().map(str::to_owned), ..OutputTo::default() });
+    let child = begin(root.path(), &task("echo late", Process { output, ..Process::default() }));
+    assert_eq!(fs::read_to_string(&pipe).unwrap(), "late\n");
+    assert_eq!(exit_code(child), 0);
+}

@@ -1,0 +1,281 @@
+//! Carries out a [`Setup`] in the new process, after it has become its user and before it becomes the program.
+//!
+//! The steps touch paths of the user, and a file server that is away can block them for ever. So the process is a real copy of the keeper,
+//! and the keeper does not wait for these steps. The copy of a process with threads must not allocate or lock, so [`Steps::new`] prepares
+//! every string beforehand.
+
+#![allow(unsafe_code)]
+
+use super::start::Setup;
+use super::wire::Spawn;
+use lote_shared::spec::process::Limit;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::cell::Cell;
+use std::ffi::{CStr, CString, NulError};
+use std::io;
+use std::path::Path;
+use std::ptr;
+use std::sync::LazyLock;
+
+/// The exit codes with which shells say that a program cannot run, and that it does not exist.
+const CANNOT_RUN: i32 = 126;
+const NOT_FOUND: i32 = 127;
+const SHELL: &CStr = c"/bin/sh";
+/// How many descriptors are closed one by one where the kernel has no `close_range`.
+const DESCRIPTORS_MAX: i32 = 65_536;
+
+/// The text of each `errno`.
+static REASONS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    (0..=libc::EHWPOISON).map(|code| format!(": {}\n", io::Error::from_raw_os_error(code))).collect()
+});
+
+/// A path, and the message for its failure.
+struct Place {
+    path: CString,
+    failure: String,
+}
+
+struct Stream {
+    file: Place,
+    /// The folders above the file, the outermost first.
+    folders: Vec<CString>,
+    /// The standard streams that the file becomes.
+    descriptors: Vec<i32>,
+}
+
+/// A [`Setup`] in the form that system calls take.
+pub struct Steps {
+    file: Option<(Place, Vec<u8>)>,
+    umask: Option<u32>,
+    folder: Option<Place>,
+    input: Option<Place>,
+    streams: Vec<Stream>,
+    output_flags: i32,
+    tmpdir: Option<CString>,
+    limits: Vec<(Resource, Rlimit)>,
+    /// The paths at which the program may be, in the order of `PATH`.
+    programs: Vec<CString>,
+    program_failure: String,
+    or_sh: bool,
+    /// [`SHELL`], then the program's name and arguments, then null. The first place is for a script without a `#!` line.
+    arguments: Vec<Cell<*const libc::c_char>>,
+    /// The environment without `TMPDIR`.
+    without_tmpdir: Vec<*const libc::c_char>,
+    reasons: &'static [String],
+}
+
+/// The kernel's resource for a limit.
+pub fn resource(limit: Limit) -> Resource {
+    match limit {
+        Limit::As => Resource::As,
+        Limit::Core => Resource::Core,
+        Limit::Cpu => Resource::Cpu,
+        Limit::Data => Resource::Data,
+        Limit::Fsize => Resource::Fsize,
+        Limit::Memlock => Resource::Memlock,
+        Limit::Nofile => Resource::Nofile,
+        Limit::Nproc => Resource::Nproc,
+        Limit::Rss => Resource::Rss,
+        Limit::Stack => Resource::Stack,
+    }
+}
+
+fn capped(limit: Limit, wanted: Option<u64>) -> (Resource, Rlimit) {
+    let maximum = getrlimit(resource(limit)).maximum;
+    (resource(limit), Rlimit { current: wanted.into_iter().chain(maximum).min(), maximum })
+}
+
+impl Steps {
+    /// `arguments` and `environment` are those of `request`, and have to outlive the steps.
+    pub(super) fn new(
+        setup: &Setup,
+        request: &Spawn,
+        (arguments, environment): (&[CString], &[CString]),
+    ) -> Result<Steps, NulError> {
+        let failure = |what: &str, path: &str| {
+            format!("lote: this task runs as {}, who cannot {what} {path}", setup.who)
+        };
+        let place =
+            |what: &str, path: &str| Ok(Place { path: CString::new(path)?, failure: failure(what, path) });
+        let variable = |name: &str| request.environment.iter().rfind(|(known, _)| known == name);
+        let variable = |name: &str| variable(name).map(|(_, value)| value.as_str());
+        let to = setup.output.clone().unwrap_or_default();
+        let stream = |path: &str| {
+            let folders = Path::new(path).ancestors().skip(1).filter_map(Path::to_str).map(CString::new);
+            let mut folders = folders.collect::<Result<Vec<_>, NulError>>()?;
+            folders.reverse();
+            let wanted = [(1, &to.stdout), (2, &to.stderr)].into_iter();
+            let descriptors = wanted.filter(|(_, to)| to.as_deref() == Some(path)).map(|(number, _)| number);
+            Ok(Stream {
+                file: place("write its output to", path)?,
+                folders,
+                descriptors: descriptors.collect(),
+            })
+        };
+        let name = request.arguments.first().map_or("", String::as_str);
+        let programs: Vec<String> = match name.is_empty() || name.contains('/') {
+            true => vec![name.to_owned()],
+            // An empty entry is the current folder.
+            false => (variable("PATH").unwrap_or_default().split(':'))
+                .map(|folder| format!("{}/{name}", if folder.is_empty() { "." } else { folder }))
+                .collect(),
+        };
+        let kept = environment.iter().filter(|pair| !pair.as_bytes().starts_with(b"TMPDIR="));
+        let arguments = [SHELL].into_iter().chain(arguments.iter().map(CString::as_c_str)).map(CStr::as_ptr);
+        Ok(Steps {
+            file: match &setup.file {
+                Some((path, text)) => Some((place("write", path)?, text.clone().into_bytes())),
+                None => None,
+            },
+            umask: setup.umask,
+            folder: setup.folder.as_deref().map(|folder| place("enter", folder)).transpose()?,
+            input: setup.input.as_deref().map(|input| place("read", input)).transpose()?,
+            streams: to.paths().map(stream).collect::<Result<_, NulError>>()?,
+            output_flags: libc::O_WRONLY
+                | libc::O_CREAT
+                | libc::O_APPEND
+                | if to.append { 0 } else { libc::O_TRUNC },
+            tmpdir: variable("TMPDIR").filter(|_| setup.checks_tmpdir).map(CString::new).transpose()?,
+            limits: setup.limits.iter().map(|(limit, wanted)| capped(*limit, *wanted)).collect(),
+            programs: programs.into_iter().map(CString::new).collect::<Result<_, _>>()?,
+            program_failure: failure("run", &format!("`{name}`")),
+            or_sh: setup.or_sh,
+            // Two nulls, so that the name has a place even if there are no arguments.
+            arguments: arguments.chain([ptr::null(); 2]).map(Cell::new).collect(),
+            without_tmpdir: kept.map(|pair| pair.as_ptr()).chain([ptr::null()]).collect(),
+            reasons: &REASONS,
+        })
+    }
+
+    /// Does the steps and becomes the program, or exits.
+    ///
+    /// # Safety
+    /// Only in the child of a fork that has its own memory. `environment` ends in null.
+    pub(super) unsafe fn run(&self, environment: *const *const libc::c_char) -> ! {
+        // SAFETY: plain system calls on strings, buffers and lists that were prepared before the fork.
+        unsafe {
+            // This ends the keeper's wait, and keeps a process that hangs from holding the keeper's lock and sockets.
+            if libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) == -1 {
+                (3..DESCRIPTORS_MAX).for_each(|descriptor| _ = libc::close(descriptor));
+            }
+            if let Some((file, text)) = &self.file {
+                let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC;
+                let descriptor = self.open(file, flags, 0o700);
+                if !write_all(descriptor, text) || libc::close(descriptor) == -1 {
+                    self.fail(&file.failure, errno(), CANNOT_RUN);
+                }
+            }
+            if let Some(umask) = self.umask {
+                libc::umask(umask);
+            }
+            if let Some(folder) =
+                self.folder.as_ref().filter(|folder| libc::chdir(folder.path.as_ptr()) == -1)
+            {
+                self.fail(&folder.failure, errno(), CANNOT_RUN);
+            }
+            if let Some(input) = &self.input {
+                replace(self.open(input, libc::O_RDONLY, 0), &[0]);
+            }
+            for Stream { file, folders, descriptors } in &self.streams {
+                let mut descriptor =
+                    libc::open(file.path.as_ptr(), self.output_flags | libc::O_NOCTTY, 0o666);
+                if descriptor == -1 {
+                    for folder in folders {
+                        // Another task may create the folder at the same time.
+                        if !is_folder(folder)
+                            && libc::mkdir(folder.as_ptr(), 0o777) == -1
+                            && errno() != libc::EEXIST
+                        {
+                            self.fail(&file.failure, errno(), CANNOT_RUN);
+                        }
+                    }
+                    descriptor = self.open(file, self.output_flags, 0o666);
+                }
+                replace(descriptor, descriptors);
+            }
+            let lacks_tmpdir = self.tmpdir.as_deref().is_some_and(|folder| !is_folder(folder));
+            for (resource, limit) in &self.limits {
+                // Cannot fail: the soft limit is at most the hard limit, which stays.
+                let _ = setrlimit(*resource, *limit);
+            }
+            self.execute(if lacks_tmpdir { self.without_tmpdir.as_ptr() } else { environment })
+        }
+    }
+
+    /// Looks for the program as a shell does.
+    unsafe fn execute(&self, environment: *const *const libc::c_char) -> ! {
+        let with_shell = self.arguments.as_ptr().cast::<*const libc::c_char>();
+        let mut reason = libc::ENOENT;
+        // SAFETY: a `Cell` has the layout of its content. The list has at least three places, and ends in null.
+        unsafe {
+            let own = with_shell.add(1);
+            for program in &self.programs {
+                libc::execve(program.as_ptr(), own, environment);
+                match errno() {
+                    libc::ENOENT | libc::ENOTDIR => {}
+                    // A folder of `PATH` that the user cannot search hides no program.
+                    libc::EACCES
+                        if self.programs.len() > 1 && libc::access(program.as_ptr(), libc::F_OK) == -1 => {}
+                    libc::EACCES => reason = libc::EACCES,
+                    libc::ENOEXEC => {
+                        self.arguments[1].set(program.as_ptr());
+                        libc::execve(SHELL.as_ptr(), with_shell, environment);
+                        self.fail(&self.program_failure, errno(), CANNOT_RUN);
+                    }
+                    other => self.fail(&self.program_failure, other, CANNOT_RUN),
+                }
+            }
+            if self.or_sh {
+                self.arguments[1].set(SHELL.as_ptr());
+                libc::execve(SHELL.as_ptr(), own, environment);
+            }
+        }
+        self.fail(&self.program_failure, reason, if reason == libc::ENOENT { NOT_FOUND } else { CANNOT_RUN })
+    }
+
+    fn open(&self, file: &Place, flags: i32, mode: libc::c_uint) -> i32 {
+        // SAFETY: a plain system call on a string.
+        match unsafe { libc::open(file.path.as_ptr(), flags | libc::O_NOCTTY, mode) } {
+            -1 => self.fail(&file.failure, errno(), CANNOT_RUN),
+            descriptor => descriptor,
+        }
+    }
+
+    fn fail(&self, what: &str, errno: i32, exit_code: i32) -> ! {
+        let reason = usize::try_from(errno).ok().and_then(|errno| self.reasons.get(errno));
+        write_all(2, what.as_bytes());
+        write_all(2, reason.map_or("\n", String::as_str).as_bytes());
+        // SAFETY: nothing of the keeper may run on in this copy.
+        unsafe { libc::_exit(exit_code) }
+    }
+}
+
+fn errno() -> i32 {
+    io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)
+}
+
+fn is_folder(path: &CStr) -> bool {
+    use rustix::fs::{FileType, stat};
+    stat(path).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Directory)
+}
+
+fn write_all(descriptor: i32, mut bytes: &[u8]) -> bool {
+    while !bytes.is_empty() {
+        // SAFETY: the buffer has that length.
+        let written = unsafe { libc::write(descriptor, bytes.as_ptr().cast(), bytes.len()) };
+        let Some(rest) = usize::try_from(written).ok().and_then(|count| bytes.get(count..)) else {
+            return false;
+        };
+        bytes = rest;
+    }
+    true
+}
+
+/// Puts an open file in the place of standard streams.
+fn replace(descriptor: i32, streams: &[i32]) {
+    // SAFETY: plain system calls on descriptors of this process, which has one thread.
+    unsafe {
+        streams.iter().for_each(|stream| _ = libc::dup2(descriptor, *stream));
+        libc::close(descriptor);
+    }
+}

@@ -1,0 +1,105 @@
+//! The one spawn request that can grow: [`Request::Start`](super::wire::Request::Start) with its [`Options`] as JSON text.
+//!
+//! To add an option, add a field with a default and raise [`LEVEL`]. A worker sends the field only to a keeper of that level. A keeper
+//! refuses a field that it does not know, so it never starts a process in another way than asked.
+
+use super::spawn::{Conditions, Failure};
+use super::terminals::Ends;
+use super::wire::{More, Request, Spawn, SpawnError, Terminal, Terms};
+use lote_shared::model::{OutputTo, TerminalSize};
+use lote_shared::spec::process::Limit;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Says which options this keeper knows.
+pub const LEVEL: u32 = 1;
+
+/// Everything about a new process that [`Spawn`] has no field for.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Options {
+    pub more: More,
+    pub terms: Terms,
+    /// No program gives the attempt's processes more rights than they have.
+    pub is_bound: bool,
+    /// The process reads from a terminal of this size and writes to it.
+    pub terminal: Option<TerminalSize>,
+    pub setup: Option<Box<Setup>>,
+}
+
+/// What the new process does itself, as its user, before it becomes the program. The steps run in the order of the fields. If a step
+/// fails, the process writes the reason to its standard error and exits with 126, or with 127 if the program does not exist.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Setup {
+    /// Names the user and the machine in messages, e.g. `ann on node7`.
+    pub who: String,
+    /// The path and the content of an executable file to write.
+    pub file: Option<(String, String)>,
+    pub umask: Option<u32>,
+    /// The folder to enter. The program is looked up from there.
+    pub folder: Option<String>,
+    /// The path of the standard input.
+    pub input: Option<String>,
+    /// The output files; missing folders are created.
+    pub output: Option<OutputTo>,
+    /// Unsets `TMPDIR` unless it names a folder.
+    pub checks_tmpdir: bool,
+    /// Soft limits; the hard limits cap them.
+    pub limits: BTreeMap<Limit, Option<u64>>,
+    /// Runs `/bin/sh` in place of a program that does not exist.
+    pub or_sh: bool,
+}
+
+/// A request for a new process, in any of its forms.
+pub(super) struct Asked {
+    pub spawn: Spawn,
+    options: Result<Options, serde_json::Error>,
+}
+
+impl Asked {
+    /// Returns `None` for other requests. The older forms come from workers of a release.
+    pub fn of(request: Request) -> Option<Asked> {
+        let with = |more, terms: Box<Terms>| Options { more, terms: *terms, ..Options::default() };
+        let (spawn, options) = match request {
+            Request::Start(spawn, text) => (spawn, serde_json::from_str(&text)),
+            Request::Spawn(spawn) => (spawn, Ok(Options::default())),
+            Request::SpawnWith(spawn, more) => (spawn, Ok(with(more, Box::default()))),
+            Request::SpawnOn(spawn, more, terms) => (spawn, Ok(with(more, terms))),
+            Request::SpawnBound(spawn, more, terms) => {
+                (spawn, Ok(Options { is_bound: true, ..with(more, terms) }))
+            }
+            Request::SpawnInTerminal(spawn, more, terms, Terminal { rows, columns, is_bound }) => {
+                let terminal = Some(TerminalSize { rows, columns });
+                (spawn, Ok(Options { is_bound, terminal, ..with(more, terms) }))
+            }
+            _ => return None,
+        };
+        Some(Asked { spawn: *spawn, options })
+    }
+
+    /// Opens the terminal, if the request asks for one.
+    pub fn open(self) -> (Spawn, Result<(More, Conditions), Failure>) {
+        let failed = |why: String| (SpawnError::Launch, why);
+        let options =
+            self.options.map_err(|error| failed(format!("the keeper cannot read the request: {error}")));
+        let opened = options.and_then(|Options { more, terms, is_bound, terminal, setup }| {
+            let terminal = terminal.map(|size| Ends::open(size.rows, size.columns)).transpose();
+            let terminal = terminal.map_err(|error| failed(format!("no terminal can be made: {error}")))?;
+            Ok((more, Conditions { credentials: None, terms, is_bound, terminal, setup }))
+        });
+        (self.spawn, opened)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_option_of_a_later_build_is_refused_by_its_name() {
+        let open = |text: &str| Asked::of(Request::Start(Box::default(), text.to_owned())).unwrap().open().1;
+        assert!(open("{}").is_ok());
+        assert!(open(r#"{"setup": {"later": 1}}"#).unwrap_err().1.contains("`later`"));
+    }
+}
