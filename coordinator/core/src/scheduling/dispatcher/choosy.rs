@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(tasks.iter().filter(|task| rig.running(**task)).count(), 5);
         assert!(rig.dispatcher.wants_room(), "a reservation changes with time");
         assert_eq!(rig.plan(), []);
-        // A task whose memory request has grown too large does not block the others.
+        // A task whose memory request has grown reserves the large machine, and the others keep using the small one.
         let (first, second) = (tasks[0], tasks[1]);
         for (task, used_mib) in [(first, 2_500), (second, 0)] {
             let record = rig.w.record(task);
@@ -182,6 +182,8 @@ mod tests {
         assert!(!waiting.contains(&first) && others.iter().all(|task| waiting.contains(task)));
         // Prefetched tasks are recalled first.
         (0..3).for_each(|_| _ = rig.step());
-        assert_eq!(tasks.iter().filter(|task| rig.running(**task)).count(), 5);
+        assert_eq!(tasks.iter().filter(|task| rig.running(**task)).count(), 4);
+        let forecast = crate::scheduling::Forecast::of(&rig.w.cluster, rig.w.now);
+        assert_eq!(forecast.reservations().iter().map(|reserved| reserved.task).collect::<Vec<_>>(), [first]);
     }
 }

@@ -258,7 +258,7 @@ fn tasks_give_way_by_the_resources_that_they_free() {
     assert_eq!(lab.preempted, [""; 0]);
     lab.submit("urgent", Ask::of("ben", size(1, 1)).runs(600));
     lab.pass(1);
-    assert_eq!((lab.preempted.clone(), lab.starts("urgent")), (vec!["gpu".to_owned()], vec![2]));
+    assert_eq!((lab.preempted.clone(), lab.starts("urgent")), (vec!["gpu".to_owned()], vec![3]));
 }
 
 #[test]

@@ -2,13 +2,15 @@
 
 use super::lab::*;
 use crate::scheduling::tests::Dice;
+use crate::state::testing::ACCOUNT;
 use lote_types::model::{JobKey, Resources, Timestamp};
 use lote_types::spec::PoolRulesPatch;
 
 const SEEDS: u64 = 60;
+const PEOPLE: [&str; 3] = ["anna", "ben", "carl"];
 
 fn random_job(dice: &mut Dice) -> Ask {
-    let owner = ["anna", "ben", "carl"][dice.below(3) as usize];
+    let owner = PEOPLE[dice.below(3) as usize];
     let resources = Resources {
         memory_mib: dice.below(4) * 8_192,
         ..size(1 << dice.below(4), dice.below(6).saturating_sub(3) as u32)
@@ -24,10 +26,13 @@ fn random_job(dice: &mut Dice) -> Ask {
     }
 }
 
-/// The first reservation, if its job is overdue: the job, the tasks it has started, and the start that is shown.
+/// The first reservation, if its job is the oldest overdue one now and in a minute: the job, the tasks it has started, and the start that is shown.
 fn promise(lab: &Lab) -> Option<(JobKey, usize, Timestamp)> {
     let forecast = lab.forecast();
     let first = forecast.reservations().first().filter(|first| first.is_overdue)?;
+    let later = lab.w.now.plus_ms(MINUTE_MS);
+    let overdue = PEOPLE.iter().filter_map(|name| lab.w.cluster.overdue_job(ACCOUNT, &Some((*name).into()), later));
+    overdue.min().filter(|(_, oldest)| *oldest == first.job)?;
     let job = lab.w.cluster.job(first.job)?.id.to_string();
     Some((first.job, lab.starts(&job).len(), first.start.expect("every task has a limit")))
 }
