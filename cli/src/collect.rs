@@ -1,6 +1,7 @@
 //! Downloads files of a job's tasks. Local files that changed after the job was submitted are kept.
 
 use crate::client::{Client, Listed, part, path};
+use crate::job_runs::Latest;
 use crate::replacing;
 use crate::submit::files;
 use anyhow::{Context, ensure};
@@ -56,19 +57,30 @@ pub async fn all(
         return Ok(());
     }
     let found = client.get(&format!("/jobs/{}", part(job))).await?;
-    let sent = match files::of_job(&found) {
-        Some(container) => client.list_blobs(container).await.unwrap_or_default(),
-        None => BTreeMap::new(),
-    };
+    let latest = Latest::of(client, job).await?;
+    let mut sent = BTreeMap::new();
+    for run in latest.runs() {
+        let found =
+            if run == job { found.clone() } else { client.get(&format!("/jobs/{}", part(run))).await? };
+        let files = match files::of_job(&found) {
+            Some(container) => client.list_blobs(container).await.unwrap_or_default(),
+            None => BTreeMap::new(),
+        };
+        sent.insert(run.as_str(), files);
+    }
     let made = || found["creationTime"].as_str().and_then(Timestamp::parse);
     let since = since.or_else(made).context("the answer does not say when the job was made")?;
-    let collect = &Collect { client, job, patterns, sent, since };
-    let tasks = client.list(&format!("/jobs/{}/tasks?$select=id", part(job)), usize::MAX).await?;
+    let of_run = |(job, sent)| (job, Collect { client, job, patterns, sent, since });
+    let (runs, latest): (&BTreeMap<&str, Collect>, _) = (&sent.into_iter().map(of_run).collect(), &latest);
+    let tasks = latest.tasks(client, "?$select=id", usize::MAX).await?;
     let tasks: Vec<&str> = tasks.iter().filter_map(|task| task["id"].as_str()).collect();
     let is_one = tasks.len() == 1;
     let brought = stream::iter(&tasks).map(|task| async move {
         let into = if is_one { into.to_owned() } else { into.join(task) };
-        collect.of_task(task, &into).await.with_context(|| format!("bringing files of task {task}"))
+        runs[latest.run(task)]
+            .of_task(task, &into)
+            .await
+            .with_context(|| format!("bringing files of task {task}"))
     });
     let brought: Vec<Brought> = brought.buffer_unordered(AT_ONCE).try_collect().await?;
     let count: usize = brought.iter().map(|brought| brought.files).sum();

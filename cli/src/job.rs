@@ -1,16 +1,17 @@
 //! `lote job`: a command, once or for every number of a range, as the tasks of a job; and how far a job is.
 
-use crate::client::{Client, part, refused};
+use crate::client::{Client, code_of, part, refused};
 use crate::duration::Seconds;
 use crate::job_several::JobAction;
 use crate::members::{Common, client, show};
 use crate::output::{self, Column, Output, cell};
 use crate::submit::{self, Submit, notify};
 use crate::{
-    collect, job_cat, job_list, job_retry, job_several, job_tasks, retention, temporary, times, why,
+    collect, job_cat, job_list, job_retry, job_runs, job_several, job_tasks, retention, temporary, times, why,
 };
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_api::retry::Runs;
 use lote_shared::spec::StartConditions;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -53,7 +54,7 @@ pub enum Job {
     },
     /// Print the output of a task.
     Cat(job_cat::Cat),
-    /// Run failed tasks again, in the same job or, if that is completed, in a new one.
+    /// Run failed tasks again; jobs that were skipped because of them wait again.
     Retry(job_retry::Retry),
     /// End jobs, or some tasks of one; records and files are kept.
     Cancel(job_several::Cancel),
@@ -254,17 +255,42 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
     Ok(if failed > 0 { Followed::Failed } else { Followed::Succeeded })
 }
 
+/// How far a job is, with its retries.
+struct Progress {
+    /// The job, or its retry that stands for it.
+    run: String,
+    state: String,
+    terminate_reason: Option<String>,
+    counts: Value,
+}
+
+async fn progress(client: &Client, job: &str) -> anyhow::Result<Progress> {
+    match client.get_patiently(&format!("/lote/jobs/{}/runs", part(job))).await {
+        // A coordinator of a release.
+        Err(error) if code_of(&error) == "InvalidUri" => {}
+        answer => {
+            let Runs { current, state, terminate_reason, active, running, succeeded, failed, .. } =
+                serde_json::from_value(answer?)?;
+            let completed = succeeded + failed;
+            let counts = json!({ "active": active, "running": running, "completed": completed, "succeeded": succeeded, "failed": failed });
+            return Ok(Progress { run: current, state, terminate_reason, counts });
+        }
+    }
+    // Looked at before its tasks are: a job may end with the last of them at any moment.
+    let found = client.get_patiently(&format!("/jobs/{}", part(job))).await?;
+    let counts = client.get_patiently(&format!("/jobs/{}/taskcounts", part(job))).await?["taskCounts"].take();
+    let terminate_reason = found["executionInfo"]["terminateReason"].as_str().map(str::to_owned);
+    Ok(Progress { run: job.to_owned(), state: cell(&found["state"]), terminate_reason, counts })
+}
+
 /// Shows how far a job is until all of its tasks are completed; then their counts.
 async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result<Value> {
     let mut still = 0;
     let mut pause = LOOK_FIRST / 2;
     let mut said = String::new();
     loop {
-        // Looked at before its tasks are: a job may end with the last of them at any moment.
-        let found = client.get_patiently(&format!("/jobs/{job}")).await.context("looking how far it is")?;
-        let state = &found["state"];
-        let counts = client.get_patiently(&format!("/jobs/{job}/taskcounts")).await;
-        let counts = counts.context("looking how far it is")?["taskCounts"].take();
+        let Progress { run, state, terminate_reason, counts } =
+            progress(client, job).await.context("looking how far it is")?;
         let count = |name: &str| counts[name].as_u64().unwrap_or(0);
         let (completed, all) = (count("completed"), count("active") + count("running") + count("completed"));
         ensure!(all > 0, "the job `{job}` has no tasks");
@@ -280,25 +306,25 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             ensure!(!now.is_ok_and(|now| now["state"] == "deleting"), "the job `{job}` is being deleted");
             return Ok(counts);
         }
-        if *state == "disabled" && !awaits(client, job).await {
+        if state == "disabled" && !awaits(client, &run).await {
             // What it waited for may have ended a moment ago: then it says next what follows from that.
-            let now = client.get(&format!("/jobs/{job}")).await.unwrap_or_default();
+            let now = client.get(&format!("/jobs/{run}")).await.unwrap_or_default();
             if now["state"] != "disabled" {
                 continue;
             }
             bar.finish_and_clear();
             bail!("the job `{job}` is disabled, {completed} of its {all} tasks are completed");
         }
-        if ["completed", "terminating", "deleting"].iter().any(|over| *state == *over) {
+        if ["completed", "terminating", "deleting"].contains(&state.as_str()) {
             bar.finish_and_clear();
-            let how = match found["executionInfo"]["terminateReason"].as_str() {
+            let how = match terminate_reason.as_deref() {
                 Some("JobDependencyFailed") => {
                     "did not begin, as a job that it waited for did not end as --after has it".to_owned()
                 }
                 Some("UserTerminate") => "was cancelled".to_owned(),
                 Some("MaxWallClockTimeExpiry") => "has reached its time limit".to_owned(),
-                Some(reason) => format!("is {} ({reason})", cell(state)),
-                None => format!("is {}", cell(state)),
+                Some(reason) => format!("is {state} ({reason})"),
+                None => format!("is {state}"),
             };
             bail!("the job `{job}` {how}, {completed} of its {all} tasks are completed");
         }
@@ -308,7 +334,7 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
         bar.set_position(completed);
         if still > 0
             && still % SAY_WHY_AFTER == 0
-            && let Some(why) = why_it_waits(client, job).await.filter(|why| *why != said)
+            && let Some(why) = why_it_waits(client, &run).await.filter(|why| *why != said)
         {
             bar.suspend(|| eprintln!("lote: nothing runs: {why}"));
             said = why;
@@ -339,8 +365,10 @@ pub async fn why_it_waits(client: &Client, job: &str) -> Option<String> {
 }
 
 async fn files_of(common: &Common, job: &str, task: &str) -> anyhow::Result<()> {
-    let path = format!("/jobs/{}/tasks/{}/files?recursive=true", part(job), part(task));
-    let found = client(common)?.list(&path, usize::MAX).await?;
+    let client = client(common)?;
+    let job = job_runs::of_task(&client, job, task).await?;
+    let path = format!("/jobs/{}/tasks/{}/files?recursive=true", part(&job), part(task));
+    let found = client.list(&path, usize::MAX).await?;
     let files: Vec<Value> = found.into_iter().filter(|file| file["isDirectory"] != true).collect();
     let row = |file: &Value| {
         let properties = &file["properties"];

@@ -21,7 +21,7 @@ const LAST_WORDS: Duration = Duration::from_secs(10);
 /// How often the last read of a completed task's output is tried. The task's worker may be looking for a new leader.
 const LAST_READS_MAX: u32 = 100;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub struct Cat {
     /// Id of the job
     job: String,
@@ -44,6 +44,7 @@ pub struct Cat {
 
 pub async fn main(cat: &Cat) -> anyhow::Result<()> {
     let client = Client::of(&cat.data_dir)?;
+    let cat = &Cat { job: crate::job_runs::of_task(&client, &cat.job, &cat.task).await?, ..cat.clone() };
     if cat.follow {
         let mut stdout = std::io::stdout();
         let (ended, failed) =

@@ -3,7 +3,6 @@
 use crate::client::{Client, code_of, part};
 use crate::members::{Common, client};
 use crate::output::{self, Column, Output, cell};
-use crate::submit::tasks::CALLS_AT_ONCE;
 use crate::times::{self, Since};
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, stream};
@@ -15,6 +14,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+/// Requests that a command has under way at the same time.
+pub const CALLS_AT_ONCE: usize = 4;
 const COLUMNS: [Column<'_>; 9] = [
     Column::Name("JOB"),
     Column::Words("STATE"),
@@ -104,7 +105,7 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
     let in_sight = output::rows_in_sight().filter(|_| list.common.output == Output::Text);
     let most = list.limit.or(in_sight).unwrap_or(SHOWN_MAX);
     let filter = Filter { standing: list.state.clone(), ..list.filter.clone() };
-    let (jobs, more) = newest(&client, &filter, most).await?;
+    let (mut jobs, more) = newest(&client, &filter, most).await?;
     if list.common.output == Output::Json {
         let is_part = filter.is_something() || list.limit.is_some();
         if more > 0 && list.limit.is_none_or(|limit| limit > SHOWN_MAX) {
@@ -114,9 +115,12 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
         let jobs = whole(&client, &jobs, is_part).await?;
         return output::say(Output::Json, &json!({ "jobs": jobs }), "");
     }
+    let listed = jobs.len() as u64;
+    // The row of a job counts its retries.
+    jobs.retain(|job| job["isRetry"] != true);
     println!("{}", if jobs.is_empty() { "no jobs".to_owned() } else { table(&jobs) });
     if more > 0 {
-        let all = jobs.len() as u64 + more;
+        let all = listed + more;
         let next = match all <= SHOWN_MAX as u64 {
             true => format!("`--limit {all}` shows all"),
             false => "`--state` shows those in one state".to_owned(),

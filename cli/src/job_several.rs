@@ -1,12 +1,12 @@
 //! `lote job cancel`, `delete`, `hold` and `release`: one job or several, each with an answer of its own.
 
 use crate::client::{Client, code_of, part, refused};
-use crate::job_list::{Filter, newest};
+use crate::job_list::{CALLS_AT_ONCE, Filter, newest};
+use crate::job_runs::{self, Latest};
 use crate::job_start;
 use crate::members::{Common, client};
 use crate::output::{self, Output};
 use crate::submit::files;
-use crate::submit::tasks::CALLS_AT_ONCE;
 use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
 use lote_coordinator::api::ops::jobs::{JobStatus, SHOWN_MAX};
@@ -56,12 +56,16 @@ impl JobAction {
     async fn apply(self, client: &Client, job: &str) -> anyhow::Result<String> {
         let path = format!("/jobs/{}", part(job));
         match self {
-            JobAction::Cancel => match client.post(&format!("{path}/terminate"), &json!({})).await {
-                Err(error) if ["JobCompleted", "JobTerminating"].contains(&code_of(&error)) => {
-                    Ok("had ended already".to_owned())
+            JobAction::Cancel => {
+                let mut outcome = "had ended already";
+                for run in [job.to_owned()].into_iter().chain(job_runs::of(client, job).await?.retries) {
+                    match client.post(&format!("/jobs/{}/terminate", part(&run)), &json!({})).await {
+                        Err(error) if ["JobCompleted", "JobBeingTerminated"].contains(&code_of(&error)) => {}
+                        ends => outcome = ends.map(|_| "ends")?,
+                    }
                 }
-                ends => ends.map(|_| "ends".to_owned()),
-            },
+                Ok(outcome.to_owned())
+            }
             JobAction::Delete => {
                 let found = client.get(&path).await.unwrap_or_default();
                 client.delete(&path).await?;
@@ -177,8 +181,9 @@ async fn is_task(client: &Client, job: &str, word: &str) -> anyhow::Result<bool>
 }
 
 async fn tasks(client: &Client, output: Output, job: &str, tasks: &[String]) -> anyhow::Result<ExitCode> {
+    let latest = &Latest::of(client, job).await?;
     let calls = stream::iter(tasks).map(|task| async move {
-        let path = format!("/jobs/{}/tasks/{}/terminate", part(job), part(task));
+        let path = format!("/jobs/{}/tasks/{}/terminate", part(latest.run(task)), part(task));
         (task, client.post(&path, &json!({})).await)
     });
     let mut answers = calls.buffered(CALLS_AT_ONCE);

@@ -1,6 +1,7 @@
 //! `lote job tasks`: the tasks of a job, where they ran and how they ended.
 
-use crate::client::{Client, part};
+use crate::client::Client;
+use crate::job_runs::Latest;
 use crate::members::{Common, client};
 use crate::output::{self, Column, Output, cell};
 use crate::{node, times};
@@ -42,9 +43,8 @@ pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
         Some(Which::Succeeded) => "?$filter=executionInfo/result eq 'success'",
         Some(Which::Failed) => "?$filter=executionInfo/result eq 'failure'",
     };
-    let path = format!("/jobs/{}/tasks{filter}", part(&tasks.job));
     let client = client(&tasks.common)?;
-    let mut found = client.list(&path, SHOWN_MAX).await?;
+    let mut found = Latest::of(&client, &tasks.job).await?.tasks(&client, filter, SHOWN_MAX).await?;
     if tasks.common.output == Output::Json {
         output::say(Output::Json, &json!({ "tasks": found }), "")?;
     } else {

@@ -26,7 +26,8 @@ mod inspect;
 mod job;
 mod job_cat;
 mod job_list;
-mod job_retry;
+pub mod job_retry;
+pub mod job_runs;
 mod job_several;
 pub mod job_start;
 mod job_tasks;
@@ -40,6 +41,7 @@ mod names;
 mod node;
 mod pass;
 mod pool;
+mod pool_rules;
 mod recover;
 #[cfg(test)]
 mod released;

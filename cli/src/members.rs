@@ -89,6 +89,12 @@ pub enum Host {
     Drain {
         /// Name or peer id of the host.
         host: String,
+        /// Begin at this time, e.g. 2026-12-24T08:00Z or 8h from now. Until then only tasks start there whose time limit ends before it
+        #[arg(long, value_name = "TIME")]
+        at: Option<crate::times::Coming>,
+        /// Why, for `lote host list`
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
         /// Wait until no task runs there.
         #[arg(long)]
         wait: bool,
@@ -175,18 +181,34 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
     crate::block_on(async move {
         match command {
             Host::List { common } => {
-                let found = client(&common)?.get("/lote/members").await?;
+                let client = client(&common)?;
+                // Only operators see addresses and ids.
+                let found = match client.get("/lote/members").await {
+                    Ok(found) => found,
+                    Err(error) if crate::client::is_passing(&error) => return Err(error),
+                    Err(error) => client.get("/lote/machines").await.map_err(|_| error)?,
+                };
                 let members = found["members"].as_array().cloned().unwrap_or_default();
                 let (columns, row) = table(&members);
                 output::list(common.output, "members", &members, &columns, row)?;
             }
-            Host::Drain { host, wait, common } => {
-                let (client, peer, answer) = maintain(&common, &host, true).await?;
+            Host::Drain { host, at, reason, wait, common } => {
+                let mut body = json!({ "begins": true, "at": at.map(|at| at.0.0), "reason": reason });
+                // Coordinators of the releases refuse properties that they do not know.
+                body.as_object_mut().into_iter().for_each(|body| body.retain(|_, value| !value.is_null()));
+                let (client, peer, answer) = maintain(&common, &host, &body).await?;
                 if wait {
                     let is_drained = |member: &Value| member["state"] == "drained";
                     wait_until(&client, &peer, &host, |member| member.is_none_or(is_drained)).await?;
                 }
                 let text = match answer["busyNodes"].as_u64() {
+                    _ if let Some(at) = at.filter(|_| answer["inMaintenance"] == false && !wait) => {
+                        format!(
+                            "{host} is drained at {}; `{}` takes that back",
+                            at.0,
+                            common.command("resume", &host)
+                        )
+                    }
                     Some(busy) if busy > 0 && !wait => format!(
                         "{host} gets no more tasks; {busy} of its nodes still run some, and `lote host list` shows when it is drained"
                     ),
@@ -198,7 +220,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                 output::say(common.output, &answer, &text)?;
             }
             Host::Resume { host, common } => {
-                let (.., answer) = maintain(&common, &host, false).await?;
+                let (.., answer) = maintain(&common, &host, &json!({ "begins": false })).await?;
                 output::say(common.output, &answer, &format!("{host} gets tasks again"))?;
             }
             Host::Trust { host, common } => trust(&common, &host, true).await?,
@@ -282,13 +304,13 @@ async fn trust(common: &Common, host: &str, is_trusted: bool) -> anyhow::Result<
     Ok(())
 }
 
-async fn maintain(common: &Common, host: &str, begins: bool) -> anyhow::Result<(Client, String, Value)> {
+async fn maintain(common: &Common, host: &str, body: &Value) -> anyhow::Result<(Client, String, Value)> {
     let client = client(common)?;
     let mut found = client.get("/lote/members").await?;
     if let Some(members) = found["members"].as_array_mut() {
         keep_workers(members, host);
     }
-    let verb = if begins { "drain" } else { "resume" };
+    let verb = if body["begins"] == true { "drain" } else { "resume" };
     let peer = find(&found, host, |peer| common.command(verb, peer))?;
     for _ in 0..JOIN_LOOKS {
         let members = found["members"].as_array().into_iter().flatten();
@@ -299,8 +321,7 @@ async fn maintain(common: &Common, host: &str, begins: bool) -> anyhow::Result<(
         tokio::time::sleep(DRAIN_LOOK).await;
         found = client.get("/lote/members").await?;
     }
-    let answer =
-        client.post(&format!("/lote/members/{peer}/maintenance"), &json!({ "begins": begins })).await?;
+    let answer = client.post(&format!("/lote/members/{peer}/maintenance"), body).await?;
     Ok((client, peer, serde_json::from_slice(&answer)?))
 }
 
@@ -417,6 +438,25 @@ fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<Str
     if have_loads {
         columns.extend(["CPU", "MEMORY", "DISK"].map(Column::Number));
     }
+    let notes = |member: &Value| {
+        let gpu_type = member["gpuType"].as_str().map(|name| format!("gpu={name}"));
+        let labels = member["labels"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(cell)
+            .filter(|label| Some(label) != gpu_type.as_ref());
+        let drain = member["drain"].is_object().then(|| {
+            format!("drain at {} {}", cell(&member["drain"]["at"]), cell(&member["drain"]["reason"]))
+        });
+        gpu_type.clone().into_iter().chain(labels).chain(drain).collect::<Vec<_>>().join(", ")
+    };
+    // An idle machine has all of it free, and a terminal has little room.
+    let have_sizes =
+        members.iter().any(|member| member["machine"].is_string() && member["machine"] != member["free"]);
+    let have_notes = members.iter().any(|member| !notes(member).is_empty());
+    columns.extend(have_sizes.then_some(Column::Words("MACHINE")));
+    columns.extend(have_notes.then_some(Column::Words("LABELS")));
     columns.extend(have_namesakes.then_some(Column::Whole("PEER")));
     let row = move |member: &Value| {
         let state = match member["state"].as_str() {
@@ -430,6 +470,8 @@ fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<Str
         if have_loads {
             row.extend(in_use(&member["load"]));
         }
+        row.extend(have_sizes.then(|| short("machine")));
+        row.extend(have_notes.then(|| output::plain(notes(member).trim_end())));
         row.extend(have_namesakes.then(|| cell(&member["peer"])));
         row
     };

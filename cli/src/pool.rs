@@ -36,6 +36,8 @@ pub enum Pool {
         #[command(flatten)]
         common: Common,
     },
+    /// Change a pool's rules: whether it is the default, time limits, default memory. Without options it shows them.
+    Set(crate::pool_rules::Set),
     /// Change the number of nodes of a pool; replaces a resize that is under way.
     Resize {
         /// Id of the pool
@@ -108,8 +110,8 @@ pub struct Create {
     /// each core of the machine]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     slots: Option<u16>,
-    /// For jobs that take several nodes at a time, as `sbatch --nodes` has them. Nodes have one slot, and share machines where they fit;
-    /// with --cores as large as a machine, each has its own
+    /// For jobs that take several nodes of one size at a time; a pool of --machines takes such jobs too. Nodes have one slot, and share
+    /// machines where they fit
     #[arg(long, conflicts_with_all = ["machines", "slots"])]
     wide: bool,
     /// Start task: a line of shell that each node runs before it accepts tasks
@@ -132,6 +134,7 @@ pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
     crate::block_on(async move {
         match command {
             Pool::Create(create) => self::create(&create).await?,
+            Pool::Set(set) => crate::pool_rules::main(set).await?,
             Pool::List { common } => list(&common).await?,
             Pool::Resize { pool, nodes, tasks, wait, common } => {
                 ensure!(!nodes.is_nothing(), "to how many? --nodes or --low-priority says it");

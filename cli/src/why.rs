@@ -1,6 +1,7 @@
 //! Why tasks failed, as they have said it themselves: equal ones together, as the cluster keeps them.
 
 use crate::client::{Client, code_of, part};
+use crate::job_runs::Latest;
 use crate::members::{Common, client};
 use crate::output::{self, cell, table};
 use serde_json::{Map, Value, json};
@@ -116,8 +117,8 @@ pub async fn json(client: &Client, job: &str, groups: &[Value]) -> anyhow::Resul
         let number = group["group"].as_u64().and_then(|number| u32::try_from(number).ok()).unwrap_or(0);
         said.extend(tasks(client, job, number).await?.into_iter().map(|task| (task, &group["said"])));
     }
-    let path = format!("/jobs/{}/tasks?$filter=executionInfo/result eq 'failure'", part(job));
-    let failed = client.list(&path, LISTED_MAX).await?;
+    let latest = Latest::of(client, job).await?;
+    let failed = latest.tasks(client, "?$filter=executionInfo/result eq 'failure'", LISTED_MAX).await?;
     let shown = failed.iter().map(|task| {
         let info = &task["executionInfo"];
         let said = said.get(&cell(&task["id"])).copied();

@@ -191,18 +191,47 @@ class ByRest:
 
 
 class ByCommand:
-    def __init__(self, lote, name):
-        self.lote, self.group, self.name = lote, lote.group, name
+    def __init__(self, lote, name, pool="bench"):
+        self.lote, self.group, self.name, self.pool = lote, lote.group, name, pool
         self.run(200, "warm-up")
 
+    def words(self, count, turn):
+        pool = ["--pool", self.pool] if self.pool else []
+        return ["job", "submit", *pool, "--id", f"{self.pool}-{turn}", "--wait", "--array", f"1-{count}", "--", "true"]
+
     def run(self, count, turn):
-        submit = [str(self.lote.program), "job", "submit", "--pool", "bench", "--id", f"array-{turn}", "--wait"]
-        command = self.group.with_command(*submit, "--array", f"1-{count}", "--", "true")
+        command = self.group.with_command(str(self.lote.program), *self.words(count, turn))
         environment = {**os.environ, "LOTE_DATA_DIR": str(self.lote.data_dir)}
-        subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment)
+        subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment, cwd=self.lote.data_dir.parent)
 
     def close(self):
         pass
+
+
+class BySbatch(ByCommand):
+    def words(self, count, _turn):
+        return ["slurm", "sbatch", "-p", self.pool, "--wait", f"--array=1-{count}", "-o", "/dev/null", "--wrap", "true"]
+
+
+class Fresh(Embedded):
+    """`lote up` as the README starts it: the first command makes the pool."""
+
+    def __init__(self, name, program=None):
+        self.program, self.group = program or binary(), ControlGroup(name)
+        self.group.enter()
+        self.start()
+
+
+def everyday(lote, fresh, suffix=""):
+    """The ways in which people submit, other than to a pool of slots."""
+    environment = {**os.environ, "LOTE_DATA_DIR": str(lote.data_dir)}
+    create = [lote.program, "pool", "create", "main", "--machines", "--wait"]
+    subprocess.run(create, check=True, stdout=subprocess.DEVNULL, env=environment)
+    return [
+        ByCommand(fresh, f"on a fresh lote up{suffix}", None),
+        ByCommand(lote, f"in a pool of machines{suffix}", "main"),
+        BySbatch(lote, f"sbatch --array there{suffix}", "main"),
+    ]
 
 
 def measure(folder, arguments):
@@ -211,13 +240,14 @@ def measure(folder, arguments):
     sides = [Xargs()]
     if arguments.hyperqueue:
         sides.append(HyperQueue(arguments.hyperqueue))
-    clusters = embedded, three = [Embedded("lote"), Three("three")]
+    clusters = embedded, three, fresh = [Embedded("lote"), Three("three"), Fresh("fresh")]
     sides += [ByRest(embedded), ByCommand(embedded, "lote job submit --array --wait")]
     sides.append(ByCommand(three, "the same, three coordinators"))
+    sides += everyday(embedded, fresh)
     if arguments.before:
-        earlier = Embedded("before", arguments.before)
-        clusters.append(earlier)
-        sides.append(ByCommand(earlier, "the same, one coordinator, before"))
+        earlier, fresh = Embedded("before", arguments.before), Fresh("fresh-before", arguments.before)
+        clusters += [earlier, fresh]
+        sides += [ByCommand(earlier, "in a pool of slots, before"), *everyday(earlier, fresh, ", before")]
     rates, costs = defaultdict(list), defaultdict(list)
     try:
         for turn in range(arguments.repeat):

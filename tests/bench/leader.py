@@ -3,7 +3,7 @@
 Real coordinators with their logs on the disk, and hosts that speak the real protocol but start no process (`hosts/`). For each
 number of coordinators and hosts it runs tasks that take no time, added one by one (a hundred in a call) and as an array. Then it
 runs tasks that take long enough for half of the higher rate, and prints how long a slot waits from the end of a task to the start
-of the next. `busiest thread` is the one of a coordinator that limits the rate on a machine with enough cores.
+of the next. Last it runs a long queue of jobs that ask for cores, in a pool of machines. `busiest thread` is the one of a coordinator that limits the rate on a machine with enough cores.
 
 Everything shares this machine's cores, the hosts and this client included. The baseline is from the same run: how often this
 disk syncs a small write.
@@ -26,6 +26,7 @@ from raw import RawBatch
 #: Slots of each node, by the number of hosts: enough of them for tasks of some length at half of the highest rate.
 SLOTS = {1: 64, 100: 8, 1000: 2}
 CORES = 16
+TASKS_OF_DEMAND = 2
 TICKS = os.sysconf("SC_CLK_TCK")
 
 
@@ -112,6 +113,32 @@ class Cluster:
         self.batch.send("POST", f"/lote/jobs/{job}/array", body=body).expect(200)
         self.wait(job, count)
 
+    def queue_demands(self, count: int):
+        """Queues jobs of three sizes in a pool of machines. A limit keeps them waiting until `run_demands`."""
+        pool = self.batch.send("GET", "/pools/bench").expect(200).json()
+        image = pool["virtualMachineConfiguration"]
+        body = {"id": "machines", "vmSize": "whole_machine", "virtualMachineConfiguration": image}
+        self.batch.send("POST", "/pools", body=body).expect(201)
+        self.batch.send("POST", "/lote/limits/cores", body={"each": 0}).expect(200)
+        task = {"commandLine": "true", "constraints": {"maxWallClockTime": "PT10M"}}
+        for first in range(0, count, 10):
+            jobs = [
+                {
+                    "job": {"id": f"d{n}", "poolInfo": {"poolId": "machines"}, "onAllTasksComplete": "terminatejob"},
+                    "resources": {"cores": 4 << n % 3},
+                    "tasks": [{"id": str(number), **task} for number in range(TASKS_OF_DEMAND)],
+                }
+                for n in range(first, first + 10)
+            ]
+            self.batch.send("POST", "/lote/jobs", body={"jobs": jobs}).expect(200)
+
+    def run_demands(self, _job: str, count: int):
+        self.batch.send("DELETE", "/lote/limits/cores").expect(200)
+        jobs = count // TASKS_OF_DEMAND
+        # Each size runs in the order of submission.
+        for number in range(jobs - 3, jobs):
+            self.wait(f"d{number}", TASKS_OF_DEMAND)
+
     def wait(self, job: str, count: int):
         def is_done():
             counts = self.batch.send("GET", f"/jobs/{job}/taskcounts").expect(200).json()["taskCounts"]
@@ -143,6 +170,7 @@ def main():
     parser.add_argument("--coordinators", type=int, nargs="+", default=[1, 3])
     parser.add_argument("--hosts", type=int, nargs="+", default=[1, 100, 1000], choices=SLOTS)
     parser.add_argument("--seconds", type=float, default=5, help="of each run at half of the highest rate")
+    parser.add_argument("--demands", type=int, default=19_990, help="waiting jobs that ask for cores; tens")
     arguments = parser.parse_args()
     program = os.environ.get("LOTE_BENCH_HOSTS") or sys.exit("run it by `cargo xtask bench leader`")
     print(
@@ -165,6 +193,9 @@ def main():
                     f"{seen['p99Us'] / 1e3:.1f} ms (p99)",
                     flush=True,
                 )
+                cluster.queue_demands(arguments.demands)
+                _, words = cluster.measure(cluster.run_demands, "", arguments.demands * TASKS_OF_DEMAND)
+                print(f"{f'  {arguments.demands} waiting jobs in a pool of machines':47}{words}", flush=True)
             finally:
                 cluster.members.end()
 

@@ -269,11 +269,10 @@ def test_what_failed_runs_again(own, gate):
     assert (code, "job odd-retry-1: 3 succeeded, 0 failed" in text) == (0, True), text
     assert [task["id"] for task in batch.send("GET", "/jobs/odd-retry-1/tasks").json()["value"]] == ["10", "6", "8"]
     assert said("retry", "odd-retry-1") == (0, "no task of odd-retry-1 failed\n")
-    code, text = said("retry", "odd")
-    assert code == 0 and "job odd-retry-2: 3 task(s) run again" in text, text
+    assert said("retry", "odd") == (0, "no task of odd failed\n")
     code, text = said("retry", "odd", "--tasks", "1,3-4", "--wait")
-    assert (code, "job odd-retry-3: 3 succeeded, 0 failed" in text) == (0, True), text
-    assert "job odd-retry-4: 1 succeeded, 0 failed" in said("retry", "odd", "--tasks", "3,3", "--wait")[1]
+    assert (code, "job odd-retry-2: 3 succeeded, 0 failed" in text) == (0, True), text
+    assert "job odd-retry-3: 1 succeeded, 0 failed" in said("retry", "odd", "--tasks", "3,3", "--wait")[1]
     code, text = said("retry", "odd", "--tasks", "2")
     assert code != 0 and "the job odd has no task `2`" in text, text
 

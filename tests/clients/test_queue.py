@@ -70,7 +70,7 @@ def test_the_tasks_of_a_job_continue_on_the_next_page(people):
     cleo = people[2]
     for name, step in (("dense", 1), ("sparse", 2)):
         add(cleo, name, "arrays")
-        array = {"first": 1, "step": step, "last": 10_500 * step, "task": {"id": "x", "commandLine": "true"}}
+        array = {"first": 1, "step": step, "last": 10_500 * step, "task": {"commandLine": "true"}}
         assert cleo.send("POST", f"/lote/jobs/{name}/array", array).status < 300
         wait_for("the tasks", lambda: not cleo.send("GET", f"/lote/jobs/{name}/array").json()["tasksToCome"])  # noqa: B023
     assert ask(cleo, {"filter": {"ids": ["sparse"]}}).json()["next"]["task"]

@@ -1,10 +1,12 @@
-"""A retry in a new job asks for all that the first job asked for."""
+"""A retry asks for all that the first job asked for, and belongs to that job."""
 
 from __future__ import annotations
 
 import json
 import re
 import shutil
+import tempfile
+from pathlib import Path
 
 import pytest
 from browsing import link, settled
@@ -77,6 +79,10 @@ def test_in_the_console(own, lote, visit):
     page.locator("#failures").get_by_role("button", name="Retry").click()
     page.wait_for_url(re.compile("/jobs/clicked-retry-1"))
     check_retry(own, lote, "clicked-retry-1")
+    page = settled(page, "/jobs/clicked")
+    assert page.locator("#head").get_by_role("link", name="clicked-retry-1").count() == 1
+    assert "Why 1 tasks failed" in page.inner_text("#failures")
+    assert "/jobs/clicked-retry-1/1" in page.locator("a.open").get_attribute("href")
 
 
 def test_a_job_of_sbatch_stays_on_its_hosts(own, lote, tmp_path):
@@ -101,3 +107,94 @@ def test_a_limit_that_is_gone_is_named_and_no_job_is_left(own, lote):
     code, _, complaint = lote("job", "retry", "late", "--id", "late-again")
     assert code != 0 and "lote limit set expired N" in complaint, complaint
     wait_for("its deletion", lambda: RawBatch(own.endpoints).send("GET", "/jobs/late-again").status == 404)
+
+
+@pytest.fixture
+def mended():
+    """A file that any user can look for. Tasks fail until it exists."""
+    with tempfile.TemporaryDirectory(prefix="lote-mended-") as folder:
+        Path(folder).chmod(0o755)
+        yield Path(folder) / "mended"
+
+
+def submit(lote, job: str, *words: str) -> None:
+    code, _, complaint = lote("job", "submit", "--pool", "all", "--id", job, *words)
+    assert code == 0, complaint
+
+
+def listed(lote) -> dict[str, str]:
+    rows = [line.split() for line in lote("job", "list")[1].splitlines()]
+    return {row[0]: row[rows[0].index("STATE")] for row in rows[1:]}
+
+
+@pytest.mark.parametrize("who", ["key", "person"])
+def test_a_repaired_job_is_done_and_its_dependents_run(own, lote, tmp_path, mended, who):
+    folder = tmp_path
+    if who == "person":
+        lote = Person(own, tmp_path, "bea", new_user_id())
+        folder = lote.folder
+    job, then, last, each = (f"{who}-{name}" for name in ("fit", "then", "last", "each"))
+    script = f"test {{}} != 2 || test -e {mended} || exit 1; echo result {{}} | tee out.txt"
+    submit(lote, job, "--hold", "--array", "1-3", "--", "sh", "-c", script)
+    submit(lote, then, "--after", job, "--", "sh", "-c", 'echo "$LOTE_AFTER"')
+    submit(lote, last, "--after", then, "--", "true")
+    submit(lote, each, "--after", f"{job}:each", "--array", "1-3", "--", "true")
+    lote("job", "release", job)
+    for name in (job, then, last, each):
+        assert lote("job", "wait", name)[0] != 0
+        wait_for("its end", lambda name=name: read(own, f"/jobs/{name}")["state"] == "completed")
+    assert [listed(lote)[name] for name in (job, then, last, each)] == ["failed", "skipped", "skipped", "failed"]
+
+    mended.touch()
+    code, said, complaint = lote("job", "retry", job, "--output", "json")
+    assert code == 0, complaint
+    assert json.loads(said) == {"job": f"{job}-retry-1", "tasks": 1, "waitingAgain": [then, each, last]}
+    for name in (job, then, last, each):
+        assert lote("job", "wait", name)[0] == 0, name
+    assert lote("job", "wait", job)[1] == f"job {job}: 3 succeeded, 0 failed\n"
+    assert lote("job", "cat", job, "2")[1] == "result 2\n"
+    assert lote("job", "cat", then)[1] == f"{job}: 3 succeeded, 0 failed\n"
+    assert lote("job", "tasks", job, "--state", "failed")[1] == "no tasks\n"
+    assert lote("job", "collect", job, "out.txt", "--to", "brought")[0] == 0
+    assert [(folder / f"brought/{task}/out.txt").read_text() for task in "123"] == [f"result {task}\n" for task in "123"]
+    wait_for("the list", lambda: {listed(lote)[name] for name in (job, then, last, each)} == {"done"})
+    assert f"{job}-retry-1" not in listed(lote)
+    assert lote("job", "retry", job)[1] == f"no task of {job} failed\n"
+    # In Azure's interface a completed job stays as it was.
+    assert read(own, f"/jobs/{job}/taskcounts")["taskCounts"]["failed"] == 1
+    assert read(own, f"/jobs/{job}-retry-1/tasks/2")["executionInfo"]["result"] == "success"
+
+
+def test_a_large_retry_is_held_and_cancelled_by_the_name_of_its_job(own, lote, gate):
+    submit(lote, "large", "--hold", "--array", "1-3000:2,7000", "--", *gate.words)
+    lote("job", "cancel", "large")
+    assert "job large-retry-1: 1501 task(s) run again" in lote("job", "retry", "large")[1]
+    wait_for("its tasks", lambda: read(own, "/lote/jobs/large/runs")["running"] > 0)
+    assert read(own, "/jobs/large-retry-1/tasks/2999")["commandLine"] == gate.wait
+    assert lote("job", "retry", "large")[1] == "no task of large failed\n"
+    assert lote("job", "hold", "large")[0] == 0
+    assert listed(lote)["large"] == "disabled"
+    assert lote("job", "cancel", "large")[1] == "job large ends\n"
+    wait_for("its end", lambda: listed(lote)["large"] == "cancelled")
+
+
+def test_scontrol_requeues_an_ended_job_under_its_number(own, tmp_path, gate):
+    slurm = Slurm(own, tmp_path, "all")
+    script = f"echo $SLURM_JOB_ID >>runs; test -e again && {gate.wait}"
+    job = slurm.submit("-o", "/dev/null", "--wrap", script)
+    assert slurm.ended(job) == {str(job): "FAILED"}
+    (tmp_path / "again").touch()
+    slurm.run("scontrol", "requeue", str(job))
+    wait_for("the second run", lambda: slurm.run("squeue", "-h", "-o", "%i %t") == f"{job} R\n")
+    gate.open()
+    assert slurm.ended(job) == {str(job): "COMPLETED"}
+    assert slurm.read("runs") == f"{job}\n{job}\n"
+
+
+def test_a_person_mends_a_file_that_the_task_checks(own, lote, tmp_path):
+    (tmp_path / "answer").write_text("1")
+    check = 'exit $(cat "$AZ_BATCH_TASK_WORKING_DIR/answer")'
+    assert lote("job", "submit", "--pool", "all", "--id", "checked", "--here", "--file", "answer", "--wait", "--", "sh", "-c", check)[0] == 1
+    (tmp_path / "answer").write_text("0")
+    code, said, complaint = lote("job", "retry", "checked", "--wait")
+    assert code == 0 and "sends again" in complaint and "lote-sums" not in complaint, said + complaint

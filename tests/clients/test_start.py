@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
 from slurm_front import Slurm
+from test_rights import Person
 from typed import typed
 
 pytestmark = pytest.mark.once
@@ -90,3 +92,72 @@ def test_azure_sees_disabled_and_enables_whatever_the_job_waits_for(own, lote, g
     assert batch.send("GET", "/jobs/late").json()["state"] == "disabled"
     batch.send("POST", "/jobs/late/enable").expect(202)
     assert lote("job", "wait", "late")[0] == 0
+
+
+def test_sbatch_takes_starts_tasks_and_alternatives(slurm, gate):
+    array = slurm.submit("-H", "-a", "1-2", *QUIET, "--wrap", f"test $SLURM_ARRAY_TASK_ID = 1 || {gate.wait}")
+    never = slurm.submit("-H", *QUIET, "--wrap", "true")
+    wishes = [f"after:{array}", f"afterok:{array}_1", f"afterok:{never}?afterany:{array}_1"]
+    jobs = [slurm.submit("-d", wish, *QUIET, "--wrap", "true") for wish in wishes]
+    whole = slurm.submit("-d", f"afterok:{array}", "--begin=now+1hour", *QUIET, "--wrap", "true")
+    assert {reason(slurm, job) for job in [*jobs, whole]} == {"PD Dependency"}
+    slurm.run("scontrol", "release", str(array))
+    for job in jobs:
+        assert slurm.ended(job) == {str(job): "COMPLETED"}
+    assert reason(slurm, whole) == "PD Dependency"
+    gate.open()
+    wait_for("the dependency", lambda: reason(slurm, whole) == "PD BeginTime")
+    slurm.run("scancel", str(never), str(whole))
+    for wish in ("afterok:999999", f"afterok:{array}_7", f"after:{array}+5"):
+        refused = slurm.call("sbatch", "-d", wish, "--wrap", "true")
+        assert refused.returncode == 1 and "Job dependency problem" in refused.stderr, refused.stderr
+
+
+def test_a_job_whose_dependency_has_failed_is_cancelled_unless_it_asks_to_wait(slurm):
+    bad = slurm.submit(*QUIET, "--wrap", "false")
+    slurm.ended(bad)
+    skipped = slurm.submit("-d", f"afterok:{bad}", *QUIET, "--wrap", "true")
+    assert slurm.ended(skipped) == {str(skipped): "CANCELLED"}
+    waits = slurm.submit("-d", f"afterok:{bad}", "--kill-on-invalid-dep=no", *QUIET, "--wrap", "true")
+    wait_for("its reason", lambda: reason(slurm, waits) == "PD DependencyNeverSatisfied")
+    slurm.run("scontrol", "update", f"JobId={waits}", "Dependency=")
+    assert slurm.ended(waits) == {str(waits): "COMPLETED"}
+
+
+def test_singletons_run_in_turn(slurm, gate):
+    alike = ["-J", "alone", "-d", "singleton", *QUIET, "--wrap"]
+    first, second = slurm.submit(*alike, gate.wait), slurm.submit(*alike, "true")
+    wait_for("the first job", gate.waiting)
+    assert reason(slurm, second) == "PD Dependency"
+    gate.open()
+    assert (slurm.ended(first), slurm.ended(second)) == ({str(first): "COMPLETED"}, {str(second): "COMPLETED"})
+
+
+def test_a_slow_item_holds_up_only_itself(slurm, gate):
+    script = f"case $SLURM_ARRAY_TASK_ID in 1) {gate.wait};; 3) false;; esac"
+    first = slurm.submit("-a", "1-3", *QUIET, "--wrap", script)
+    second = slurm.submit("-a", "1-3", "-d", f"aftercorr:{first}", *QUIET, "--wrap", "true")
+    expected = {f"{second}_1": "PENDING", f"{second}_2": "COMPLETED", f"{second}_3": "CANCELLED"}
+    wait_for("the other items", lambda: {k.replace("[", "").replace("]", ""): v for k, v in slurm.states(second).items()} == expected)
+    gate.open()
+    assert slurm.ended(second) == {**expected, f"{second}_1": "COMPLETED"}
+
+
+@pytest.mark.parametrize("who", ["key", "person"])
+def test_lote_job_submit_has_all_three_conditions(own, lote, tmp_path, who):
+    if who == "person":
+        lote = Person(own, tmp_path, "anna", new_user_id())
+    submit = lambda job, *words: lote("job", "submit", "--pool", "p", "--id", f"{who}-{job}", *words)
+    assert submit("a", "--hold", "--array", "1-2", "--", "test", "{}", "=", "1")[0] == 0
+    assert submit("each", "--after", f"{who}-a:each", "--array", "1-2", "--", "true")[0] == 0
+    assert submit("late", "--hold", "--begin", "1h", "--after", f"{who}-a/1", "--", "true")[0] == 0
+    assert "is released and still waits for the job" in lote("job", "release", f"{who}-late")[1]
+    assert lote("job", "release", f"{who}-a")[0] == 0
+    code, said, _ = lote("job", "wait", f"{who}-each")
+    assert code == 1 and "1 succeeded, 1 failed" in said and "task 2 failed" in said, said
+    wait_for("the dependency", lambda: "begins at" in lote("inspect", "job", f"{who}-late")[1])
+    assert "starts without waiting for its begin time" in lote("job", "release", f"{who}-late")[1]
+    assert lote("job", "wait", f"{who}-late")[0] == 0
+    code, _, complaint = submit("never", "--after", f"{who}-a/2", "--", "true")
+    assert code != 0 and "has failed (task 2 failed)" in complaint, complaint
+    assert submit("either", "--after", f"{who}-a/2,{who}-a/1", "--after-any", "--wait", "--", "true")[0] == 0

@@ -79,7 +79,7 @@ class Lab:
         hosts = [network.add("node1"), network.add("node2")]
         ids = {name: new_user_id() for name in PEOPLE}
         self.machines = [Machine(host, folder, home, ids) for host in hosts]
-        self.operator = {"PATH": f"{folder}/bin:{os.environ['PATH']}", "LOTE_LOG": "warn"}
+        self.operator = {"PATH": f"{folder}/bin:{os.environ['PATH']}", "LOTE_LOG": "warn", "LOTE_GPUS": "2"}
         token = ""
         for line in lines_of("docs/sharing.md", "lote init"):
             line = line.replace("/var/lib/lote", str(folder)).replace("lote1.…", token).split(" #")[0].strip()
@@ -187,6 +187,35 @@ def test_people_share_two_machines(lab):
     for person in PEOPLE:
         (line,) = [line for line in by_person if line["person"] == person]
         assert line["tasks"] == sum(line["tasks"] for line in by_job if line["person"] == person)
+
+
+def test_a_person_runs_on_two_machines(lab):
+    lab.operate(f"lote slurm install {lab.folder}/bin")
+    home = lab.machines[0].home
+    show = "echo $(id -un) $SLURMD_NODENAME $CUDA_VISIBLE_DEVICES"
+    (home / "pair.sh").write_text(f"#!/bin/sh\n{show} > script.out\nsrun sh -c '{show}' | sort\n")
+    code, _, complained = lab.person("anna", "sbatch --wait -N2 --gpus=2 --mem=200M -o pair.out pair.sh")
+    assert code == 0, complained
+    lines = (home / "pair.out").read_text().splitlines()
+    assert lines == ["anna node1 0", "anna node2 0"] and (home / "script.out").read_text().strip() in lines
+
+    # More tasks than one machine has cores are spread over both.
+    tasks = len(os.sched_getaffinity(0)) + 1
+    code, said, complained = lab.person("ben", f"srun -n{tasks} hostname")
+    assert code == 0 and len(said.split()) == tasks and set(said.split()) == {"node1", "node2"}, complained
+
+    code, said, complained = lab.person("cleo", "lote host list --output json")
+    workers = [member for member in json.loads(said)["members"] if member["role"] == "worker"]
+    assert [("2 GPUs" in worker["machine"], "addresses" in worker) for worker in workers] == [(True, False)] * 2
+
+    # A longer time limit needs an operator, by whichever interface.
+    lab.operate("lote pool set main --max-time 1h")
+    job = lab.person("cleo", "sbatch --parsable --hold -t 10 --wrap true")[1].strip()
+    assert lab.person("cleo", f"scontrol update job={job} TimeLimit=50")[0] == 0
+    for line in (f"scontrol update job={job} TimeLimit=70", "lote pool set main --max-time none"):
+        code, _, complained = lab.person("cleo", line)
+        with promise(RIGHTS_ARE_KEPT):
+            assert code != 0 and "operator" in complained, line
 
 
 def time(text: str) -> datetime:

@@ -89,10 +89,20 @@ const RELEASES: [Release; 3] = [
     Release {
         commit: "8974e15",
         is_before_task_users: false,
-        corrected: &[(
-            "test_slurm_inside.py::test_a_file_that_cannot_be_opened_fails_the_task",
-            "the missing folder of an output file is created",
-        )],
+        corrected: &[
+            (
+                "test_job_command.py::test_several_jobs_at_a_time",
+                "a job that waits for another can be held as well",
+            ),
+            (
+                "test_job_command.py::test_what_failed_runs_again",
+                "a second retry leaves alone what the first has repaired",
+            ),
+            (
+                "test_slurm_inside.py::test_a_file_that_cannot_be_opened_fails_the_task",
+                "the missing folder of an output file is created",
+            ),
+        ],
     },
 ];
 

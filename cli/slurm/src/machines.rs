@@ -2,7 +2,7 @@
 
 use crate::call::End;
 use lote_cli::client::Client;
-use lote_shared::model::HostChoice;
+use lote_shared::model::{Demand, HostChoice, Resources, is_gpu_type};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -10,6 +10,35 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default, Deserialize)]
 pub struct Partitions {
     pub partitions: Vec<Partition>,
+    #[serde(default)]
+    pub each: PersonLimits,
+}
+
+/// The most that one person may have at a time.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct PersonLimits {
+    cores: Option<u64>,
+    gpus: Option<u64>,
+    #[serde(rename = "memoryMiB")]
+    memory_mib: Option<u64>,
+}
+
+impl PersonLimits {
+    /// Why one person can never have these resources on each of `nodes` machines.
+    pub fn exceeded_by(&self, each: &Resources, nodes: u32) -> Option<String> {
+        let amounts = [
+            (each.cores.into(), self.cores, "cores"),
+            (each.gpus.into(), self.gpus, "GPUs"),
+            (each.memory_mib, self.memory_mib, "MiB of memory"),
+        ];
+        amounts.into_iter().find_map(|(each, most, what): (u64, _, _)| {
+            let wanted = each.saturating_mul(nodes.into());
+            most.filter(|most| wanted > *most).map(|most| {
+                format!("{wanted} {what}; one person may have at most {most} (`lote limit list`)")
+            })
+        })
+    }
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -18,6 +47,10 @@ pub struct Partition {
     pub pool: String,
     pub state: String,
     pub slots_per_node: u32,
+    /// Whether jobs without --partition go here.
+    pub is_default: bool,
+    /// Whether it has one node on each machine.
+    pub of_machines: bool,
     /// Whether jobs may have several of its nodes.
     pub takes_wide: bool,
     pub hosts: Vec<Host>,
@@ -38,6 +71,7 @@ pub struct Host {
     #[serde(rename = "memoryMiB")]
     pub memory_mib: u64,
     pub gpus: u32,
+    pub gpu_type: Option<String>,
     pub free_cores: u32,
     #[serde(rename = "freeMemoryMiB")]
     pub free_memory_mib: u64,
@@ -45,9 +79,6 @@ pub struct Host {
     /// What operators say of it.
     pub labels: Vec<String>,
 }
-
-/// Made by the first command on a machine; another pool is used as soon as there is one.
-const FIRST: &str = "machine";
 
 impl Partitions {
     pub async fn ask(client: &Client) -> Result<Partitions, End> {
@@ -57,11 +88,7 @@ impl Partitions {
 
     /// The one that jobs without --partition go to.
     pub fn usual(&self) -> Option<&str> {
-        let names: Vec<&str> = self.partitions.iter().map(|partition| partition.pool.as_str()).collect();
-        match names.as_slice() {
-            [only] | [only, FIRST] | [FIRST, only] => Some(only),
-            _ => None,
-        }
+        self.partitions.iter().find(|partition| partition.is_default).map(|partition| partition.pool.as_str())
     }
 
     /// The pool that is named, or the first of several that there is.
@@ -70,60 +97,62 @@ impl Partitions {
         names.iter().find(is_there).or(names.first()).map(String::as_str)
     }
 
-    /// What no machine of a partition has of these cores, GPUs and MiB of memory, as far as a job may use it. One without machines may
-    /// get any.
+    /// Why a partition can never give a job `nodes` nodes with this demand on each. One without machines may get any.
     pub fn lack(
         &self,
         pool: Option<&str>,
         choice: Option<&HostChoice>,
-        [cores, gpus, memory]: [u64; 3],
+        demand: &Demand,
+        nodes: u32,
     ) -> Option<String> {
         let pool = pool.or_else(|| self.usual())?;
-        let all = &self.partitions.iter().find(|partition| partition.pool == pool)?.hosts;
-        let is_chosen = |host: &&Host| choice.is_none_or(|choice| host.is_among(choice));
-        let hosts: Vec<&Host> = all.iter().filter(is_chosen).collect();
-        if hosts.is_empty() && !all.is_empty() {
+        let partition = self.partitions.iter().find(|partition| partition.pool == pool)?;
+        if nodes > 1 && !partition.takes_wide {
             return Some(format!(
-                "no machine of `{pool}` has these names and labels; `sinfo -N -o '%N %f'` shows them"
+                "several nodes; `{pool}` takes jobs on one node, and `lote pool create NAME --machines` makes one for others"
             ));
         }
+        let all = &partition.hosts;
+        let mut hosts: Vec<&Host> =
+            all.iter().filter(|host| choice.is_none_or(|choice| host.is_among(choice))).collect();
+        if hosts.is_empty() {
+            let why = format!(
+                "no machine of `{pool}` has these names and labels; `sinfo -N -o '%N %f'` shows them"
+            );
+            return (!all.is_empty()).then_some(why);
+        }
+        if let Some(wanted) =
+            demand.gpu_type.as_ref().filter(|_| all.iter().any(|host| host.gpu_type.is_some()))
+        {
+            hosts.retain(|host| host.gpu_type.as_ref().is_some_and(|name| is_gpu_type(name, wanted)));
+            if hosts.is_empty() {
+                return Some(format!(
+                    "no machine of `{pool}` has GPUs of type `{wanted}`; `lote host list` shows the types"
+                ));
+            }
+        }
+        let Resources { cores, memory_mib, gpus } = demand.resources;
         // Workers of earlier builds do not say how much memory they have.
-        let fits = |host: &Host| {
+        let fits = |host: &&&Host| {
             host.memory_mib == 0
-                || (u64::from(host.cores) >= cores
-                    && u64::from(host.gpus) >= gpus
-                    && host.memory_mib >= memory)
+                || (host.cores >= cores && host.gpus >= gpus && host.memory_mib >= memory_mib)
         };
-        if hosts.is_empty() || hosts.iter().any(|host| fits(host)) {
-            return None;
+        let fitting: u32 = hosts.iter().filter(fits).map(|host| host.nodes).sum();
+        if fitting > 0 {
+            return (fitting < nodes)
+                .then(|| format!("{nodes} nodes; `{pool}` has {fitting} that are large enough"));
         }
         let most = |value: fn(&Host) -> u64| hosts.iter().map(|host| value(host)).max().unwrap_or(0);
         let lacking = [
-            (gpus, most(|host| host.gpus.into()), "GPUs"),
-            (cores, most(|host| host.cores.into()), "cores"),
-            (memory, most(|host| host.memory_mib), "MiB of memory"),
+            (gpus.into(), most(|host| host.gpus.into()), "GPUs"),
+            (cores.into(), most(|host| host.cores.into()), "cores"),
+            (memory_mib, most(|host| host.memory_mib), "MiB of memory"),
         ];
         let found = lacking.iter().find(|(wanted, has, _)| wanted > has);
         Some(found.map_or_else(
             || "no machine of the partition has all of it".to_owned(),
             |(wanted, has, what)| format!("{wanted} {what}; the largest machine of `{pool}` has {has}"),
         ))
-    }
-
-    /// Why a job cannot have so many nodes of a partition.
-    pub fn lack_nodes(&self, pool: Option<&str>, choice: Option<&HostChoice>, nodes: u32) -> Option<String> {
-        let pool = pool.or_else(|| self.usual())?;
-        let partition = self.partitions.iter().find(|partition| partition.pool == pool)?;
-        let chosen = partition.hosts.iter().filter(|host| choice.is_none_or(|choice| host.is_among(choice)));
-        let all: u32 = chosen.map(|host| host.nodes).sum();
-        match (nodes, partition.takes_wide) {
-            (0 | 1, _) => None,
-            (_, false) => Some(format!(
-                "several nodes; `{pool}` takes jobs on one node, and `lote pool create NAME --wide` makes one for others"
-            )),
-            _ if nodes > all => Some(format!("{nodes} nodes; `{pool}` has {all}")),
-            _ => None,
-        }
     }
 
     /// Each machine once, with the names of its partitions.
@@ -198,7 +227,7 @@ pub mod tests {
                     "tasks": tasks, "cores": 8, "memoryMiB": 32_000, "gpus": gpus, "freeCores": 8 - tasks, "freeMemoryMiB": 16_000 })
         };
         let all = json!({ "partitions": [
-            { "pool": "gpu", "state": "active", "slotsPerNode": 4, "hosts": [host("n2", 1, 2)] },
+            { "pool": "gpu", "isDefault": true, "state": "active", "slotsPerNode": 4, "hosts": [host("n2", 1, 2)] },
             { "pool": "machine", "state": "active", "slotsPerNode": 4, "hosts": [host("n1", 0, 0), host("n2", 0, 2)] },
         ] });
         serde_json::from_value(all).unwrap()
@@ -211,12 +240,16 @@ pub mod tests {
         let hosts = partitions.hosts();
         let told: Vec<String> =
             hosts.iter().map(|(host, names)| format!("{} {} {names:?}", host.host, host.state())).collect();
-        let lack = |cores, gpus| partitions.lack(None, None, [cores, gpus, 0]);
+        let demand =
+            |cores, gpus| Demand { resources: Resources { cores, memory_mib: 0, gpus }, ..Demand::default() };
+        let lack = |cores, gpus| partitions.lack(None, None, &demand(cores, gpus), 1);
         assert_eq!(lack(8, 2), None);
         assert_eq!(lack(9, 0).as_deref(), Some("9 cores; the largest machine of `gpu` has 8"));
         let choice = HostChoice { names: vec!["n1".to_owned()], ..HostChoice::default() };
-        assert!(partitions.lack(None, Some(&choice), [1, 0, 0]).unwrap().contains("no machine of `gpu`"));
-        assert_eq!(partitions.lack(Some("machine"), Some(&choice), [1, 0, 0]), None);
+        assert!(
+            partitions.lack(None, Some(&choice), &demand(1, 0), 1).unwrap().contains("no machine of `gpu`")
+        );
+        assert_eq!(partitions.lack(Some("machine"), Some(&choice), &demand(1, 0), 1), None);
         assert_eq!(partitions.named(&["x".to_owned(), "machine".to_owned()]), Some("machine"));
         assert_eq!(told, [r#"n1 idle ["machine"]"#, r#"n2 mixed ["gpu", "machine"]"#]);
     }

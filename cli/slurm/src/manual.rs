@@ -23,7 +23,7 @@ Written by `cargo xtask docs` from the tables that the commands follow. `lote sl
 folder on the `PATH` of those who want them. `lote slurm squeue` works without links. They find the cluster as `lote` does (`LOTE_DATA_DIR`,
 or `./.lote`).
 
-- A partition is a pool, and a node is a machine. A job has several in a pool that `lote pool create --wide` made. There `srun` reaches the others
+- A partition is a pool, and a node is a machine. A job can have several in a pool of machines, or in one that `lote pool create --wide` made. There `srun` reaches the others
   by TCP, at any port, without encryption, as Slurm does.
 - Jobs run as who submits them, in the folder where they were submitted, so workers need to see the same files.
 - `salloc` runs its command, or a shell, on the machine of the job, as Slurm's `use_interactive_step` does.

@@ -13,14 +13,13 @@ use lote_cli::clock;
 use lote_cli::submit::batch::Batch;
 use lote_cli::submit::output::Warning;
 use lote_cli::submit::place::PlaceOptions;
-use lote_cli::submit::resources::Wants;
 use lote_cli::submit::sbatch::{Directive, OPTIONS, directives};
 use lote_cli::submit::send::Unconfirmed;
 use lote_cli::submit::slurm::Lines;
 use lote_cli::submit::{self, Submit};
 use lote_shared::model::{HostChoice, OutputTo, Timestamp};
 use lote_shared::spec::process::Limit;
-use lote_shared::spec::{Hold, StartConditions};
+use lote_shared::spec::{Hold, IfNever, StartConditions};
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -65,6 +64,7 @@ pub fn refused(error: &anyhow::Error) -> End {
         ));
     }
     match code_of(error) {
+        "JobNotFound" | "TaskNotFound" => dependency_problem(call::said(error)),
         "PoolNotFound" => failed(format!(
             "invalid partition specified: {}\nBatch job submission failed: Invalid partition name specified",
             lote_cli::client::refused::text(error)
@@ -227,23 +227,20 @@ pub enum Kind {
 
 /// What becomes of a job beyond what it asks of machines.
 struct Wishes {
-    is_held: bool,
+    start: StartConditions,
     takes_node: bool,
     is_appending: bool,
     kind: Kind,
     warning: Option<Warning>,
     exports: Vec<String>,
     partitions: Vec<String>,
-    dependency: Option<String>,
-    /// When it starts, in milliseconds since 1970; `None`: as soon as it can.
-    begins: Option<u64>,
     hosts: Option<HostChoice>,
     limits: Vec<Limit>,
 }
 
 impl Wishes {
     fn take(lines: &mut Lines, kind: Kind) -> Result<Wishes, End> {
-        let begins = begins(lines)?;
+        let start = start(lines)?;
         let text = |line: Option<Directive>| line.map(|line| line.value);
         let [constraint, names, except] =
             ["constraint", "nodelist", "exclude"].map(|option| text(lines.take(option)));
@@ -255,33 +252,43 @@ impl Wishes {
             list.unwrap_or_default()
         };
         Ok(Wishes {
-            is_held: lines.take("hold").is_some(),
+            start,
             takes_node: lines.take("exclusive").is_some(),
             is_appending: lines.take("open-mode").is_some_and(|line| line.value.starts_with(['a', 'A'])),
             kind,
             warning,
             exports: exports(&lines.take("export").map_or_else(|| "ALL".to_owned(), |line| line.value)),
             partitions: list(lines.take("partition")),
-            dependency: lines.take("dependency").map(|line| line.value),
-            begins,
             hosts,
             limits: limits(lines.take("propagate").map(|line| line.value).as_deref())?,
         })
     }
 }
 
-/// Takes the time of `--begin`, if it is still to come.
-fn begins(lines: &mut Lines) -> Result<Option<u64>, End> {
-    let Some(line) = lines.take("begin") else { return Ok(None) };
+/// Takes the options that say when the job may start.
+fn start(lines: &mut Lines) -> Result<StartConditions, End> {
+    let mut text = |option: &str| lines.take(option).map(|line| line.value);
     let now = clock::wall().0;
-    let at = times::read(&line.value, now);
-    let at = at.ok_or_else(|| failed(format!("Invalid --begin specification: {}", line.value)))?;
-    let other =
-        ["hold", "dependency"].into_iter().find(|other| lines.0.iter().any(|line| line.option == *other));
-    match other.filter(|_| at > now) {
-        Some(other) => Err(failed(format!("--begin has no equal here beside --{other}: take one of them"))),
-        None => Ok(Some(at).filter(|at| *at > now)),
-    }
+    let begin = |text: String| {
+        times::read(&text, now).ok_or_else(|| failed(format!("Invalid --begin specification: {text}")))
+    };
+    let not_before = text("begin").map(begin).transpose()?.filter(|at| *at > now).map(Timestamp);
+    let (after, after_any) =
+        dependency::parse(&text("dependency").unwrap_or_default()).map_err(dependency_problem)?;
+    let if_never = match text("kill-on-invalid-dep").map(|value| value.to_lowercase()).as_deref() {
+        None | Some("yes") => IfNever::Skip,
+        Some("no") => IfNever::Wait,
+        Some(other) => {
+            return Err(failed(format!(
+                "Invalid --kill-on-invalid-dep specification: {other}; write yes or no"
+            )));
+        }
+    };
+    Ok(StartConditions { hold: Hold::of_job(text("hold").is_some()), not_before, after, after_any, if_never })
+}
+
+fn dependency_problem(why: impl std::fmt::Display) -> End {
+    failed(format!("Batch job submission failed: Job dependency problem: {why}"))
 }
 
 /// The limits that `--propagate` names. Slurm takes all of them along unless it is told otherwise.
@@ -358,21 +365,26 @@ fn order(lines: &mut Lines, script: &Script, folder: &Path) -> Order {
     }
 }
 
+/// The most machines over which the job's tasks may be spread: the end of a range like `-N2-4`, or without `-N` one for each task.
+fn most_nodes(lines: &Lines) -> u32 {
+    let last =
+        |option: &str| lines.0.iter().rfind(|line| line.option == option).map(|line| line.value.as_str());
+    let number = |text: &str| text.parse::<u32>().ok();
+    let tasks = last("ntasks").and_then(number).filter(|_| last("ntasks-per-node").is_none());
+    let allowed = last("nodes").map_or(Some(NODES_MAX), |nodes| nodes.rsplit('-').next().and_then(number));
+    tasks.unwrap_or(1).min(allowed.unwrap_or(1)).min(NODES_MAX)
+}
+
 /// Adds what a job asks of machines.
 fn complete(order: &mut Order, lines: &mut Lines, submit: &mut Submit) -> Result<(), End> {
     let for_each_core = lines.0.iter().any(|line| line.option == "mem-per-cpu");
     let least = lines.parsed::<u32>("mincpus").map_err(failed)?;
     let has_tasks = lines.0.iter().any(|line| line.option == "ntasks");
-    let asked = lines.fill(submit).map_err(failed)?;
+    let asked = lines.fill(submit, order.nodes).map_err(failed)?;
     if let Some(line) = lines.0.iter().find(|line| line.option == "gres" || line.option == "mem") {
         return Err(failed(format!("{} has no equal here: GPUs alone are counted", line.at())));
     }
-    let tasks = order.ntasks_per_node.or(asked.tasks.map(|tasks| tasks.div_ceil(order.nodes)));
-    let cores = match order.nodes {
-        1 => submit.wants.cores.unwrap_or(1),
-        _ => tasks.unwrap_or(1).saturating_mul(asked.cores.unwrap_or(1)),
-    };
-    let cores = cores.max(least.unwrap_or(1));
+    let cores = submit.wants.cores.unwrap_or(1).max(least.unwrap_or(1));
     submit.wants.cores = Some(cores);
     let memory = submit.wants.memory.map(|memory| memory.mib());
     order.cpus = cores.saturating_mul(order.nodes);
@@ -381,7 +393,7 @@ fn complete(order: &mut Order, lines: &mut Lines, submit: &mut Submit) -> Result
         (2.., Some(each)) if !has_tasks => Some(each.saturating_mul(order.nodes)),
         _ => asked.tasks,
     };
-    order.gpus = submit.wants.gpus;
+    order.gpus = submit.wants.gpu_count();
     order.mem_per_cpu_mib = memory.filter(|_| for_each_core).map(|mib| mib / u64::from(cores));
     order.mem_per_node_mib = memory.filter(|_| !for_each_core);
     order.time_limit_s = submit.time_limit.map(|limit| limit.0);
@@ -451,12 +463,17 @@ async fn run(call: Call) -> Result<u8, End> {
 /// The job of a script, as it is to be submitted.
 pub async fn prepare(script: Script, mut lines: Lines, kind: Kind) -> Result<(Client, Submit), End> {
     let folder = std::env::current_dir().map_err(|error| failed(format!("getcwd failed: {error}")))?;
-    let wishes = Wishes::take(&mut lines, kind)?;
-    let mut order = order(&mut lines, &script, &folder);
+    let mut wishes = Wishes::take(&mut lines, kind)?;
+    let most_nodes = most_nodes(&lines);
+    let first = order(&mut lines, &script, &folder);
     let place =
-        PlaceOptions::of_batch(PathBuf::from(&order.work_dir), wishes.exports.iter().map(String::as_str));
-    let mut submit = Submit::of_batch(script.text.clone(), place);
-    complete(&mut order, &mut lines, &mut submit)?;
+        PlaceOptions::of_batch(PathBuf::from(&first.work_dir), wishes.exports.iter().map(String::as_str));
+    let on = |nodes: u32| {
+        let (mut order, mut submit) =
+            (Order { nodes, ..first.clone() }, Submit::of_batch(script.text.clone(), place.clone()));
+        complete(&mut order, &mut lines.clone(), &mut submit).map(|()| (order, submit))
+    };
+    let (mut order, mut submit) = on(first.nodes)?;
     let client = call::client().map_err(|error| refused(&error))?;
     let partitions = Partitions::ask(&client).await.map_err(|end| match end {
         End::Failed(why) => failed(format!("Batch job submission failed: {why}")),
@@ -466,38 +483,39 @@ pub async fn prepare(script: Script, mut lines: Lines, kind: Kind) -> Result<(Cl
     let wanted = named.or_else(|| partitions.usual());
     let found =
         partitions.partitions.iter().find(|one| Some(one.pool.as_str()) == wanted && one.state == "active");
-    submit.pool = named.or(found.map(|found| found.pool.as_str())).map(str::to_owned);
-    let pool_slots = found.map(|found| found.slots_per_node);
-    let memory = submit.wants.memory.map_or(0, |memory| memory.mib());
-    let needs = [u64::from(order.cpus / order.nodes), order.gpus.unwrap_or(0).into(), memory];
-    let (pool, hosts) = (submit.pool.as_deref(), wishes.hosts.as_ref());
-    let lack =
-        partitions.lack(pool, hosts, needs).or_else(|| partitions.lack_nodes(pool, hosts, order.nodes));
-    if let Some(why) = lack {
-        return Err(failed(format!(
-            "Batch job submission failed: Requested node configuration is not available: {why}"
-        )));
-    }
-    if order.nodes > 1 {
-        if let Some(limit) = submit.wants.needs.first() {
-            return Err(failed(format!("--licenses={limit} has no equal here for a job with several nodes")));
-        }
-        // It has the nodes alone.
-        submit.wants = Wants::default();
-    }
-    order.partition = submit.pool.clone().unwrap_or_default();
-    if let Some(text) = &wishes.dependency {
-        submit.after = dependency::find(&client, text, &order).await.map_err(|end| match end {
-            End::Failed(why) => failed(format!("Batch job submission failed: Job dependency problem: {why}")),
-            end => end,
+    let (pool, pool_slots) =
+        (named.or(found.map(|found| found.pool.as_str())), found.map(|found| found.slots_per_node));
+    let of_machines = found.is_some_and(|found| found.of_machines);
+    let lack = |order: &Order, submit: &Submit| {
+        partitions.lack(pool, wishes.hosts.as_ref(), &submit.wants.request().unwrap_or_default(), order.nodes)
+    };
+    if let Some(why) = lack(&order, &submit) {
+        // Tasks that do not fit on the fewest machines are spread over more.
+        let mut more =
+            (first.nodes + 1..=most_nodes).filter(|_| of_machines).filter_map(|nodes| on(nodes).ok());
+        let fitting = more.find(|(order, submit)| lack(order, submit).is_none());
+        (order, submit) = fitting.ok_or_else(|| {
+            failed(format!(
+                "Batch job submission failed: Requested node configuration is not available: {why}"
+            ))
         })?;
     }
-    let start = StartConditions {
-        hold: Hold::of_job(wishes.is_held),
-        not_before: wishes.begins.map(Timestamp),
-        ..lote_cli::submit::after::conditions(&submit.after).map_err(failed)?
-    };
-    submit.batch = Some(Batch { start, pool_slots, ..batch(order, &script, &wishes) });
+    if let Some(why) =
+        partitions.each.exceeded_by(&submit.wants.request().unwrap_or_default().resources, order.nodes)
+    {
+        return Err(failed(format!(
+            "Batch job submission failed: Job violates accounting/QOS policy: {why}"
+        )));
+    }
+    submit.pool = pool.map(str::to_owned);
+    // In other pools a job takes all slots of a node instead.
+    submit.wants.exclusive = of_machines && std::mem::take(&mut wishes.takes_node);
+    if order.nodes > 1 && !of_machines {
+        // The job has its nodes alone, with the cores of their size.
+        submit.wants.cores = None;
+    }
+    order.partition = submit.pool.clone().unwrap_or_default();
+    submit.batch = Some(Batch { start: wishes.start.clone(), pool_slots, ..batch(order, &script, &wishes) });
     Ok((client, submit))
 }
 

@@ -7,6 +7,7 @@ use crate::state::State;
 use crate::user;
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_cli::client::{Client, code_of, part};
+use lote_cli::job_runs::Latest;
 use lote_cli::submit::getopt::Takes::{Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
 use serde_json::json;
@@ -189,9 +190,11 @@ async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> Result<(), End> {
             numbers.push(job.number);
             continue;
         }
+        let latest = Latest::of(client, &job.id).await.map_err(|error| failed(call::said(&error)))?;
         for row in tasks {
             let Part::One(index) = row.part else { continue };
-            done(client.post(&format!("/jobs/{}/tasks/{index}/terminate", part(&job.id)), &json!({})).await)?;
+            let run = part(latest.run(&index.to_string()));
+            done(client.post(&format!("/jobs/{run}/tasks/{index}/terminate"), &json!({})).await)?;
         }
     }
     for numbers in numbers.chunks(NUMBERS_AT_ONCE) {

@@ -10,10 +10,12 @@ use crate::squeue::{JOB_AGE_MS, ask, covers, features, number, tres, uid};
 use crate::times::{self, Clock};
 use crate::update;
 use lote_api::filter::JobQuery;
-use lote_cli::client::{Client, part};
-use lote_cli::job_start;
+use lote_api::retry::{Retry, Which};
+use lote_cli::client::{Client, code_of, part};
+use lote_cli::job_runs::Latest;
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_cli::{job_retry, job_start};
 use lote_shared::model::HostChoice;
 use lote_shared::spec::StartChange;
 use serde_json::json;
@@ -52,12 +54,14 @@ pub const WORDS: &[(&str, &str)] = &[
     ("show reservation", "there are none"),
     ("hold N", "keeps a job, or tasks of an array, from starting"),
     ("release N", "lifts the hold; a begin time and dependencies stay"),
-    ("requeue N", "starts a job, or a task of an array, again"),
+    ("requeue N", "starts a job, or a task of an array, again; also after its end"),
     ("update JobId=N NAME=VALUE…", update::MEMBERS),
     ("ping", "whether the cluster answers"),
     ("version", "the release of Slurm whose commands these are like"),
 ];
 
+/// The refusals for a task that cannot start again in its own job.
+const NEEDS_A_RETRY: [&str; 3] = ["JobCompleted", "JobBeingTerminated", "TaskSucceeded"];
 /// Tasks of an array have numbers below this one.
 const ARRAY_MAX: u64 = 4_000_001;
 
@@ -352,12 +356,13 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
         let is_meant = |row: &&Row| tasks.is_empty() || tasks.iter().any(|task| covers(row, task.as_str()));
         let rows: Vec<&Row> = rows.iter().filter(is_meant).collect();
         let Some(first) = rows.first() else { return Err(unknown(&text)) };
-        let id = part(&first.job.id);
         let refuse = |error: anyhow::Error| End::Failed(format!("{} for job {text}", call::said(&error)));
         match verb {
             "requeue" => {
                 // A task that asks for itself may have begun a moment ago, which the cluster hears later.
                 let is_alone = rows.len() == 1;
+                let latest = Latest::of(&client, &first.job.id).await.map_err(refuse)?;
+                let mut ended = Vec::new();
                 for row in rows.iter().filter(|row| is_alone || row.task.started.is_some()) {
                     let task = match row.part {
                         Part::One(index) => index.to_string(),
@@ -365,8 +370,17 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
                         _ if row.task.task.is_empty() => "1".to_owned(),
                         _ => row.task.task.clone(),
                     };
-                    let path = format!("/jobs/{id}/tasks/{}/requeue", part(&task));
-                    client.post(&path, &json!({})).await.map_err(refuse)?;
+                    let path = format!("/jobs/{}/tasks/{}/requeue", part(latest.run(&task)), part(&task));
+                    match client.post(&path, &json!({})).await {
+                        Err(error) if NEEDS_A_RETRY.contains(&code_of(&error)) => ended.push(task),
+                        answer => drop(answer.map_err(refuse)?),
+                    }
+                }
+                if !ended.is_empty() {
+                    let request =
+                        Retry { job: first.job.id.clone(), which: Which::Tasks(ended), ..Retry::default() };
+                    let plan = job_retry::plan(&client, &request).await.map_err(refuse)?;
+                    job_retry::run(&client, &request, &plan).await.map_err(refuse)?;
                 }
             }
             _ => {

@@ -48,7 +48,12 @@ const OPTIONS: &[OptionSpec] = &[
     refused("reservation", 'R', Value, "there are no reservations"),
     ignored("sibling", ' ', Nothing, "there is one cluster"),
     ignored("sort", 'S', Value, "jobs come by their numbers"),
-    ignored("start", ' ', Nothing, "when a job will start is not known"),
+    works(
+        "start",
+        ' ',
+        Nothing,
+        "waiting jobs with their start, which is known once machines are reserved for them",
+    ),
     works(
         "states",
         't',
@@ -67,6 +72,7 @@ const OPTIONS: &[OptionSpec] = &[
 pub const JOB_AGE_MS: u64 = 60 * 60 * 1_000;
 
 const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
+const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %R";
 const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 
 /// Letter, names of `-O`, header.
@@ -179,7 +185,7 @@ async fn list(call: Call) -> Result<String, End> {
         Some(states) => Some(State::list(states).map_err(|name| {
             End::Failed(format!("Invalid job state specified: {name}\nValid job states include: PENDING,RUNNING,COMPLETED,FAILED"))
         })?),
-        None => None,
+        None => call.has("start").then(|| vec![State::Pending]),
     };
     let pieces = pieces(&call)?;
     let jobs = call.all("jobs");
@@ -259,7 +265,13 @@ fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
         return columns::of_names(format, by_name)
             .map_err(|name| End::Failed(format!("squeue: error: Invalid job format specification: {name}")));
     }
-    let usual = if call.has("long") { LONG } else { USUAL };
+    let usual = if call.has("start") {
+        START
+    } else if call.has("long") {
+        LONG
+    } else {
+        USUAL
+    };
     let variable = std::env::var("SQUEUE_FORMAT").ok().filter(|_| !call.has("long"));
     let format = call.get("format").or(variable.as_deref()).unwrap_or(usual);
     columns::of_format(format, by_letter)

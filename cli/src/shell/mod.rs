@@ -32,6 +32,13 @@ const CTRL_C: u8 = 3;
 /// The cluster keeps several times as much of what was not seen.
 const TELL_AFTER: u64 = 32 * 1024;
 
+/// What happens to the job when the user's terminal closes. A lost connection to the cluster never ends it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Leaving {
+    KeepsJob,
+    EndsJob,
+}
+
 /// How a connection ended.
 enum Ended {
     /// The command in the terminal has.
@@ -49,7 +56,13 @@ struct Keyboard {
 }
 
 /// Stays with the shell of a job until it ends or the user leaves it. `is_new`: it is shown from its beginning.
-pub async fn stay(client: &Client, job: &str, is_new: bool, ends: &mut Ends) -> anyhow::Result<ExitCode> {
+pub async fn stay(
+    client: &Client,
+    job: &str,
+    is_new: bool,
+    leaving: Leaving,
+    ends: &mut Ends,
+) -> anyhow::Result<ExitCode> {
     let mut keyboard =
         Keyboard { typed: typed(), sizes: signal(SignalKind::window_change())?, escape: Escape::default() };
     let raw = Raw::enter()?;
@@ -57,11 +70,15 @@ pub async fn stay(client: &Client, job: &str, is_new: bool, ends: &mut Ends) -> 
         ended = follow(client, job, is_new, &mut keyboard) => ended,
         code = ends.next() => {
             drop(raw);
-            say_where(job);
+            leave(client, job, leaving).await?;
             return Ok(ExitCode::from(code));
         }
     };
     drop(raw);
+    if ended.is_err() && leaving == Leaving::EndsJob {
+        // Writing to a closed terminal may fail before its signal arrives. That error is the one to report.
+        let _ = leave(client, job, leaving).await;
+    }
     match ended? {
         Ended::Command => {
             // Ctrl-C counts again: some programs leave their terminal and run on.
@@ -71,11 +88,19 @@ pub async fn stay(client: &Client, job: &str, is_new: bool, ends: &mut Ends) -> 
             }
         }
         Ended::Left => {
-            say_where(job);
+            leave(client, job, leaving).await?;
             Ok(ExitCode::SUCCESS)
         }
         Ended::Lost => bail!("the connection did not come back; `lote shell --attach {job}` tries again"),
     }
+}
+
+async fn leave(client: &Client, job: &str, leaving: Leaving) -> anyhow::Result<()> {
+    match leaving {
+        Leaving::EndsJob => crate::submit::run::end(client, job).await?,
+        Leaving::KeepsJob => say_where(job),
+    }
+    Ok(())
 }
 
 fn say_where(job: &str) {

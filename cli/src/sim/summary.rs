@@ -73,6 +73,14 @@ impl Figures {
     }
 }
 
+/// Long waits stay in hours, since whole days would hide the differences between two replays.
+fn wait(ms: u64) -> String {
+    match ms / 3_600_000 {
+        ..48 => duration(ms),
+        hours => format!("{hours} h"),
+    }
+}
+
 pub const HEADINGS: [&str; 5] = ["JOBS", "CORE HOURS", "MEAN WAIT", "LONGEST WAIT", "SLOWDOWN"];
 
 #[derive(Debug, Serialize)]

@@ -10,6 +10,7 @@ use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_coordinator::api::made::FILES_PREFIX as PREFIX;
+use lote_shared::spec::process::{FileSums, SUMS_FILE};
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use sha2::Sha256;
@@ -165,6 +166,14 @@ impl Files {
             "more than {FILES_MAX} files; pack them, or use a container of your own"
         );
         Ok(())
+    }
+
+    /// Adds the file with the hashes of the others, and returns what identifies it. Blocking.
+    pub fn add_sums(&mut self) -> anyhow::Result<FileSums> {
+        let (sums, count) = self.sums()?;
+        let hash = Sha256::digest(&sums).iter().map(|byte| format!("{byte:02x}")).collect();
+        self.add_text(SUMS_FILE, sums.into_bytes());
+        Ok(FileSums { hash, count: count.try_into()? })
     }
 
     /// The SHA-256 hash of each, as `sha256sum` checks them, and how many there are. Blocking.

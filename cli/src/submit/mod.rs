@@ -22,7 +22,6 @@ pub mod send;
 pub mod sent;
 pub mod shell;
 pub mod slurm;
-pub mod tasks;
 pub mod text;
 mod what;
 
@@ -78,9 +77,12 @@ pub struct Submit {
     /// End tasks that run longer, e.g. 90s, 10m, 1h30m or 01:30:00 [default: no limit]
     #[arg(long)]
     pub time_limit: Option<Seconds>,
-    /// Start after this job: `JOB` or `JOB:ok` if it succeeds, `JOB:failed` if it fails, `JOB:any` in both cases
+    /// Start after this job: `JOB` or `JOB:ok` if it succeeds, `JOB:failed` if it fails, `JOB:any` in both cases, `JOB:started` once all its tasks have
+    /// started. `JOB/TASK` names one task; with `JOB:each`, each task starts when the task of JOB with its number has succeeded
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
     pub after: Vec<After>,
+    #[command(flatten)]
+    pub when: after::When,
     /// When the job ends, run this shell command on a node, or post to this URL. LOTE_AFTER has the result
     #[arg(long, value_name = "COMMAND|URL", env = notify::VARIABLE, hide_env_values = true)]
     notify: Option<String>,
@@ -161,9 +163,6 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
         let ended = job::wait(&client, &id, submit.common.output).await;
         collect::all(&client, &id, &submit.collect, Path::new("."), Some(begun)).await?;
         return ended;
-    }
-    if submit.wants.is_of_machines() {
-        resources::warn(&client, &id).await;
     }
     match submit.common.output {
         Output::Json => show(&json!({ "job": id, "pool": submit.pool, "tasks": count }))?,

@@ -1,11 +1,10 @@
 //! Tasks that run as who submits them, by the word of a worker of this machine.
 
-use crate::client::{Client, part};
+use crate::client::Client;
 use anyhow::{Context, bail};
 use lote_shared::model::Person as Known;
 use lote_shared::voucher::{SOCKETS, Voucher, socket_of_root};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -13,7 +12,6 @@ use tokio::net::UnixStream;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const VOUCHER_MAX: u64 = 1024 * 1024;
-const ASKED_AT_ONCE: usize = 100;
 
 /// Who we are to the cluster's workers.
 #[derive(Debug, Clone)]
@@ -80,24 +78,6 @@ impl Person {
             );
         }
         Ok(None)
-    }
-
-    /// Who the tasks with these ids run as, by the numbers of users, as far as that is somebody by a worker's word.
-    pub async fn whose(client: &Client, job: &str, ids: &[&str]) -> anyhow::Result<BTreeMap<String, u32>> {
-        let mut all = BTreeMap::new();
-        for ids in ids.chunks(ASKED_AT_ONCE) {
-            let found =
-                client.get(&format!("/lote/jobs/{}/vouched?tasks={}", part(job), ids.join(","))).await?;
-            let people: BTreeMap<String, u32> = serde_json::from_value(found["people"].clone())?;
-            all.extend(people);
-        }
-        Ok(all)
-    }
-
-    /// Adds tasks, or an array of them, that run as this person.
-    pub async fn add(&self, client: &Client, job: &str, tasks: &Value) -> anyhow::Result<Vec<u8>> {
-        let path = format!("/lote/jobs/{}/vouched", part(job));
-        client.post(&path, &self.vouched(format!("{job}\n{tasks}")).await?).await
     }
 
     /// A request with the word of a worker that this person makes it.

@@ -3,34 +3,33 @@
 use super::person::Person;
 use crate::client::{Client, code_of};
 use crate::folder;
-use crate::output::cell;
 use crate::pool;
 use anyhow::{Context, bail};
+use lote_api::pools::{PATH, PoolView};
+use lote_coordinator::state::machines::FIRST_POOL as FIRST;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-/// Of the pool that is made for the first command.
-const FIRST: &str = "machine";
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 40;
 
-/// The only one, as the cluster tells it. On a `lote up` that has none it is made of the whole machine: that is what whoever tries a
+/// The default pool, as the cluster tells it. On a `lote up` that has none it is made of the whole machine: that is what whoever tries a
 /// first command means.
 pub async fn only(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
     let pools = client.list("/pools", usize::MAX).await.context("looking for a pool")?;
     let mut there: Vec<Value> = pools.into_iter().filter(|pool| pool["state"] != "deleting").collect();
-    if there.len() == 2 {
-        // A pool that a user has made since is the one to use.
-        there.retain(|pool| pool["id"] != FIRST);
-    }
     match there.len() {
         1 => Ok(there.remove(0)),
         0 if folder::is_up(data_dir) => first(client).await,
         0 => bail!("there is no pool; `lote pool create main --machines --wait` makes one of all machines"),
         _ => {
-            let names: Vec<String> = there.iter().map(|pool| cell(&pool["id"])).collect();
-            bail!("which pool? --pool names one of {}", names.join(", "))
+            let views: Vec<PoolView> =
+                serde_json::from_value(client.get(PATH).await.context("looking for the default pool")?)?;
+            let default = views.iter().find(|view| view.is_default);
+            let found =
+                default.and_then(|default| there.into_iter().find(|pool| pool["id"] == *default.pool));
+            found.context("the pools have just changed; try again, or name one with --pool")
         }
     }
 }

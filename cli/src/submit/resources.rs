@@ -1,8 +1,6 @@
 //! What each task of a submitted job asks for of its machine, and of what all jobs share.
 
-use crate::client::{Client, part};
-use crate::output::plain;
-use lote_shared::model::{Demand, Resources};
+use lote_shared::model::{Demand, HostChoice, Resources};
 pub use lote_shared::typed::Memory;
 use std::str::FromStr;
 
@@ -19,6 +17,26 @@ impl FromStr for Growth {
     }
 }
 
+/// `2` or `a100:2`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Gpus {
+    pub count: u32,
+    pub of_type: Option<String>,
+}
+
+impl FromStr for Gpus {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Gpus, String> {
+        let (of_type, count) =
+            text.rsplit_once(':').map_or((None, text), |(name, count)| (Some(name), count));
+        let count = count.parse().ok().filter(|count| *count > 0 && of_type != Some(""));
+        let count = count
+            .ok_or_else(|| format!("`{text}` is no number of GPUs; write it like 2, or a100:2 for a type"))?;
+        Ok(Gpus { count, of_type: of_type.map(str::to_owned) })
+    }
+}
+
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Wants {
     /// Cores reserved for each task [default: none, tasks share the cores]
@@ -27,9 +45,24 @@ pub struct Wants {
     /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is ended [default: no limit]
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<Memory>,
-    /// GPUs for each task; their numbers are in CUDA_VISIBLE_DEVICES
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    pub gpus: Option<u32>,
+    /// GPUs for each task, e.g. 2, or a100:2 for a type; their numbers are in CUDA_VISIBLE_DEVICES
+    #[arg(long, value_name = "[TYPE:]N")]
+    pub gpus: Option<Gpus>,
+    /// Give each task a machine to itself, with all of its cores and GPUs; in a pool of sizes, a node
+    #[arg(long)]
+    pub exclusive: bool,
+    /// Run in room that other jobs leave; tasks are requeued when those need it
+    #[arg(long)]
+    preemptible: bool,
+    /// Run only on these hosts
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    host: Vec<String>,
+    /// Do not run on these hosts
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    not_host: Vec<String>,
+    /// Run only on hosts with all of these labels (`lote worker --label`); `a|b` is one of two
+    #[arg(long, value_name = "LABEL", value_delimiter = ',')]
+    label: Vec<String>,
     /// Restart tasks that ran out of memory with this many times as much, e.g. x2, up to the largest machine's
     #[arg(long, value_name = "xN", requires = "memory")]
     retry_memory: Option<Growth>,
@@ -39,37 +72,53 @@ pub struct Wants {
 }
 
 impl Wants {
-    pub fn is_of_machines(&self) -> bool {
-        self.cores.is_some() || self.memory.is_some() || self.gpus.is_some()
+    /// `None`: every host will do.
+    pub fn hosts(&self) -> Option<HostChoice> {
+        let choice = HostChoice {
+            names: self.host.clone(),
+            except: self.not_host.clone(),
+            labels: self.label.clone(),
+        };
+        (choice != HostChoice::default()).then_some(choice)
+    }
+
+    pub fn gpu_count(&self) -> Option<u32> {
+        self.gpus.as_ref().map(|gpus| gpus.count)
     }
 
     /// `None`: tasks ask for nothing but slots.
     pub fn request(&self) -> Option<Demand> {
-        let Wants { cores, memory, gpus, retry_memory, needs } = self;
+        let Wants { cores, memory, gpus, retry_memory, needs, .. } = self;
         let resources = Resources {
             cores: cores.unwrap_or(0),
             memory_mib: memory.map_or(0, Memory::mib),
-            gpus: gpus.unwrap_or(0),
+            gpus: self.gpu_count().unwrap_or(0),
         };
         let memory_growth = retry_memory.map_or(0, |growth| growth.0);
-        let request = Demand { resources, memory_growth, limits: needs.clone(), ..Demand::default() };
+        let request = Demand {
+            resources,
+            memory_growth,
+            limits: needs.clone(),
+            gpu_type: gpus.as_ref().and_then(|gpus| gpus.of_type.clone()),
+            is_exclusive: self.exclusive,
+            is_preemptible: self.preemptible,
+        };
         (request != Demand::default()).then_some(request)
-    }
-}
-
-/// Warns if no machine has what the tasks of a job ask for: they wait until one joins, and `lote` does not wait with them.
-pub async fn warn(client: &Client, job: &str) {
-    let found = client.get(&format!("/lote/inspect/jobs/{}", part(job))).await.unwrap_or_default();
-    let waiting = found["waiting"].as_array().into_iter().flatten();
-    let mut reasons = waiting.filter_map(|waiting| waiting["because"].as_str());
-    if let Some(why) = reasons.find(|why| why.contains("the largest machine")) {
-        eprintln!("lote: nothing runs: {}", plain(why));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn gpus_are_a_number_and_may_have_a_type() {
+        assert_eq!("2".parse(), Ok(Gpus { count: 2, of_type: None }));
+        assert_eq!("3090:1".parse(), Ok(Gpus { count: 1, of_type: Some("3090".to_owned()) }));
+        for wrong in ["0", "a100", ":2", "a100:", "-1"] {
+            assert!(wrong.parse::<Gpus>().is_err(), "{wrong}");
+        }
+    }
 
     #[test]
     fn memory_grows_by_a_factor() {

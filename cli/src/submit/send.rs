@@ -55,6 +55,11 @@ pub async fn all(
                 error.downcast_ref::<Unconfirmed>().map_or_else(|| refused::text(&error), |error| error.why.clone())
             ),
         })?;
+        let name = if request.process.slurm.is_some() { "warning" } else { "lote" };
+        receipt
+            .warnings
+            .iter()
+            .for_each(|warning| bar.suspend(|| eprintln!("{name}: {}", crate::output::plain(warning))));
         if request.dry_run {
             break;
         }

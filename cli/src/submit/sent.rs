@@ -6,8 +6,9 @@ use super::files::{Content, Files, Summed, sum_up};
 use super::text;
 use crate::client::{Client, Listed};
 use anyhow::Context;
+use lote_api::retry::NewFiles;
 use lote_coordinator::clock;
-use lote_shared::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT};
+use lote_shared::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Metadata};
@@ -126,7 +127,7 @@ impl Changes {
     ) -> anyhow::Result<Changes> {
         let (mut here, mut gone) = (BTreeMap::new(), Vec::new());
         // Those that end in a slash are empty folders.
-        let files = there.iter().filter(|(name, _)| !name.ends_with('/'));
+        let files = there.iter().filter(|(name, _)| !name.ends_with('/') && *name != SUMS_FILE);
         for (name, facts) in files.filter(|_| origin.is_some()) {
             let Some((path, found)) = origin.as_ref().and_then(|origin| origin.file(name)) else {
                 gone.push(name.clone());
@@ -174,13 +175,27 @@ impl Changes {
         told
     }
 
-    /// Has them in a container with the others; gives its name.
-    pub async fn send(&mut self, client: &Client) -> anyhow::Result<String> {
-        let sent =
-            |(name, facts): (&String, &Listed)| (name.clone(), Content::Sent(self.container.clone(), *facts));
-        let mut all: BTreeMap<String, Content> = self.there.iter().map(sent).collect();
+    /// Sends them into a new container with the others.
+    pub async fn send(&mut self, client: &Client) -> anyhow::Result<NewFiles> {
+        let is_checked = self.there.contains_key(SUMS_FILE);
+        let content = |(name, facts): (&String, &Listed)| {
+            // Hashes are taken from this machine's files, as others of the account can change those in the container.
+            let here = self
+                .origin
+                .as_ref()
+                .and_then(|origin| origin.file(name))
+                .filter(|_| is_checked && name != SCRIPT);
+            let sent = Content::Sent(self.container.clone(), *facts);
+            (name.clone(), here.map_or(sent, |(path, _)| Content::File(path.to_owned())))
+        };
+        let mut all: BTreeMap<String, Content> =
+            self.there.iter().filter(|(name, _)| *name != SUMS_FILE).map(content).collect();
         all.extend(std::mem::take(&mut self.changed).into_iter().map(|(name, (content, _))| (name, content)));
-        Files(all).send(client).await.context("sending what has changed")
+        let mut all = Files(all);
+        let sums = is_checked.then(|| all.add_sums()).transpose();
+        let sums =
+            sums.context("the tasks check their files, so all of them must be here; submit the job again")?;
+        Ok(NewFiles { container: all.send(client).await.context("sending what has changed")?, sums })
     }
 
     /// A job that runs them again can run them again itself.

@@ -5,7 +5,7 @@ use super::{Submit, lists, make, named};
 use crate::client::Client;
 use crate::job_cat;
 use crate::members::client;
-use crate::shell::{Here, TASK, stay};
+use crate::shell::{Here, Leaving, TASK, stay};
 use crate::stop::Ends;
 use anyhow::ensure;
 use lote_shared::model::{Terminal, TerminalSize};
@@ -31,7 +31,7 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
     let client = client(&submit.common)?;
     if let Some(job) = attach {
         job_cat::started(&client, &job, TASK).await?;
-        return stay(&client, &job, false, &mut Ends::listen()?).await;
+        return stay(&client, &job, false, Leaving::KeepsJob, &mut Ends::listen()?).await;
     }
     ensure!(
         submit.array.is_none() && submit.each.is_none() && lists::of_words(&submit.command)?.is_none(),
@@ -74,5 +74,7 @@ pub async fn open(
         }
     }
     begins(submit);
-    stay(client, &job, true, &mut ends).await
+    // Slurm gives the machines back as soon as the terminal is gone.
+    let leaving = if submit.batch.is_some() { Leaving::EndsJob } else { Leaving::KeepsJob };
+    stay(client, &job, true, leaving, &mut ends).await
 }

@@ -2,10 +2,10 @@
 //!
 //! What is typed counts before what a script says. A line that would change results is followed or refused, others are named.
 
-use super::after::After;
+use super::after::{After, SLURM_KINDS};
 use super::output::Warning;
 use super::place::PlaceOptions;
-use super::resources::Memory;
+use super::resources::{Gpus, Memory};
 use super::sbatch::{Directive, directives, of_others, seconds};
 use super::{Submit, what};
 use crate::duration::Seconds;
@@ -19,21 +19,20 @@ use std::str::FromStr;
 /// As much of a script is read; its options are at the beginning.
 const SCRIPT_MAX: u64 = 1024 * 1024;
 /// Without an equal, and with them the script would do something else.
-const REFUSED: [(&str, &str); 7] = [
-    ("begin", "take the line out, or submit it then"),
+const REFUSED: [(&str, &str); 6] = [
+    ("begin", "take the line out, and use `lote job submit --begin`"),
     ("container-image", "take the line out; pools of the Batch interface run containers"),
     ("hetjob", "submit a job for each part"),
-    ("hold", "take the line out; `lote job submit --after JOB` waits for another job"),
     ("input", "have the script read the file"),
     ("nodes", "a task runs on one machine; --array and --each spread many"),
     ("wrap", "write the command into the script"),
 ];
 /// What does the same here for some that are not followed.
 const EQUALS: [(&str, &str); 7] = [
-    ("constraint", "--pool"),
+    ("constraint", "--label"),
     ("mail-type", "--notify"),
     ("mail-user", "--notify"),
-    ("nodelist", "--pool"),
+    ("nodelist", "--host"),
     ("signal", "--signal"),
     ("partition", "--pool"),
     ("wait", "--wait"),
@@ -48,12 +47,10 @@ pub struct ScriptRequest {
     /// `--cpus-per-task` and `--ntasks`.
     pub cores: Option<u32>,
     pub tasks: Option<u32>,
-    /// Options that name a type of GPU.
-    pub types: Vec<String>,
 }
 
 /// Options of a job. Those that count before others come later.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Lines(pub Vec<Directive>);
 
 impl Lines {
@@ -69,8 +66,8 @@ impl Lines {
     }
 
     /// Takes out the numbers of tasks, the time limit and what the tasks ask of their machines, and has a job submitted with them as far
-    /// as that was not typed.
-    pub fn fill(&mut self, submit: &mut Submit) -> anyhow::Result<ScriptRequest> {
+    /// as that was not typed. The job has `nodes` machines.
+    pub fn fill(&mut self, submit: &mut Submit, nodes: u32) -> anyhow::Result<ScriptRequest> {
         let mut asked = ScriptRequest { is_batch: true, ..ScriptRequest::default() };
         if let Some(line) = self.take("array")
             && submit.array.is_none()
@@ -88,7 +85,7 @@ impl Lines {
                 .with_context(|| format!("{} has no time that sbatch knows", line.at()))?;
             submit.time_limit = submit.time_limit.or(Some(Seconds(limit)).filter(|_| limit > 0));
         }
-        of_machine(self, submit, &mut asked)?;
+        of_machine(self, submit, &mut asked, nodes)?;
         Ok(asked)
     }
 }
@@ -159,12 +156,14 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
             bail!("{} has no equal here: {remedy}", line.at());
         }
     }
-    let mut asked = lines.fill(submit)?;
-    asked.types.iter().for_each(|said| eprintln!("lote: {said}"));
+    let mut asked = lines.fill(submit, 1)?;
+    submit.wants.exclusive |= lines.take("exclusive").is_some();
     asked.name = lines.take("job-name").map(|line| line.value).filter(|name| !name.is_empty());
     if let Some(line) = lines.take("dependency").filter(|_| submit.after.is_empty()) {
         submit.after = after(&line)?;
+        submit.when.after_any = line.value.contains('?');
     }
+    submit.when.hold |= lines.take("hold").is_some();
     let (stdout, stderr) = (lines.take("output"), lines.take("error"));
     let append = lines.take("open-mode").is_some_and(|line| line.value.starts_with('a'));
     if let Some(line) = stdout.as_ref().or(stderr.as_ref()).filter(|_| !submit.streams.is_typed()) {
@@ -194,12 +193,18 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Cores, memory, GPUs and licences. A script runs once, with what its `--ntasks` have together.
-fn of_machine(lines: &mut Lines, submit: &mut Submit, asked: &mut ScriptRequest) -> anyhow::Result<()> {
+/// Cores, memory, GPUs and licences. On each of its `nodes` machines a job has what its tasks there have together.
+fn of_machine(
+    lines: &mut Lines,
+    submit: &mut Submit,
+    asked: &mut ScriptRequest,
+    nodes: u32,
+) -> anyhow::Result<()> {
     let per_node: Option<u32> = lines.parsed("ntasks-per-node")?;
     asked.tasks = lines.parsed("ntasks")?.or(per_node);
     asked.cores = lines.parsed("cpus-per-task")?;
-    let tasks = asked.tasks.unwrap_or(1).max(1);
+    let on_each = per_node.filter(|_| nodes > 1).or(asked.tasks.map(|tasks| tasks.div_ceil(nodes)));
+    let tasks = on_each.unwrap_or(1).max(1);
     let cores = asked.cores.or(asked.tasks.map(|_| 1)).map(|cores| cores.saturating_mul(tasks));
     let wants = &mut submit.wants;
     wants.cores = wants.cores.or(cores.filter(|cores| *cores > 0));
@@ -218,14 +223,17 @@ fn of_machine(lines: &mut Lines, submit: &mut Submit, asked: &mut ScriptRequest)
             lines.0.push(line);
             continue;
         };
-        let count = if option == "gpus-per-task" { count.saturating_mul(tasks) } else { count };
-        wants.gpus = wants.gpus.or(Some(count).filter(|count| *count > 0));
-        if !kind.is_empty() {
-            asked.types.push(format!("{}: any GPU will do; --pool names machines with `{kind}`", line.at()));
+        let count = match option {
+            "gpus" => count.div_ceil(nodes),
+            "gpus-per-task" => count.saturating_mul(tasks),
+            _ => count,
+        };
+        if wants.gpus.is_none() && count > 0 {
+            wants.gpus = Some(Gpus { count, of_type: Some(kind.to_owned()).filter(|kind| !kind.is_empty()) });
         }
     }
     if let Some(memory) = lines.parsed::<Memory>("mem-per-gpu")? {
-        wants.memory = wants.memory.or(Some(memory.times(wants.gpus.unwrap_or(1))));
+        wants.memory = wants.memory.or(Some(memory.times(wants.gpu_count().unwrap_or(1))));
     }
     if let Some(line) = lines.take("licenses").filter(|_| wants.needs.is_empty()) {
         wants.needs = line.value.split(',').map(|name| name.trim_end_matches(":1").to_owned()).collect();
@@ -249,15 +257,14 @@ fn gpus(text: &str) -> Option<(&str, u32)> {
 /// `afterok:a:b,afterany:c`.
 fn after(line: &Directive) -> anyhow::Result<Vec<After>> {
     let mut all = Vec::new();
-    for one in line.value.split(',') {
+    let is_mixed = line.value.contains(',') && line.value.contains('?');
+    for one in line.value.split([',', '?']) {
         let (kind, jobs) = one.split_once(':').unwrap_or((one, ""));
-        let end = match kind {
-            "afterok" => "succeeded",
-            "afterany" => "any",
-            "afternotok" => "failed",
-            _ => bail!("{} has no equal here: --after JOB, JOB:failed and JOB:any wait for jobs", line.at()),
+        let Some((_, until)) = SLURM_KINDS.iter().find(|(name, _)| *name == kind && !is_mixed) else {
+            bail!("{} has no equal here: --after JOB, JOB:failed and JOB:any wait for jobs", line.at());
         };
-        all.extend(jobs.split(':').filter(|id| !id.is_empty()).map(|id| After { id: id.to_owned(), end }));
+        let ids = jobs.split(':').filter(|id| !id.is_empty());
+        all.extend(ids.map(|id| After { id: id.to_owned(), task: None, until: *until }));
     }
     Ok(all)
 }
@@ -358,11 +365,11 @@ mod tests {
         let submit = followed("", all).unwrap();
         assert_eq!(submit.array.as_ref().map(Numbers::count), Some(5));
         assert_eq!((submit.max_parallel, submit.time_limit), (Some(3), Some(Seconds(5_400))));
-        assert_eq!((submit.wants.cores, submit.wants.gpus), (Some(4), Some(2)));
+        assert_eq!((submit.wants.cores, submit.wants.gpu_count()), (Some(4), Some(2)));
         assert_eq!(submit.wants.memory, "4G".parse().ok());
         let after: Vec<String> =
-            submit.after.iter().map(|after| format!("{}:{}", after.id, after.end)).collect();
-        assert_eq!(after, ["a:succeeded", "b:succeeded", "c:any"]);
+            submit.after.iter().map(|after| format!("{}:{:?}", after.id, after.until)).collect();
+        assert_eq!(after, ["a:Succeeded", "b:Succeeded", "c:Ended"]);
         assert_eq!(submit.asked.name.as_deref(), Some("fit"));
         let set = variables(&submit, &submit.place, "fit-1");
         let value = |name: &str| set.get(name).map(String::as_str);

@@ -4,8 +4,7 @@ use super::files::Files;
 use super::place::PlaceOptions;
 use super::{Submit, text};
 use crate::collect::is_wanted;
-use lote_shared::spec::process::{FileSums, INPUT_FILE, Process, SCRIPT_FILE, SUMS_FILE, Start};
-use sha2::{Digest, Sha256};
+use lote_shared::spec::process::{INPUT_FILE, Process, SCRIPT_FILE, Start};
 use std::path::{Component, Path};
 
 /// What files that a command only names may have together; who means more says so.
@@ -81,10 +80,7 @@ impl What {
             }
         }
         if !self.files.is_empty() {
-            let (sums, count) = self.files.sums()?;
-            let hash = Sha256::digest(&sums).iter().map(|byte| format!("{byte:02x}")).collect();
-            process.sums = Some(FileSums { hash, count: count.try_into()? });
-            self.files.add_text(SUMS_FILE, sums.into_bytes());
+            process.sums = Some(self.files.add_sums()?);
         }
         Ok(())
     }

@@ -1,166 +1,262 @@
-//! How a job runs again that takes no tasks any more: what a new one and its tasks have of the old ones, as the Batch interface tells them.
+//! Runs tasks of a job again, for `lote job retry`, `scontrol requeue` and the console.
+//!
+//! Failed tasks of an open job are reactivated. Otherwise they run in a new job, made from the stored specs. From cluster version 11 on
+//! that job is a part of the first (`state::jobs::retries`), and the jobs that were skipped because of the failure wait again.
 
-use serde_json::{Map, Value, json};
-use std::collections::BTreeSet;
+mod choice;
+mod copy;
 
-/// What the new job has of the old one, and its tasks of theirs.
-const OF_JOB: [&str; 16] = [
-    "allowTaskPreemption",
-    "commonEnvironmentSettings",
-    "constraints",
-    "displayName",
-    "hosts",
-    "jobPreparationTask",
-    "jobReleaseTask",
-    "keep",
-    "maxParallelTasks",
-    "metadata",
-    "networkConfiguration",
-    "onTaskFailure",
-    "poolInfo",
-    "priority",
-    "share",
-    "usesTaskDependencies",
-];
-const OF_TASK: [&str; 17] = [
-    "affinityInfo",
-    "applicationPackageReferences",
-    "authenticationTokenSettings",
-    "commandLine",
-    "constraints",
-    "containerSettings",
-    "displayName",
-    "environmentSettings",
-    "exitConditions",
-    "id",
-    "multiInstanceSettings",
-    "outputFiles",
-    "outputTo",
-    "requiredSlots",
-    "resourceFiles",
-    "userIdentity",
-    "warnBefore",
-];
-/// What a job is that takes no tasks any more.
-const OVER: [&str; 3] = ["terminating", "completed", "deleting"];
-/// Of the old job's name in that of the new one: together they may have 64 characters.
+use super::batch::access::{self, AccessProperties};
+use super::batch::errors::{Code, Error};
+use super::batch::{BatchApi, Caller, lookup};
+use super::ops::submission::Steps;
+use crate::auth::rights::{Right, Thing, Who};
+use crate::state::command::{FirstTasks, WholeJob};
+use crate::state::{Action, ClusterVersion, Condition, JobRecord, RETRIES_MAX};
+use choice::{Choice, Wanted};
+use copy::Copier;
+use futures::{StreamExt, stream};
+use lote_api::retry::{Retried, Retry};
+use lote_shared::model::{AllTasksAction, JobId, JobKey, Person};
+use lote_shared::spec::JobSpec;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The characters of a job's id that the id of its retry keeps; together they may have 64.
 const NAME_KEPT: usize = 50;
+/// How often a request begins again because another request has taken the retry's id.
+const TRIES: u32 = 3;
+const REACTIVATIONS_AT_ONCE: usize = 64;
+/// Most skipped jobs that one request lets wait again.
+const FOLLOWERS_MAX: usize = 1_000;
 
-/// Whether a job takes no tasks any more.
-pub fn is_over(job: &Value) -> bool {
-    OVER.iter().any(|over| job["state"] == *over)
-}
-
-/// The name of the new job, of several for the same one.
-pub fn name(job: &str, number: u32) -> String {
+/// The id of a job's retry.
+pub fn name(job: &str, number: usize) -> String {
     // Jobs of schedules have a colon, which others must not have.
     let kept: String = job.replace(':', "-").chars().take(NAME_KEPT).collect();
     format!("{kept}-retry-{number}")
 }
 
-/// A job like the old one, without its name and tasks. The Batch interface does not show the job's request for cores, memory, GPUs and
-/// limits, so the caller copies that before it adds a task.
-pub fn job_like(old: &Value) -> Map<String, Value> {
-    only(old, &OF_JOB)
-}
-
-fn only(of: &Value, names: &[&str]) -> Map<String, Value> {
-    let there = names.iter().filter(|name| !of[**name].is_null());
-    there.map(|name| ((*name).to_owned(), of[*name].clone())).collect()
-}
-
-/// The ids of all tasks that run again.
-#[derive(Debug, Default)]
-pub struct Ids<'a> {
-    ids: BTreeSet<&'a str>,
-    numbers: BTreeSet<i64>,
-}
-
-impl<'a> FromIterator<&'a str> for Ids<'a> {
-    fn from_iter<I: IntoIterator<Item = &'a str>>(ids: I) -> Ids<'a> {
-        let ids: BTreeSet<&str> = ids.into_iter().collect();
-        Ids { numbers: ids.iter().filter_map(|id| id.parse().ok()).collect(), ids }
+/// `person` is the user for whom a worker has vouched.
+pub(crate) async fn retry(
+    api: &BatchApi,
+    caller: &Caller,
+    request: &Retry,
+    person: Option<&Person>,
+) -> Result<Retried, Error> {
+    // The failures and retries of a moment ago must be known here.
+    api.engine.linearize().await?;
+    let (who, job) = api.engine.read(|cluster| {
+        let job =
+            cluster.job(lookup::job_key(cluster, caller.account, &request.job)?).ok_or(Code::JobNotFound)?;
+        Ok::<_, Error>((caller.who(cluster), job.clone()))
+    })?;
+    let subject = AccessProperties::of(&job.spec);
+    let check = |right| access::check(&who, right, Thing::Job(job.id.as_str()), &subject);
+    check(Right::Read)?;
+    // A person who may only read the job gets a job of their own.
+    let may_change = check(Right::Change).is_ok();
+    if !may_change {
+        access::check(&who, Right::Add, Thing::Cluster, &AccessProperties::default())?;
     }
+    let retrier = Retrier { api, who: &who, request, person, belongs: may_change && request.id.is_none() };
+    let mut answer = retrier.run(&job, Wanted::Asked(&request.which)).await?;
+    if retrier.belongs && answer.tasks > 0 && !request.dry_run {
+        retrier.revive_followers(&job, &mut answer).await;
+    }
+    Ok(answer)
 }
 
-/// The tasks, to be added again.
-pub fn tasks_like(tasks: &[Value]) -> Vec<Value> {
-    some_like(tasks, &tasks.iter().filter_map(|task| task["id"].as_str()).collect())
+/// One request for a retry.
+struct Retrier<'a> {
+    api: &'a BatchApi,
+    who: &'a Who,
+    request: &'a Retry,
+    person: Option<&'a Person>,
+    /// The tasks run again as a part of their job, not in a job of their own.
+    belongs: bool,
 }
 
-/// Some of the tasks, to be added again. They wait only for dependencies that run again too: the others have succeeded.
-pub fn some_like(tasks: &[Value], Ids { ids, numbers }: &Ids) -> Vec<Value> {
-    let copy = |task: &Value| {
-        let mut copy = only(task, &OF_TASK);
-        let on = &task["dependsOn"];
-        let elements = |name: &str| on[name].as_array().into_iter().flatten();
-        let named: Vec<&str> =
-            elements("taskIds").filter_map(Value::as_str).filter(|id| ids.contains(id)).collect();
-        let ranges = elements("taskIdRanges").flat_map(|range| among(numbers, range));
-        let ranges: Vec<Value> = ranges.map(|(start, end)| json!({ "start": start, "end": end })).collect();
-        if !named.is_empty() || !ranges.is_empty() {
-            copy.insert("dependsOn".to_owned(), json!({ "taskIds": named, "taskIdRanges": ranges }));
-        }
-        Value::Object(copy)
-    };
-    tasks.iter().map(copy).collect()
-}
-
-/// What of a range is among these numbers, as ranges.
-fn among(numbers: &BTreeSet<i64>, range: &Value) -> Vec<(i64, i64)> {
-    let (Some(start), Some(end)) = (range["start"].as_i64(), range["end"].as_i64()) else {
-        return Vec::new();
-    };
-    let mut found: Vec<(i64, i64)> = Vec::new();
-    // A range that ends before it begins is none to a set.
-    for number in numbers.range(start..=end.max(start)).copied().filter(|number| *number <= end) {
-        match found.last_mut() {
-            Some((_, last)) if *last + 1 == number => *last = number,
-            _ => found.push((number, number)),
+impl Retrier<'_> {
+    async fn run(&self, job: &JobRecord, wanted: Wanted<'_>) -> Result<Retried, Error> {
+        let mut tries = 1;
+        loop {
+            match self.try_run(job, wanted).await {
+                // The other request may run these very tasks, so they are chosen again.
+                Err(error) if error.code == Code::JobExists && self.request.id.is_none() && tries < TRIES => {
+                    tries += 1
+                }
+                result => return result,
+            }
         }
     }
-    found
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::batch::schema::schema;
-
-    /// A new member of jobs or tasks fails this test until a retry copies it, or it is listed here.
-    #[test]
-    fn a_retry_copies_every_member_but_those_listed() {
-        let others = |model: &str, copied: &[&str]| -> Vec<&str> {
-            schema().model(model).unwrap().keys().copied().filter(|name| !copied.contains(name)).collect()
+    async fn try_run(&self, job: &JobRecord, wanted: Wanted<'_>) -> Result<Retried, Error> {
+        let id = self.new_id(job);
+        let choice = Choice::of(&self.api.engine, job, wanted).await?;
+        let answer = Retried {
+            job: job.id.to_string(),
+            tasks: choice.tasks.len() as u64,
+            runs_as_person: !choice.people.is_empty(),
+            has_text: choice.has_text,
+            ..Retried::default()
         };
-        // The retry starts now, has a name of its own, has the manager as an ordinary task, and ends with its tasks.
-        assert_eq!(
-            others("BatchJobCreateOptions", &OF_JOB),
-            ["enableAt", "id", "jobManagerTask", "onAllTasksComplete"]
-        );
-        // Dependencies are rewritten, and no terminal is connected to a retry.
-        assert_eq!(others("BatchTaskCreateOptions", &OF_TASK), ["dependsOn", "terminal"]);
+        if self.request.dry_run || choice.tasks.is_empty() {
+            return Ok(answer);
+        }
+        let is_caller = |stored: &Person| match (self.person, self.who) {
+            (Some(person), _) => person.user == stored.user,
+            (None, who) => matches!(who, Who::Person(name) if *name == stored.name),
+        };
+        let is_as_it_was =
+            self.request.files.is_none() && choice.people.iter().all(|(stored, _)| is_caller(stored));
+        if self.belongs && is_as_it_was && choice.can_be_reactivated {
+            self.reactivate(job, &choice).await?;
+            return Ok(answer);
+        }
+        self.check_authors(job, &choice)?;
+        let copier = Copier::new(self, job, &choice);
+        let spec = copier.job(id?, wanted)?;
+        let id = spec.id.to_string();
+        self.create(job, spec, &copier).await?;
+        Ok(Retried { job: id, ..answer })
     }
 
-    #[test]
-    fn copies_are_what_can_be_added_and_wait_only_for_each_other() {
-        let task = |id: &str, on: Value| json!({ "id": id, "state": "completed", "commandLine": "x", "dependsOn": on });
-        let tasks = [
-            task("1", Value::Null),
-            task("2", json!({ "taskIds": ["a", "b"] })),
-            task("4", Value::Null),
-            task(
-                "b",
-                json!({ "taskIds": ["a"], "taskIdRanges": [{ "start": 0, "end": 9 }, { "start": 9, "end": 3 }] }),
-            ),
-        ];
-        let expected = [
-            json!({ "id": "1", "commandLine": "x" }),
-            json!({ "id": "2", "commandLine": "x", "dependsOn": { "taskIds": ["b"], "taskIdRanges": [] } }),
-            json!({ "id": "4", "commandLine": "x" }),
-            json!({ "id": "b", "commandLine": "x", "dependsOn": {
-                "taskIds": [], "taskIdRanges": [{ "start": 1, "end": 2 }, { "start": 4, "end": 4 }] } }),
-        ];
-        assert_eq!(tasks_like(&tasks), expected);
+    fn new_id(&self, job: &JobRecord) -> Result<JobId, Error> {
+        if let Some(id) = &self.request.id {
+            return JobId::new(id).map_err(|error| Error::property("id", id, error.to_string()));
+        }
+        let mut ids = (1..=RETRIES_MAX).filter_map(|number| JobId::new(&name(job.id.as_str(), number)).ok());
+        let free =
+            self.api.engine.read(|cluster| ids.find(|id| cluster.job_by_id(job.account, id).is_none()));
+        free.ok_or_else(|| {
+            let why = format!(
+                "There are {RETRIES_MAX} jobs that retry `{}` already; name another with --id.",
+                job.id
+            );
+            Error::new(Code::OperationInvalidForCurrentState).because(why)
+        })
+    }
+
+    /// Refuses to run the commands of another person as the caller, unless the caller has asked for that.
+    fn check_authors(&self, job: &JobRecord, choice: &Choice) -> Result<(), Error> {
+        let refuse = |why: String| Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
+        let Some(user) = self.person.map(|person| person.user).or(self.request.user) else {
+            return match choice.people.is_empty() {
+                true => Ok(()),
+                false => refuse(format!(
+                    "Its tasks run as somebody, who has to ask for it: `lote job retry {}`.",
+                    job.id
+                )),
+            };
+        };
+        let of_others = choice.people.iter().filter(|(stored, _)| stored.user != user);
+        let commands: Vec<String> = of_others.map(|(_, commands)| commands.to_string()).collect();
+        if commands.is_empty() || self.request.as_me {
+            return Ok(());
+        }
+        refuse(format!(
+            "Another user submitted these commands, and they would run as you:\n{}\n`lote job retry {1} --as-me` runs them; \
+             `lote job tasks {1} --output json` shows them with all variables.",
+            commands.join("\n"),
+            job.id
+        ))
+    }
+
+    async fn reactivate(&self, job: &JobRecord, choice: &Choice) -> Result<(), Error> {
+        let replies = stream::iter(&choice.tasks).map(|chosen| {
+            let (id, task) = (job.id.clone(), chosen.id.clone());
+            self.api.engine.propose(
+                job.account,
+                Action::TaskReactivate { job: id, task, condition: Condition::default() },
+            )
+        });
+        let mut replies = replies.buffer_unordered(REACTIVATIONS_AT_ONCE);
+        while let Some(reply) = replies.next().await {
+            match reply? {
+                // Another request was faster.
+                Err(refusal) if Code::from(refusal.code) != Code::TaskNotCompleted => {
+                    return Err(refusal.into());
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the job with its tasks: in one command if they fit, and otherwise step by step.
+    async fn create(&self, old: &JobRecord, spec: JobSpec, copier: &Copier<'_>) -> Result<(), Error> {
+        let steps = Steps::new(self.api, old.account, spec.id.clone(), uuid::Uuid::new_v4().to_string());
+        if self.api.engine.version() >= ClusterVersion::V10
+            && let Some(tasks) = copier.few(&spec)?
+        {
+            let spec = JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..spec };
+            let jobs = vec![WholeJob { spec, after: Vec::new(), tasks: FirstTasks::Few(tasks) }];
+            return steps.propose(Action::JobsMake { jobs }).await.map(drop);
+        }
+        let (job, retry_of) = (spec.id.clone(), spec.retry_of);
+        steps.propose(Action::JobAdd { spec: Box::new(spec) }).await?;
+        let filled = async {
+            let number = retry_of.map_or_else(|| steps.number(), Ok)?;
+            let mut failure = None;
+            let singles =
+                copier.singles(number).map_while(|task| task.map_err(|error| failure = Some(error)).ok());
+            steps.add(copier.arrays(number)?.into_iter(), singles.fuse().peekable(), false).await?;
+            failure.map_or(Ok(()), Err)?;
+            steps.add(std::iter::empty(), std::iter::empty().peekable(), true).await
+        };
+        let filled = filled.await;
+        if filled.is_err() {
+            // The job is of no use without its tasks, and the first error is what the caller has to hear.
+            let _ =
+                steps.propose(Action::JobDelete { job, condition: Condition::default(), force: false }).await;
+        }
+        filled
+    }
+
+    /// Lets the owner's jobs wait again that were skipped because of `job`, and those that were skipped because of them.
+    async fn revive_followers(&self, job: &JobRecord, answer: &mut Retried) {
+        let request = Retry { user: self.request.user, ..Retry::default() };
+        let retrier = Retrier { request: &request, ..*self };
+        let (mut next, mut revived) = (VecDeque::from([job.first_run()]), BTreeSet::new());
+        let mut left = BTreeMap::new();
+        while let Some(other) = next.pop_front() {
+            for (first, run) in self.skipped_followers(job, other) {
+                let result = match revived.len() {
+                    _ if revived.contains(&first.key) => continue,
+                    FOLLOWERS_MAX => Err(format!("One retry lets at most {FOLLOWERS_MAX} jobs wait again.")),
+                    // The job's submitter was still adding tasks.
+                    _ if run.is_skipped() && run.spec.on_all_tasks_complete == AllTasksAction::NoAction => {
+                        Err("It may lack some of its tasks; submit it again.".to_owned())
+                    }
+                    _ => retrier.run(&first, Wanted::Skipped(&run)).await.map_err(|error| match error.code {
+                        Code::JobDependencyFailed => {
+                            format!("It also needs a job that has failed ({}).", error.detail)
+                        }
+                        _ => error.text(),
+                    }),
+                };
+                match result {
+                    Ok(Retried { tasks: 0, .. }) => {}
+                    Ok(_) => {
+                        left.remove(&first.id);
+                        revived.insert(first.key);
+                        next.push_back(run.first_run());
+                        answer.waiting_again.push(first.id.to_string());
+                    }
+                    Err(why) => drop(left.insert(first.id, why)),
+                }
+            }
+        }
+        answer.still_skipped = left.into_iter().map(|(id, why)| (id.to_string(), why)).collect();
+    }
+
+    /// The skipped followers of `other` that belong to the owner of `job`, each as its first and its latest run.
+    fn skipped_followers(&self, job: &JobRecord, other: JobKey) -> Vec<(JobRecord, JobRecord)> {
+        self.api.engine.read(|cluster| {
+            let runs = cluster.skipped_followers(other).into_iter();
+            let runs = runs.map(|run| (cluster.job(run.first_run()).unwrap_or(run), run));
+            let own = runs.filter(|(first, _)| cluster.owner(first.key) == cluster.owner(job.key));
+            own.map(|(first, run)| (first.clone(), run.clone())).collect()
+        })
     }
 }

@@ -4,8 +4,8 @@ use super::batch::{self, BatchApi};
 use super::management;
 use super::ops::{
     self, Ops, account, applications, arrays, audit, backup, events, failures, following, identity, inspect,
-    jobs, links, logins, members, nodes, partitions, people, queue, resources, retention, start, status,
-    storage, submission, submit, tunnels, upgrade, usage,
+    jobs, links, logins, members, nodes, partitions, people, pool_rules, queue, resources, retention, retry,
+    start, status, storage, submission, submit, tunnels, upgrade, usage,
 };
 use super::versions;
 use crate::console::{self, Console};
@@ -44,8 +44,10 @@ impl Pages {
         queue::service(config);
         versions::queue::service(config);
         partitions::service(config);
+        pool_rules::service(config);
         arrays::service(config);
         following::service(config);
+        retry::service(config);
         start::service(config);
         resources::service(config);
         usage::service(config);

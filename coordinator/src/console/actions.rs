@@ -3,7 +3,7 @@
 use super::address::link;
 use super::layout::{self, Page};
 use super::operate;
-use super::retry::{Which, run_again};
+use super::retry::run_again;
 use super::words::count;
 use super::{PageRequest, ROOT, chosen, deletion, guarded, schedules};
 use crate::api::batch::errors::{Code, Error};
@@ -16,6 +16,7 @@ use crate::state::command::NodeChange;
 use crate::state::{Action, Cluster};
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
+use lote_api::retry::{Retried, Which};
 use lote_shared::model::{DeallocationOption, JobId, NodeState, PoolId, TaskId};
 use maud::html;
 use serde_json::{Value, json};
@@ -122,7 +123,10 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             Ok(group) => again(ask, job, Which::Group(group)).await,
             Err(_) => again(ask, job, Which::Failed).await,
         },
-        "retry-chosen" => again(ask, job, Which::These(chosen::tasks(ask, form, job).await?)).await,
+        "retry-chosen" => {
+            let chosen = chosen::tasks(ask, form, job).await?;
+            again(ask, job, Which::Tasks(chosen.iter().map(ToString::to_string).collect())).await
+        }
         "end-chosen" => {
             let ended = chosen::end(ask, job, &chosen::tasks(ask, form, job).await?).await?;
             Said::here(&format!("{} cancelled.", tasks(ended as u64)))
@@ -275,7 +279,13 @@ async fn resize(ask: &PageRequest, pool: &str, body: &Value) -> Result<(), Error
 }
 
 async fn again(ask: &PageRequest, job: &str, which: Which) -> Result<Said, Error> {
-    let (there, number) = run_again(ask, job, which).await?;
-    let text = format!("{} will run again.", tasks(number as u64));
+    let Retried { job: there, tasks: number, waiting_again, still_skipped, .. } =
+        run_again(ask, job, which).await?;
+    let mut sentences = vec![format!("{} will run again.", tasks(number))];
+    sentences.extend(
+        (!waiting_again.is_empty()).then(|| format!("These jobs wait again: {}.", waiting_again.join(", "))),
+    );
+    sentences.extend(still_skipped.iter().map(|(job, why)| format!("{job} stays skipped. {why}")));
+    let text = sentences.join(" ");
     if there == job { Said::here(&text) } else { Said::away(&text, link(&["jobs", &there])) }
 }

@@ -31,7 +31,7 @@ pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page
     // Each section takes the read lock separately, so that other requests do not wait for the whole page.
     let section = |make: fn(&View) -> Markup| {
         engine.read(|cluster| {
-            let job = cluster.job_by_id(ask.visitor.caller.account, &id)?;
+            let job = &cluster.with_retries(cluster.job_by_id(ask.visitor.caller.account, &id)?);
             Some(make(&View { ask, address, cluster, job, now }))
         })
     };
@@ -75,8 +75,17 @@ impl View<'_> {
     fn head(&self) -> Markup {
         let (ask, job, id) = (self.ask, self.job, self.id());
         let (failed, sense) = (job.counts.failed, sense(self.cluster, job));
-        let names = [("job", id)];
-        let deed = |what, asks| FormAction { what, names: &names, asks };
+        let (names, of_run) = (
+            [("job", id)],
+            [("job", self.cluster.job(job.key).map_or(id, |job| self.cluster.current_run(job).id.as_str()))],
+        );
+        // The run that has not ended is the one to pause or cancel.
+        let deed = |what, asks| FormAction {
+            what,
+            names: if ["pause", "resume", "end"].contains(&what) { &of_run } else { &names },
+            asks,
+        };
+        let first_run = self.cluster.job(job.key).and_then(|job| self.cluster.job(job.spec.retry_of?));
         let tab = |view: &str, text: &str| {
             let is_here = self.address.get("view") == view;
             let url = format!("{}{}{view}", link(&["jobs", id]), if view.is_empty() { "" } else { "?view=" });
@@ -91,6 +100,8 @@ impl View<'_> {
                     " · pool " a href=(link(&["pools", job.spec.pool.as_str()])) { (job.spec.pool) }
                     " · priority " (job.spec.priority) " · created " (moment(job.created))
                     @if let Some(ended) = job.ended { " · ended " (moment(ended)) }
+                    @if let Some(first) = first_run { " · retries " a href=(link(&["jobs", first.id.as_str()])) { (first.id) } }
+                    @for retry in self.cluster.runs(job.key).skip(1) { " · " a href=(link(&["jobs", retry.id.as_str()])) { (retry.id) } }
                 }
                 div.deeds {
                     @if failed > 0 { (main_button(ask, &format!("{} {} {}", words::RETRY, count(failed), sense.word(Kind::Failed)), &deed("retry", None))) }

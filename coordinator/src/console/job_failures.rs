@@ -52,8 +52,8 @@ fn groups(ask: &PageRequest, job: JobKey) -> Vec<Group> {
 pub fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup {
     let job = ask.console.api.engine.read(|cluster| {
         // No table is needed if the tasks were cancelled.
-        let job = cluster.job(job).filter(|job| job.counts.failed > 0)?;
-        (!sense(cluster, job).are_cancelled).then(|| job.clone())
+        let job = cluster.with_retries(cluster.job(job)?);
+        (job.counts.failed > 0 && !sense(cluster, &job).are_cancelled).then(|| job.into_owned())
     });
     let Some(job) = job else { return html! {} };
     let groups = groups(ask, job.key);

@@ -50,21 +50,27 @@ fn pair<A: std::str::FromStr, B: std::str::FromStr>(text: &str) -> Option<(A, B)
 /// Some of these tasks after a place, each by the list that has no others, or hardly any.
 fn some(cluster: &Cluster, job: JobKey, wanted: TaskFilter, after: &str, most: usize) -> Slice<TaskKey> {
     let passes = |task: &&TaskRecord| match wanted {
-        TaskFilter::Of(kind) => Kind::of(task).counted() == kind,
+        TaskFilter::Of(kind) => Kind::of(cluster.latest_of(job, task)).counted() == kind,
         TaskFilter::Group(_) | TaskFilter::All => true,
     };
     let key = |task: &&TaskRecord| Some(task.key);
     let by_key = |task: &&TaskRecord| task.key.to_string();
+    // The indexes have the tasks of one run only.
+    let has_retries = cluster.runs(job).nth(1).is_some();
     let place = TaskKey(after.parse().unwrap_or(0));
     match wanted {
         TaskFilter::Group(group) => slice(cluster.failed_alike(job, group, place), most, passes, by_key, key),
-        TaskFilter::Of(Kind::Failed) => {
+        TaskFilter::Of(Kind::Failed) if !has_retries => {
             let by_end = |task: &&TaskRecord| format!("{}.{}", task.ended.unwrap_or_default().0, task.key);
             let before = pair(after).map(|(at, task)| (Timestamp(at), TaskKey(task)));
             slice(cluster.latest_failures(job, before), most, passes, by_end, key)
         }
-        TaskFilter::Of(Kind::Running) => slice(cluster.tasks_on_nodes(job, place), most, passes, by_key, key),
-        TaskFilter::Of(Kind::Waiting) if cluster.tasks_ready(job, Default::default()).next().is_some() => {
+        TaskFilter::Of(Kind::Running) if !has_retries => {
+            slice(cluster.tasks_on_nodes(job, place), most, passes, by_key, key)
+        }
+        TaskFilter::Of(Kind::Waiting)
+            if !has_retries && cluster.tasks_ready(job, Default::default()).next().is_some() =>
+        {
             let by_slots = |task: &&TaskRecord| format!("{}.{}", task.slots, task.key);
             let after = pair(after).map(|(slots, task)| (slots, TaskKey(task))).unwrap_or_default();
             slice(cluster.tasks_ready(job, after), most, passes, by_slots, key)
@@ -125,7 +131,9 @@ async fn found(
 /// The list, and the log of the picked task.
 pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Timestamp) -> (Markup, Markup) {
     let engine = &ask.console.api.engine;
-    let Some(job) = engine.read(|cluster| cluster.job(job).cloned()) else { return Default::default() };
+    let Some(job) = engine.read(|cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned())) else {
+        return Default::default();
+    };
     let wanted = wanted(address, &job.counts);
     let title = match wanted {
         TaskFilter::Of(Kind::Failed) if engine.read(|cluster| sense(cluster, &job).are_cancelled) => {
@@ -144,13 +152,13 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Times
     };
     let (tasks, next) = found(ask, job.key, wanted, address.get("after")).await;
     let (rows, panel) = engine.read(|cluster| {
-        let asked = TaskId::new(address.get("task")).ok().and_then(|id| cluster.task_by_id(job.key, &id));
+        let asked = TaskId::new(address.get("task")).ok().and_then(|id| cluster.latest_task(job.key, &id));
+        let latest = |task: &TaskKey| Some(cluster.latest_of(job.key, cluster.task(*task)?));
         // Without a wish it is the first that may have written something.
-        let first =
-            || tasks.iter().filter_map(|task| cluster.task(*task)).find(|task| task.started.is_some());
+        let first = || tasks.iter().filter_map(latest).find(|task| task.started.is_some());
         let picked = asked.or_else(first);
         let table = Table { ask, address, cluster, job: &job, now, picked: picked.map(|task| task.key) };
-        let rows = tasks.iter().filter_map(|task| Some(table.row(cluster.task(*task)?)));
+        let rows = tasks.iter().filter_map(|task| Some(table.row(latest(task)?)));
         (rows.collect::<Vec<_>>(), picked.map(|task| table.panel(task)))
     });
     let list = html! {
@@ -223,8 +231,13 @@ impl Table<'_> {
         Some(host.map_or_else(|| node_name(self.cluster, node), |host| host.name.clone()))
     }
 
+    /// The id of the job, or of the retry, in which the task runs.
+    fn run_of(&self, task: &TaskRecord) -> &str {
+        self.cluster.job(task.job).unwrap_or(self.job).id.as_str()
+    }
+
     fn page_of(&self, task: &TaskRecord) -> String {
-        link(&["jobs", self.job.id.as_str(), task.id.as_str()])
+        link(&["jobs", self.run_of(task), task.id.as_str()])
     }
 
     fn row(&self, task: &TaskRecord) -> Markup {
@@ -256,7 +269,7 @@ impl Table<'_> {
                 @if let Some(host) = self.host(task) { " · " (host) }
                 " · " a href=(self.page_of(task)) { "all about it" }
             }
-            (files::log(self.job.id.as_str(), task.id.as_str(), Kind::of(task) == Kind::Running))
+            (files::log(self.run_of(task), task.id.as_str(), Kind::of(task) == Kind::Running))
         }
     }
 }

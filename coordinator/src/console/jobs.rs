@@ -19,7 +19,11 @@ const LOOKED_AT: usize = 100_000;
 pub fn standing(cluster: &Cluster, job: &JobRecord) -> Markup {
     let standing = jobs::standing(cluster, job);
     let is_blocked = || cluster.waiting(job.key).next().is_some_and(|first| first.reason.needs_a_change());
-    words::job(standing, job.counts.failed, standing == JobStatus::Waiting && is_blocked())
+    words::job(
+        standing,
+        cluster.with_retries(job).counts.failed,
+        standing == JobStatus::Waiting && is_blocked(),
+    )
 }
 
 /// Whether the job will start no more tasks.
@@ -83,7 +87,9 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let (found, next) = find(engine, account, from, passes, SHOWN, LOOKED_AT).await;
     map::prepare(&ask.console, &found).await;
     // Finding a job's wait reason may scan all nodes of its pool, so each row takes the read lock separately.
-    let row = |key: JobKey| engine.read(|cluster| Some(row(ask, cluster, cluster.job(key)?, now)));
+    let row = |key: JobKey| {
+        engine.read(|cluster| Some(row(ask, cluster, &cluster.with_retries(cluster.job(key)?), now)))
+    };
     let rows: Vec<Markup> = found.into_iter().filter_map(row).collect();
     let total = engine.read(|cluster| cluster.job_count(account));
     let attention = attention::shown(ask, now).await;

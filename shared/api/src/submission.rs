@@ -109,6 +109,8 @@ pub struct Receipt {
     pub number: u64,
     /// The tasks of an array that the cluster is still adding by itself.
     pub tasks_to_come: u64,
+    /// Sentences for the user about a job that was accepted.
+    pub warnings: Vec<String>,
 }
 
 impl Tasks {

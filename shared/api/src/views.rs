@@ -88,7 +88,7 @@ pub struct JobView {
     pub limits: Vec<String>,
     /// The numbers of the jobs that this job waits for.
     pub after: Vec<u64>,
-    /// When a job that is held starts by itself.
+    /// When the machines that are reserved for the job are free, or else the time before which it may not start.
     pub starts_at: Option<u64>,
     /// The conditions that keep the job, or some of its tasks, from starting.
     pub start: StartConditions,

@@ -22,7 +22,7 @@ pub fn service(config: &mut web::ServiceConfig) {
 }
 
 fn groups_of(cluster: &Cluster, job: JobKey) -> Value {
-    let failed = cluster.job(job).map_or(0, |job| job.counts.failed);
+    let failed = cluster.job(job).map_or(0, |job| cluster.latest_counts(job).failed);
     let shown = cluster.failure_groups(job).map(|(number, group, count)| {
         let tasks = cluster.failed_alike(job, number, TaskKey::default()).take(NAMED);
         let tasks: Vec<&str> = tasks.map(|task| task.id.as_str()).collect();

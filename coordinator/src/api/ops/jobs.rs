@@ -66,7 +66,8 @@ fn awaited(cluster: &Cluster, job: &JobRecord) -> Option<String> {
 }
 
 pub fn standing(cluster: &Cluster, job: &JobRecord) -> JobStatus {
-    let counts = cluster.task_counts(job);
+    let job = &*cluster.with_retries(job);
+    let counts = job.counts;
     // Tasks that failed on their own are in failure groups; the remaining failed tasks were terminated.
     let explained = || cluster.failure_groups(job.key).map(|(.., tasks)| tasks).sum::<u64>();
     let may_be_ended = job.state == JobState::Completed && counts.failed > 0;
@@ -84,10 +85,13 @@ pub fn standing(cluster: &Cluster, job: &JobRecord) -> JobStatus {
 
 /// Returns a job's JSON for job lists.
 pub fn shown(cluster: &Cluster, job: &JobRecord) -> Value {
-    let counts = cluster.task_counts(job);
+    let is_retry = cluster.is_part_of_another(job);
+    let job = &*cluster.with_retries(job);
+    let counts = job.counts;
     json!({
         "job": job.id.to_string(),
         "number": job.key.0,
+        "isRetry": is_retry,
         "owner": cluster.owner(job.key),
         "state": job.state.as_str(),
         "standing": standing(cluster, job).as_str(),

@@ -3,6 +3,7 @@
 
 use super::status::{busy_nodes, host_state, of_load};
 use crate::api::batch::{self, For, Pages};
+use crate::auth::rights::Right;
 use crate::clock;
 use crate::data::others::Farewells;
 use crate::engine::{Engine, Unavailable};
@@ -14,7 +15,7 @@ use crate::state::{Action, Cluster, MembershipCode, Refusal, RefusalCode, keys};
 use actix_web::http::Method;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
-use lote_shared::model::{AccountId, MemberRole, TokenId};
+use lote_shared::model::{AccountId, MemberRole, Timestamp, TokenId};
 use rand::RngCore;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -47,6 +48,7 @@ pub fn service(config: &mut web::ServiceConfig, admin: Admin) {
         .page(For::Operator, Method::POST, "/lote/tokens", create_token)
         .page(For::Operator, Method::DELETE, "/lote/tokens/{token}", revoke_token)
         .page(For::Operator, Method::GET, "/lote/members", list_members)
+        .page(For::May(Right::See), Method::GET, "/lote/machines", list_machines)
         .page(For::Operator, Method::DELETE, "/lote/members/{peer}", remove_member)
         .page(For::Operator, Method::POST, "/lote/members/{peer}/maintenance", maintain)
         .page(For::Operator, Method::POST, "/lote/members/{peer}/trust", trust);
@@ -167,6 +169,32 @@ async fn list_members(admin: web::Data<Admin>) -> HttpResponse {
     list(&admin, |cluster| json!({ "members": members_of(cluster, &admin.farewells) })).await
 }
 
+/// The members as everyone may see them: what they have and how busy they are, without addresses, ids and tokens.
+async fn list_machines(admin: web::Data<Admin>) -> HttpResponse {
+    const PUBLIC: [&str; 12] = [
+        "role",
+        "name",
+        "state",
+        "cores",
+        "machine",
+        "free",
+        "nodes",
+        "roomForNodes",
+        "load",
+        "gpuType",
+        "labels",
+        "drain",
+    ];
+    list(&admin, |cluster| {
+        let mut members = members_of(cluster, &admin.farewells);
+        for member in members.iter_mut().filter_map(Value::as_object_mut) {
+            member.retain(|name, _| PUBLIC.contains(&name.as_str()));
+        }
+        json!({ "members": members })
+    })
+    .await
+}
+
 /// Responds with `look` applied to the state, after a linearizable read.
 async fn list(admin: &Admin, look: impl FnOnce(&Cluster) -> Value) -> HttpResponse {
     match admin.engine.linearize().await {
@@ -231,6 +259,9 @@ fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Value> {
             // Resources for tasks that request more than slots.
             "machine": machine.map(|(has, _)| has.to_string()),
             "free": machine.map(|(_, free)| free.to_string()),
+            "gpuType": host.and_then(|host| host.capacity.gpu_type()),
+            "labels": host.map(|host| host.capacity.said().collect::<Vec<_>>()),
+            "drain": host.and_then(|host| cluster.planned_drain(host.key)).map(|drain| json!({ "at": drain.at.to_string(), "reason": drain.reason })),
             "nodes": host.map(|host| cluster.nodes_on_host(host.key).count()),
             "roomForNodes": host.and_then(|host| {
                 let room = room.get(&host.key)?;
@@ -294,6 +325,9 @@ pub(crate) async fn remove(admin: &Admin, peer: String, forced: bool) -> HttpRes
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Maintenance {
     begins: bool,
+    /// When the maintenance begins, in milliseconds since 1970; absent: now.
+    at: Option<u64>,
+    reason: Option<String>,
 }
 
 /// Begins or ends a worker's maintenance. A worker in maintenance gets no new tasks.
@@ -303,13 +337,17 @@ async fn maintain(
     admin: web::Data<Admin>,
 ) -> HttpResponse {
     let peer = path.into_inner();
-    let action = Action::HostMaintain { peer: peer.clone(), begins: wanted.begins };
+    let at = Timestamp(wanted.at.unwrap_or(0)).min(Timestamp::MAX);
+    let action = match wanted.begins && (wanted.at.is_some() || wanted.reason.is_some()) {
+        true => Action::HostDrainAt { peer: peer.clone(), at, reason: wanted.reason.unwrap_or_default() },
+        false => Action::HostMaintain { peer: peer.clone(), begins: wanted.begins },
+    };
     change(&admin, action, || {
         let nodes = admin.engine.read(|cluster| {
             let host = cluster.host_by_peer(&peer);
             host.map_or(0, |host| busy_nodes(cluster, host.key))
         });
-        json!({ "peer": peer, "inMaintenance": wanted.begins, "busyNodes": nodes })
+        json!({ "peer": peer, "inMaintenance": wanted.begins && at <= clock::wall(), "busyNodes": nodes })
     })
     .await
 }

@@ -5,6 +5,7 @@ use super::status::host_state;
 use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::engine::{Engine, Turn};
+use crate::state::people::shares::{CORES, GPUS, MEMORY};
 use crate::state::{Cluster, NodeRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
@@ -25,7 +26,11 @@ async fn partitions(Caller { account, .. }: Caller, api: web::Data<BatchApi>) ->
     for pool in pools {
         shown.extend(of_pool(&api.engine, pool).await);
     }
-    HttpResponse::Ok().json(json!({ "partitions": shown }))
+    let each = api.engine.read(|cluster| {
+        let each = |name: &str| cluster.shares().find(|(known, _)| *known == name).map(|(_, each)| each);
+        json!({ "cores": each(CORES), "gpus": each(GPUS), "memoryMiB": each(MEMORY).filter(|_| cluster.is_memory_limit(MEMORY)) })
+    });
+    HttpResponse::Ok().json(json!({ "partitions": shown, "each": each }))
 }
 
 /// Totals of a pool's nodes on one machine.
@@ -61,6 +66,8 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Value> {
             "pool": pool.id.to_string(),
             "state": pool.state.as_str(),
             "slotsPerNode": pool.spec.task_slots_per_node,
+            "isDefault": cluster.default_pool(pool.account).is_some_and(|default| default.key == pool.key),
+            "ofMachines": pool.spec.follows_machines,
             "takesWide": pool.spec.takes_multi_node_tasks(),
         });
         Some((shown, totals))
@@ -96,6 +103,7 @@ fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Value> {
         "cores": if has.cores > 0 { has.cores } else { host.capacity.real_cores() },
         "memoryMiB": has.memory_mib,
         "gpus": has.gpus,
+        "gpuType": host.capacity.gpu_type().filter(|_| has.gpus > 0),
         "freeCores": free.cores,
         "freeMemoryMiB": free.memory_mib,
         "freeGpus": free.gpus,

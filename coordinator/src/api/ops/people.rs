@@ -111,14 +111,12 @@ fn invalid(why: impl Into<String>) -> Error {
 }
 
 /// Makes a task run as the operating-system user `person`.
-pub(super) fn run_as(add: &mut TaskAdd, person: &Person) -> Result<(), Error> {
+pub(crate) fn run_as(add: &mut TaskAdd, person: &Person) -> Result<(), Error> {
     // A task token is allowed: it covers only the task's job, which belongs to this user. Files are allowed: the command that the
     // voucher covers checks them against their hashes.
     let spec = &add.spec;
-    if !spec.packages.is_empty() || spec.container.is_some() || spec.multi_instance.is_some() {
-        return Err(invalid(
-            "A task that runs as a person has no packages or containers, and runs on one node.",
-        ));
+    if !spec.packages.is_empty() || spec.container.is_some() {
+        return Err(invalid("A task that runs as a person has no packages or containers."));
     }
     add.spec.user_identity = UserIdentity::Person(Box::new(person.clone()));
     Ok(())

@@ -12,6 +12,7 @@ use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
+use crate::scheduling::Forecast;
 use crate::state::query::WaitReason;
 use crate::state::{Cluster, Ending, JobRecord, Obstacle, ROW_VERSION, TaskPlace, TaskRecord, keys};
 use actix_web::http::Method;
@@ -23,6 +24,7 @@ use lote_shared::protocol::codec;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::OnceLock;
 
 /// Maximum number of jobs on a page.
 const JOBS_MAX: usize = 1_000;
@@ -68,12 +70,28 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
     let mut page = JobPage { next: found.last().filter(|_| has_more).cloned(), ..JobPage::default() };
     let mut room = if query.tasks == TaskDetail::Usage { USAGE_ROWS_MAX } else { ROWS_MAX };
     let mut places = unfinished.into_iter().chain(found).peekable();
+    let forecast = OnceLock::new();
     while let Some(place) = places.next() {
         let key = JobKey(place.job);
         let look = |cluster: &Cluster| {
-            Some(shown(cluster, caller, cluster.job(key).filter(|job| job.account == caller.account)?))
+            let job = cluster.job(key).filter(|job| job.account == caller.account)?;
+            // A search finds a retry by its own end, and shows the job that it is a part of.
+            let is_named = !query.filter.numbers.is_empty() || !query.filter.ids.is_empty();
+            let job = if !is_named && cluster.is_part_of_another(job) {
+                cluster.job(job.first_run())?
+            } else {
+                job
+            };
+            let mut view = shown(cluster, caller, &cluster.with_retries(job));
+            if view.active > 0 {
+                let reservation =
+                    forecast.get_or_init(|| Forecast::of(cluster, clock::wall())).reservation(job.key);
+                view.starts_at =
+                    reservation.and_then(|reservation| reservation.start).map(|at| at.0).or(view.starts_at);
+            }
+            Some((job.key, view))
         };
-        let Some(mut job) = engine.read(look) else { continue };
+        let Some((key, mut job)) = engine.read(look) else { continue };
         page.continues |= place.task.is_some();
         let mut seen = place.task.as_deref().and_then(|id| TaskId::new(id).ok());
         if query.tasks != TaskDetail::Counts {
@@ -153,7 +171,8 @@ async fn add_tasks(
         let after = seen.take();
         // Cache the wait reason: it is the same for most tasks of a job, and slow to compute.
         let mut why = None;
-        let mut tasks = cluster.tasks_of(job, after.as_ref()).peekable();
+        let mut tasks =
+            cluster.tasks_of(job, after.as_ref()).map(|task| cluster.latest_of(job, task)).peekable();
         while let Some(task) = tasks.next() {
             match (number_of(task), task.state()) {
                 (Some(number), TaskState::Active) if task.ending.is_none() => {

@@ -4,6 +4,7 @@
 //! frames, line numbers and addresses differ for the same cause. A task leaves its group when it restarts or is removed.
 
 use crate::state::cluster::Cluster;
+use crate::state::index::Job;
 use crate::state::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::step::Step;
@@ -15,6 +16,8 @@ use std::fmt;
 
 /// Maximum failure groups per job. Beyond that, a failure that matches no existing group stays ungrouped.
 const GROUPS_MAX: usize = 200;
+/// The distance between the group numbers of a job's runs.
+const NUMBERS_PER_RUN: u32 = 1_000;
 /// Maximum length of a group's error line, in characters.
 const LINE_MAX: usize = 200;
 
@@ -147,20 +150,44 @@ impl Cluster {
         }
     }
 
-    /// A job's failure groups, each with its number and its task count.
+    /// The failure groups of a job and its retries, each with its number and its task count. Superseded tasks do not count.
     pub fn failure_groups(&self, job: JobKey) -> impl Iterator<Item = (u32, &FailureGroup, u64)> {
-        let groups = self.failures.jobs.get(&job).map(|of_job| of_job.groups.iter());
-        groups
-            .into_iter()
-            .flatten()
-            .map(|(number, (group, members))| (*number, group, members.0.len() as u64))
+        self.groups_of_runs(job).filter_map(move |(number, run, group, members)| {
+            let superseded = &run.superseded.tasks;
+            let count =
+                match run.record.key == job && !self.retries.contains_key(&job) || superseded.is_empty() {
+                    true => members.len(),
+                    false => members.iter().filter(|task| !superseded.contains(*task)).count(),
+                };
+            (count > 0).then_some((number, group, count as u64))
+        })
+    }
+
+    /// Each run numbers its groups from 1, so those of the first retry are shown from 1001 on.
+    fn groups_of_runs(&self, job: JobKey) -> impl Iterator<Item = (u32, &Job, &FailureGroup, &TaskSet)> {
+        (0_u32..).zip(self.run_jobs(job)).flat_map(|(place, run)| {
+            let groups =
+                self.failures.jobs.get(&run.record.key).into_iter().flat_map(|of_run| &of_run.groups);
+            groups.map(move |(number, (group, members))| {
+                (number.saturating_add(place * NUMBERS_PER_RUN), run, group, &members.0)
+            })
+        })
     }
 
     /// The tasks of a failure group in creation order, starting after task `after`.
     pub fn failed_alike(&self, job: JobKey, group: u32, after: TaskKey) -> impl Iterator<Item = &TaskRecord> {
-        let group = self.failures.jobs.get(&job).and_then(|of_job| of_job.groups.get(&group));
-        let members = group.map(|(_, members)| members.0.after(after));
+        let has_retries = self.retries.contains_key(&job);
+        let found = self.groups_of_runs(job).find(|(number, ..)| *number == group);
+        let members = found.map(|(_, run, _, members)| {
+            members.after(after).filter(move |task| !has_retries || !run.superseded.tasks.contains(*task))
+        });
         members.into_iter().flatten().filter_map(|task| self.tasks.get(task))
+    }
+
+    /// The number of a failed task's group among the [`Cluster::failure_groups`] of `job`.
+    pub fn failure_group_in(&self, job: JobKey, task: &TaskRecord) -> Option<u32> {
+        let (place, _) = (0_u32..).zip(self.runs(job)).find(|(_, run)| run.key == task.job)?;
+        Some(self.failure_group(task)?.saturating_add(place * NUMBERS_PER_RUN))
     }
 
     /// The number of a failed task's failure group.

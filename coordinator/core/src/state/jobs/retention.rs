@@ -40,12 +40,14 @@ impl Cluster {
         }
     }
 
-    /// Whether a job's retention time has passed, so that it is due for deletion.
+    /// Whether a job's retention time has passed, so that it is due for deletion. A job and its retries go together.
     pub fn is_outdated(&self, job: &JobRecord, now: Timestamp, keep_ms: u64) -> bool {
-        let is_kept = || job.spec.others.get(KEEP).unwrap_or(false);
-        job.state == JobState::Completed
-            && job.ended.is_some_and(|ended| ended.plus_ms(keep_ms) <= now)
-            && !is_kept()
+        let is_due = |run: &JobRecord| {
+            matches!(run.state, JobState::Completed | JobState::Deleting)
+                && run.ended.is_some_and(|ended| ended.plus_ms(keep_ms) <= now)
+                && !run.spec.others.get(KEEP).unwrap_or(false)
+        };
+        job.state == JobState::Completed && self.runs(job.first_run()).all(is_due)
     }
 }
 

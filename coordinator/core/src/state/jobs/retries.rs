@@ -13,6 +13,7 @@ use crate::state::step::Step;
 use crate::state::tasks::task_set::TaskSet;
 use lote_types::model::{AccountId, JobKey, JobState, TaskId, TaskKey};
 use lote_types::spec::Until;
+use std::borrow::Cow;
 
 /// Most retries of one job. Each look at a task asks all of them.
 pub const RETRIES_MAX: usize = 100;
@@ -71,7 +72,7 @@ impl Cluster {
         }
     }
 
-    fn run_jobs(&self, job: JobKey) -> impl DoubleEndedIterator<Item = &Job> {
+    pub(super) fn run_jobs(&self, job: JobKey) -> impl DoubleEndedIterator<Item = &Job> {
         let retries = self.retries.get(&job).into_iter().flatten().copied();
         [job].into_iter().chain(retries).filter_map(|run| self.jobs.get(&run))
     }
@@ -90,6 +91,25 @@ impl Cluster {
         runs().find(|run| run.state != JobState::Completed).or_else(|| runs().next()).unwrap_or(job)
     }
 
+    /// A job's record as people see it: with the spec and state of its current run, and the counts of each task's latest run.
+    pub fn with_retries<'a>(&'a self, job: &'a JobRecord) -> Cow<'a, JobRecord> {
+        let Some(first) = self.job(job.key).filter(|job| self.retries.contains_key(&job.key)) else {
+            return Cow::Borrowed(job);
+        };
+        let run = self.current_run(first);
+        // A retry of some tasks does not make up for those that a cancelled or skipped run has left.
+        let has_left_tasks = |run: &&Job| run.record.counts.active > run.superseded.counts.active;
+        let ended_by = self.run_jobs(job.key).rev().find(has_left_tasks).map_or(run, |run| &run.record);
+        Cow::Owned(JobRecord {
+            key: first.key,
+            id: first.id.clone(),
+            created: first.created,
+            counts: self.latest_counts(first),
+            terminate_reason: run.terminate_reason.as_ref().and(ended_by.terminate_reason.clone()),
+            ..run.clone()
+        })
+    }
+
     /// Whether the job is shown as a part of the job that it retries.
     pub fn is_part_of_another(&self, job: &JobRecord) -> bool {
         let first = job.spec.retry_of.and_then(|first| self.job(first));
@@ -99,6 +119,11 @@ impl Cluster {
     /// The task with this id in the latest run that has one.
     pub fn latest_task(&self, job: JobKey, id: &TaskId) -> Option<&TaskRecord> {
         self.tasks.get(self.run_jobs(job).rev().find_map(|run| run.tasks.get(id))?)
+    }
+
+    /// The task that counts for `job` in the place of this one.
+    pub fn latest_of<'a>(&'a self, job: JobKey, task: &'a TaskRecord) -> &'a TaskRecord {
+        if self.is_superseded(task) { self.latest_task(job, &task.id).unwrap_or(task) } else { task }
     }
 
     /// Whether a later run has a task with the same id.

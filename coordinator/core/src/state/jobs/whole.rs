@@ -105,7 +105,7 @@ impl Cluster {
             self.begin_disable(step, key, DisableTasks::Requeue);
             step.budget = budget;
         }
-        match &*numbered(tasks, key) {
+        match &*numbered(tasks, self.job(key).map_or(key, JobRecord::first_run)) {
             FirstTasks::Array(array) => drop(self.insert_array(step, key, array)?),
             FirstTasks::Few(tasks) => {
                 for task in tasks {

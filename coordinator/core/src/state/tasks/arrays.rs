@@ -521,6 +521,13 @@ impl Cluster {
         Some(array.spec(stretch.record.place + offset))
     }
 
+    /// The array that a task belongs to, with the key that identifies the array.
+    pub fn array_of(&self, task: TaskKey) -> Option<(TaskKey, &TaskArray)> {
+        let arrays = &self.jobs.get(&self.tasks.get(task)?.job)?.arrays;
+        let key = arrays.stretch_of(task)?.1.record.array;
+        Some((key, &arrays.arrays.get(&key)?.array))
+    }
+
     /// The arrays of a job, in the order in which they were added.
     pub fn arrays_of(&self, job: JobKey) -> impl Iterator<Item = &TaskArray> {
         let arrays = self.jobs.get(&job).into_iter().flat_map(|job| job.arrays.arrays.values());

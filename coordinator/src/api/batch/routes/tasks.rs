@@ -11,6 +11,8 @@ use crate::api::batch::requests::task::{self as requests};
 use crate::api::batch::response::Answer;
 use crate::api::batch::views::{TaskView, TaskWithSpec};
 use crate::api::odata::{Field, Kind, Operators};
+use crate::api::ops::pool_rules::needs_an_operator;
+use crate::auth::rights::{Right, may};
 use crate::state::command::{self, SIZE_MAX, TaskAdd};
 use crate::state::reply::Version;
 use crate::state::{Action, Cluster, ClusterVersion, Outcome, PAST_ATTEMPTS_MAX, ROW_VERSION, keys};
@@ -268,6 +270,16 @@ pub async fn subtasks(call: &Call<'_>) -> Result<Answer, Error> {
 pub async fn put(call: &Call<'_>) -> Result<Answer, Error> {
     let (max_wall_clock, retention, max_retry_count) = requests::put(&call.body)?;
     let (job, task, condition) = (named_job(call)?, named(call)?, call.condition()?);
+    if !may(&call.who, Right::Operate, None, false) {
+        let why = call.api.engine.read(|cluster| {
+            let task = cluster.task_by_id(cluster.job_by_id(call.account, &job)?.key, &task)?;
+            needs_an_operator(cluster, task, max_wall_clock)
+        });
+        if let Some(why) = why {
+            let why = format!("Only an operator can raise the time limit of task `{task}` that far: {why}.");
+            return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
+        }
+    }
     let action = Action::TaskPut { job, task, condition, max_wall_clock, retention, max_retry_count };
     Ok(written(&call.propose(action).await?, call.address.clone()))
 }

@@ -71,7 +71,8 @@ enum Outcome {
 /// Fails only if the cluster cannot take commands.
 async fn cancel_one(caller: &Caller, key: JobKey, api: &BatchApi) -> Result<Outcome, Error> {
     let judged = api.engine.read(|cluster| {
-        let job = cluster.job(key).filter(|job| is_queued(cluster, job))?;
+        let job =
+            cluster.job(key).map(|job| cluster.current_run(job)).filter(|job| is_queued(cluster, job))?;
         let subject = AccessProperties::of_job(cluster, caller.account, job.id.as_str())?;
         let allowed =
             access::check(&caller.who(cluster), Right::Change, Thing::Job(job.id.as_str()), &subject);

@@ -118,9 +118,10 @@ fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecor
         let name = cluster.job_name(job.key).filter(|_| may_read()).unwrap_or(job.id.as_str());
         filter.names.iter().any(|wanted| wanted == name)
     };
-    let is_too_old = filter.open || job.ended.is_some_and(|ended| ended < Timestamp(filter.since));
+    let run = cluster.current_run(job);
+    let is_too_old = filter.open || run.ended.is_some_and(|ended| ended < Timestamp(filter.since));
     job.account == caller.account
-        && !(job.state == JobState::Completed && is_too_old)
+        && !(run.state == JobState::Completed && is_too_old)
         && (filter.pools.is_empty() || filter.pools.iter().any(|pool| pool == job.spec.pool.as_str()))
         && (filter.users.is_empty() || is_of_user())
         && (filter.names.is_empty() || is_named())

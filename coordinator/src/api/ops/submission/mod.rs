@@ -14,7 +14,8 @@ use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::audit;
 use crate::auth::rights::Right;
 use crate::state::command::{FirstTasks, TaskAdd, TaskArray, WholeJob};
-use crate::state::{Action, ClusterVersion, Command, Condition, IdempotencyKey, Outcome};
+use crate::state::query::WaitReason;
+use crate::state::{Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey, Outcome};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -29,8 +30,8 @@ use std::iter::Peekable;
 use std::time::Duration;
 
 /// The bytes of specs that one command takes, which leaves room below its limit.
-const COMMAND_BYTES: usize = 240_000;
-const TASKS_PER_COMMAND: usize = batch::requests::task::COLLECTION_MAX;
+pub(crate) const COMMAND_BYTES: usize = 240_000;
+pub(crate) const TASKS_PER_COMMAND: usize = batch::requests::task::COLLECTION_MAX;
 const COMMANDS_AT_ONCE: usize = 4;
 const KEY_MAX: usize = 128;
 /// How often the coordinator looks whether a job can take its next array.
@@ -104,11 +105,35 @@ pub(crate) async fn submit(
         return Ok(Receipt::default());
     }
     let job = steps.number()?;
-    Ok(Receipt { number: job.0.into(), tasks_to_come: api.engine.read(|cluster| cluster.array_left(job)) })
+    Ok(api.engine.read(|cluster| Receipt {
+        number: job.0.into(),
+        tasks_to_come: cluster.array_left(job),
+        warnings: if submission.continues { Vec::new() } else { warnings(cluster, job) },
+    }))
+}
+
+/// Tells the owner of a new job at once if no machine or limit allows what it asks for, or if the type of its GPUs does not count.
+fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
+    let Some((job, demand)) = cluster.job(key).and_then(|job| Some((job, job.spec.request.as_deref()?)))
+    else {
+        return Vec::new();
+    };
+    let pool =
+        cluster.pool_by_id(job.account, &job.spec.pool).filter(|pool| !cluster.knows_gpu_types(pool.key));
+    let any_gpu = demand.gpu_type.as_ref().zip(pool).map(|(wanted, pool)| {
+        format!("no machine of `{}` knows the type of its GPUs, so any GPU will do for `{wanted}` (`lote worker --label gpu=TYPE`)", pool.id)
+    });
+    let is_about_demand = |reason: &WaitReason| {
+        use WaitReason::{MachineTooSmall, NoGpuType, Share, TooFewNodes};
+        matches!(reason, MachineTooSmall { .. } | NoGpuType { .. } | Share { .. } | TooFewNodes { .. })
+            && reason.needs_a_change()
+    };
+    let never = cluster.waiting(key).map(|waiting| waiting.reason).find(is_about_demand);
+    any_gpu.into_iter().chain(never.map(|reason| format!("nothing runs: {reason}"))).collect()
 }
 
 /// Proposes the commands of one submission.
-struct Steps<'a> {
+pub(crate) struct Steps<'a> {
     api: &'a BatchApi,
     account: AccountId,
     job: JobId,
@@ -118,8 +143,12 @@ struct Steps<'a> {
 }
 
 impl Steps<'_> {
+    pub(crate) fn new(api: &BatchApi, account: AccountId, job: JobId, key: String) -> Steps<'_> {
+        Steps { api, account, job, key, count: Cell::new(0) }
+    }
+
     /// Takes the next key at once, so that commands that are proposed together get the same keys in a repeated request.
-    fn propose(&self, action: Action) -> impl Future<Output = Result<Outcome, Error>> + use<'_> {
+    pub(crate) fn propose(&self, action: Action) -> impl Future<Output = Result<Outcome, Error>> + use<'_> {
         let hash =
             blake3::hash(format!("{} {}", self.count.replace(self.count.get() + 1), self.key).as_bytes());
         let key =
@@ -128,7 +157,7 @@ impl Steps<'_> {
         async move { Ok(self.api.engine.propose_command(Command { account: self.account, key, action }).await??) }
     }
 
-    fn number(&self) -> Result<JobKey, Error> {
+    pub(crate) fn number(&self) -> Result<JobKey, Error> {
         let found = self.api.engine.read(|cluster| Some(cluster.job_by_id(self.account, &self.job)?.key));
         found.ok_or_else(|| {
             let why =
@@ -200,7 +229,7 @@ impl Steps<'_> {
     }
 
     /// Adds tasks to the job. `ends`: they are its last, so the job then ends with its tasks.
-    async fn add(
+    pub(crate) async fn add(
         &self,
         arrays: impl Iterator<Item = TaskArray>,
         mut singles: Peekable<impl Iterator<Item = TaskAdd>>,
@@ -243,7 +272,7 @@ impl Steps<'_> {
 }
 
 /// Estimates the bytes that a spec takes in a command.
-fn weigh(spec: &impl Serialize) -> usize {
+pub(crate) fn weigh(spec: &impl Serialize) -> usize {
     serde_json::to_vec(spec).map_or(0, |text| text.len())
 }
 

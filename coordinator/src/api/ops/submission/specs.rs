@@ -35,6 +35,8 @@ const WIDTH_MAX: usize = 64;
 const NOTIFICATION_RETRIES: i32 = 5;
 /// The version of the hosts' protocol from which on workers run Slurm's scripts, terminals and warning signals: release 8974e15.
 const SLURM_PROTOCOL: u32 = 10;
+/// The version from which on workers give a multi-node task's own command the cores and GPUs of its subtask.
+const SHARED_SEATS_PROTOCOL: u32 = 11;
 /// Joins the nodes of a job from `sbatch --nodes`.
 const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
 
@@ -225,6 +227,9 @@ fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<
     job.start = submission.start.clone().for_spec();
     if process.slurm.is_some() || submission.terminal.is_some() || submission.warning.is_some() {
         job.worker_protocol = SLURM_PROTOCOL;
+    }
+    if submission.nodes() > 1 && submission.request.is_some() {
+        job.worker_protocol = SHARED_SEATS_PROTOCOL;
     }
     task.spec.process = (*process != Process::default()).then(|| Box::new(process.clone()));
     person.map_or(Ok(()), |person| people::run_as(&mut task, person))?;

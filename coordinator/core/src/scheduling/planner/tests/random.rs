@@ -31,7 +31,8 @@ fn promise(lab: &Lab) -> Option<(JobKey, usize, Timestamp)> {
     let forecast = lab.forecast();
     let first = forecast.reservations().first().filter(|first| first.is_overdue)?;
     let later = lab.w.now.plus_ms(MINUTE_MS);
-    let overdue = PEOPLE.iter().filter_map(|name| lab.w.cluster.overdue_job(ACCOUNT, &Some((*name).into()), later));
+    let overdue =
+        PEOPLE.iter().filter_map(|name| lab.w.cluster.overdue_job(ACCOUNT, &Some((*name).into()), later));
     overdue.min().filter(|(_, oldest)| *oldest == first.job)?;
     let job = lab.w.cluster.job(first.job)?.id.to_string();
     Some((first.job, lab.starts(&job).len(), first.start.expect("every task has a limit")))

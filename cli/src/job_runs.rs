@@ -1,0 +1,72 @@
+//! A job with its retries. The Batch interface shows each retry as a job of its own, so commands look up where a task ran last.
+
+use crate::client::{Client, code_of, part};
+use crate::output::cell;
+use anyhow::Context;
+use lote_api::retry::Runs;
+use std::collections::BTreeMap;
+
+/// A job without retries if the coordinator is of a release, or has no such job; the caller's next request says which.
+pub async fn of(client: &Client, job: &str) -> anyhow::Result<Runs> {
+    match client.get(&format!("/lote/jobs/{}/runs", part(job))).await {
+        Err(error) if ["InvalidUri", "JobNotFound"].contains(&code_of(&error)) => Ok(Runs::default()),
+        answer => serde_json::from_value(answer?).context("reading the job's retries"),
+    }
+}
+
+/// The job in which a task ran last.
+pub async fn of_task(client: &Client, job: &str, task: &str) -> anyhow::Result<String> {
+    for retry in of(client, job).await?.retries.into_iter().rev() {
+        match client.get(&format!("/jobs/{}/tasks/{}?$select=id", part(&retry), part(task))).await {
+            Err(error) if ["TaskNotFound", "JobNotFound"].contains(&code_of(&error)) => {}
+            found => return found.map(|_| retry),
+        }
+    }
+    Ok(job.to_owned())
+}
+
+/// Where each task of a job ran last.
+#[derive(Debug)]
+pub struct Latest {
+    /// The job and its retries.
+    runs: Vec<String>,
+    /// The place in `runs` of the tasks that were retried, by their ids in lower case.
+    retried: BTreeMap<String, usize>,
+}
+
+impl Latest {
+    pub async fn of(client: &Client, job: &str) -> anyhow::Result<Latest> {
+        let runs: Vec<String> = [job.to_owned()].into_iter().chain(of(client, job).await?.retries).collect();
+        let mut retried = BTreeMap::new();
+        for (place, retry) in runs.iter().enumerate().skip(1) {
+            let tasks = client.list(&format!("/jobs/{}/tasks?$select=id", part(retry)), usize::MAX).await?;
+            retried.extend(tasks.iter().map(|task| (cell(&task["id"]).to_lowercase(), place)));
+        }
+        Ok(Latest { runs, retried })
+    }
+
+    pub fn runs(&self) -> &[String] {
+        &self.runs
+    }
+
+    pub fn run(&self, task: &str) -> &str {
+        &self.runs[self.retried.get(&task.to_lowercase()).copied().unwrap_or(0)]
+    }
+
+    /// Up to `most` tasks as the Batch interface lists them for `query`, each from its latest run.
+    pub async fn tasks(
+        &self,
+        client: &Client,
+        query: &str,
+        most: usize,
+    ) -> anyhow::Result<Vec<serde_json::Value>> {
+        let mut all = Vec::new();
+        for run in &self.runs {
+            let path = format!("/jobs/{}/tasks{query}", part(run));
+            let tasks = client.list(&path, most.saturating_add(self.retried.len())).await?;
+            all.extend(tasks.into_iter().filter(|task| self.run(&cell(&task["id"])) == run));
+        }
+        all.truncate(most);
+        Ok(all)
+    }
+}

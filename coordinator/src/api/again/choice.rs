@@ -1,0 +1,222 @@
+//! Finds the tasks of a job that run again, and as whom they ran. There may be a million, so the state is read a turn at a time.
+
+use crate::api::batch::errors::{Code, Error};
+use crate::engine::Engine;
+use crate::state::command::SteppedRange;
+use crate::state::{Cluster, JobRecord, TaskPlace, TaskRecord};
+use lote_api::retry::Which;
+use lote_shared::model::{
+    FailureInfo, Person, TaskConstraints, TaskId, TaskKey, TaskResult, TaskState, UserIdentity,
+};
+use lote_shared::spec::{TaskSpec, Until};
+use lote_shared::versions::process::TEXT_VARIABLE;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::ControlFlow;
+
+/// More neighbours of an array than this stay an array, which is stored once.
+const FEW_MAX: usize = 100;
+/// The commands of one person that are shown.
+const SHOWN_MAX: usize = 10;
+/// The specs that are read before other requests get their turn.
+const READ_AT_ONCE: usize = 200;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Wanted<'a> {
+    Asked(&'a Which),
+    /// The tasks that did not run because a dependency of this run, the job's latest, had failed.
+    Skipped(&'a JobRecord),
+}
+
+/// A task that runs again.
+#[derive(Debug)]
+pub(super) struct Chosen {
+    /// The task in the job that the caller has named. Its spec is copied, not that of a later run, which another person may have made.
+    pub key: TaskKey,
+    pub id: TaskId,
+    constraints: TaskConstraints,
+    /// The array that the task belongs to.
+    array: Option<TaskKey>,
+    can_be_reactivated: bool,
+}
+
+/// Tasks that are copied together.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Piece {
+    One(TaskKey),
+    /// Neighbours in an array: the first task, and the numbers of all.
+    Array(TaskKey, SteppedRange),
+}
+
+/// Some of the commands that ran as one person.
+#[derive(Debug, Default)]
+pub(super) struct Commands {
+    shown: BTreeSet<String>,
+    has_more: bool,
+}
+
+impl fmt::Display for Commands {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let more = self.has_more.then_some("… and more");
+        f.write_str(&self.shown.iter().map(String::as_str).chain(more).collect::<Vec<_>>().join("\n"))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Choice {
+    /// In the order in which they were added.
+    pub tasks: Vec<Chosen>,
+    pub pieces: Vec<Piece>,
+    /// All of them have failed in the named job, and that job is open.
+    pub can_be_reactivated: bool,
+    pub people: Vec<(Person, Commands)>,
+    pub has_text: bool,
+}
+
+impl Choice {
+    pub async fn of(engine: &Engine, job: &JobRecord, wanted: Wanted<'_>) -> Result<Choice, Error> {
+        let mut tasks = match wanted {
+            Wanted::Asked(Which::Tasks(ids)) => named(engine, job, ids).await?,
+            _ => matching(engine, job, wanted).await,
+        };
+        tasks.sort_unstable_by_key(|task| task.key);
+        tasks.dedup_by_key(|task| task.key);
+        let (pieces, can_be_reactivated) = (pieces(&tasks), tasks.iter().all(|task| task.can_be_reactivated));
+        let mut choice = Choice { tasks, can_be_reactivated, ..Choice::default() };
+        for some in pieces.chunks(READ_AT_ONCE) {
+            for Piece::One(task) | Piece::Array(task, _) in some {
+                choice.note(&engine.task_spec(job.account, *task)?.ok_or(Code::TaskNotFound)?);
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(Choice { pieces, ..choice })
+    }
+
+    fn note(&mut self, spec: &TaskSpec) {
+        // The releases kept a script in a variable.
+        let in_variable =
+            || spec.environment.iter().find(|setting| setting.name == TEXT_VARIABLE).map(|text| &text.value);
+        let text = spec.process.as_ref().and_then(|process| process.text.as_ref()).or_else(in_variable);
+        self.has_text |= text.is_some();
+        let UserIdentity::Person(person) = &spec.user_identity else { return };
+        if !self.people.iter().any(|(known, _)| known.user == person.user) {
+            self.people.push(((**person).clone(), Commands::default()));
+        }
+        let Some((_, commands)) = self.people.iter_mut().find(|(known, _)| known.user == person.user) else {
+            return;
+        };
+        // With its lines as they are: people are to judge what it does.
+        let command =
+            text.map_or_else(|| spec.command_line.clone(), |text| format!("{}\n{text}", spec.command_line));
+        if commands.shown.len() < SHOWN_MAX {
+            commands.shown.insert(command);
+        } else {
+            commands.has_more |= !commands.shown.contains(&command);
+        }
+    }
+}
+
+fn has_failed(task: &TaskRecord) -> bool {
+    task.place == TaskPlace::Completed { result: TaskResult::Failure }
+}
+
+/// Whether the task has ended, or its job will never start it.
+fn is_over(cluster: &Cluster, task: &TaskRecord) -> bool {
+    task.state() == TaskState::Completed || cluster.job(task.job).is_none_or(|job| job.takes_tasks().is_err())
+}
+
+fn chosen(cluster: &Cluster, task: &TaskRecord) -> Chosen {
+    let is_open = cluster.job(task.job).is_some_and(|job| job.takes_tasks().is_ok());
+    Chosen {
+        key: task.key,
+        id: task.id.clone(),
+        constraints: task.constraints,
+        array: cluster.array_of(task.key).map(|(key, _)| key),
+        can_be_reactivated: is_open && has_failed(task) && !cluster.is_superseded(task),
+    }
+}
+
+async fn named(engine: &Engine, job: &JobRecord, ids: &[String]) -> Result<Vec<Chosen>, Error> {
+    let mut tasks = Vec::new();
+    for some in ids.chunks(READ_AT_ONCE) {
+        engine.read(|cluster| {
+            for id in some {
+                let task = TaskId::new(id).ok().and_then(|id| cluster.task_by_id(job.key, &id));
+                let missing = || {
+                    Error::new(Code::TaskNotFound).because(format!("the job {} has no task `{id}`", job.id))
+                };
+                let task = task.ok_or_else(missing)?;
+                if !is_over(cluster, cluster.latest_of(job.first_run(), task)) {
+                    return Err(
+                        Error::new(Code::TaskNotCompleted).because(format!("task {id} has not ended yet"))
+                    );
+                }
+                tasks.push(chosen(cluster, task));
+            }
+            Ok(())
+        })?;
+        tokio::task::yield_now().await;
+    }
+    Ok(tasks)
+}
+
+async fn matching(engine: &Engine, job: &JobRecord, wanted: Wanted<'_>) -> Vec<Chosen> {
+    let is_wanted = |cluster: &Cluster, task: &TaskRecord| {
+        let never_ran = task.state() != TaskState::Completed && is_over(cluster, task);
+        match wanted {
+            Wanted::Asked(Which::Group(group)) => cluster.failure_group_in(job.key, task) == Some(*group),
+            Wanted::Asked(_) => has_failed(task) || never_ran,
+            Wanted::Skipped(run) if never_ran => run.is_skipped() && task.job == run.key,
+            Wanted::Skipped(run) => {
+                // A task whose counterpart is still failed would be skipped again at once.
+                let mut each = run
+                    .spec
+                    .start
+                    .iter()
+                    .flat_map(|start| start.unmet())
+                    .filter(|on| on.until == Until::Each);
+                task.failure.as_ref().is_some_and(|failure| failure.code == FailureInfo::SKIPPED)
+                    && !each.any(|on| {
+                        on.found
+                            .and_then(|other| cluster.latest_task(other, &task.id))
+                            .is_some_and(has_failed)
+                    })
+            }
+        }
+    };
+    let (mut tasks, mut seen) = (Vec::new(), None);
+    let looking = engine.by_turns(|cluster, turn| {
+        let after = seen.take();
+        for task in cluster.tasks_of(job.key, after.as_ref()) {
+            if is_wanted(cluster, cluster.latest_of(job.first_run(), task)) {
+                tasks.push(chosen(cluster, task));
+            }
+            if turn.is_over() {
+                seen = Some(task.id.clone());
+                return ControlFlow::Continue(());
+            }
+        }
+        ControlFlow::Break(())
+    });
+    looking.await;
+    tasks
+}
+
+fn pieces(tasks: &[Chosen]) -> Vec<Piece> {
+    let are_neighbours = |one: &Chosen, next: &Chosen| {
+        one.array.is_some()
+            && (one.array, one.key.next(), one.constraints) == (next.array, next.key, next.constraints)
+    };
+    let number = |task: &Chosen| task.id.as_str().parse::<u32>().ok();
+    let array = |some: &[Chosen]| {
+        let [first, second, ..] = some else { return None };
+        let (count, step) = (some.len().try_into().ok()?, number(second)?.checked_sub(number(first)?)?);
+        (some.len() > FEW_MAX)
+            .then_some(Piece::Array(first.key, SteppedRange { first: number(first)?, step, count }))
+    };
+    let of_some = |some: &[Chosen]| match array(some) {
+        Some(array) => vec![array],
+        None => some.iter().map(|task| Piece::One(task.key)).collect(),
+    };
+    tasks.chunk_by(are_neighbours).flat_map(of_some).collect()
+}

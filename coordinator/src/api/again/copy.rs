@@ -1,0 +1,240 @@
+//! The specs of a retry. They are clones of the stored ones, so this file names only what a retry does differently.
+
+use super::Retrier;
+use super::choice::{Choice, Piece, Wanted};
+use crate::api::batch::access;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::ops::people;
+use crate::api::ops::submission::{COMMAND_BYTES, TASKS_PER_COMMAND, weigh};
+use crate::state::command::{TaskAdd, TaskArray};
+use crate::state::people::OWNER;
+use crate::state::{ClusterVersion, JobRecord};
+use lote_shared::model::{
+    AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, JobKey, ResourceFile, ResourceSource,
+    TaskId, TaskIdRange, TaskKey, Terminal, UserIdentity,
+};
+use lote_shared::spec::{IfNever, JobDependency, JobSpec, OtherJob, StartConditions, TaskSpec, Until};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+pub(super) struct Copier<'a> {
+    retrier: &'a Retrier<'a>,
+    old: &'a JobRecord,
+    choice: &'a Choice,
+    ids: Ids,
+}
+
+impl<'a> Copier<'a> {
+    pub fn new(retrier: &'a Retrier<'a>, old: &'a JobRecord, choice: &'a Choice) -> Copier<'a> {
+        let tasks = choice.tasks.iter().filter(|_| old.spec.uses_task_dependencies);
+        Copier { retrier, old, choice, ids: tasks.map(|task| task.id.clone()).collect() }
+    }
+
+    /// The new job. It does not end with its tasks yet.
+    pub fn job(&self, id: JobId, wanted: Wanted<'_>) -> Result<JobSpec, Error> {
+        let Retrier { api, who, request, person, belongs } = self.retrier;
+        let is_part = *belongs && api.engine.version() >= ClusterVersion::V11;
+        let mut spec = JobSpec {
+            id,
+            // The manager runs again as an ordinary task, if at all.
+            manager: None,
+            on_all_tasks_complete: AllTasksAction::NoAction,
+            start: self.conditions(wanted),
+            retry_of: is_part.then(|| self.old.first_run()),
+            ..(*self.old.spec).clone()
+        };
+        spec.others.set("enableAt", Value::Null);
+        // The owner of a job can start its tasks, so a job in which tasks run as the caller cannot be another person's.
+        let runs_as = person.filter(|_| !self.choice.people.is_empty());
+        if !is_part || runs_as.is_some_and(|person| spec.others.get(OWNER).as_ref() != Some(&person.name)) {
+            spec.others.set(OWNER, Value::Null);
+        }
+        access::take(who, &mut spec)?;
+        if let Wanted::Skipped(_) = wanted {
+            self.forget_outcomes(&mut spec);
+        }
+        if let Some(files) = &request.files {
+            for item in spec.metadata.iter_mut().filter(|item| item.name == FILES_METADATA) {
+                item.value.clone_from(&files.container);
+            }
+        }
+        Ok(spec)
+    }
+
+    /// A skipped job gets the conditions that it had left. Any other retry starts now, but a task still needs its counterpart.
+    fn conditions(&self, wanted: Wanted<'_>) -> Option<Box<StartConditions>> {
+        let by_number = |on: &JobDependency| match on.found.filter(|_| on.on != OtherJob::Singleton) {
+            Some(job) => JobDependency { on: OtherJob::Number(job), ..on.clone() },
+            None => on.clone(),
+        };
+        let is_there = |on: &&JobDependency| {
+            self.retrier.api.engine.read(|cluster| on.found.and_then(|job| cluster.job(job)).is_some())
+        };
+        match wanted {
+            Wanted::Skipped(run) => {
+                let start = run.spec.start.as_deref()?;
+                // One of several alternatives may have been deleted.
+                let unmet = start.unmet().filter(|on| !start.after_any || on.found.is_none() || is_there(on));
+                StartConditions {
+                    after: unmet.map(by_number).collect(),
+                    if_never: IfNever::Refuse,
+                    ..start.clone()
+                }
+                .for_spec()
+            }
+            Wanted::Asked(_) => {
+                let each = self
+                    .old
+                    .spec
+                    .start
+                    .as_deref()?
+                    .unmet()
+                    .filter(|on| on.until == Until::Each)
+                    .filter(is_there);
+                StartConditions { after: each.map(by_number).collect(), ..StartConditions::default() }
+                    .for_spec()
+            }
+        }
+    }
+
+    /// Removes the outcomes of the jobs that the new job waits for again from the variable that tells its tasks of them.
+    fn forget_outcomes(&self, spec: &mut JobSpec) {
+        let unmet = self.old.spec.start.iter().flat_map(|start| start.unmet());
+        let ids: Vec<&str> = unmet
+            .filter_map(|on| if let OtherJob::Id(id) = &on.on { Some(id.as_str()) } else { None })
+            .collect();
+        spec.environment.retain_mut(|setting| {
+            if setting.name != AFTER_VARIABLE {
+                return true;
+            }
+            let stays = |line: &&str| line.split_once(": ").is_none_or(|(id, _)| !ids.contains(&id));
+            setting.value = setting.value.lines().filter(stays).collect::<Vec<_>>().join("\n");
+            !setting.value.is_empty()
+        });
+    }
+
+    /// All tasks, if they fit into one command beside the job. The state gives them the job's number.
+    pub fn few(&self, job: &JobSpec) -> Result<Option<Vec<TaskAdd>>, Error> {
+        if self.choice.tasks.len() > TASKS_PER_COMMAND {
+            return Ok(None);
+        }
+        let tasks = self.singles(self.old.first_run()).collect::<Result<Vec<_>, _>>()?;
+        Ok((weigh(&tasks) + weigh(job) <= COMMAND_BYTES).then_some(tasks))
+    }
+
+    /// The tasks that are stored one by one. `number` is the job number that Slurm's scripts see.
+    pub fn singles(&self, number: JobKey) -> impl Iterator<Item = Result<TaskAdd, Error>> {
+        self.choice.pieces.iter().filter_map(move |piece| {
+            let Piece::One(key) = *piece else { return None };
+            let spec = self.retrier.api.engine.task_spec(self.old.account, key).map_err(Error::from);
+            Some(spec.and_then(|spec| self.task(key, spec.ok_or(Code::TaskNotFound)?, number)))
+        })
+    }
+
+    pub fn arrays(&self, number: JobKey) -> Result<Vec<TaskArray>, Error> {
+        let mut arrays = Vec::new();
+        for piece in &self.choice.pieces {
+            let Piece::Array(key, numbers) = *piece else { continue };
+            let template =
+                self.retrier.api.engine.read(|cluster| Some(cluster.array_of(key)?.1.task.spec.clone()));
+            arrays.push(TaskArray {
+                numbers,
+                task: self.task(key, template.ok_or(Code::TaskNotFound)?, number)?,
+            });
+        }
+        Ok(arrays)
+    }
+
+    fn task(&self, key: TaskKey, spec: TaskSpec, number: JobKey) -> Result<TaskAdd, Error> {
+        let Retrier { api, request, person, .. } = self.retrier;
+        let stored = api.engine.read(|cluster| {
+            let task = cluster.task(key)?;
+            Some((task.slots, task.constraints, cluster.task_ties(task).map(|ties| (**ties).clone())))
+        });
+        let (slots, limits, ties) = stored.ok_or(Code::TaskNotFound)?;
+        let mut task = TaskAdd {
+            spec,
+            slots,
+            max_wall_clock: limits.max_wall_clock,
+            retention: limits.retention,
+            max_retry_count: Some(limits.max_retry_count),
+            ties: ties.unwrap_or_default(),
+        };
+        task.ties.depends_on = self.ids.among(&task.ties.depends_on);
+        task.spec.set_job_number(number.0.into());
+        // No terminal is connected to a retry.
+        task.spec.others.set(Terminal::MEMBER, Value::Null);
+        if let UserIdentity::Person(_) = task.spec.user_identity {
+            task.spec.user_identity = UserIdentity::default();
+            person.map_or(Ok(()), |person| people::run_as(&mut task, person))?;
+        }
+        if let Some(files) = &request.files {
+            let before = self
+                .old
+                .spec
+                .metadata
+                .iter()
+                .find(|item| item.name == FILES_METADATA)
+                .map(|item| &item.value);
+            for ResourceFile { source, .. } in &mut task.spec.resource_files {
+                if let ResourceSource::AutoStorage { container, .. } = source
+                    && Some(&*container) == before
+                {
+                    container.clone_from(&files.container);
+                }
+            }
+            if let Some(process) =
+                task.spec.process.as_mut().filter(|process| process.sums.is_some() && files.sums.is_some())
+            {
+                process.sums.clone_from(&files.sums);
+                process.check().map_err(|why| Error::property("files", "", why))?;
+            }
+        }
+        Ok(task)
+    }
+}
+
+/// The ids of all tasks that run again.
+#[derive(Debug, Default)]
+struct Ids {
+    ids: BTreeSet<TaskId>,
+    numbers: BTreeSet<i32>,
+}
+
+impl FromIterator<TaskId> for Ids {
+    fn from_iter<I: IntoIterator<Item = TaskId>>(ids: I) -> Ids {
+        let ids: BTreeSet<TaskId> = ids.into_iter().collect();
+        Ids { numbers: ids.iter().filter_map(TaskId::number).collect(), ids }
+    }
+}
+
+impl Ids {
+    /// The dependencies that run again too. A task does not wait for the others, which are not in its new job.
+    fn among(&self, on: &DependsOn) -> DependsOn {
+        let mut ranges: Vec<TaskIdRange> = Vec::new();
+        for range in on.ranges.iter().filter(|range| range.start <= range.end) {
+            for number in self.numbers.range(range.start..=range.end).copied() {
+                match ranges.last_mut() {
+                    Some(last) if last.end.checked_add(1) == Some(number) => last.end = number,
+                    _ => ranges.push(TaskIdRange { start: number, end: number }),
+                }
+            }
+        }
+        DependsOn { ids: on.ids.iter().filter(|id| self.ids.contains(*id)).cloned().collect(), ranges }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_that_run_again_wait_only_for_each_other() {
+        let ids = |ids: &[&str]| ids.iter().map(|id| TaskId::new(id).unwrap()).collect::<Vec<_>>();
+        let ranges =
+            |ends: &[(i32, i32)]| ends.iter().map(|&(start, end)| TaskIdRange { start, end }).collect();
+        let again: Ids = ids(&["1", "2", "4", "b"]).into_iter().collect();
+        let before = DependsOn { ids: ids(&["a", "B"]), ranges: ranges(&[(0, 9), (9, 3)]) };
+        assert_eq!(again.among(&before), DependsOn { ids: ids(&["b"]), ranges: ranges(&[(1, 2), (4, 4)]) });
+    }
+}

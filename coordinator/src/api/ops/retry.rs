@@ -1,0 +1,75 @@
+//! `/lote/jobs/{job}/retry` runs tasks of a job again, and `/lote/jobs/{job}/runs` shows a job with its retries.
+
+use super::people::VouchedRequest;
+use super::refuse;
+use crate::api::again;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson, lookup};
+use crate::audit;
+use crate::auth::rights::Right;
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::retry::{Retried, Retry, Runs};
+use serde::Deserialize;
+use serde_json::Value;
+
+/// Registers the routes; call this before registering any catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    // Only a caller who may change the job gets a retry that is a part of it.
+    config.page(For::May(Right::Read), Method::POST, "/lote/jobs/{job}/retry", post);
+    config.page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/runs", runs);
+}
+
+async fn post(
+    caller: Caller,
+    job: web::Path<String>,
+    SignedJson(body): SignedJson<Value>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let agent = caller.agent.clone();
+    let work = async move { retry(&api, &caller, &job, body).await };
+    // A task of its own goes on when the connection closes.
+    match actix_web::rt::spawn(audit::on_behalf(agent, work)).await {
+        Ok(Ok(retried)) => HttpResponse::Ok().json(retried),
+        Ok(Err(error)) => refuse(&error),
+        Err(_) => refuse(&Code::InternalError.into()),
+    }
+}
+
+async fn retry(api: &BatchApi, caller: &Caller, job: &str, body: Value) -> Result<Retried, Error> {
+    let invalid = |why: String| Error::new(Code::InvalidRequestBody).because(why);
+    let (request, person) = match body.get("voucher") {
+        None => (Retry::deserialize(body), None),
+        Some(_) => {
+            let vouched = VouchedRequest::deserialize(body).map_err(|error| invalid(error.to_string()))?;
+            let person = vouched.person(api, &api.engine.read(|cluster| caller.who(cluster)))?.clone();
+            (serde_json::from_str(&vouched.request), Some(person))
+        }
+    };
+    let request = request.map_err(|error| invalid(error.to_string()))?;
+    if request.job != job {
+        return Err(invalid("The body names another job than the path.".to_owned()));
+    }
+    again::retry(api, caller, &request, person.as_ref()).await
+}
+
+async fn runs(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+    let runs = api.engine.read(|cluster| {
+        let job = cluster.job(lookup::job_key(cluster, caller.account, &job)?).ok_or(Code::JobNotFound)?;
+        let whole = cluster.with_retries(job);
+        Ok::<_, Error>(Runs {
+            retries: cluster.runs(job.key).skip(1).map(|run| run.id.to_string()).collect(),
+            current: cluster.current_run(job).id.to_string(),
+            state: whole.state.as_str().to_owned(),
+            terminate_reason: whole.terminate_reason.clone(),
+            active: whole.counts.active,
+            running: whole.counts.running,
+            succeeded: whole.counts.succeeded,
+            failed: whole.counts.failed,
+        })
+    });
+    match runs {
+        Ok(runs) => HttpResponse::Ok().json(runs),
+        Err(error) => refuse(&error),
+    }
+}

@@ -1,0 +1,80 @@
+//! Retries of a job's tasks, and the runs of a job that has retries.
+
+use lote_types::spec::process::FileSums;
+use serde::{Deserialize, Serialize};
+
+/// Asks for tasks of a job to run again; posted to `/lote/jobs/{job}/retry`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct Retry {
+    /// The job's id once more, so that a voucher for this request covers it.
+    pub job: String,
+    pub which: Which,
+    /// Makes a job of its own with this id, which the first job does not count.
+    pub id: Option<String>,
+    /// Files that have changed since the first run.
+    pub files: Option<NewFiles>,
+    /// The caller's Unix user id. It only decides whether tasks are another person's when no worker vouches for the caller.
+    pub user: Option<u32>,
+    /// Runs the commands of another person too, as the caller.
+    pub as_me: bool,
+    /// Only finds the tasks.
+    pub dry_run: bool,
+}
+
+/// The tasks that run again, each judged by its latest run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Which {
+    /// The tasks that failed, and those that an ended job never ran.
+    #[default]
+    Failed,
+    /// The tasks of one failure group.
+    Group(u32),
+    /// These tasks, whatever their result.
+    Tasks(Vec<String>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewFiles {
+    /// Takes the place of the container with the files that were sent for the job.
+    pub container: String,
+    /// The new hashes, for tasks that check their files.
+    pub sums: Option<FileSums>,
+}
+
+/// The answer to a [`Retry`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Retried {
+    /// The job in which the tasks run.
+    pub job: String,
+    pub tasks: u64,
+    /// Some of the tasks ran as a person, so the retry needs the caller's voucher.
+    pub runs_as_person: bool,
+    /// Some of the tasks hold their script or input themselves, so it runs as it was.
+    pub has_text: bool,
+    /// The jobs that were skipped because this job failed, and that wait for it again.
+    pub waiting_again: Vec<String>,
+    /// Such jobs that stay skipped, each with the reason.
+    pub still_skipped: Vec<(String, String)>,
+}
+
+/// A job with its retries; the answer of `/lote/jobs/{job}/runs`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Runs {
+    /// The ids of the retries, the oldest first.
+    pub retries: Vec<String>,
+    /// The run that stands for the job: the latest that has not ended, or else the latest.
+    pub current: String,
+    /// The state and terminate reason of the job as a whole, in the words of the Batch interface.
+    pub state: String,
+    pub terminate_reason: Option<String>,
+    /// The task counts, by the latest run of each task.
+    pub active: u64,
+    pub running: u64,
+    pub succeeded: u64,
+    pub failed: u64,
+}
