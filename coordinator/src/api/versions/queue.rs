@@ -6,7 +6,8 @@ use crate::auth::rights::Right;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::filter::{JobFilter, TaskDetail};
-use lote_api::views::{JobList, JobView};
+use lote_api::views::{JobList, JobStatus, JobView, WaitCause};
+use lote_shared::model::JobState;
 use serde::{Deserialize, Serialize};
 
 /// `/lote/queue` has no pages, so its answer ends with the page that reaches one of these numbers.
@@ -84,5 +85,26 @@ async fn whole_queue(
             break;
         }
     }
-    HttpResponse::Ok().json(Queue { now: list.now, jobs: list.into_jobs().collect(), is_cut })
+    HttpResponse::Ok().json(Queue {
+        now: list.now,
+        jobs: list.into_jobs().map(as_released).collect(),
+        is_cut,
+    })
+}
+
+/// Puts a job into the release's words. There a job with a begin time was held, and `startsAt` was that time and never an estimate.
+fn as_released(mut job: JobView) -> JobView {
+    let is_disabled = matches!(job.state, JobState::Disabled | JobState::Disabling);
+    job.starts_at = job.start.not_before.map(|at| at.0);
+    if is_disabled && job.starts_at.is_some() && job.after.is_empty() {
+        job.standing = JobStatus::Disabled;
+    }
+    for range in &mut job.waiting {
+        range.why = match range.why {
+            WaitCause::Backoff if is_disabled => WaitCause::Held,
+            WaitCause::Never => WaitCause::Dependency,
+            why => why,
+        };
+    }
+    job
 }

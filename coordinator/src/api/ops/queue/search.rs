@@ -9,7 +9,7 @@ use crate::engine::Engine;
 use crate::state::{self, Cluster, JobRecord, NOT_YET};
 use lote_api::filter::{Cursor, JobFilter};
 use lote_shared::model::{JobId, JobKey, JobState, Timestamp};
-use serde::Deserialize;
+use lote_shared::spec::slurm::{METADATA, Order};
 use std::ops::ControlFlow;
 
 /// Up to `most` jobs behind `after`, each as its place in the search, and whether more jobs follow.
@@ -130,10 +130,6 @@ fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecor
 
 /// The user who called `sbatch` for a job.
 fn submitter(job: &JobRecord) -> Option<String> {
-    #[derive(Deserialize)]
-    struct Order {
-        user: String,
-    }
-    let order = job.spec.metadata.iter().find(|item| item.name == "slurm")?;
+    let order = job.spec.metadata.iter().find(|item| item.name == METADATA)?;
     serde_json::from_str::<Order>(&order.value).ok().map(|order| order.user)
 }
