@@ -8,11 +8,14 @@ import signal
 import subprocess
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from harness.promises import NOTHING_IS_LOST, promise
+from harness.unix_users import new_user_id
 from lote_cluster import binary, free_ports, wait_for
 from member_processes import Members, voters
+from test_rights import Person
 from test_shell import Terminal
 
 pytestmark = pytest.mark.once
@@ -81,6 +84,14 @@ def append(lines: Path, line: str) -> None:
         file.write(f"{line}\n")
 
 
+def lists_the_job(run, *words: str) -> None:
+    began = time.monotonic()
+    assert "followed" in run(*words)
+    took = time.monotonic() - began
+    print(f"{words} took {took:.1f} s")
+    assert took < 10
+
+
 @contextlib.contextmanager
 def lost(members: Members, name: str, how: signal.Signals):
     members.running[name].send_signal(how)
@@ -97,7 +108,7 @@ def lost(members: Members, name: str, how: signal.Signals):
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP, signal.SIGTERM], ids=["killed", "frozen", "stopped"])
 def test_commands_continue_while_each_coordinator_in_turn_is_lost(members, how, monkeypatch):
     client = three(members)
-    monkeypatch.setenv("LOTE_DATA_DIR", str(client))
+    anna = Person(SimpleNamespace(endpoints=members.endpoints("c1")), members.home, "anna", new_user_id())
     lines, command = echo(members)
     followers = [
         Follower(members, client, "run", "run", "--pool", "p", "--id", "followed", "--", *command),
@@ -116,11 +127,11 @@ def test_commands_continue_while_each_coordinator_in_turn_is_lost(members, how, 
     waits = Follower(members, client, "wait", "job", "wait", "followed")
     for name in NAMES:
         with lost(members, name, how):
-            for words in (["slurm", "squeue", "-o", "%j"], ["job", "list"]):
-                began = time.monotonic()
-                assert "followed" in members.ok(*words)
-                print(f"{name}: {words[1]} took {time.monotonic() - began:.1f} s")
-                assert time.monotonic() - began < 10
+            with monkeypatch.context() as patch:
+                patch.setenv("LOTE_DATA_DIR", str(client))
+                lists_the_job(members.ok, "slurm", "squeue", "-o", "%j")
+                lists_the_job(members.ok, "job", "list")
+            lists_the_job(lambda *words: anna(*words)[1], "job", "list")
             # The folder of the lost coordinator leads to the others too, and a write gets through once.
             members.ok("limit", "set", f"without-{name}", "1", "--data-dir", str(members.data(name)))
             everybody_shows(f"line-{name}")
