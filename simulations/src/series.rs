@@ -101,6 +101,18 @@ impl Series {
                 sample.completed += job.counts.completed();
             }
             for pool in cluster.all_pools() {
+                if pool.spec.follows_machines {
+                    // Tasks differ in size, so count as many slots as tasks of today's mean size would fill.
+                    let machines =
+                        cluster.nodes_of(pool.key, None).filter_map(|node| cluster.machine_of(node.host));
+                    let (cores, free) = machines.fold((0, 0), |(cores, all_free), (has, free)| {
+                        (cores + has.cores, all_free + free.cores)
+                    });
+                    sample.slots += (processes * u64::from(cores))
+                        .checked_div((cores - free).into())
+                        .unwrap_or(cores.into());
+                    continue;
+                }
                 let counts = cluster.node_counts(pool.key);
                 let ready = [
                     (true, NodeState::Idle),

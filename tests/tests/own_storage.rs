@@ -137,6 +137,8 @@ impl World {
             environment: Default::default(),
             producer: None,
             reader: Reader::Worker,
+            groups: Vec::new(),
+            folder: None,
         };
         upload_all(&self.store, &[&file], &place, RETRIES).await
     }

@@ -66,8 +66,8 @@ impl Figures {
             plain(&self.name),
             self.jobs.to_string(),
             hours,
-            duration(self.mean_wait_ms),
-            duration(self.longest_wait_ms),
+            wait(self.mean_wait_ms),
+            wait(self.longest_wait_ms),
             slowdown,
         ]
     }

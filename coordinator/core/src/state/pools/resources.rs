@@ -181,6 +181,10 @@ pub(in crate::state) enum ResourceShortage {
     },
 }
 
+/// How close a node comes to fitting a task; the greatest is closest. First the kind of its shortage, then the missing GPUs, cores and
+/// memory.
+type Closeness = (u8, Reverse<(u32, u32, u64)>);
+
 impl Job {
     pub fn request(&self) -> Option<&Demand> {
         self.record.spec.request.as_deref()
@@ -344,7 +348,7 @@ impl Cluster {
         machines: u16,
         nodes: impl Iterator<Item = &'a Node>,
     ) -> Option<WaitReason> {
-        let mut best: Option<((u8, Reverse<(u32, u32, u64)>), WaitReason)> = None;
+        let mut best: Option<(Closeness, WaitReason)> = None;
         let (mut large_enough, mut with_room) = (0_u16, 0_u16);
         for node in nodes {
             let needs = self.claimed_on(job, task.key, job.needs(task), node)?;
