@@ -148,7 +148,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             if !members::until(&ask.console.api.engine, ENDS_WITHIN, is_over).await {
                 return Said::here("The task is still ending. Retry it when it has ended.");
             }
-            again(ask, job, Which::These(TaskId::new(task).into_iter().collect())).await
+            again(ask, job, Which::Tasks(vec![task.to_owned()])).await
         }
         "pause" => {
             ask.perform(Operation::JobDisable, &[job], &json!({ "disableTasks": "wait" })).await?;
