@@ -7,14 +7,20 @@ use crate::keeper::sys::boottime_ms;
 use crate::node::machine::Now;
 use lote_shared::model::Timestamp;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
+
+/// A frame that is at most this far behind the clock was probably delayed on its way.
+const DELAY_MAX_MS: u64 = 1_000;
+/// How far such a frame sets the clock back, which is enough to follow the drift of two clocks.
+const DRIFT_MS: u64 = 2;
 
 #[derive(Debug, Clone)]
 pub struct Clock {
     /// Cluster time at boot, in milliseconds.
     epoch_ms: Arc<AtomicU64>,
     latest_ms: Arc<AtomicU64>,
+    has_heard: Arc<AtomicBool>,
 }
 
 impl Clock {
@@ -23,7 +29,11 @@ impl Clock {
         let today = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
         let today_ms = u64::try_from(today).unwrap_or(0);
         let epoch_ms = today_ms.saturating_sub(boottime_ms());
-        Clock { epoch_ms: Arc::new(AtomicU64::new(epoch_ms)), latest_ms: Arc::default() }
+        Clock {
+            epoch_ms: Arc::new(AtomicU64::new(epoch_ms)),
+            latest_ms: Arc::default(),
+            has_heard: Arc::default(),
+        }
     }
 
     pub fn now(&self) -> Now {
@@ -33,9 +43,13 @@ impl Clock {
         Now { ms, time: Timestamp(time_ms.max(latest_ms)) }
     }
 
-    /// The leader's time, just received.
+    /// The leader's time, just received. A delayed frame hardly moves the clock, or running tasks would seem shorter by the delay.
     pub fn heard(&self, time: Timestamp) {
-        self.epoch_ms.store(time.0.saturating_sub(boottime_ms()), Ordering::Relaxed);
+        let (known, heard) = (self.epoch_ms.load(Ordering::Relaxed), time.0.saturating_sub(boottime_ms()));
+        let is_delayed =
+            self.has_heard.swap(true, Ordering::Relaxed) && known.saturating_sub(heard) <= DELAY_MAX_MS;
+        let epoch_ms = if is_delayed { heard.max(known.saturating_sub(DRIFT_MS)) } else { heard };
+        self.epoch_ms.store(epoch_ms, Ordering::Relaxed);
     }
 }
 
@@ -58,5 +72,20 @@ mod tests {
         assert!(ahead >= before.plus_ms(3_600_000));
         clock.heard(before);
         assert!(clock.now().time >= ahead);
+    }
+
+    #[test]
+    fn a_delayed_frame_does_not_set_the_clock_back() {
+        let clock = Clock::new();
+        let epoch_ms = || clock.epoch_ms.load(Ordering::Relaxed);
+        let leaders_time = |behind_ms: u64| Timestamp(epoch_ms() + boottime_ms() - behind_ms);
+        let own = epoch_ms();
+        clock.heard(leaders_time(300));
+        let first = epoch_ms();
+        assert!(first <= own - 300, "the first frame counts in full");
+        clock.heard(leaders_time(100));
+        assert_eq!(epoch_ms(), first - DRIFT_MS);
+        clock.heard(leaders_time(5_000));
+        assert!(epoch_ms() <= first - 5_000, "another leader has another clock");
     }
 }
