@@ -166,9 +166,10 @@ impl<'a> ReadyPool<'a> {
     pub fn suits(&self, task: &WaitingTask, node: &PlannedNode) -> bool {
         let is_chosen = || {
             let Some(found) = self.cluster.nodes.get(node.record.key) else { return false };
-            match task.machines {
-                1 => self.cluster.readiness(task.job, found) != PreparationStatus::Barred,
-                _ => self.cluster.suits_gangs(task.job, found),
+            if self.cluster.instances(task.record.key).is_some() {
+                self.cluster.suits_gangs(task.job, found)
+            } else {
+                self.cluster.readiness(task.job, found) != PreparationStatus::Barred
             }
         };
         task.claim(node).fit_in(&node.has)
