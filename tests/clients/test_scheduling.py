@@ -6,10 +6,12 @@ import json
 import os
 import pty
 import re
+import shlex
 import subprocess
 
 import pytest
 from lote_cluster import Cluster, wait_for
+from manual import lines_of
 from slurm_front import Slurm
 from typed import typed
 
@@ -178,3 +180,24 @@ def test_a_job_log_is_replayed_without_a_cluster(tmp_path):
     page = (tmp_path / "page.html").read_text()
     assert "&lt;ben&gt;" in page and page.count("<svg") == 3
     assert "name the machines" in lote("sim", "replay", "jobs.txt")[2]
+
+
+def test_the_commands_of_the_manual(tmp_path):
+    cluster = Cluster("scheduling-manual", workers=1)
+    try:
+        cluster.start()
+        cluster.lote("pool", "create", "main", "--machines", "--wait")
+        members = json.loads(cluster.lote("host", "list", "--output", "json"))["members"]
+        (host,) = [member["name"] for member in members if member["role"] == "worker"]
+        lines = lines_of("docs/scheduling.md", "lote pool set")
+        rules, _, _ = [cluster.lote(*shlex.split(line.replace("gpu2", host), comments=True)[1:]) for line in lines]
+        assert "pool main, the default" in rules and "7 days" in rules
+        assert "256 GiB" in cluster.lote("limit", "list") and "new fans" in cluster.lote("host", "list")
+    finally:
+        cluster.remove()
+
+    sacct, replay = lines_of("docs/scheduling.md", "lote sim replay")
+    fields = re.search(r"-o (\S+)", sacct)[1].replace(",", "|")
+    (tmp_path / "jobs.txt").write_text(f"{fields}\n1|anna|2026-01-01T08:00:00|01:00:00|02:00:00|cpu=64,gres/gpu=8,mem=9G\n")
+    code, said, _ = typed(tmp_path / "none", tmp_path)(*replay.split()[1:])
+    assert code == 0 and "anna" in said and (tmp_path / "report.html").exists()
