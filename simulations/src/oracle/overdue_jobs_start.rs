@@ -4,7 +4,7 @@
 //! The promise begins again when a job of a higher priority waits, or a host is away or comes back, as all do for a new leader.
 
 use lote_coordinator::state::{Cluster, HostState, JobRecord};
-use lote_shared::model::{JobKey, Resources, Timestamp};
+use lote_shared::model::{JobKey, Timestamp};
 
 /// The grace time of simulated tasks is below 30 s.
 const SLACK_MS: u64 = 90_000;
@@ -64,9 +64,7 @@ impl Promise {
 pub fn check_claims(cluster: &Cluster) -> Result<(), String> {
     for host in cluster.hosts() {
         let Some((has, _)) = cluster.machine_of(host.key) else { continue };
-        let claimed = cluster
-            .claims_on_machine(host.key)
-            .fold(Resources::default(), |sum, (_, claim)| sum.plus(&claim));
+        let claimed = cluster.peak_claims(host.key);
         if !claimed.fit_in(&has) {
             return Err(format!("tasks claim {claimed} on `{}`, which has {has}", host.name));
         }

@@ -19,10 +19,12 @@ mod planned;
 mod preempt;
 mod rebalance;
 mod recall;
+mod successors;
 mod turns;
 
 use self::gangs::Gangs;
 use self::preempt::UnplacedTasks;
+use self::successors::Successors;
 use self::turns::{PersonQueue, Round};
 use super::near::NodesByLocality;
 use super::planner::Start;
@@ -141,6 +143,9 @@ pub struct Dispatcher {
     resynced_to: NodeKey,
     /// Nodes that held more tasks than they have slots for at their last check.
     crowded: BTreeSet<NodeKey>,
+    /// In a pool of machines: the nodes that ask for more tasks than they have slots, and the nodes that hold such tasks.
+    eager: BTreeSet<NodeKey>,
+    successors: BTreeMap<NodeKey, Successors>,
     turns: u64,
     /// Recalled attempts that were still on their nodes at the last check.
     recalls: BTreeSet<AttemptRef>,
@@ -217,6 +222,8 @@ impl Dispatcher {
             resynced: None,
             resynced_to: NodeKey::default(),
             crowded: BTreeSet::new(),
+            eager: BTreeSet::new(),
+            successors: BTreeMap::new(),
             turns: LOCAL_TURN,
             recalls: BTreeSet::new(),
             lowest_given: i16::MIN,
@@ -247,6 +254,8 @@ impl Dispatcher {
         self.asks.remove(&node);
         self.dirty.remove(&node);
         self.crowded.remove(&node);
+        self.eager.remove(&node);
+        self.successors.remove(&node);
         self.forget_room(node);
     }
 

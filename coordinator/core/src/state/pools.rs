@@ -9,6 +9,7 @@ pub(super) mod node_changes;
 pub(super) mod nodes;
 pub(super) mod resources;
 mod rules;
+mod successors;
 
 use self::autoscale::Scaling;
 use super::cluster::{Cluster, Event, LoadError};

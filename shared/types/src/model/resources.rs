@@ -39,6 +39,15 @@ impl Resources {
         }
     }
 
+    pub fn times(&self, count: usize) -> Resources {
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        Resources {
+            cores: self.cores.saturating_mul(count),
+            memory_mib: self.memory_mib.saturating_mul(count.into()),
+            gpus: self.gpus.saturating_mul(count),
+        }
+    }
+
     /// The larger amount of each resource.
     pub fn at_least(&self, other: &Resources) -> Resources {
         Resources {

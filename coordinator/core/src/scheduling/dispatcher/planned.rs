@@ -76,7 +76,7 @@ impl Dispatcher {
         view: &ReadyPool,
         decisions: &mut Vec<Decision>,
     ) {
-        self.dirty.clear();
+        self.look_for_successors(cluster);
         let mut chunks: BTreeMap<NodeKey, Vec<TaskKey>> = BTreeMap::new();
         for Start { job, task, nodes, slots, .. } in self.planned(now, cluster, view).starts {
             match nodes[..] {
@@ -85,6 +85,13 @@ impl Dispatcher {
                     chunks.entry(node).or_default().push(task);
                 }
                 _ => self.give_gang(task, nodes, decisions),
+            }
+        }
+        if !self.eager.is_empty() || !self.successors.is_empty() {
+            let waiting = cluster.first_waiting_jobs();
+            self.recall_successors(now, cluster, &waiting, decisions);
+            if let [only] = waiting[..] {
+                self.send_ahead(cluster, view, only, &mut chunks);
             }
         }
         for (node, tasks) in chunks {

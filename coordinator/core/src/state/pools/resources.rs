@@ -429,9 +429,7 @@ impl Cluster {
     /// Whether tasks hold more resources than the host's machine has.
     pub(in crate::state) fn is_overcommitted(&self, host: HostKey) -> bool {
         let machine = self.supplies.machines.get(&host);
-        machine.is_some_and(|machine| {
-            !self.supplies.taken_on(host, &TakenResources::default()).fit_in(&machine.has)
-        })
+        machine.is_some_and(|machine| !self.peak_claims(host).fit_in(&machine.has))
     }
 }
 

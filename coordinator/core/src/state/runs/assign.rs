@@ -56,7 +56,8 @@ impl Cluster {
             && job.record.account == node.record.account
             && job.record.spec.pool == pool.id
             && needs.allows(node.record.dedicated, node.load)
-            && self.lack(job, task, node, &TakenResources::default()).is_none()
+            && (self.lack(job, task, node, &TakenResources::default()).is_none()
+                || self.may_wait_on_node(job, task, node))
             && self.owner_lacks_share(job, node, slots, 1).is_none()
             && readiness != PreparationStatus::Barred
             && slots <= node.record.slots

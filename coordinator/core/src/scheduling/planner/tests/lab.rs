@@ -9,7 +9,7 @@ use crate::state::testing::*;
 use crate::state::{Action, Event};
 use lote_types::model::*;
 use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub const MINUTE_MS: u64 = 60_000;
 
@@ -116,6 +116,8 @@ pub struct Lab {
     ends: BTreeSet<(Timestamp, NodeKey, AttemptRef)>,
     /// The minute and the hosts of each start, by job.
     started: BTreeMap<JobKey, Vec<(u64, Vec<HostKey>)>>,
+    /// The attempts that wait on a node for a slot.
+    queued: BTreeMap<NodeKey, VecDeque<AttemptRef>>,
     /// The job of each task that was preempted.
     pub preempted: Vec<String>,
 }
@@ -138,8 +140,8 @@ impl Lab {
             w.host(&format!("m{number}"), 4);
             w.machine(&format!("m{number}"), Lab::machine(*size));
         }
-        let (runs, ends, started) = Default::default();
-        let mut lab = Lab { w, dispatchers: Vec::new(), runs, ends, started, preempted: Vec::new() };
+        let (runs, ends, started, queued) = Default::default();
+        let mut lab = Lab { w, dispatchers: Vec::new(), runs, ends, started, queued, preempted: Vec::new() };
         lab.add_pool(PoolSpec { follows_machines: true, ..pool_spec("main", 0, SLOTS_MAX) });
         lab
     }
@@ -166,6 +168,19 @@ impl Lab {
             dispatcher
         };
         self.dispatchers = self.w.cluster.all_pools().map(|pool| dispatcher(pool.key)).collect();
+    }
+
+    /// Lets the nodes ask for more tasks than they have slots, as they do after short tasks.
+    pub fn ask_ahead(&mut self, more: u32) {
+        for (dispatcher, pool) in self.dispatchers.iter_mut().zip(self.w.cluster.all_pools()) {
+            let nodes = self.w.cluster.nodes_of(pool.key, None);
+            nodes.for_each(|node| dispatcher.on_ask(node.key, u32::from(node.slots) + more));
+        }
+    }
+
+    /// The number of tasks that wait on nodes.
+    pub fn successors(&self) -> usize {
+        self.queued.values().map(VecDeque::len).sum()
     }
 
     /// Another coordinator leads, with the state from the stored rows.
@@ -217,6 +232,7 @@ impl Lab {
             {
                 self.ends.pop_first();
                 self.w.exit(node, attempt, 0);
+                self.start_queued(node);
             }
             for (_, action) in due::commands(self.w.now, &self.w.cluster) {
                 self.w.ok(action);
@@ -239,6 +255,13 @@ impl Lab {
             }
             for (dispatcher, decisions) in self.dispatchers.iter_mut().zip(plans) {
                 for decision in decisions {
+                    if let Decision::Recall { node, attempts } = decision {
+                        let queue = self.queued.entry(node).or_default();
+                        let given_back = queue.iter().filter(|attempt| attempts.contains(attempt));
+                        given_back.for_each(|attempt| self.w.report(node, *attempt, false, Some(killed())));
+                        queue.retain(|attempt| !attempts.contains(attempt));
+                        continue;
+                    }
                     let outcome = self.w.ok(decision.command(&self.w.cluster).unwrap().1);
                     let accepted = |count: usize| matches!(&outcome, crate::state::Outcome::Assigned(given) if given.len() == count);
                     match decision {
@@ -262,13 +285,15 @@ impl Lab {
             for event in self.w.take_events() {
                 match event {
                     Event::Launch { node, attempts } => {
-                        attempts.into_iter().for_each(|attempt| self.launch(node, attempt))
+                        self.queued.entry(node).or_default().extend(attempts);
+                        self.start_queued(node);
                     }
                     Event::Kill { node, attempt, .. } => {
                         let job =
                             self.w.cluster.task(attempt.task).and_then(|task| self.w.cluster.job(task.job));
                         self.preempted.extend(job.map(|job| job.id.to_string()));
                         self.w.end(node, attempt, killed());
+                        self.start_queued(node);
                     }
                     Event::NodeFreed { node, .. } => {
                         self.dispatchers.iter_mut().for_each(|dispatcher| dispatcher.on_node_changed(node))
@@ -276,6 +301,15 @@ impl Lab {
                     _ => {}
                 }
             }
+        }
+    }
+
+    fn start_queued(&mut self, node: NodeKey) {
+        let is_task = |attempt: &AttemptRef| self.w.cluster.task(attempt.task).is_some();
+        let running = self.w.cluster.attempts_on(node).filter(|held| held.started && is_task(&held.attempt));
+        for _ in running.count()..usize::from(self.w.node(node).slots) {
+            let Some(attempt) = self.queued.get_mut(&node).and_then(VecDeque::pop_front) else { return };
+            self.launch(node, attempt);
         }
     }
 

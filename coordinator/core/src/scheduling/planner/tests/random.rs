@@ -2,6 +2,7 @@
 
 use super::lab::*;
 use crate::scheduling::tests::Dice;
+use crate::state::Action;
 use crate::state::testing::ACCOUNT;
 use lote_types::model::{JobKey, Resources, Timestamp};
 use lote_types::spec::PoolRulesPatch;
@@ -76,4 +77,46 @@ fn backfilling_never_delays_the_first_overdue_job_and_all_jobs_end() {
         lab.check();
     }
     assert!(kept > 1_000, "too few reservations to prove anything: {kept}");
+}
+
+#[test]
+fn the_state_stays_sound_under_drains_rules_preemption_and_successors() {
+    let (mut successors, mut preempted) = (0, 0);
+    for seed in 0..SEEDS / 3 {
+        let mut dice = Dice(seed);
+        let mut lab = Lab::new(&[size(8, 0), size(8, 2), size(16, 4)]);
+        for step in 0..150 {
+            let (id, peer) = (format!("j{step}"), format!("peer-m{}", dice.below(3)));
+            match dice.below(40) {
+                0..=2 => lab.add(&id, random_job(&mut dice).priority(dice.below(2) as i16)),
+                3 | 4 => lab.add(&id, Ask::of("anna", size(1, 0)).tasks(90).limit(2)),
+                5 => lab.add(&id, Ask::of("ben", size(8, 0)).tasks(4).runs(9).preemptible()),
+                6..=10 => lab.ask_ahead(dice.below(20) as u32),
+                11 => {
+                    let at = lab.w.now.plus_ms(dice.below(20) * MINUTE_MS);
+                    // The state refuses a second drain of one host.
+                    drop(lab.w.act(Action::HostDrainAt { peer, at, reason: String::new() }));
+                }
+                12..=16 => drop(lab.w.act(Action::HostMaintain { peer, begins: false })),
+                17 => lab.rules(PoolRulesPatch {
+                    overdue_s: Some(Some(60 + dice.below(600) as u32)),
+                    ..PoolRulesPatch::default()
+                }),
+                18 => lab.fail_over(),
+                _ => {}
+            }
+            lab.pass(1);
+            if step % 10 == 0 {
+                lab.check();
+            }
+            let cluster = &lab.w.cluster;
+            let fits = |host| {
+                cluster.machine_of(host).is_some_and(|(has, _)| cluster.peak_claims(host).fit_in(&has))
+            };
+            assert!(cluster.hosts().all(|host| fits(host.key)), "seed {seed}, step {step}");
+            successors += lab.successors();
+        }
+        preempted += lab.preempted.len();
+    }
+    assert!(successors > 100 && preempted > 10, "too few to prove anything: {successors}, {preempted}");
 }

@@ -1,0 +1,119 @@
+//! Sends short tasks ahead to the full nodes of a pool of machines (`state/pools/successors.rs`), and recalls them.
+//!
+//! The planner's order is not touched, because tasks are sent ahead only while no other job waits for a machine.
+
+use super::rebalance::REBALANCE_MS;
+use super::{Decision, Dispatcher, IN_FLIGHT_MAX, beyond_slots};
+use crate::state::query::ReadyPool;
+use crate::state::{Cluster, TaskPlace, held_slots_max};
+use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
+use std::collections::BTreeMap;
+
+/// The successors on one node.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Successors {
+    job: JobKey,
+    is_recalled: bool,
+}
+
+impl Dispatcher {
+    /// Adds successors to `chunks` for the nodes that ask for more tasks than they have slots.
+    pub(super) fn send_ahead(
+        &mut self,
+        cluster: &Cluster,
+        view: &ReadyPool,
+        job: JobKey,
+        chunks: &mut BTreeMap<NodeKey, Vec<TaskKey>>,
+    ) {
+        let mut classes = view.tasks(job);
+        let (Some((1, tasks)), None) = (classes.next(), classes.next()) else { return };
+        let is_here = cluster
+            .job(job)
+            .is_some_and(|job| (job.account, &job.spec.pool) == (view.pool.account, &view.pool.id));
+        if !is_here || view.gangs(job).next().is_some() {
+            return;
+        }
+        let mut tasks = tasks.iter().peekable();
+        for node in self.eager.clone() {
+            let (Some(carrier), Some(asked)) = (cluster.carrier(node), self.asks.get(&node)) else {
+                continue;
+            };
+            let held = carrier.load.slots() + self.slots_to_node.get(&node).copied().unwrap_or(0);
+            let is_recalled = self.successors.get(&node).is_some_and(|sent| sent.is_recalled);
+            if held < u32::from(carrier.record.slots) || is_recalled {
+                continue;
+            }
+            for _ in held..held_slots_max(carrier.record.slots).min(*asked) {
+                while tasks.next_if(|task| self.flights.contains_key(task)).is_some() {}
+                let (proposed, _) = self.of_job.get(&job).copied().unwrap_or_default();
+                if proposed >= view.parallel_left(job) || self.flights.len() >= IN_FLIGHT_MAX {
+                    return;
+                }
+                let count = u16::try_from(proposed + 1).unwrap_or(u16::MAX);
+                let Some(task) = tasks.next_if(|task| view.takes_successors(*task, node, count)) else {
+                    break;
+                };
+                self.take((task, job), node, 1, i16::MAX);
+                chunks.entry(node).or_default().push(task);
+                self.successors.insert(node, Successors { job, is_recalled: false });
+            }
+        }
+    }
+
+    /// Looks at the nodes that have changed: which of them ask for more tasks than they have slots, and which hold successors that an
+    /// earlier leader sent.
+    pub(super) fn look_for_successors(&mut self, cluster: &Cluster) {
+        for node in std::mem::take(&mut self.dirty) {
+            let Some(carrier) = cluster.carrier(node) else { continue };
+            match self.asks.get(&node).is_some_and(|asked| *asked > carrier.record.slots.into()) {
+                true => self.eager.insert(node),
+                false => self.eager.remove(&node),
+            };
+            if beyond_slots(&carrier) > 0
+                && !self.successors.contains_key(&node)
+                && let Some(task) = cluster.attempts_on(node).find_map(|held| cluster.task(held.attempt.task))
+            {
+                self.successors.insert(node, Successors { job: task.job, is_recalled: false });
+            }
+        }
+    }
+
+    /// Recalls successors if another job waits, or if the tasks before them have turned out to be long.
+    pub(super) fn recall_successors(
+        &mut self,
+        now: Timestamp,
+        cluster: &Cluster,
+        waiting: &[JobKey],
+        decisions: &mut Vec<Decision>,
+    ) {
+        self.successors.retain(|node, _| {
+            self.slots_to_node.contains_key(node)
+                || cluster.carrier(*node).is_some_and(|node| beyond_slots(&node) > 0)
+        });
+        // No event tells this pool of a job in another pool, or that time has passed.
+        self.lacks |= !self.successors.is_empty();
+        let is_time_to_look = self.rebalanced.is_none_or(|at| now.since_ms(at) >= REBALANCE_MS);
+        if is_time_to_look {
+            self.rebalanced = Some(now);
+        }
+        for (node, sent) in &mut self.successors {
+            let is_in_the_way = waiting.iter().any(|job| *job != sent.job);
+            // Successors that were on their way during a recall are recalled when they have arrived.
+            let is_urgent = is_in_the_way && !sent.is_recalled && !self.slots_to_node.contains_key(node);
+            if !is_urgent && !is_time_to_look {
+                continue;
+            }
+            // The node knows best which of them it has not started, and returns only those.
+            let unstarted = cluster.attempts_on(*node).filter(|held| !held.started && held.ending.is_none());
+            let attempts: Vec<AttemptRef> = unstarted.map(|held| held.attempt).collect();
+            let has_waited = |attempt: &AttemptRef| {
+                let place = cluster.task(attempt.task).map(|task| task.place);
+                matches!(place, Some(TaskPlace::Assigned { at, .. }) if now.since_ms(at) >= REBALANCE_MS)
+            };
+            if !attempts.is_empty() && (is_in_the_way || attempts.iter().any(has_waited)) {
+                sent.is_recalled = true;
+                decisions.push(Decision::Recall { node: *node, attempts });
+            }
+        }
+    }
+}

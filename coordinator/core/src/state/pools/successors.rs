@@ -1,0 +1,70 @@
+//! Successors: tasks that wait on a full node of a pool of machines, and take over the claim of a task that ends there.
+//!
+//! Without them every start of a short task waits for a round trip to the leader. A node starts a task only when a slot is free, so
+//! successors are safe where any tasks that fill its slots fit the machine: tasks of one job, with one core each, that have the
+//! machine to themselves. The machine's account counts successors too, which only keeps other tasks away until they are recalled.
+
+use super::resources::TakenResources;
+use crate::state::cluster::Cluster;
+use crate::state::index::{Job, Node};
+use crate::state::query::ReadyPool;
+use crate::state::records::TaskRecord;
+use lote_types::model::{HostKey, JobKey, NodeKey, Resources, TaskKey};
+
+impl Cluster {
+    /// Whether the task may be assigned to the node even if the machine has no room left.
+    pub(in crate::state) fn may_wait_on_node(&self, job: &Job, task: &TaskRecord, node: &Node) -> bool {
+        let (needs, host) = (job.needs(task), node.record.host);
+        let Some(claim) = self.claimed_on(job, task.key, needs, node) else { return false };
+        let is_plain = self.has_new_claims(job)
+            && job.limits().is_empty()
+            && job.manager.is_none()
+            && job.record.spec.preparation.is_none()
+            && !job.request().is_some_and(|demand| demand.is_exclusive)
+            && !self.has_grown(task.key);
+        is_plain
+            && (claim.cores, claim.gpus, needs.slots(node.record.slots)) == (1, 0, 1)
+            && self.is_of_machines(node.record.pool)
+            && self.planned_drain(host).is_none()
+            && claim.times(node.record.slots.into()).fit_in(&self.supplies.has(host))
+            && self.supplies.taken_on(host, &TakenResources::default()) == claim.times(node.held.len())
+            && node.subtasks.is_empty()
+            && node.held.iter().all(|held| job.held.contains(held))
+    }
+
+    /// The most that the tasks on a host's machine can use at one time: a node of a pool of machines runs a task for each slot.
+    pub fn peak_claims(&self, host: HostKey) -> Resources {
+        let nodes = self.supplies.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
+        nodes.fold(Resources::default(), |sum, node| {
+            let claims: Vec<_> = self.claims_on_node(node.key).map(|(_, claim)| claim.resources).collect();
+            let all = claims.iter().fold(Resources::default(), |all, claim| all.plus(claim));
+            if claims.len() <= usize::from(node.slots) || !self.is_of_machines(node.pool) {
+                return sum.plus(&all);
+            }
+            let largest = claims.iter().fold(Resources::default(), |most, claim| most.at_least(claim));
+            sum.plus(&largest.times(node.slots.into()))
+        })
+    }
+
+    /// The first two jobs that wait for machines, in any pool.
+    pub fn first_waiting_jobs(&self) -> Vec<JobKey> {
+        let groups = self.planned_pools().flat_map(|view| view.shapes());
+        groups.flat_map(|(_, jobs)| jobs).map(|ready| ready.job).take(2).collect()
+    }
+}
+
+impl ReadyPool<'_> {
+    /// Whether the task and others like it may wait on the node, if the owner gets `count` more of them than the state knows.
+    pub fn takes_successors(&self, task: TaskKey, node: NodeKey, count: u16) -> bool {
+        let cluster = self.cluster;
+        let (Some(record), Some(found)) = (cluster.tasks.get(task), cluster.nodes.get(node)) else {
+            return false;
+        };
+        cluster.jobs.get(&record.job).is_some_and(|job| {
+            cluster.accepts(found)
+                && !self.is_barred(record.job, node)
+                && cluster.may_wait_on_node(job, record, found)
+                && cluster.owner_lacks_share(job, found, 1, count).is_none()
+        })
+    }
+}
