@@ -141,6 +141,9 @@ fn print(status: &Value) {
     println!("\n{}", pools(status));
     let jobs: Vec<Value> = items(status, "jobs").cloned().collect();
     println!("\n{}", if jobs.is_empty() { "no jobs".to_owned() } else { job_list::table(&jobs) });
+    for line in items(status, "heldUp") {
+        println!("\n{}", cell(line));
+    }
 }
 
 fn coordinators(status: &Value) -> String {

@@ -10,6 +10,7 @@ use crate::leader::HostSessionStatus;
 use crate::pools::inputs::InputLocator;
 use crate::pools::{GroupStatus, LeaderTree};
 use crate::replication::{MemberId, MemberStatus, Replica};
+use crate::scheduling::Forecast;
 use crate::state::{Cluster, HostRecord, HostState, MemberRecord, version};
 use crate::versions::{CoordinatorBuild, Versions};
 use actix_web::http::Method;
@@ -64,6 +65,8 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
         false => full.to_string(),
     });
     let mut body = watch.engine.read(|cluster| of_cluster(cluster, account, &groups));
+    body["heldUp"] =
+        watch.engine.read(|cluster| Forecast::of(cluster, replica.now).held_up(cluster, account)).into();
     body["hosts"] = hosts(&watch.engine, &facts).await.into();
     body["replica"] = json!({
         "member": replica.member,

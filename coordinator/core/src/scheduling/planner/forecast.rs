@@ -5,7 +5,7 @@ use super::tasks::ReadyTasks;
 use super::{Planner, Purpose, Reservation};
 use crate::state::query::{ReadyPool, WaitReason};
 use crate::state::{Cluster, JobRecord};
-use lote_types::model::{HostKey, JobKey, PoolKey, Timestamp};
+use lote_types::model::{AccountId, HostKey, JobKey, PoolKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Most hosts that a sentence names.
@@ -44,6 +44,26 @@ impl Forecast {
             }
             _ => reason.to_string(),
         }
+    }
+
+    /// Names each overdue job of the account that waits for a task without a time limit, and that task.
+    pub fn held_up(&self, cluster: &Cluster, account: AccountId) -> Vec<String> {
+        let describe = |reservation: &Reservation| {
+            let job = cluster.job(reservation.job).filter(|job| job.account == account)?;
+            let task = cluster.task(reservation.after?)?;
+            let which =
+                if task.account == account { format!("task `{}`", task.id) } else { "a task".to_owned() };
+            Some(format!(
+                "{} is overdue, and waits for {which} of {}, which has no time limit",
+                name(job, cluster, job.key)?,
+                name(job, cluster, task.job)?
+            ))
+        };
+        self.reservations
+            .iter()
+            .filter(|reservation| reservation.start.is_none())
+            .filter_map(describe)
+            .collect()
     }
 
     /// Says for what the room in the job's pool is kept.

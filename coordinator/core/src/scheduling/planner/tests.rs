@@ -1,5 +1,6 @@
 mod lab;
 mod random;
+mod successors;
 
 use self::lab::*;
 use crate::state::testing::*;
@@ -115,6 +116,12 @@ fn an_overdue_job_trusts_no_estimate() {
         lab.why("large").ends_with("behind anna's job `long`, which has no time limit"),
         "{}",
         lab.why("large")
+    );
+    assert_eq!(
+        lab.forecast().held_up(&lab.w.cluster, ACCOUNT),
+        [
+            "ben's job `large` is overdue, and waits for task `0` of anna's job `long`, which has no time limit"
+        ]
     );
 }
 
