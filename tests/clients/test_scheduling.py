@@ -95,6 +95,19 @@ def test_an_exclusive_job_has_all_cores_and_gpus_of_its_machine(lote, slurm, gat
     assert lote("run", "--exclusive", "--", "sh", "-c", "echo $CUDA_VISIBLE_DEVICES")[1] == "0,1\n"
 
 
+def test_a_preemptible_task_is_warned_and_runs_again(lote, gate):
+    marks = gate.folder / "marks"
+    marks.touch()
+    marks.chmod(0o666)
+    script = f"trap 'echo warned >> {marks}; exit' USR1; echo begun >> {marks}; {gate.wait} & wait"
+    submit(lote, "spare", "--gpus 2 --preemptible --signal B:USR1@5", "sh", "-c", script)
+    wait_for("the preemptible task", gate.waiting)
+    assert lote("run", "--gpus", "1", "--priority", "1", "--", "true")[0] == 0
+    gate.open()
+    assert lote("job", "wait", "spare")[0] == 0
+    assert marks.read_text().split() == ["begun", "warned", "begun"]
+
+
 def test_any_gpu_does_with_a_warning_where_no_machine_knows_its_type(lote):
     code, said, complained = lote("run", "--gpus", "a100:2", "--", "sh", "-c", "echo $CUDA_VISIBLE_DEVICES")
     assert (code, said) == (0, "0,1\n") and "any GPU will do for `a100`" in complained

@@ -38,6 +38,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere",
     "test_leftovers.py::test_small_directories_are_packed_once_their_job_has_ended",
     "test_lost_coordinator.py::test_commands_continue_while_each_coordinator_in_turn_is_lost[stopped]",
+    "test_scheduling.py::test_a_preemptible_task_is_warned_and_runs_again",
     "test_storage.py::test_content_without_a_file_goes_and_what_is_met_again_stays",
     "test_storage.py::test_the_space_of_deleted_files_is_freed_on_request",
     "test_strangers.py::test_who_has_no_key_is_refused_before_anything_is_read",

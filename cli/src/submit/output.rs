@@ -23,7 +23,7 @@ pub struct Streams {
     /// Add to these files instead of replacing them
     #[arg(long)]
     append: bool,
-    /// Warn the command by a signal before --time-limit ends it: `USR1@120`, of seconds [default: 60]. `B:` first: the command alone,
+    /// Warn the command by a signal before --time-limit or a preemption ends it: `USR1@120`, of seconds [default: 60]. `B:` first: the command alone,
     /// and nothing that it started
     #[arg(long, value_name = "[B:]SIGNAL[@SECONDS]")]
     signal: Option<Warning>,
@@ -112,9 +112,9 @@ impl Streams {
         self.signal.get_or_insert(warning);
     }
 
-    pub fn warning(&self, has_limit: bool) -> anyhow::Result<Option<&WarnBefore>> {
+    pub fn warning(&self, has_end: bool) -> anyhow::Result<Option<&WarnBefore>> {
         ensure!(
-            has_limit || self.signal.is_none(),
+            has_end || self.signal.is_none(),
             "--signal comes before the end of --time-limit, which is not given"
         );
         Ok(self.signal.as_ref().map(|Warning(warning)| warning))

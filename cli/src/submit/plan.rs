@@ -103,6 +103,9 @@ impl Plan {
             "--input cannot be used with --here: others might change the files on their way"
         );
         let notification = submit.notify.as_ref().map(|notify| notify::of_job(notify, &id));
+        let request = submit.wants.request();
+        let has_end =
+            submit.time_limit.is_some() || request.as_ref().is_some_and(|demand| demand.is_preemptible);
         let mut submission = Submission {
             key: uuid::Uuid::new_v4().simple().to_string(),
             name,
@@ -115,13 +118,13 @@ impl Plan {
             inputs: inputs.clone(),
             terminal: submit.terminal.clone(),
             slots,
-            request: submit.wants.request(),
+            request,
             hosts: submit.wants.hosts(),
             priority: submit.priority,
             max_parallel: submit.max_parallel,
             start: after::conditions(&submit.after, &submit.when)?,
             time_limit_s: submit.time_limit.map(|Seconds(seconds)| seconds),
-            warning: submit.streams.warning(submit.time_limit.is_some())?.cloned(),
+            warning: submit.streams.warning(has_end)?.cloned(),
             retries: submit.retries,
             notification: notification.transpose().context("--notify")?,
             keep: submit.keep,

@@ -156,6 +156,7 @@ fn plan_of(launch: &TaskLaunch) -> Plan {
         has_more_memory_to_come: false,
         grace_ms: GRACE_MS,
         warn_before_ms: None,
+        warns_of_requeue: false,
     }
 }
 

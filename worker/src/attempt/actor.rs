@@ -612,6 +612,12 @@ fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
             has_more_memory_to_come: work.launch.grant.has_more_to_come,
             grace_ms: host.grace_ms,
             warn_before_ms: warning(work).map(|warning| u64::from(warning.seconds) * 1_000),
+            warns_of_requeue: work
+                .launch
+                .spec
+                .process
+                .as_ref()
+                .is_some_and(|process| process.warns_of_requeue),
         },
         AttemptSubject::Start { task, .. } => Plan {
             has_resource_files: !task.resource_files.is_empty(),
@@ -621,6 +627,7 @@ fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
             has_more_memory_to_come: false,
             grace_ms: host.grace_ms,
             warn_before_ms: None,
+            warns_of_requeue: false,
         },
     }
 }

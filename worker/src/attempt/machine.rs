@@ -36,6 +36,8 @@ pub struct Plan {
     pub grace_ms: u64,
     /// How long before the end by its wall clock the process gets a signal.
     pub warn_before_ms: Option<u64>,
+    /// Whether the process gets that signal before a requeue too.
+    pub warns_of_requeue: bool,
 }
 
 /// How the process ended, or why there was none.
@@ -140,6 +142,8 @@ enum Step {
 
 /// How long after a restart of the worker wall clocks end nothing.
 const SPARED_MS: u64 = 10_000;
+/// Most time between the warning and a requeue, since another job waits for the room.
+const REQUEUE_WARNING_MAX_MS: u64 = 20_000;
 
 #[derive(Debug)]
 pub struct AttemptMachine {
@@ -152,6 +156,8 @@ pub struct AttemptMachine {
     is_warned: bool,
     /// Until then its wall clock ends nothing.
     spared_until_ms: u64,
+    /// When to end the process, which has been warned of a requeue.
+    requeue_ms: Option<u64>,
 }
 
 impl AttemptMachine {
@@ -165,6 +171,7 @@ impl AttemptMachine {
             coordinated: false,
             is_warned: false,
             spared_until_ms: 0,
+            requeue_ms: None,
         };
         (machine, smallvec![Effect::Prepare])
     }
@@ -180,6 +187,7 @@ impl AttemptMachine {
             coordinated: false,
             is_warned: false,
             spared_until_ms: now_ms.saturating_add(SPARED_MS),
+            requeue_ms: None,
         }
     }
 
@@ -188,6 +196,7 @@ impl AttemptMachine {
         match self.step {
             Step::Done => None,
             Step::Uploading { limit_ms, .. } => Some(limit_ms),
+            Step::Running if self.requeue_ms.is_some() => self.requeue_ms,
             _ if self.ending.is_some() || self.coordinated => None,
             _ => {
                 let warning = self.warning_ms().filter(|_| self.step == Step::Running && !self.is_warned);
@@ -221,6 +230,14 @@ impl AttemptMachine {
                 Effects::new()
             }
             (_, Input::Tick) => self.tick(now_ms),
+            (Step::Running, Input::Kill(KillReason::Requeued)) if self.requeue_ms.is_some() => Effects::new(),
+            (Step::Running, Input::Kill(KillReason::Requeued))
+                if self.plan.warns_of_requeue && self.ending.is_none() && !self.is_warned =>
+            {
+                let warning_ms = self.plan.warn_before_ms.unwrap_or(0).min(REQUEUE_WARNING_MAX_MS);
+                (self.ending, self.requeue_ms) = (Some(Ending::Killed), Some(now_ms + warning_ms));
+                smallvec![Effect::Warn]
+            }
             (_, Input::Kill(reason)) => {
                 // A fenced attempt may already run elsewhere: no time to lose.
                 let grace_ms = if reason == KillReason::Fenced { 0 } else { self.plan.grace_ms };
@@ -293,6 +310,9 @@ impl AttemptMachine {
             effects.extend(self.finish(uploaded(result, Some(failure)), survivors));
             return effects;
         }
+        if self.requeue_ms.is_some() {
+            return self.end(Ending::Killed, self.plan.grace_ms);
+        }
         if self.end_ms().is_none_or(|at| now_ms < at) {
             self.is_warned = true;
             return smallvec![Effect::Warn];
@@ -302,7 +322,7 @@ impl AttemptMachine {
 
     /// Ends the attempt from outside. A kill beats a wall clock that has just run out, and so does the host's end.
     fn end(&mut self, ending: Ending, grace_ms: u64) -> Effects {
-        let before = self.ending.replace(ending);
+        let (before, is_only_warned) = (self.ending.replace(ending), self.requeue_ms.take().is_some());
         match self.step {
             // The directories are being made: their result ends it.
             Step::Preparing | Step::Done => Effects::new(),
@@ -311,7 +331,7 @@ impl AttemptMachine {
                 effects.extend(self.finish(outcome_of(ending, None), 0));
                 effects
             }
-            Step::Running if before == Some(ending) => Effects::new(),
+            Step::Running if before == Some(ending) && !is_only_warned => Effects::new(),
             Step::Running => smallvec![Effect::EndProcess { grace_ms }],
             Step::Uploading { result, survivors, .. } => {
                 let exit_code = match result {

@@ -49,6 +49,9 @@ pub struct Process {
     /// Unsets `TMPDIR` if the machine lacks that folder, which may belong to the submitter's login.
     #[serde(skip_serializing_if = "is_default")]
     pub checks_tmpdir: bool,
+    /// Sends the task's warning signal before a requeue too, so that a preemptible task can save its work.
+    #[serde(skip_serializing_if = "is_default")]
+    pub warns_of_requeue: bool,
     /// Set for a script from `sbatch`, `srun` or `salloc`, which then starts with Slurm's variables.
     #[serde(skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,

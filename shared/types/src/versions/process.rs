@@ -130,9 +130,9 @@ fn ulimit(limit: Limit, value: Option<u64>) -> String {
 /// Moves the process into `others`, for a worker's record of a running attempt, which has the format of the releases.
 pub(super) fn save(task: &mut TaskSpec) {
     let Some(process) = task.process.take() else { return };
-    // The process has started, so the record needs only the places of its results.
-    let Process { folder, output, slurm, .. } = *process;
-    let kept = Process { folder, output, slurm, ..Process::default() };
+    // The process has started, so the record needs only the places of its results, and when to warn it.
+    let Process { folder, output, slurm, warns_of_requeue, .. } = *process;
+    let kept = Process { folder, output, slurm, warns_of_requeue, ..Process::default() };
     task.others.set(SAVED, serde_json::to_value(kept).unwrap_or_default());
 }
 

@@ -15,6 +15,7 @@ fn plan() -> Plan {
         has_more_memory_to_come: false,
         grace_ms: 5000,
         warn_before_ms: None,
+        warns_of_requeue: false,
     }
 }
 
@@ -27,6 +28,7 @@ fn simple() -> Plan {
         has_more_memory_to_come: false,
         grace_ms: 5000,
         warn_before_ms: None,
+        warns_of_requeue: false,
     }
 }
 
@@ -154,6 +156,27 @@ fn a_warning_comes_once_before_each_end() {
     );
     // There would be no time to begin.
     check_running(warned(1000), &[(1099, Input::Tick, vec![]), (1100, Input::Tick, end)]);
+}
+
+#[test]
+fn a_preemptible_task_is_warned_before_it_is_requeued() {
+    let warned = Plan { warn_before_ms: Some(300), warns_of_requeue: true, uploads: vec![], ..plan() };
+    let (requeue, end) =
+        (|| Input::Kill(KillReason::Requeued), |grace_ms| vec![Effect::EndProcess { grace_ms }]);
+    check_running(
+        warned.clone(),
+        &[
+            (200, requeue(), vec![Effect::Warn]),
+            (300, requeue(), vec![]),
+            (499, Input::Tick, vec![]),
+            (500, Input::Tick, end(5000)),
+            (600, requeue(), vec![]),
+        ],
+    );
+    check_running(
+        warned,
+        &[(200, requeue(), vec![Effect::Warn]), (210, Input::Kill(KillReason::Fenced), end(0))],
+    );
 }
 
 #[test]

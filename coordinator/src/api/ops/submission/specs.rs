@@ -231,7 +231,10 @@ fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<
     if submission.nodes() > 1 && submission.request.is_some() {
         job.worker_protocol = SHARED_SEATS_PROTOCOL;
     }
-    task.spec.process = (*process != Process::default()).then(|| Box::new(process.clone()));
+    let is_preemptible = submission.request.as_ref().is_some_and(|demand| demand.is_preemptible);
+    let process =
+        Process { warns_of_requeue: is_preemptible && submission.warning.is_some(), ..process.clone() };
+    task.spec.process = (process != Process::default()).then(|| Box::new(process));
     person.map_or(Ok(()), |person| people::run_as(&mut task, person))?;
     Ok((job, task))
 }
