@@ -123,7 +123,7 @@ def test_each_part_works_or_is_refused_with_its_reason(own, tmp_path, unique, wa
 
     def jobs() -> list[str]:
         listed = batch.send("GET", "/jobs").expect(200).json()["value"]
-        return [job["id"] for job in listed if job["id"].startswith(name)]
+        return [job["id"] for job in listed if job["id"].startswith(name) or job.get("displayName") == name]
 
     (first,) = wait_for(f"the job ({complaints})", jobs)
     task = "7" if "array" in works else "1"

@@ -628,7 +628,6 @@ mod tests {
             ("", "#SBATCH -N1\n#SBATCH --what=1", "line 3 of the script: unrecognized option 'what'"),
             ("", "#SBATCH hetjob", "submit a job for each"),
             ("--gres=fpga:1", "", "GPUs alone are counted"),
-            ("--begin=tomorrow --hold", "", "take one of them"),
             ("--propagate=HEAP", "", "`HEAP` is no limit"),
             ("--begin=soon", "", "Invalid --begin"),
             ("--signal=@3", "", "write it like USR1@120"),
@@ -638,5 +637,6 @@ mod tests {
             assert!(said.contains(why), "{said}");
         }
         assert!(ordered("-N1 --nodes=1-4 --gres=none --begin now --mail-type=END", "", &[]).is_ok());
+        assert!(ordered("--begin=tomorrow --hold", "", &[]).is_ok());
     }
 }

@@ -382,6 +382,7 @@ mod tests {
         assert_eq!((typed.array.as_ref().map(Numbers::count), typed.max_parallel), (Some(1), None));
         assert_eq!((typed.time_limit, typed.wants.cores, typed.after.len()), (Some(Seconds(5)), Some(2), 1));
         assert_eq!(typed.wants.memory, "2G".parse().ok());
+        assert!(followed("", "--hold").unwrap().when.hold);
         let parallel = followed("", "-N1 -n 4|--mem=0").unwrap();
         assert_eq!((parallel.wants.cores, parallel.wants.memory), (Some(4), None));
     }
@@ -394,7 +395,7 @@ mod tests {
                 "line 2 of the script, `#SBATCH --nodes=2` has no equal here: a task runs on one machine",
             ),
             ("hetjob", "submit a job for each part"),
-            ("--hold", "take the line out"),
+            ("--begin=now+60", "take the line out"),
             ("--dependency=singleton", "--after JOB"),
             ("--time=10m", "no time that sbatch knows"),
             ("--array=1-x", "`x` is not a number"),
