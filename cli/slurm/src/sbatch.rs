@@ -510,6 +510,7 @@ pub async fn prepare(script: Script, mut lines: Lines, kind: Kind) -> Result<(Cl
     submit.pool = pool.map(str::to_owned);
     // In other pools a job takes all slots of a node instead.
     submit.wants.exclusive = of_machines && std::mem::take(&mut wishes.takes_node);
+    order.is_exclusive = submit.wants.exclusive;
     if order.nodes > 1 && !of_machines {
         // The job has its nodes alone, with the cores of their size.
         submit.wants.cores = None;

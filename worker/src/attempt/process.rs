@@ -3,6 +3,9 @@
 use crate::keeper::start::Setup;
 use lote_shared::model::OutputTo;
 use lote_shared::spec::process::{Process, Start};
+use lote_shared::spec::slurm::Order;
+use lote_shared::spec::slurm::variables::{self, Here};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The facts of the machine that a process needs.
@@ -17,10 +20,28 @@ pub struct Place<'a> {
     pub output: Option<OutputTo>,
 }
 
+/// The options of a job from `sbatch` that starts without `lote slurm inside`, which takes longer than a short job. That command is needed to
+/// learn the other machines of a job, and to ignore a signal.
+fn direct_order(process: &Process) -> Option<&Order> {
+    process.slurm.as_deref().filter(|order| order.nodes <= 1 && order.steps_signal.is_none())
+}
+
+/// Gives such a job Slurm's variables. The new process adds its own id.
+pub fn add_slurm_variables(process: &Process, now_s: u64, environment: &mut BTreeMap<String, String>) {
+    let Some(order) = direct_order(process) else { return };
+    let here = Here { now_s, ..Here::read(|name| environment.get(name).cloned()) };
+    // The submitter's variables may be those of another job.
+    environment.retain(|name, _| !variables::is_of_a_job(name));
+    let own = variables::of_job(order, &here).into_iter().filter(|(name, _)| *name != variables::PROCESS_ID);
+    environment.extend(own.map(|(name, value)| (name.to_owned(), value)));
+}
+
 /// `words` are those of the task's command line.
 pub fn start(process: &Process, words: Vec<String>, place: Place<'_>) -> (Vec<String>, Setup) {
     let file = process.start.file().map(|name| place.working.join(name).to_string_lossy().into_owned());
+    let is_direct = direct_order(process).is_some();
     let interpreter = match process.start {
+        _ if is_direct => vec![],
         _ if process.slurm.is_some() => vec![place.program, "slurm", "inside"],
         Start::ShellScript => vec!["bash"],
         Start::Command | Start::CommandWithInput | Start::Script => vec![],
@@ -42,6 +63,8 @@ pub fn start(process: &Process, words: Vec<String>, place: Place<'_>) -> (Vec<St
         input: file.filter(|_| process.start == Start::CommandWithInput),
         output: place.output,
         checks_tmpdir: process.checks_tmpdir,
+        other_tmpdir: is_direct.then(|| variables::TMPDIR.to_owned()),
+        id_variable: is_direct.then(|| variables::PROCESS_ID.to_owned()),
         limits: process.limits.clone(),
         or_sh: process.start == Start::ShellScript,
     };

@@ -30,6 +30,7 @@ pub mod setup;
 mod sockets;
 pub(crate) mod spawn;
 pub mod start;
+pub(crate) mod starters;
 pub mod sys;
 mod table;
 pub mod terminals;
@@ -126,6 +127,7 @@ struct Keeper {
     id: String,
     null: File,
     groups: Option<Groups>,
+    starters: starters::Starters,
     state: Mutex<State>,
     spawner: Condvar,
     writer: Condvar,
@@ -210,6 +212,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
             stream: None,
             finished: false,
         }),
+        starters: starters::Starters::default(),
         spawner: Condvar::new(),
         writer: Condvar::new(),
         warden: Condvar::new(),
@@ -414,7 +417,7 @@ impl Keeper {
         state.compacted_bytes = state.records.length();
     }
 
-    fn run_spawner(&self) {
+    fn run_spawner(self: &Arc<Self>) {
         manners::run_behind();
         loop {
             let (request, conditions) = {
@@ -431,7 +434,10 @@ impl Keeper {
             let groups = self.groups.as_ref().filter(|_| conditions.credentials.is_some());
             let group = groups.and_then(|groups| groups.take(&request.key));
             let from_ms = sys::boottime_ms();
-            let started = spawn::spawn(&request, &conditions, &marker, &self.null, group.as_deref());
+            let (keeper, key) = (Arc::clone(self), request.key.clone());
+            let started = self.starters.start(conditions, move |conditions| {
+                spawn::spawn(&request, conditions, &marker, &keeper.null, group.as_deref())
+            });
             if let Ok(process) = &started {
                 manners::run_session_behind(*process);
             }
@@ -439,24 +445,24 @@ impl Keeper {
             let mut state = self.lock();
             match started {
                 Ok(process) => {
-                    if let Some(orphans) = state.table.spawned(&request.key, process, now_ms) {
-                        self.main_ended(&mut state, &request.key, orphans, now_ms);
+                    if let Some(orphans) = state.table.spawned(&key, process, now_ms) {
+                        self.main_ended(&mut state, &key, orphans, now_ms);
                     } else {
                         state.mains.add(Main { process, from_ms, to_ms: now_ms });
-                        if state.table.entries.get(&request.key).is_some_and(|e| e.ending.is_some()) {
+                        if state.table.entries.get(&key).is_some_and(|e| e.ending.is_some()) {
                             self.warden.notify_one();
                         }
                     }
                     self.reaper.notify_one();
                 }
-                Err((_, message)) if state.table.after_failed(&request.key) => {
-                    say(&format!("`{}` could not be cleaned up after: {message}", request.key));
-                    self.finish(&mut state, &request.key, 0, now_ms);
+                Err((_, message)) if state.table.after_failed(&key) => {
+                    say(&format!("`{key}` could not be cleaned up after: {message}"));
+                    self.finish(&mut state, &key, 0, now_ms);
                 }
                 Err((error, message)) => {
-                    self.give_group_back(&request.key, true);
-                    state.terminals.remove(&request.key);
-                    state.table.not_spawned(&request.key, error, message);
+                    self.give_group_back(&key, true);
+                    state.terminals.remove(&key);
+                    state.table.not_spawned(&key, error, message);
                     self.writer.notify_all();
                 }
             }

@@ -1,8 +1,8 @@
 //! Carries out a [`Setup`] in the new process, after it has become its user and before it becomes the program.
 //!
-//! The steps touch paths of the user, and a file server that is away can block them for ever. So the process is a real copy of the keeper,
-//! and the keeper does not wait for these steps. The copy of a process with threads must not allocate or lock, so [`Steps::new`] prepares
-//! every string beforehand.
+//! The steps touch paths of the user, and a file server that is away can block them for ever. So the keeper does not wait for them: the
+//! process is a copy of the keeper, or it blocks only a thread of its own ([`super::starters`]). It must not allocate or lock, so
+//! [`Steps::new`] prepares every string beforehand.
 
 #![allow(unsafe_code)]
 
@@ -23,6 +23,9 @@ const NOT_FOUND: i32 = 127;
 const SHELL: &CStr = c"/bin/sh";
 /// How many descriptors are closed one by one where the kernel has no `close_range`.
 const DESCRIPTORS_MAX: i32 = 65_536;
+
+/// Room for the digits of a process id and the final NUL.
+const ID_BYTES: usize = 11;
 
 /// The text of each `errno`.
 static REASONS: LazyLock<Vec<String>> = LazyLock::new(|| {
@@ -59,8 +62,12 @@ pub struct Steps {
     or_sh: bool,
     /// [`SHELL`], then the program's name and arguments, then null. The first place is for a script without a `#!` line.
     arguments: Vec<Cell<*const libc::c_char>>,
-    /// The environment without `TMPDIR`.
+    environment: Vec<*const libc::c_char>,
+    /// The environment for a `TMPDIR` that names no folder.
     without_tmpdir: Vec<*const libc::c_char>,
+    /// Two variables that those lists point to. The first ends in [`ID_BYTES`] zeros, which the process replaces by its id.
+    own_id: Option<Box<[Cell<u8>]>>,
+    _other_tmpdir: Option<CString>,
     reasons: &'static [String],
 }
 
@@ -120,7 +127,15 @@ impl Steps {
                 .map(|folder| format!("{}/{name}", if folder.is_empty() { "." } else { folder }))
                 .collect(),
         };
+        let own_id: Option<Box<[Cell<u8>]>> = (setup.id_variable.as_ref())
+            .map(|name| name.bytes().chain([b'=']).chain([0; ID_BYTES]).map(Cell::new).collect());
+        let other_tmpdir =
+            setup.other_tmpdir.as_ref().map(|path| CString::new(format!("TMPDIR={path}"))).transpose()?;
+        let last = own_id.iter().map(|pair| pair.as_ptr().cast::<libc::c_char>()).chain([ptr::null()]);
         let kept = environment.iter().filter(|pair| !pair.as_bytes().starts_with(b"TMPDIR="));
+        let without_tmpdir =
+            kept.chain(&other_tmpdir).map(|pair| pair.as_ptr()).chain(last.clone()).collect();
+        let environment = environment.iter().map(|pair| pair.as_ptr()).chain(last).collect();
         let arguments = [SHELL].into_iter().chain(arguments.iter().map(CString::as_c_str)).map(CStr::as_ptr);
         Ok(Steps {
             file: match &setup.file {
@@ -142,7 +157,10 @@ impl Steps {
             or_sh: setup.or_sh,
             // Two nulls, so that the name has a place even if there are no arguments.
             arguments: arguments.chain([ptr::null(); 2]).map(Cell::new).collect(),
-            without_tmpdir: kept.map(|pair| pair.as_ptr()).chain([ptr::null()]).collect(),
+            environment,
+            without_tmpdir,
+            own_id,
+            _other_tmpdir: other_tmpdir,
             reasons: &REASONS,
         })
     }
@@ -150,8 +168,8 @@ impl Steps {
     /// Does the steps and becomes the program, or exits.
     ///
     /// # Safety
-    /// Only in the child of a fork that has its own memory. `environment` ends in null.
-    pub(super) unsafe fn run(&self, environment: *const *const libc::c_char) -> ! {
+    /// Only in a new process, while no thread of the keeper uses these steps.
+    pub(super) unsafe fn run(&self) -> ! {
         // SAFETY: plain system calls on strings, buffers and lists that were prepared before the fork.
         unsafe {
             // This ends the keeper's wait, and keeps a process that hangs from holding the keeper's lock and sockets.
@@ -198,7 +216,13 @@ impl Steps {
                 // Cannot fail: the soft limit is at most the hard limit, which stays.
                 let _ = setrlimit(*resource, *limit);
             }
-            self.execute(if lacks_tmpdir { self.without_tmpdir.as_ptr() } else { environment })
+            if let Some(place) = self.own_id.as_ref().and_then(|pair| pair.last_chunk::<ID_BYTES>()) {
+                let id = libc::syscall(libc::SYS_getpid).unsigned_abs();
+                for (digit, power) in place.iter().zip((0..=id.max(1).ilog10()).rev()) {
+                    digit.set(b'0' + (id / 10_u64.pow(power) % 10) as u8);
+                }
+            }
+            self.execute(if lacks_tmpdir { &self.without_tmpdir } else { &self.environment }.as_ptr())
         }
     }
 

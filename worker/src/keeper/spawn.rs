@@ -15,6 +15,8 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 
 /// Name of the variable that marks every process of an attempt. Its value is `<keeper's id>/<key>`.
 pub const MARKER: &str = "LOTE_ATTEMPT";
@@ -34,6 +36,8 @@ pub struct Conditions {
     pub terminal: Option<Ends>,
     /// With a setup, the process looks for its program itself.
     pub setup: Option<Box<Setup>>,
+    /// See [`sys::Image::born`].
+    pub born: Option<Arc<AtomicU32>>,
 }
 
 /// Starts the process and returns its id. `marker` is the value of [`MARKER`], `group` the control group that it is born into if
@@ -45,7 +49,7 @@ pub fn spawn(
     null: &File,
     group: Option<&File>,
 ) -> Result<u32, Failure> {
-    let Conditions { credentials, terms, is_bound, terminal, setup } = conditions;
+    let Conditions { credentials, terms, is_bound, terminal, setup, born } = conditions;
     let terminal = terminal.as_ref().map(|terminal| &terminal.theirs);
     let launch = |what: &str, error: io::Error| (SpawnError::Launch, format!("{what}: {error}"));
     let create = |path: &str| {
@@ -95,6 +99,7 @@ pub fn spawn(
         stderr: terminal.map_or(stderr.as_fd(), AsFd::as_fd),
         has_terminal: terminal.is_some(),
         steps: steps.as_ref(),
+        born: born.as_deref(),
     };
     let start = || match credentials {
         None => sys::spawn(&image),

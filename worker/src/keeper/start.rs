@@ -45,6 +45,10 @@ pub struct Setup {
     pub output: Option<OutputTo>,
     /// Unsets `TMPDIR` unless it names a folder.
     pub checks_tmpdir: bool,
+    /// The value that `TMPDIR` gets then instead.
+    pub other_tmpdir: Option<String>,
+    /// The name of a variable to set to the id of the process.
+    pub id_variable: Option<String>,
     /// Soft limits; the hard limits cap them.
     pub limits: BTreeMap<Limit, Option<u64>>,
     /// Runs `/bin/sh` in place of a program that does not exist.
@@ -86,7 +90,7 @@ impl Asked {
         let opened = options.and_then(|Options { more, terms, is_bound, terminal, setup }| {
             let terminal = terminal.map(|size| Ends::open(size.rows, size.columns)).transpose();
             let terminal = terminal.map_err(|error| failed(format!("no terminal can be made: {error}")))?;
-            Ok((more, Conditions { credentials: None, terms, is_bound, terminal, setup }))
+            Ok((more, Conditions { credentials: None, terms, is_bound, terminal, setup, born: None }))
         });
         (self.spawn, opened)
     }

@@ -19,6 +19,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::ptr;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::io::unix::AsyncFd;
 
 /// Milliseconds of `CLOCK_BOOTTIME`: never set, the same in all processes of the machine, runs while it sleeps.
@@ -148,6 +149,8 @@ pub struct Image<'a> {
     pub has_terminal: bool,
     /// The process carries these out, and they find its program. It starts as a copy of the keeper, which does not wait for them.
     pub steps: Option<&'a Steps>,
+    /// Lets a process with steps start in the keeper's memory instead. It writes its id here before them, and the call waits for them.
+    pub born: Option<&'a AtomicU32>,
 }
 
 fn check(code: libc::c_int) -> io::Result<()> {
@@ -315,7 +318,7 @@ pub fn spawn_as(
 fn start(image: &Image<'_>, rights: Option<Rights>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> {
     let (arguments, environment) = (pointers(image.arguments), pointers(image.environment));
     let mut birth = Birth { image, rights, arguments: &arguments, environment: &environment, failure: 0 };
-    if image.steps.is_some() {
+    if image.steps.is_some() && image.born.is_none() {
         return by_fork(&birth, group);
     }
     match in_our_memory(&mut birth, group) {
@@ -475,7 +478,10 @@ unsafe fn become_program(birth: &Birth<'_>) -> io::Error {
             && succeeded(libc::chdir(image.directory.as_ptr()));
         if is_ready {
             if let Some(steps) = image.steps {
-                steps.run(environment.as_ptr().cast());
+                if let Some(born) = image.born {
+                    born.store(libc::syscall(libc::SYS_getpid) as u32, Ordering::Release);
+                }
+                steps.run();
             }
             libc::execve(image.program.as_ptr(), arguments.as_ptr().cast(), environment.as_ptr().cast());
         }
@@ -537,6 +543,7 @@ mod tests {
                 stderr: output.as_fd(),
                 has_terminal: false,
                 steps: None,
+                born: None,
             };
             let child = rustix::process::Pid::from_raw(spawn(&image).unwrap().cast_signed());
             rustix::process::waitpid(child, rustix::process::WaitOptions::empty()).unwrap();

@@ -3,16 +3,17 @@
 pub mod hosts;
 mod signals;
 pub mod srun;
-mod variables;
 
+use crate::order::variables::{self, Here};
 use crate::order::{self, Order};
 use anyhow::{Context, bail};
+use lote_cli::clock;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
-use variables::Here;
 
-/// `lote slurm inside PROGRAM ARGUMENT…`: becomes the program of a job, in the environment that Slurm gives it.
+/// `lote slurm inside PROGRAM ARGUMENT…`: becomes the program of a job, in the environment that Slurm gives it. The worker
+/// does that itself for most jobs on one machine.
 pub fn main(words: &[OsString]) -> ExitCode {
     let Err(error) = become_job(words);
     eprintln!("lote: {error:#}");
@@ -36,7 +37,20 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     for (name, _) in std::env::vars_os().filter(|(name, _)| variables::is_of_a_job(&name.to_string_lossy())) {
         command.env_remove(name);
     }
-    command.envs(variables::of_job(&order, &Here::find()));
+    let here = Here {
+        host: host(),
+        hosts: hosts::members().into_iter().map(|member| member.host).collect(),
+        now_s: clock::wall().0 / 1_000,
+        process: std::process::id(),
+        ..Here::read(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()))
+    };
+    command.envs(variables::of_job(&order, &here));
     let error = command.exec();
     Err(error).with_context(|| format!("{} cannot run", program.display()))
+}
+
+/// The name by which the cluster knows this machine.
+fn host() -> String {
+    let own = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+    std::env::var("LOTE_HOST").unwrap_or_else(|_| own())
 }

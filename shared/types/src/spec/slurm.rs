@@ -1,5 +1,7 @@
 //! The options of a job from `sbatch`, `srun` or `salloc`, as its own processes and Slurm's other commands need them.
 
+pub mod variables;
+
 use crate::typed::patterns;
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +42,9 @@ pub struct Order {
     pub cpus_per_task: Option<u32>,
     /// Of the whole job: tasks by cores.
     pub cpus: u32,
+    /// The job has all cores and GPUs of its machines, whatever their numbers.
+    #[serde(skip_serializing_if = "super::is_default")]
+    pub is_exclusive: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mem_per_node_mib: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -190,7 +190,10 @@ impl AttemptActor {
                 (arguments, Some(Box::new(setup)))
             }
         };
-        let environment = self.environment_of(spec.as_deref());
+        let mut environment = self.environment_of(spec.as_deref());
+        if let Some(wanted) = spec.as_ref().and_then(|spec| spec.process.as_deref()) {
+            process::add_slurm_variables(wanted, self.started.time.0 / 1_000, &mut environment);
+        }
         let (mark, container) = (self.mark(), self.container().cloned());
         let mut more = More { credentials: self.credentials(), ..More::default() };
         let trust = Trust::new(self.host.task_users, group_of(&self.node.grant));

@@ -3,6 +3,7 @@
 use super::*;
 use crate::attempt::words::words;
 use crate::keeper::spawn::{Conditions, spawn};
+use crate::keeper::starters::Starters;
 use crate::keeper::wire::Spawn;
 use lote_shared::model::{EnvironmentSetting, TaskId};
 use lote_shared::spec::TaskSpec;
@@ -11,6 +12,9 @@ use lote_shared::versions::process::to_shell_line;
 use rustix::process::{Pid, Resource, WaitOptions, getrlimit, waitpid};
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
+use std::sync::LazyLock;
+
+static STARTERS: LazyLock<Starters> = LazyLock::new(Starters::default);
 
 /// Starts the task with `root` as its directory.
 fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
@@ -44,7 +48,9 @@ fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
     };
     let (conditions, null) =
         (Conditions { setup, ..Conditions::default() }, File::open("/dev/null").unwrap());
-    Pid::from_raw(spawn(&request, &conditions, "test", &null, None).unwrap().cast_signed())
+    let started =
+        STARTERS.start(conditions, move |conditions| spawn(&request, conditions, "test", &null, None));
+    Pid::from_raw(started.unwrap().cast_signed())
 }
 
 fn exit_code(child: Option<Pid>) -> i32 {
@@ -95,6 +101,29 @@ fn a_script_runs_in_its_folder_with_its_arguments() {
             );
         });
     }
+}
+
+#[test]
+fn a_job_for_slurm_on_one_machine_starts_without_lote() {
+    let root = folders();
+    let order = Order { number: 12, nodes: 1, ..Order::default() };
+    let text = Some(
+        "#!/bin/sh\necho $SLURM_JOB_ID ${SLURM_NTASKS-none} $TMPDIR $((SLURM_TASK_PID - $$))".to_owned(),
+    );
+    let process = Process {
+        start: Start::Script,
+        text,
+        checks_tmpdir: true,
+        slurm: Some(Box::new(order)),
+        ..Process::default()
+    };
+    let given = [("SLURM_NTASKS", "3"), ("SLURM_TASK_PID", "1"), ("TMPDIR", "/absent")];
+    let mut environment = given.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    add_slurm_variables(&process, 0, &mut environment);
+    let environment =
+        environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value }).collect();
+    let code = exit_code(begin(root.path(), &TaskSpec { environment, ..task("run.sh", process) }));
+    assert_eq!((code, &*fs::read_to_string(root.path().join("stdout")).unwrap()), (0, "12 none /tmp 0\n"));
 }
 
 #[test]

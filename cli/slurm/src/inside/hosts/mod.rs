@@ -8,7 +8,6 @@ pub mod wire;
 
 pub use agent::Start;
 
-use crate::inside::variables;
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
@@ -68,7 +67,7 @@ fn gather() -> anyhow::Result<()> {
     let mut agent = Command::new(std::env::current_exe()?);
     agent.args(["slurm", AGENT]).stdin(OwnedFd::from(listener)).stdout(Stdio::null());
     agent.spawn().context("starting the agent of this host")?;
-    let own = (variables::host(), port);
+    let own = (super::host(), port);
     if set("AZ_BATCH_IS_CURRENT_NODE_MASTER")? == "true" {
         let (_, port) = meeting.rsplit_once(':').context("AZ_BATCH_MASTER_NODE has no port")?;
         let port: u16 = port.parse()?;

@@ -7,8 +7,8 @@ pub mod over;
 mod room;
 mod streams;
 
+use super::hosts;
 use super::signals::{Signals, release};
-use super::{hosts, variables};
 use crate::call::{self, End};
 use crate::interactive;
 use course::{Course, HELD, Task};
@@ -73,7 +73,7 @@ impl Job {
             array: variable("SLURM_ARRAY_JOB_ID").zip(variable("SLURM_ARRAY_TASK_ID")),
             name: variable("SLURM_JOB_NAME").unwrap_or_else(|| id.clone()),
             user: crate::user::own().1,
-            host: variables::host(),
+            host: super::host(),
             cores: variable("SLURM_CPUS_ON_NODE")
                 .and_then(|cores| cores.parse().ok())
                 .unwrap_or_else(of_machine),

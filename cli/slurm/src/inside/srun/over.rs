@@ -10,6 +10,7 @@ use crate::hostlist;
 use crate::inside::hosts::wire::{self, Frame};
 use crate::inside::hosts::{Member, Start};
 use crate::inside::signals::{Came, Signals};
+use crate::order::variables::{per_node, spread};
 use lote_cli::submit::getopt::Takes;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -76,20 +77,6 @@ impl Portion {
     pub fn per_node(&self) -> String {
         per_node(&self.counts)
     }
-}
-
-/// How many tasks each host has.
-pub fn spread(tasks: u32, hosts: u32) -> Vec<u32> {
-    (0..hosts).map(|place| tasks / hosts + u32::from(place < tasks % hosts)).collect()
-}
-
-pub fn per_node(counts: &[u32]) -> String {
-    let runs = counts.chunk_by(|one, other| one == other);
-    let written = runs.map(|run| match run.len() {
-        1 => run[0].to_string(),
-        times => format!("{}(x{times})", run[0]),
-    });
-    written.collect::<Vec<_>>().join(",")
 }
 
 /// The hosts that a step runs on with the number of their tasks; `None`: it runs where the script does. Pure.

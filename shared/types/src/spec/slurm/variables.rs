@@ -1,16 +1,17 @@
 //! The environment of a job, as Slurm has it. Some variables are there only if their option was given: programs take that for an answer.
 
-use super::hosts;
-use super::srun::over::{per_node, spread};
-use crate::order::{Order, own_number};
-use lote_cli::clock;
+use super::{Order, own_number};
 
+/// The variable with the id of the script's process.
+pub const PROCESS_ID: &str = "SLURM_TASK_PID";
+/// The value of `TMPDIR` for a job that has none.
+pub const TMPDIR: &str = "/tmp";
 /// What users set for Slurm's commands, and not Slurm for a job.
 const OF_USERS: [&str; 4] = ["SLURM_CONF", "SLURM_EXIT_ERROR", "SLURM_EXPORT_ENV", "SLURM_TIME_FORMAT"];
 /// Slurm gives a job without a limit a year.
 const LIMIT_S: u64 = 365 * 86_400;
 /// What else has them is set by its user.
-const USUAL: [(&str, &str); 3] = [("OMPI_MCA_plm", "^slurm"), ("PRTE_MCA_plm", "^slurm"), ("TMPDIR", "/tmp")];
+const USUAL: [(&str, &str); 3] = [("OMPI_MCA_plm", "^slurm"), ("PRTE_MCA_plm", "^slurm"), ("TMPDIR", TMPDIR)];
 
 /// What is known where the job runs.
 #[derive(Debug, Clone, Default)]
@@ -23,6 +24,8 @@ pub struct Here {
     /// How often it has begun before.
     pub restarts: u64,
     pub gpus: Vec<String>,
+    /// The number of cores that the worker has given it.
+    pub cores: u32,
     pub now_s: u64,
     pub process: u32,
     /// Variables that are set already.
@@ -30,31 +33,38 @@ pub struct Here {
 }
 
 impl Here {
-    pub fn find() -> Here {
-        let text = |name: &str| std::env::var(name).unwrap_or_default();
-        let gpus = text("CUDA_VISIBLE_DEVICES");
+    /// Reads the facts from the variables that the worker gives every task. The caller adds the others.
+    pub fn read(variable: impl Fn(&str) -> Option<String>) -> Here {
+        let text = |name: &str| variable(name).unwrap_or_default();
         Here {
-            host: host(),
-            hosts: hosts::members().into_iter().map(|member| member.host).collect(),
+            host: text("LOTE_HOST"),
             cluster: text("AZ_BATCH_ACCOUNT_NAME"),
             task: text("AZ_BATCH_TASK_ID"),
             restarts: text("LOTE_RESTARTS").parse().unwrap_or(0),
-            gpus: gpus.split(',').filter(|gpu| !gpu.is_empty()).map(str::to_owned).collect(),
-            now_s: clock::wall().0 / 1_000,
-            process: std::process::id(),
-            set: USUAL
-                .iter()
-                .map(|(name, _)| *name)
-                .filter(|name| std::env::var_os(name).is_some())
+            gpus: text("CUDA_VISIBLE_DEVICES")
+                .split(',')
+                .filter(|gpu| !gpu.is_empty())
+                .map(str::to_owned)
                 .collect(),
+            cores: text("LOTE_CORES").split_terminator(',').count().try_into().unwrap_or(0),
+            set: USUAL.iter().map(|(name, _)| *name).filter(|name| variable(name).is_some()).collect(),
+            ..Here::default()
         }
     }
 }
 
-/// The name by which the cluster knows this machine.
-pub fn host() -> String {
-    let own = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
-    std::env::var("LOTE_HOST").unwrap_or_else(|_| own())
+/// How many tasks each host has.
+pub fn spread(tasks: u32, hosts: u32) -> Vec<u32> {
+    (0..hosts).map(|place| tasks / hosts + u32::from(place < tasks % hosts)).collect()
+}
+
+pub fn per_node(counts: &[u32]) -> String {
+    let runs = counts.chunk_by(|one, other| one == other);
+    let written = runs.map(|run| match run.len() {
+        1 => run[0].to_string(),
+        times => format!("{}(x{times})", run[0]),
+    });
+    written.collect::<Vec<_>>().join(",")
 }
 
 /// Whether a variable tells of a job, and so not of the next one.
@@ -67,7 +77,10 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
     let array = order.array.as_ref().zip(here.task.parse::<u64>().ok());
     let id = array.map_or(order.number, |(_, index)| own_number(order.number, index)).to_string();
     let nodes = order.nodes.max(1);
-    let cpus = (order.cpus / nodes).max(1);
+    let (cpus, gpus) = match order.is_exclusive {
+        true => (here.cores.max(1), u32::try_from(here.gpus.len()).ok()),
+        false => ((order.cpus / nodes).max(1), order.gpus),
+    };
     let hosts = if here.hosts.is_empty() { here.host.clone() } else { here.hosts.join(",") };
     let asked = order.ntasks.or(order.ntasks_per_node.map(|tasks| tasks.saturating_mul(nodes)));
     let number = |number: u32| number.to_string();
@@ -98,7 +111,7 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
         ("SLURM_SUBMIT_DIR", order.submit_dir.clone()),
         ("SLURM_SUBMIT_HOST", order.submit_host.clone()),
         ("SLURM_TASKS_PER_NODE", per_node(&spread(asked.unwrap_or(nodes), nodes))),
-        ("SLURM_TASK_PID", here.process.to_string()),
+        (PROCESS_ID, here.process.to_string()),
     ];
     let mut add = |name, value: Option<String>| all.extend(value.map(|value| (name, value)));
     if let Some((array, index)) = array {
@@ -118,7 +131,7 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
     add("SLURM_JOB_ACCOUNT", order.account.clone());
     add("SLURM_JOB_QOS", order.qos.clone());
     add("SLURM_RESTART_COUNT", Some(here.restarts).filter(|count| *count > 0).map(|count| count.to_string()));
-    if let Some(count) = order.gpus.filter(|count| *count > 0) {
+    if let Some(count) = gpus.filter(|count| *count > 0) {
         add("SLURM_GPUS_ON_NODE", Some(number(count)));
         add("SLURM_JOB_GPUS", Some(here.gpus.join(",")).filter(|gpus| !gpus.is_empty()));
         add("SLURM_GPUS", order.gpus_asked.clone());
@@ -131,7 +144,7 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::order::Array;
+    use crate::spec::slurm::Array;
     use std::collections::BTreeMap;
 
     fn set(order: &Order, here: &Here) -> BTreeMap<&'static str, String> {

@@ -1,0 +1,71 @@
+//! Threads that start processes with a setup in the keeper's memory, because a copy of that memory takes as long as a short task.
+//!
+//! Such a thread stands still until the process has its program, and a setup can block for ever. So a spawner hands the start to one of
+//! these threads, and waits only a moment for it. Only processes of the keeper's own user start this way: another user would share the
+//! keeper's memory for as long as that user likes, and on older kernels a core dump of that process ends the keeper.
+
+use super::spawn::{Conditions, Failure};
+use super::wire::SpawnError;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+/// How long a spawner waits for a process that is in its setup.
+const PATIENCE: Duration = Duration::from_millis(20);
+
+type Work = Box<dyn FnOnce() + Send>;
+
+/// The idle threads. None ever ends, because its children would then look like orphans.
+#[derive(Default)]
+pub(crate) struct Starters(Arc<Mutex<Vec<SyncSender<Work>>>>);
+
+impl Starters {
+    /// Calls `spawn`, on another thread if the process has a setup. Returns the id of the process.
+    pub fn start(
+        &self,
+        conditions: Conditions,
+        spawn: impl FnOnce(&Conditions) -> Result<u32, Failure> + Send + 'static,
+    ) -> Result<u32, Failure> {
+        let is_ours =
+            conditions.credentials.is_none_or(|other| other.user == rustix::process::geteuid().as_raw());
+        let Some(thread) = (is_ours && conditions.setup.is_some()).then(|| self.idle_thread()).flatten()
+        else {
+            return spawn(&conditions);
+        };
+        let (born, (answer, answers)) = (Arc::new(AtomicU32::new(0)), sync_channel(1));
+        let conditions = Conditions { born: Some(Arc::clone(&born)), ..conditions };
+        let (idle, own) = (Arc::clone(&self.0), thread.clone());
+        let _ = thread.send(Box::new(move || {
+            let started = spawn(&conditions);
+            drop(conditions);
+            idle.lock().push(own);
+            let _ = answer.send(started);
+        }));
+        loop {
+            match (answers.recv_timeout(PATIENCE), born.load(Ordering::Acquire)) {
+                (Ok(started), _) => return started,
+                (Err(RecvTimeoutError::Timeout), 0) => {}
+                (Err(RecvTimeoutError::Disconnected), 0) => {
+                    return Err((
+                        SpawnError::Launch,
+                        "the keeper's thread that starts it has ended".to_owned(),
+                    ));
+                }
+                (Err(_), process) => return Ok(process),
+            }
+        }
+    }
+
+    /// A new thread inherits the niceness of the spawner.
+    fn idle_thread(&self) -> Option<SyncSender<Work>> {
+        let idle = self.0.lock().pop();
+        idle.or_else(|| {
+            let (sender, works) = sync_channel::<Work>(1);
+            let body = move || works.into_iter().for_each(|work| work());
+            thread::Builder::new().name("starter".into()).spawn(body).ok().map(|_| sender)
+        })
+    }
+}
