@@ -56,7 +56,8 @@ def test_a_job_is_listed_and_cancelled_behind_more_than_a_page_of_others(people)
     released = ben.send("GET", "/lote/queue").expect(200).json()
     assert len(released["jobs"]) > 1_100 and released["isCut"] is False
 
-    assert slurm(ben, "scancel", "-u", "ben") == []
+    assert slurm(ben, "squeue", "-h", "--me", "-o", "%u") == ["ben"]
+    assert slurm(ben, "scancel", "--me") == []
     wait_for("the end of ben's job", lambda: not slurm(ben, "squeue", "-h", "-u", "ben"))
     code, _, complaint = ben("slurm", "scancel", "-u", "anna")
     with promise(RIGHTS_ARE_KEPT):

@@ -69,6 +69,7 @@ def test_a_large_job_reserves_its_machine_and_only_short_tasks_pass_it(lote, slu
     submit(lote, "short", "--gpus 1 --time-limit 5m")
     assert lote("job", "wait", "short")[0] == 0
     assert started(lote, "long") is None and "is reserved for" in why(lote, "long")
+    assert sorted(slurm.run("squeue", "-h", "-t", "PD", "-o", "%r").split()) == ["Priority", "Resources"]
 
     jobs = json.loads(lote("job", "list", "--output", "json")[1])["jobs"]
     reserved, behind = sorted((job for job in jobs if "place" in job), key=lambda job: job["place"])
@@ -85,12 +86,14 @@ def test_a_large_job_reserves_its_machine_and_only_short_tasks_pass_it(lote, slu
 
 
 def test_an_exclusive_job_has_all_cores_and_gpus_of_its_machine(lote, slurm, gate):
-    job = slurm.submit("--exclusive", "-o", "whole.out", "--wrap", f"echo $CUDA_VISIBLE_DEVICES; {gate.wait}")
+    script = f"echo $CUDA_VISIBLE_DEVICES $SLURM_GPUS_ON_NODE $SLURM_CPUS_ON_NODE; {gate.wait}"
+    job = slurm.submit("--exclusive", "-o", "whole.out", "--wrap", script)
     wait_for("the job", gate.waiting)
     submit(lote, "after-whole", "")
     assert "0 cores free" in why(lote, "after-whole")
     gate.open()
-    assert slurm.ended(job) == {str(job): "COMPLETED"} and slurm.read("whole.out") == "0,1\n"
+    assert slurm.ended(job) == {str(job): "COMPLETED"}
+    assert slurm.read("whole.out") == f"0,1 2 {slurm.run('sinfo', '-h', '-p', 'main', '-o', '%c')}"
     assert lote("job", "wait", "after-whole")[0] == 0
     assert lote("run", "--exclusive", "--", "sh", "-c", "echo $CUDA_VISIBLE_DEVICES")[1] == "0,1\n"
 
@@ -211,6 +214,8 @@ def test_the_commands_of_the_manual(tmp_path):
 
     sacct, replay = lines_of("docs/scheduling.md", "lote sim replay")
     fields = re.search(r"-o (\S+)", sacct)[1].replace(",", "|")
-    (tmp_path / "jobs.txt").write_text(f"{fields}\n1|anna|2026-01-01T08:00:00|01:00:00|02:00:00|cpu=64,gres/gpu=8,mem=9G\n")
+    (tmp_path / "jobs.txt").write_text(
+        f"{fields}\n1|anna|2026-01-01T08:00:00|01:00:00|02:00:00|cpu=64,gres/gpu=8,mem=9G\n"
+    )
     code, said, _ = typed(tmp_path / "none", tmp_path)(*replay.split()[1:])
     assert code == 0 and "anna" in said and (tmp_path / "report.html").exists()

@@ -2,7 +2,7 @@
 
 use crate::order::{METADATA, Order, own_number};
 use crate::state::{Reason, State};
-use lote_api::views::{JobList, JobView, WaitingTasks};
+use lote_api::views::{JobList, JobView, WaitCause, WaitingTasks};
 use lote_shared::model::JobState;
 use std::ops::Deref;
 use std::rc::Rc;
@@ -105,6 +105,7 @@ fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
     let row = |part, task: Task, state, reason| Row { job: job.clone(), part, state, reason, task, now };
     let of_waiting = |waiting: &WaitingTasks| match job.is_over() {
         true => State::of_unstarted(job.standing),
+        false if job.is_behind && waiting.why == WaitCause::Resources => (State::Pending, Reason::Priority),
         false => State::of_waiting(waiting.why),
     };
     if !job.is_array() {

@@ -196,7 +196,8 @@ async fn list(call: Call) -> Result<String, End> {
     };
     let (since, until) = (time("starttime")?, time("endtime")?);
     let since = since.or_else(|| if jobs.is_empty() { times::read("today", now) } else { None });
-    let (own, me) = user::own();
+    let client = call::client().map_err(|error| failed(format!("error: {}", call::said(&error))))?;
+    let (own, me) = (user::own().0, user::me(&client));
     let users: Vec<String> = call.all("user").iter().map(|name| user::name(name)).collect();
     let is_of_all = call.has("allusers") || !jobs.is_empty() || (own == 0 && users.is_empty());
     let users = if users.is_empty() && !is_of_all { vec![me] } else { users };
@@ -209,7 +210,6 @@ async fn list(call: Call) -> Result<String, End> {
         since: since.unwrap_or(0),
         ..JobFilter::default()
     };
-    let client = call::client().map_err(|error| failed(format!("error: {}", call::said(&error))))?;
     let queue = ask(&client, filter.with(TaskDetail::Usage)).await.map_err(|end| match end {
         End::Failed(why) => failed(format!("error: {why}")),
         end => end,

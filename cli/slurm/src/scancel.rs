@@ -73,7 +73,12 @@ async fn cancel(call: Call) -> Result<String, End> {
     let numbers = numbers.collect::<Result<Vec<_>, _>>()?;
     let states = call.get("state").map(State::list).transpose();
     let states = states.map_err(|name| failed(format!("Invalid job state specified: {name}")))?;
-    let user = if call.has("me") { Some(user::own().1) } else { call.get("user").map(user::name) };
+    let client = call::client().map_err(|error| failed(call::said(&error)));
+    let user = if call.has("me") {
+        Some(client.as_ref().map_or_else(|_| user::own().1, user::me))
+    } else {
+        call.get("user").map(user::name)
+    };
     let filter = JobFilter {
         numbers: numbers.iter().map(|(job, _)| *job).collect(),
         users: user.into_iter().collect(),
@@ -86,7 +91,7 @@ async fn cancel(call: Call) -> Result<String, End> {
     if filter == JobFilter::default() && !has_row_condition {
         return Err(failed("No job identification provided"));
     }
-    let client = call::client().map_err(|error| failed(call::said(&error)))?;
+    let client = client?;
     let has_index = numbers.iter().any(|(_, index)| index.is_some());
     if !has_row_condition && !has_index && !call.has("state") && !call.has("verbose") {
         return end_jobs(&client, filter).await.map(|()| String::new());

@@ -193,8 +193,9 @@ async fn list(call: Call) -> Result<String, End> {
     for text in &jobs {
         numbers.push(number(text).ok_or_else(|| End::Failed(format!("Invalid job id: {text}")))?);
     }
+    let client = call::client().map_err(|error| failed(&call::said(&error)))?;
     let users = match call.has("me") {
-        true => vec![user::own().1],
+        true => vec![user::me(&client)],
         false => call.all("user").iter().map(|name| user::name(name)).collect(),
     };
     let names = call.all("name");
@@ -213,7 +214,6 @@ async fn list(call: Call) -> Result<String, End> {
         false => JobFilter { numbers: numbers.iter().map(|(job, _)| *job).collect(), ..JobFilter::default() },
     };
     let query = filter.with(if shows_ended { TaskDetail::All } else { TaskDetail::Open });
-    let client = call::client().map_err(|error| failed(&call::said(&error)))?;
     let queue = ask(&client, query).await.map_err(|end| match end {
         End::Failed(why) => failed(&why),
         end => end,

@@ -54,6 +54,7 @@ const NEVER: &[(&str, &str)] = &[
 pub enum Reason {
     None,
     Resources,
+    Priority,
     Dependency,
     DependencyNever,
     Held,
@@ -71,6 +72,7 @@ impl Reason {
         match self {
             Reason::None => "None",
             Reason::Resources => "Resources",
+            Reason::Priority => "Priority",
             Reason::Dependency => "Dependency",
             Reason::DependencyNever => "DependencyNeverSatisfied",
             Reason::Held => "JobHeldUser",

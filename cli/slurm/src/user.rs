@@ -1,5 +1,6 @@
 //! Users of this machine by their numbers.
 
+use lote_cli::client::Client;
 use std::fs;
 
 fn users() -> String {
@@ -25,6 +26,11 @@ pub fn own() -> (u32, String) {
     let login = || std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
     let name = named(&users(), uid).map(str::to_owned).or_else(|| login().ok());
     (uid, name.unwrap_or_else(|| uid.to_string()))
+}
+
+/// The caller's name in the cluster. A login can have another name than the user of this machine.
+pub fn me(client: &Client) -> String {
+    client.person().unwrap_or_else(|| own().1)
 }
 
 /// The name of a user who may be given by number.

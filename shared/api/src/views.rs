@@ -90,6 +90,8 @@ pub struct JobView {
     pub after: Vec<u64>,
     /// When the machines that are reserved for the job are free, or else the time before which it may not start.
     pub starts_at: Option<u64>,
+    /// Whether another job of its pool has reserved machines, and this job has not.
+    pub is_behind: bool,
     /// The conditions that keep the job, or some of its tasks, from starting.
     pub start: StartConditions,
     pub hosts: Option<HostChoice>,

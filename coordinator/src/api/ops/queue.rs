@@ -84,10 +84,10 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
             };
             let mut view = shown(cluster, caller, &cluster.with_retries(job));
             if view.active > 0 {
-                let reservation =
-                    forecast.get_or_init(|| Forecast::of(cluster, clock::wall())).reservation(job.key);
-                view.starts_at =
-                    reservation.and_then(|reservation| reservation.start).map(|at| at.0).or(view.starts_at);
+                let forecast = forecast.get_or_init(|| Forecast::of(cluster, clock::wall()));
+                let start = forecast.reservation(job.key).and_then(|reservation| reservation.start);
+                view.starts_at = start.map(|at| at.0).or(view.starts_at);
+                view.is_behind = forecast.is_behind(cluster, job);
             }
             Some((job.key, view))
         };
@@ -138,6 +138,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
         time_limit_ms: limit,
         limits: request.map(|request| request.limits.clone()).unwrap_or_default(),
         starts_at: cluster.start_conditions(job).not_before.map(|at| at.0),
+        is_behind: false,
         start: cluster.start_conditions(job).into_owned(),
         hosts: job.spec.others.get("hosts"),
         after: cluster.awaited_jobs(job).iter().map(|other| other.key.0.into()).collect(),

@@ -33,6 +33,13 @@ impl Forecast {
         self.reservations.iter().find(|reservation| reservation.job == job)
     }
 
+    /// Whether another job of the same pool has reserved machines, and this job has not.
+    pub fn is_behind(&self, cluster: &Cluster, job: &JobRecord) -> bool {
+        let mut others = self.reservations.iter().filter_map(|reservation| cluster.job(reservation.job));
+        self.reservation(job.key).is_none()
+            && others.any(|other| (other.account, &other.spec.pool) == (job.account, &job.spec.pool))
+    }
+
     /// Says why a task of `job` waits, with what the plan adds to the state's `reason`.
     pub fn explain(&self, cluster: &Cluster, job: JobKey, reason: &WaitReason) -> String {
         match (reason, self.reservation(job)) {
