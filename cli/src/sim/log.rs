@@ -20,15 +20,16 @@ pub struct Log {
 
 impl Log {
     pub fn read(text: &str) -> anyhow::Result<Log> {
-        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
-        let mut lines = lines.filter(|(_, line)| !line.is_empty()).peekable();
-        let header = lines.next_if(|(_, line)| line.contains('|') && !line.starts_with(';'));
+        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+        let mut lines = lines.filter(|(_, line)| line.contains(char::is_alphanumeric)).peekable();
+        let header =
+            lines.next_if(|(_, line)| line.trim_start_matches([' ', '"']).starts_with(char::is_alphabetic));
         let columns = header.map(|(_, header)| Columns::read(header)).transpose()?;
         let mut log = Log::default();
         for (number, line) in lines {
             let read = match &columns {
                 Some(columns) => log.add_sacct(columns, line),
-                None => log.add_swf(line),
+                None => log.add_swf(line.trim()),
             };
             read.with_context(|| format!("line {number}"))?;
         }
@@ -86,11 +87,11 @@ impl Log {
     }
 
     fn add_sacct(&mut self, columns: &Columns, line: &str) -> anyhow::Result<()> {
-        let fields: Vec<&str> = line.split('|').map(str::trim).collect();
+        let fields: Vec<&str> = cells(line, columns.separator).collect();
         ensure!(
-            fields.len() == columns.0.len(),
+            fields.len() == columns.names.len(),
             "the header has {} fields, and this line has {}; leave out columns with free text, such as JobName",
-            columns.0.len(),
+            columns.names.len(),
             fields.len()
         );
         let field =
@@ -132,11 +133,23 @@ const CORES: &[&str] = &["alloccpus", "ncpus", "reqcpus"];
 const TRES: &[&str] = &["alloctres", "reqtres"];
 
 /// The names in the header of `sacct -P`, in lower case.
-struct Columns(Vec<String>);
+struct Columns {
+    names: Vec<String>,
+    separator: char,
+}
+
+/// A spreadsheet may have put quotes around the cells.
+fn cells(line: &str, separator: char) -> impl Iterator<Item = &str> {
+    line.split(separator).map(|cell| cell.trim().trim_matches('"'))
+}
 
 impl Columns {
     fn read(header: &str) -> anyhow::Result<Columns> {
-        let columns = Columns(header.split('|').map(|name| name.trim().to_lowercase()).collect());
+        let separator = ['|', '\t', ';'].into_iter().find(|separator| header.contains(*separator));
+        let separator = separator.context(
+            "the first line has no `|`, tab or `;` between the names of columns; `sacct -P` prints `|`",
+        )?;
+        let columns = Columns { names: cells(header, separator).map(str::to_lowercase).collect(), separator };
         for (names, name) in
             [(SUBMIT, "Submit"), (ELAPSED, "Elapsed"), (&[CORES, TRES].concat()[..], "AllocTRES")]
         {
@@ -150,7 +163,7 @@ impl Columns {
     }
 
     fn find(&self, names: &[&str]) -> Option<usize> {
-        names.iter().find_map(|name| self.0.iter().position(|column| column == name))
+        names.iter().find_map(|name| self.names.iter().position(|column| column == name))
     }
 }
 
@@ -226,5 +239,17 @@ mod tests {
             let said = format!("{:#}", Log::read(text).unwrap_err());
             assert!(said.contains(expected), "{said}");
         }
+    }
+
+    #[test]
+    fn a_log_that_a_spreadsheet_has_saved_gives_the_same_jobs() {
+        let text = "User|Submit|Elapsed|AllocTRES\nanna|2026-01-01T08:00:00|00:01:00|cpu=2,mem=1G\n|||\n";
+        let quoted = format!("\"{}\"", text.trim().replace('|', "\";\"").replace('\n', "\"\r\n\""));
+        for text in [text, &text.replace('|', "\t"), &quoted] {
+            assert_eq!(Log::read(text).unwrap().jobs, [job("anna", 0, 60, None, (2, 1_024, 0))], "{text}");
+        }
+        assert!(
+            Log::read(&text.replace('|', ",")).unwrap_err().to_string().contains("`sacct -P` prints `|`")
+        );
     }
 }
