@@ -2,17 +2,22 @@
 
 One real coordinator hands out tasks to the hosts of `leader.py`, which start no processes. Then it is killed and started again.
 The bench prints its memory, how long it takes to be ready, and how long a page of tasks takes. The baseline is the same
-coordinator before these tasks.
+coordinator before these tasks. With `--sbatch` a real worker runs jobs from `sbatch` instead.
 """
 
 import argparse
 import os
 import statistics
+import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 from leader import Cluster
+from lote_cluster import binary, wait_for
+from member_processes import Members
 from raw import RawBatch
 
 ROUNDS = 5
@@ -46,19 +51,64 @@ def page_ms(batch: RawBatch, job: str, state: str, expected: int) -> float:
     return statistics.median(times) * 1e3
 
 
+def each(cluster: Cluster, job: str, count: int) -> None:
+    lines = cluster.members.home / "lines"
+    lines.write_text("".join(f"samples/{number:08}.fastq\n" for number in range(count)))
+    submit = ["job", "submit", "--data-dir", str(cluster.members.data("c1")), "--pool", "bench", "--id", job]
+    code, said = cluster.members.run(*submit, "--each", str(lines), "--", "true", "{}", timeout=1800)
+    assert code == 0, said
+    cluster.wait(job, count)
+
+
+def sbatch_jobs(count: int) -> None:
+    """Each job has 4 KB of variables."""
+    members = Members()
+    try:
+        members.found()
+        members.worker("w1", "--join", members.token())
+        members.operate("host", "trust", "w1")
+        members.operate("pool", "create", "main", "--machines", "--wait")
+        variables = {f"VARIABLE_{number}": "x" * 88 for number in range(40)}
+        variables |= {"LOTE_DATA_DIR": str(members.data("c1")), "PATH": os.environ["PATH"]}
+
+        def slurm(*words: str) -> bytes:
+            return subprocess.check_output([binary(), "slurm", *words], env=variables, cwd=members.home)
+
+        def run(jobs: int) -> int:
+            with ThreadPoolExecutor(2) as threads:
+                list(threads.map(lambda _: slurm("sbatch", "-o", "/dev/null", "--wrap", "true"), range(jobs)))
+            wait_for("the end of the jobs", lambda: not slurm("squeue", "-h"), 600, 1)
+            return memory(members.running["c1"])
+
+        empty, full = run(10), run(count)
+        members.kill("c1")
+        members.coordinator("c1")
+        for when, has in [("after their end", full), ("after a restart", memory(members.running["c1"]))]:
+            print(f"{count} jobs, memory {when}: {has / 1e6:.0f} MB, {(has - empty) / count:.0f} bytes a job")
+        print(f"files and directories on the worker: {sum(1 for _ in members.data('w1').rglob('*'))}")
+    finally:
+        members.end()
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--jobs", type=int, default=1)
     parser.add_argument("--tasks", type=int, default=1_000_000, help="of each job")
     parser.add_argument("--one-by-one", action="store_true", help="add the tasks by the Batch interface, not as arrays")
+    parser.add_argument("--each", action="store_true", help="add the tasks by `lote job submit --each`")
+    parser.add_argument("--sbatch", type=int, metavar="JOBS")
     arguments = parser.parse_args()
+    if arguments.sbatch:
+        sbatch_jobs(arguments.sbatch)
+        return
     program = os.environ.get("LOTE_BENCH_HOSTS") or sys.exit("run it by `cargo xtask bench ended`")
     cluster = Cluster(program, coordinators=1, hosts=1)
     members, count = cluster.members, arguments.jobs * arguments.tasks
     try:
         empty = memory(members.running["c1"])
         for job in range(arguments.jobs):
-            (cluster.one_by_one if arguments.one_by_one else cluster.array)(f"job-{job}", arguments.tasks)
+            add = cluster.one_by_one if arguments.one_by_one else cluster.array
+            (partial(each, cluster) if arguments.each else add)(f"job-{job}", arguments.tasks)
         running = memory(members.running["c1"])
         ready = restart(cluster)
         started = memory(members.running["c1"])
@@ -72,6 +122,9 @@ def main():
         usage = members.operate("usage", "--by", "job")["usage"]
         assert sum(line["tasks"] for line in usage if line["job"] != "ready") == count
         print(f"`lote usage --by job`: {(time.monotonic() - begun) * 1e3:.0f} ms")
+        if arguments.each:
+            # Such a job has ended, and takes no further task.
+            return
         cluster.batch.send("POST", "/jobs/job-0/tasks", body={"id": "last", "commandLine": "sleep 1000000"}).expect(201)
         print(f"a page of completed tasks: {page_ms(cluster.batch, 'job-0', 'completed', 1000):.0f} ms")
         print(f"the one task of a job that is active: {page_ms(cluster.batch, 'job-0', 'active', 1):.0f} ms")

@@ -34,6 +34,8 @@ pub enum Bench {
     Leader,
     /// How long each kind of request keeps everybody else from the state, with a million tasks.
     Lock,
+    /// `squeue --me` and `scancel --me` behind 15 000 jobs and a million tasks of others; needs GNU time.
+    LongQueue,
     /// Applying an entry while a snapshot is built, and without.
     Snapshot,
     /// How long the store takes to open after 10 GB were written through it, beside a fresh one.
@@ -185,6 +187,7 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
         Bench::Failover => "failover.py",
         Bench::Latency => "latency.py",
         Bench::Leader => "leader.py",
+        Bench::LongQueue => "long_queue.py",
         Bench::LargeJobs | Bench::Lock | Bench::Snapshot | Bench::StoreAge | Bench::Sim | Bench::Traces => {
             return;
         }
