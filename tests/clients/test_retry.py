@@ -156,7 +156,9 @@ def test_a_repaired_job_is_done_and_its_dependents_run(own, lote, tmp_path, mend
     assert lote("job", "cat", then)[1] == f"{job}: 3 succeeded, 0 failed\n"
     assert lote("job", "tasks", job, "--state", "failed")[1] == "no tasks\n"
     assert lote("job", "collect", job, "out.txt", "--to", "brought")[0] == 0
-    assert [(folder / f"brought/{task}/out.txt").read_text() for task in "123"] == [f"result {task}\n" for task in "123"]
+    assert [(folder / f"brought/{task}/out.txt").read_text() for task in "123"] == [
+        f"result {task}\n" for task in "123"
+    ]
     wait_for("the list", lambda: {listed(lote)[name] for name in (job, then, last, each)} == {"done"})
     assert f"{job}-retry-1" not in listed(lote)
     assert lote("job", "retry", job)[1] == f"no task of {job} failed\n"
@@ -194,7 +196,8 @@ def test_scontrol_requeues_an_ended_job_under_its_number(own, tmp_path, gate):
 def test_a_person_mends_a_file_that_the_task_checks(own, lote, tmp_path):
     (tmp_path / "answer").write_text("1")
     check = 'exit $(cat "$AZ_BATCH_TASK_WORKING_DIR/answer")'
-    assert lote("job", "submit", "--pool", "all", "--id", "checked", "--here", "--file", "answer", "--wait", "--", "sh", "-c", check)[0] == 1
+    options = ["--pool", "all", "--id", "checked", "--here", "--file", "answer", "--wait"]
+    assert lote("job", "submit", *options, "--", "sh", "-c", check)[0] == 1
     (tmp_path / "answer").write_text("0")
     code, said, complaint = lote("job", "retry", "checked", "--wait")
     assert code == 0 and "sends again" in complaint and "lote-sums" not in complaint, said + complaint

@@ -138,7 +138,10 @@ def test_a_slow_item_holds_up_only_itself(slurm, gate):
     first = slurm.submit("-a", "1-3", *QUIET, "--wrap", script)
     second = slurm.submit("-a", "1-3", "-d", f"aftercorr:{first}", *QUIET, "--wrap", "true")
     expected = {f"{second}_1": "PENDING", f"{second}_2": "COMPLETED", f"{second}_3": "CANCELLED"}
-    wait_for("the other items", lambda: {k.replace("[", "").replace("]", ""): v for k, v in slurm.states(second).items()} == expected)
+    wait_for(
+        "the other items",
+        lambda: {k.replace("[", "").replace("]", ""): v for k, v in slurm.states(second).items()} == expected,
+    )
     gate.open()
     assert slurm.ended(second) == {**expected, f"{second}_1": "COMPLETED"}
 

@@ -71,7 +71,9 @@ def test_a_failure_to_start_names_the_machine_the_user_and_the_path(lote, tmp_pa
 def check_script(slurm: Slurm) -> None:
     """A script has the umask and the limits of its submitter, and its output gets a folder that is named after the job."""
     script = "ulimit -s; ulimit -n; touch made; echo $SLURM_ARRAY_JOB_ID"
-    line = f"umask 027; ulimit -S -s 4096; ulimit -S -n 999; sbatch --parsable -W -a 3 -o 'logs/%A/%2a' --wrap '{script}'"
+    line = (
+        f"umask 027; ulimit -S -s 4096; ulimit -S -n 999; sbatch --parsable -W -a 3 -o 'logs/%A/%2a' --wrap '{script}'"
+    )
     job = slurm.run("bash", "-c", line).strip()
     assert slurm.read(f"logs/{job}/03") == f"4096\n999\n{job}\n"
     assert [mode(slurm.home / name) for name in ("made", "logs", f"logs/{job}/03")] == [0o640, 0o750, 0o640]
@@ -104,7 +106,9 @@ def test_a_list_that_takes_several_requests_ends_with_its_last_task(own, lote):
 
 def test_a_test_is_refused_like_the_job_and_leaves_nothing(slurm):
     for wrong in (["-p", "nosuch"], ["--mem=99T"], ["-L", "nolicence"], ["-d", "afterok:999999"]):
-        real, test = (slurm.call("sbatch", *flag, "-J", "tried", *wrong, "--wrap", "true") for flag in ([], ["--test-only"]))
+        real, test = (
+            slurm.call("sbatch", *flag, "-J", "tried", *wrong, "--wrap", "true") for flag in ([], ["--test-only"])
+        )
         assert (test.returncode, test.stderr) == (1, real.stderr), wrong
     assert "would be accepted" in slurm.call("sbatch", "--test-only", "-J", "tried", "--wrap", "true").stderr
     assert "tried" not in slurm.run("sacct", "-X", "-o", "JobName")
@@ -172,7 +176,11 @@ def test_a_key_counts_for_its_caller_and_a_request_is_checked(own, tmp_path):
     assert ann.send("POST", PATH, job).json()["code"] == "JobExists"
     hers = ann.send("POST", PATH, job | {"key": "l", "id": "hers"}).expect(200).json()
     assert hers["number"] > first["number"]
-    more = {"key": "m", "continues": True, "tasks": {"numbers": {"ranges": [{"first": 2, "last": 2, "step": 1}], "width": 0}}}
+    more = {
+        "key": "m",
+        "continues": True,
+        "tasks": {"numbers": {"ranges": [{"first": 2, "last": 2, "step": 1}], "width": 0}},
+    }
     with promise(RIGHTS_ARE_KEPT):
         assert batch.send("GET", "/jobs/hers").json()["owner"] == "ann"
         ann.send("POST", PATH, job | more).expect(403)
