@@ -419,10 +419,11 @@ fn set(table: &mut toml::Table, path: &str, value: toml::Value) -> Result<(), Er
 }
 
 /// The scenarios of the tree, by name.
-pub const BUILT_IN: [(&str, &str); 21] = [
+pub const BUILT_IN: [(&str, &str); 22] = [
     ("quiet", include_str!("../scenarios/quiet.toml")),
     ("first-light", include_str!("../scenarios/first-light.toml")),
     ("machines", include_str!("../scenarios/machines.toml")),
+    ("successors", include_str!("../scenarios/successors.toml")),
     ("storm", include_str!("../scenarios/storm.toml")),
     ("mixed-faults", include_str!("../scenarios/mixed-faults.toml")),
     ("quorum", include_str!("../scenarios/quorum.toml")),

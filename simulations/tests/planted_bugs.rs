@@ -60,6 +60,11 @@ fn people_who_share_machines_without_a_bug_are_clean() {
 }
 
 #[test]
+fn short_tasks_that_wait_on_machines_without_a_bug_are_clean() {
+    check_clean("successors", 2);
+}
+
+#[test]
 fn a_pool_that_is_scaled_by_a_formula_without_a_bug_is_clean() {
     check_clean("sawtooth", 2);
 }

@@ -26,7 +26,6 @@ from raw import RawBatch
 #: Slots of each node, by the number of hosts: enough of them for tasks of some length at half of the highest rate.
 SLOTS = {1: 64, 100: 8, 1000: 2}
 CORES = 16
-TASKS_OF_DEMAND = 2
 TICKS = os.sysconf("SC_CLK_TCK")
 
 
@@ -113,7 +112,7 @@ class Cluster:
         self.batch.send("POST", f"/lote/jobs/{job}/array", body=body).expect(200)
         self.wait(job, count)
 
-    def queue_demands(self, count: int):
+    def queue_demands(self, count: int, tasks: int):
         """Queues jobs of three sizes in a pool of machines. A limit keeps them waiting until `run_demands`."""
         pool = self.batch.send("GET", "/pools/bench").expect(200).json()
         image = pool["virtualMachineConfiguration"]
@@ -126,18 +125,17 @@ class Cluster:
                 {
                     "job": {"id": f"d{n}", "poolInfo": {"poolId": "machines"}, "onAllTasksComplete": "terminatejob"},
                     "resources": {"cores": 4 << n % 3},
-                    "tasks": [{"id": str(number), **task} for number in range(TASKS_OF_DEMAND)],
+                    "tasks": [{"id": str(number), **task} for number in range(tasks)],
                 }
                 for n in range(first, first + 10)
             ]
             self.batch.send("POST", "/lote/jobs", body={"jobs": jobs}).expect(200)
 
-    def run_demands(self, _job: str, count: int):
+    def run_demands(self, jobs: int, count: int):
         self.batch.send("DELETE", "/lote/limits/cores").expect(200)
-        jobs = count // TASKS_OF_DEMAND
         # Each size runs in the order of submission.
         for number in range(jobs - 3, jobs):
-            self.wait(f"d{number}", TASKS_OF_DEMAND)
+            self.wait(f"d{number}", count // jobs)
 
     def wait(self, job: str, count: int):
         def is_done():
@@ -171,6 +169,7 @@ def main():
     parser.add_argument("--hosts", type=int, nargs="+", default=[1, 100, 1000], choices=SLOTS)
     parser.add_argument("--seconds", type=float, default=5, help="of each run at half of the highest rate")
     parser.add_argument("--demands", type=int, default=19_990, help="waiting jobs that ask for cores; tens")
+    parser.add_argument("--tasks-of-demand", type=int, default=2, help="of each of these jobs")
     arguments = parser.parse_args()
     program = os.environ.get("LOTE_BENCH_HOSTS") or sys.exit("run it by `cargo xtask bench leader`")
     print(
@@ -193,8 +192,10 @@ def main():
                     f"{seen['p99Us'] / 1e3:.1f} ms (p99)",
                     flush=True,
                 )
-                cluster.queue_demands(arguments.demands)
-                _, words = cluster.measure(cluster.run_demands, "", arguments.demands * TASKS_OF_DEMAND)
+                cluster.queue_demands(arguments.demands, arguments.tasks_of_demand)
+                _, words = cluster.measure(
+                    cluster.run_demands, arguments.demands, arguments.demands * arguments.tasks_of_demand
+                )
                 print(f"{f'  {arguments.demands} waiting jobs in a pool of machines':47}{words}", flush=True)
             finally:
                 cluster.members.end()

@@ -208,8 +208,12 @@ impl<'a> Planner<'a> {
             }
             (None, _) => false,
         };
-        let gives_way =
-            || task.is_preemptible && self.cluster.gives_way(task.record.job, self.now, reservation.job);
+        // A task cannot be preempted in its first moments. One such task after another would put the reservation off for ever.
+        let gives_way = || {
+            task.is_preemptible
+                && reservation.start.is_none_or(|start| self.now.plus_ms(PREEMPTED_AFTER_MS) <= start)
+                && self.cluster.gives_way(task.record.job, self.now, reservation.job)
+        };
         if is_in_time || gives_way() {
             return Some(Leave::Passing);
         }

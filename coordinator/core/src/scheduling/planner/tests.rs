@@ -126,6 +126,17 @@ fn an_overdue_job_trusts_no_estimate() {
 }
 
 #[test]
+fn a_preemptible_task_does_not_start_just_before_a_reservation() {
+    let mut lab = Lab::new(&[size(4, 0)]);
+    lab.submit("running", Ask::of("anna", size(1, 0)).limit(2).runs(2));
+    lab.submit("large", Ask::of("ben", size(4, 0)));
+    lab.submit("early", Ask::of("carl", size(1, 0)).runs(9).preemptible());
+    lab.w.pass_ms(100_000);
+    lab.submit("late", Ask::of("carl", size(1, 0)).runs(9).preemptible());
+    assert_eq!(["early", "late"].map(|id| lab.starts(id).len()), [1, 0]);
+}
+
+#[test]
 fn a_heavy_user_s_large_job_starts_once_it_is_overdue_even_across_a_failover() {
     let mut lab = Lab::new(&[size(8, 0)]);
     lab.rules(PoolRulesPatch { overdue_s: Some(Some(7_200)), ..PoolRulesPatch::default() });

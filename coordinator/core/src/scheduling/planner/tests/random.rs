@@ -64,9 +64,8 @@ fn backfilling_never_delays_the_first_overdue_job_and_all_jobs_end() {
             if let Some(((job, starts, before), (same_job, same_starts, start))) = shown.zip(now)
                 && (job, starts) == (same_job, same_starts)
             {
-                // A preemptible task may run for half a minute before it gives way.
                 assert!(
-                    start <= before.max(lab.w.now.plus_ms(MINUTE_MS / 2)),
+                    start <= before.max(lab.w.now),
                     "seed {seed}, minute {}: job {job} was delayed",
                     lab.minute()
                 );
