@@ -66,8 +66,8 @@ def sbatch_jobs(count: int) -> None:
     try:
         members.found()
         members.worker("w1", "--join", members.token())
-        members.operate("host", "trust", "w1")
-        members.operate("pool", "create", "main", "--machines", "--wait")
+        members.ok("host", "trust", "w1", "--data-dir", str(members.data("c1")))
+        members.ok("pool", "create", "main", "--machines", "--wait", "--data-dir", str(members.data("c1")))
         variables = {f"VARIABLE_{number}": "x" * 88 for number in range(40)}
         variables |= {"LOTE_DATA_DIR": str(members.data("c1")), "PATH": os.environ["PATH"]}
 

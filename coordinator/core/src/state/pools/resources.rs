@@ -277,13 +277,14 @@ impl Cluster {
     fn next_memory(&self, task: TaskKey, limit_mib: u64) -> Option<u64> {
         let job = self.jobs.get(&self.tasks.get(task)?.job)?;
         // The other machines of a multi-node task may still hold their claims when its memory would grow.
-        let growth = job.request().filter(|_| !self.gangs.contains_key(&task))?.memory_growth;
+        let grows = |demand: &&Demand| demand.memory_growth > 1 && !self.gangs.contains_key(&task);
+        let growth = job.request().filter(grows)?.memory_growth;
         let pool = self.accounts.get(&job.record.account)?.pools.get(&job.record.spec.pool)?;
         let nodes = self.pools.get(pool)?.nodes.iter().filter_map(|node| self.nodes.get(*node));
         let machines = nodes.filter_map(|node| self.supplies.machines.get(&node.record.host));
         let largest = machines.map(|machine| machine.has.memory_mib).max()?;
         let next = limit_mib.saturating_mul(growth.into()).min(largest);
-        (growth > 1 && next > limit_mib).then_some(next)
+        (next > limit_mib).then_some(next)
     }
 
     /// Stores a task's increased memory. Call this only after the previous attempt has ended.
