@@ -35,8 +35,14 @@ struct Release {
 /// Scripts read `--output json`, which stays.
 const TEXT: &str = "what `lote` prints for people may change";
 
+const SECOND_RETRY: (&str, &str) = (
+    "test_job_command.py::test_what_failed_runs_again",
+    "a second retry leaves alone what the first has repaired",
+);
+
 /// Also left out of the tests of 07d097f and 430dd06.
-const CORRECTED_IN_BOTH: [(&str, &str); 6] = [
+const CORRECTED_IN_BOTH: [(&str, &str); 7] = [
+    SECOND_RETRY,
     (
         "test_join.py::test_two_workers_join_and_run_a_job",
         "`lote status` no longer shows a worker that was removed",
@@ -94,10 +100,7 @@ const RELEASES: [Release; 3] = [
                 "test_job_command.py::test_several_jobs_at_a_time",
                 "a job that waits for another can be held as well",
             ),
-            (
-                "test_job_command.py::test_what_failed_runs_again",
-                "a second retry leaves alone what the first has repaired",
-            ),
+            SECOND_RETRY,
             (
                 "test_slurm_inside.py::test_a_file_that_cannot_be_opened_fails_the_task",
                 "the missing folder of an output file is created",
