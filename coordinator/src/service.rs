@@ -3,8 +3,8 @@
 use crate::api::batch::BatchApi;
 use crate::api::blob::BlobApi;
 use crate::api::content::{Caller, conversation};
-use crate::api::ops::status::StatusSources;
-use crate::api::ops::{Metrics, Ops, backup, events, storage};
+use crate::api::native::status::StatusSources;
+use crate::api::native::{Metrics, Ops, backup, events, storage};
 use crate::api::pages::Pages;
 use crate::background::BackgroundTasks;
 use crate::clock;
@@ -342,7 +342,7 @@ impl Coordinator {
             }));
             join::server::JoinPort { engine: engine.clone(), authority, address, answers }
         });
-        let admin = crate::api::ops::members::Admin {
+        let admin = crate::api::native::members::Admin {
             engine: engine.clone(),
             doors: doors.clone(),
             peer: network.peer().to_string(),

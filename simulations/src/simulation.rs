@@ -500,7 +500,7 @@ impl Packet {
                     LeaderMessage::Members { .. } => "members",
                     LeaderMessage::Trust(_) => "trust",
                     LeaderMessage::Forget { .. } => "forget",
-                    LeaderMessage::JobsEnded { .. } => "jobs-ended",
+                    LeaderMessage::JobsEnded { .. } | LeaderMessage::SlurmJobsEnded { .. } => "jobs-ended",
                     LeaderMessage::Reboot { .. } => "reboot",
                 },
                 frame => kind_of(frame),

@@ -2,7 +2,8 @@
 
 One real coordinator hands out tasks to the hosts of `leader.py`, which start no processes. Then it is killed and started again.
 The bench prints its memory, how long it takes to be ready, and how long a page of tasks takes. The baseline is the same
-coordinator before these tasks. With `--sbatch` a real worker runs jobs from `sbatch` instead.
+coordinator before these tasks. `--scripts` submits jobs as `sbatch` does instead, and with `--sbatch` a real worker runs
+jobs from the real `sbatch`.
 """
 
 import argparse
@@ -21,6 +22,9 @@ from member_processes import Members
 from raw import RawBatch
 
 ROUNDS = 5
+CLIENTS = 8
+#: 4 KB, for each job from `sbatch`.
+VARIABLES = {f"VARIABLE_{number}": "x" * 88 for number in range(40)}
 
 
 def memory(process) -> int:
@@ -60,16 +64,53 @@ def each(cluster: Cluster, job: str, count: int) -> None:
     cluster.wait(job, count)
 
 
+def report(count: int, what: str, empty: int, full: int, started: int) -> None:
+    print(f"{count} ended {what}s; without them the coordinator has {empty / 1e6:.0f} MB")
+    for when, has in [("after their end", full), ("after a restart", started)]:
+        print(f"memory {when}: {has / 1e6:.0f} MB, {(has - empty) / count:.0f} bytes a {what}")
+
+
+def scripts(cluster: Cluster, count: int) -> None:
+    """Submits jobs with the options of one real `sbatch`, without starting the command for each."""
+    members, batch = cluster.members, cluster.batch
+    where = VARIABLES | {"LOTE_DATA_DIR": str(members.data("c1"))}
+    subprocess.run([binary(), "slurm", "sbatch", "-Q", "--wrap", "true"], env=where, cwd=members.home, check=True)
+    order = next(job["slurm"] for job in batch.send("GET", "/lote/queue/jobs").json()["jobs"] if "slurm" in job)
+    process = {"folder": order["workDir"], "start": "script", "text": "#!/bin/sh\ntrue\n", "slurm": order}
+    job = {"name": "wrap", "pool": "bench", "command": ["wrap"], "process": process}
+    job["request"] = {"resources": {"cores": 1, "memory_mib": 0, "gpus": 0}, "memory_growth": 0, "limits": []}
+    job["environment"] = [{"name": name, "value": value} for name, value in VARIABLES.items()]
+
+    def submit(numbers: range) -> None:
+        own = RawBatch(members.endpoints("c1"))
+        for number in numbers:
+            own.send("POST", "/lote/submissions", body=job | {"key": str(number), "id": f"wrap-{number:08}"}).expect(
+                200
+            )
+
+    empty = memory(members.running["c1"])
+    with ThreadPoolExecutor(CLIENTS) as threads:
+        list(threads.map(submit, [range(first, count, CLIENTS) for first in range(CLIENTS)]))
+    wait_for(
+        "the end of the jobs",
+        lambda: not subprocess.check_output([binary(), "slurm", "squeue", "-h"], env=where),
+        600,
+        1,
+    )
+    full = memory(members.running["c1"])
+    ready = restart(cluster)
+    report(count, "job", empty, full, memory(members.running["c1"]))
+    print(f"ready {ready:.1f} s after a restart")
+
+
 def sbatch_jobs(count: int) -> None:
-    """Each job has 4 KB of variables."""
     members = Members()
     try:
         members.found()
         members.worker("w1", "--join", members.token())
         members.ok("host", "trust", "w1", "--data-dir", str(members.data("c1")))
         members.ok("pool", "create", "main", "--machines", "--wait", "--data-dir", str(members.data("c1")))
-        variables = {f"VARIABLE_{number}": "x" * 88 for number in range(40)}
-        variables |= {"LOTE_DATA_DIR": str(members.data("c1")), "PATH": os.environ["PATH"]}
+        variables = VARIABLES | {"LOTE_DATA_DIR": str(members.data("c1")), "PATH": os.environ["PATH"]}
 
         def slurm(*words: str) -> bytes:
             return subprocess.check_output([binary(), "slurm", *words], env=variables, cwd=members.home)
@@ -80,12 +121,21 @@ def sbatch_jobs(count: int) -> None:
             wait_for("the end of the jobs", lambda: not slurm("squeue", "-h"), 600, 1)
             return memory(members.running["c1"])
 
+        def files() -> int:
+            return sum(len(folders) + len(names) for _, folders, names in os.walk(members.data("w1")))
+
         empty, full = run(10), run(count)
+        loose, counts = files(), [0]
+
+        def is_packed() -> bool:
+            counts.append(files())
+            return counts[-1] < loose and counts[-5:] == [counts[-1]] * 5
+
+        wait_for("the packs", is_packed, 300, 1)
+        print(f"files and directories on the worker: {loose}, and {counts[-1]} once packed")
         members.kill("c1")
         members.coordinator("c1")
-        for when, has in [("after their end", full), ("after a restart", memory(members.running["c1"]))]:
-            print(f"{count} jobs, memory {when}: {has / 1e6:.0f} MB, {(has - empty) / count:.0f} bytes a job")
-        print(f"files and directories on the worker: {sum(1 for _ in members.data('w1').rglob('*'))}")
+        report(count, "job", empty, full, memory(members.running["c1"]))
     finally:
         members.end()
 
@@ -96,6 +146,7 @@ def main():
     parser.add_argument("--tasks", type=int, default=1_000_000, help="of each job")
     parser.add_argument("--one-by-one", action="store_true", help="add the tasks by the Batch interface, not as arrays")
     parser.add_argument("--each", action="store_true", help="add the tasks by `lote job submit --each`")
+    parser.add_argument("--scripts", type=int, metavar="JOBS")
     parser.add_argument("--sbatch", type=int, metavar="JOBS")
     arguments = parser.parse_args()
     if arguments.sbatch:
@@ -105,16 +156,16 @@ def main():
     cluster = Cluster(program, coordinators=1, hosts=1)
     members, count = cluster.members, arguments.jobs * arguments.tasks
     try:
+        if arguments.scripts:
+            scripts(cluster, arguments.scripts)
+            return
         empty = memory(members.running["c1"])
         for job in range(arguments.jobs):
             add = cluster.one_by_one if arguments.one_by_one else cluster.array
             (partial(each, cluster) if arguments.each else add)(f"job-{job}", arguments.tasks)
         running = memory(members.running["c1"])
         ready = restart(cluster)
-        started = memory(members.running["c1"])
-        print(f"{count} ended tasks; without them the coordinator has {empty / 1e6:.0f} MB")
-        for when, has in [("after their end", running), ("after a restart", started)]:
-            print(f"memory {when}: {has / 1e6:.0f} MB, {(has - empty) / count:.0f} bytes a task")
+        report(count, "task", empty, running, memory(members.running["c1"]))
         print(f"ready {ready:.1f} s after a restart")
         folders = {name: size(members.data("c1") / "coordinator" / name) for name in ("state", "raft")}
         print(f"disk: {folders['state'] / 1e6:.0f} MB of rows, {folders['raft'] / 1e6:.0f} MB of log and snapshot")

@@ -98,17 +98,36 @@ def test_an_exclusive_job_has_all_cores_and_gpus_of_its_machine(lote, slurm, gat
     assert lote("run", "--exclusive", "--", "sh", "-c", "echo $CUDA_VISIBLE_DEVICES")[1] == "0,1\n"
 
 
-def test_a_preemptible_task_is_warned_and_runs_again(lote, gate):
+def test_a_preemptible_task_is_warned_and_runs_again_also_in_a_retry(lote, gate):
     marks = gate.folder / "marks"
     marks.touch()
     marks.chmod(0o666)
-    script = f"trap 'echo warned >> {marks}; exit' USR1; echo begun >> {marks}; {gate.wait} & wait"
-    submit(lote, "spare", "--gpus 2 --preemptible --signal B:USR1@5", "sh", "-c", script)
+    script = f"""#!/bin/sh
+#SBATCH --signal=B:USR1@5
+test -s {marks} || {{ echo failed >> {marks}; exit 1; }}
+trap 'echo warned >> {marks}; exit' USR1; echo begun >> {marks}; {gate.wait} & wait
+"""
+    assert lote("job", "submit", "--id", "spare", "--gpus", "2", "--preemptible", "--wait", input=script)[0] == 1
+    assert lote("job", "retry", "spare")[0] == 0
     wait_for("the preemptible task", gate.waiting)
     assert lote("run", "--gpus", "1", "--priority", "1", "--", "true")[0] == 0
     gate.open()
     assert lote("job", "wait", "spare")[0] == 0
-    assert marks.read_text().split() == ["begun", "warned", "begun"]
+    assert marks.read_text().split() == ["failed", "begun", "warned", "begun"]
+
+
+def test_status_names_the_job_without_a_limit_that_holds_up_an_overdue_one(lote, gate):
+    assert lote("pool", "set", "main", "--overdue", "1s")[0] == 0
+    try:
+        submit(lote, "endless", "--gpus 1", *gate.words)
+        wait_for("the task", gate.waiting)
+        submit(lote, "patient", "--gpus 2")
+        line = "job `patient` is overdue, and waits for a task of job `endless`, which has no time limit"
+        wait_for("the line", lambda: line in lote("status")[1])
+    finally:
+        lote("pool", "set", "main", "--overdue", "none")
+    gate.open()
+    assert lote("job", "wait", "patient")[0] == 0
 
 
 def test_any_gpu_does_with_a_warning_where_no_machine_knows_its_type(lote):

@@ -104,6 +104,46 @@ def test_a_list_that_takes_several_requests_ends_with_its_last_task(own, lote):
     assert last["displayName"].startswith("120 x")
 
 
+def test_no_task_starts_until_the_last_request_of_its_job(own, lote):
+    batch = RawBatch(own.endpoints)
+
+    def send(number, **flags):
+        tasks = {"list": {"first": number, "entries": [{"command": ["true"], "name": "x"}]}}
+        job = {"key": f"part{number}", "id": "parts", "pool": "mine", "tasks": tasks}
+        batch.send("POST", PATH, body=job | flags).expect(200)
+
+    send(1, hasMore=True)
+    assert lote("run", "--pool", "mine", "--", "true")[0] == 0
+    assert "still being submitted" in lote("inspect", "task", "parts", "1")[1]
+    send(2, continues=True)
+    assert "2 succeeded" in lote("job", "wait", "parts")[1]
+
+
+def test_a_task_of_an_array_is_known_by_a_number_of_31_bits(slurm):
+    job = slurm.submit("--hold", "-a", "4,6", "-o", "%j", "--wrap", "echo $SLURM_JOB_ID; test ! -e broken")
+    first, second = map(int, slurm.run("squeue", "-h", "-r", "-j", str(job), "-o", "%A").split())
+    assert 2**30 <= first < second < 2**31
+    follower = slurm.submit("-d", f"afterany:{second}", "--wrap", "true")
+    assert slurm.run("squeue", "-h", "-j", str(follower), "-o", "%E") == f"afterany:{job}_6(unfulfilled)\n"
+    for number in (second, job * 10**10 + 6):
+        assert slurm.run("squeue", "-h", "-r", "-j", str(number), "-o", "%i") == f"{job}_6\n"
+    slurm.run("scontrol", "update", f"JobId={job}", "Comment=two words")
+    assert slurm.run("squeue", "-h", "-j", str(job), "-o", "%k") == "two words\n"
+    slurm.run("scancel", str(first))
+    (slurm.home / "broken").touch()
+    slurm.run("scontrol", "release", str(job))
+
+    def state():
+        return slurm.run("sacct", "-X", "-n", "-P", "-j", str(second), "-o", "JobID,State")
+
+    wait_for("the failure", lambda: state() == f"{job}_6|FAILED\n")
+    for name in ("broken", str(second)):
+        (slurm.home / name).unlink()
+    slurm.run("scontrol", "requeue", str(second))
+    wait_for("the retry", lambda: state() == f"{job}_6|COMPLETED\n")
+    assert slurm.read(str(second)) == f"{second}\n" and not (slurm.home / str(first)).exists()
+
+
 def test_a_test_is_refused_like_the_job_and_leaves_nothing(slurm):
     for wrong in (["-p", "nosuch"], ["--mem=99T"], ["-L", "nolicence"], ["-d", "afterok:999999"]):
         real, test = (

@@ -26,7 +26,7 @@ use listing::{ListQuery, Listings};
 use lote_shared::model::{NodeKey, Timestamp};
 use lote_shared::network::{Incoming, Stream};
 use lote_shared::protocol::files::{Error, Operation, Properties, Request, Response};
-use packs::TaskPath;
+use packs::is_of_packs;
 use parking_lot::{RwLock, RwLockReadGuard};
 use rustix::fs::{AtFlags, FileType, MemfdFlags, OFlags, Stat, fstat, memfd_create, statat, unlinkat};
 use rustix::io::Errno;
@@ -273,6 +273,9 @@ impl<'a> NodeFiles<'a> {
     }
 
     fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
+        if !recursive && !self.packs.shared_below(path, 1)?.is_empty() {
+            return Err(Error::NotEmpty);
+        }
         let deleted = self.root.delete(path, recursive);
         if deleted.is_ok() {
             // A packed task of the same name would show again.
@@ -284,10 +287,6 @@ impl<'a> NodeFiles<'a> {
 
 /// The files of a node as they are on the disk, but for its packs.
 struct Root(OwnedFd);
-
-fn is_of_packs(path: &str) -> bool {
-    path.contains(packs::FOLDER) && TaskPath::of(path).is_some_and(|path| path.task == packs::FOLDER)
-}
 
 impl Root {
     fn at(root: &Path) -> io::Result<Root> {

@@ -100,6 +100,8 @@ fn lay_out(built: &Path, tree: &Path) -> Result<()> {
     for (shell, place) in COMPLETIONS {
         write(&tree.join(place), said(Command::new(&lote).args(["completion", shell]))?.as_bytes())?;
     }
+    // No test runs on a build with this much optimisation, and the compiler has got such a build wrong before.
+    workspace::run(Command::new(&lote).arg("demo"))?;
     workspace::run(Command::new(&lote).arg("manual").arg(tree.join("share/man/man1")))?;
     for unit in UNITS {
         copy(&root().join("deploy").join(unit), &tree.join("lib/systemd/system").join(unit), 0o644)?;

@@ -6,6 +6,7 @@ mod call;
 mod choice;
 mod columns;
 mod dependency;
+mod elements;
 mod hostlist;
 mod inside;
 mod install;

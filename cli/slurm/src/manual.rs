@@ -27,7 +27,7 @@ or `./.lote`).
   by TCP, at any port, without encryption, as Slurm does.
 - Jobs run as who submits them, in the folder where they were submitted, so workers need to see the same files.
 - `salloc` runs its command, or a shell, on the machine of the job, as Slurm's `use_interactive_step` does.
-- A task of an array has a number of its own besides `12_3`: `120000000003`.
+- A task of an array has a number of its own besides `12_3`, from 2³⁰ on: that is its `SLURM_JOB_ID` and `%j`. `120000000003` names it too. An array whose indexes span more than ten million has only such long numbers.
 - What has no effect is named on standard error if that is a terminal. What would change results is refused, and unknown options are errors.
 - Options of the command line count before variables `SBATCH_…`, and those before `#SBATCH` lines.
 ";

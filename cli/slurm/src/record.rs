@@ -1,9 +1,9 @@
 //! Jobs as the cluster shows them, and the rows that Slurm's commands make of them. Pure.
 
-use crate::order::{METADATA, Order, own_number};
+use crate::order::Order;
 use crate::state::{Reason, State};
 use lote_api::views::{JobList, JobView, WaitCause, WaitingTasks};
-use lote_shared::model::JobState;
+use lote_shared::model::{JobState, Resources};
 use std::ops::Deref;
 use std::rc::Rc;
 
@@ -70,14 +70,12 @@ impl Queue {
 }
 
 impl Job {
-    fn new(view: JobView) -> Job {
-        let order = view.metadata.get(METADATA).and_then(|text| serde_json::from_str(text).ok());
-        let order = order.unwrap_or_else(|| Order {
-            cpus: view.cores.max(1),
-            nodes: 1,
-            gpus: Some(view.gpus).filter(|gpus| *gpus > 0),
-            ..Order::default()
-        });
+    fn new(mut view: JobView) -> Job {
+        let resources = Resources { cores: view.cores, memory_mib: view.memory_mib, gpus: view.gpus };
+        let order = view
+            .slurm
+            .take()
+            .unwrap_or_else(|| Order { array: view.array.take(), ..Order::of_other_job(resources) });
         Job { view, order }
     }
 
@@ -172,7 +170,7 @@ impl Row {
 
     pub fn own_number(&self) -> u64 {
         match self.part {
-            Part::One(index) => own_number(self.job.number, index),
+            Part::One(index) => self.job.order.element_number(self.job.number, index),
             _ => self.job.number,
         }
     }
@@ -239,7 +237,7 @@ pub mod tests {
         let order = json!({ "user": "anna", "cpus": 2, "nodes": 1, "array": { "min": 0, "max": 9, "step": 1, "count": 10, "most": 2 } });
         json!({
             "number": 12, "id": "fit-1", "name": "fit", "pool": "mine", "state": "active", "standing": "running",
-            "created": 1_798_000_000_000_u64, "cores": 2, "metadata": { "slurm": order.to_string() },
+            "created": 1_798_000_000_000_u64, "cores": 2, "slurm": order,
             "tasks": [
                 { "task": "10", "state": "running", "started": 1_798_000_050_000_u64, "host": "n1" },
                 { "task": "2", "state": "completed", "result": "exitCode", "exitCode": 3, "host": "n1",

@@ -186,7 +186,7 @@ async fn list(call: Call) -> Result<String, End> {
     }
     let numbers = jobs.iter().map(|text| number(text).ok_or_else(|| text.clone()));
     let numbers = numbers.collect::<Result<Vec<_>, _>>();
-    let numbers = numbers.map_err(|text| failed(format!("fatal: Bad job/step specified: {text}")))?;
+    let mut numbers = numbers.map_err(|text| failed(format!("fatal: Bad job/step specified: {text}")))?;
     let now = clock::wall().0;
     let time = |name: &str| {
         let read = |text| {
@@ -197,6 +197,7 @@ async fn list(call: Call) -> Result<String, End> {
     let (since, until) = (time("starttime")?, time("endtime")?);
     let since = since.or_else(|| if jobs.is_empty() { times::read("today", now) } else { None });
     let client = call::client().map_err(|error| failed(format!("error: {}", call::said(&error))))?;
+    crate::elements::resolve(&client, &mut numbers).await?;
     let (own, me) = (user::own().0, user::me(&client));
     let users: Vec<String> = call.all("user").iter().map(|name| user::name(name)).collect();
     let is_of_all = call.has("allusers") || !jobs.is_empty() || (own == 0 && users.is_empty());

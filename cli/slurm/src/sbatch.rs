@@ -403,6 +403,7 @@ fn complete(order: &mut Order, lines: &mut Lines, submit: &mut Submit) -> Result
         step: numbers.ranges().first().map_or(1, |range| range.step),
         count: numbers.count(),
         most: submit.max_parallel,
+        first_number: 0,
     });
     if order.stdout.is_empty() {
         let usual = if order.array.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" };
@@ -479,6 +480,7 @@ pub async fn prepare(script: Script, mut lines: Lines, kind: Kind) -> Result<(Cl
         End::Failed(why) => failed(format!("Batch job submission failed: {why}")),
         end => end,
     })?;
+    crate::elements::resolve_dependencies(&client, &mut wishes.start.after).await?;
     let named = partitions.named(&wishes.partitions);
     let wanted = named.or_else(|| partitions.usual());
     let found =
@@ -618,7 +620,10 @@ mod tests {
         let limits =
             ["", "--propagate=NONE", "--propagate=stack,NOFILE"].map(|line| wishes(line).limits.len());
         assert_eq!(limits, [10, 0, 2]);
-        assert_eq!(order.array, Some(Array { min: 0, max: 3, step: 1, count: 4, most: Some(2) }));
+        assert_eq!(
+            order.array,
+            Some(Array { first_number: 0, min: 0, max: 3, step: 1, count: 4, most: Some(2) })
+        );
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::state::State;
 use crate::user;
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_cli::client::{Client, code_of, part};
-use lote_cli::job_runs::Latest;
+use lote_cli::job::runs::Latest;
 use lote_cli::submit::getopt::Takes::{Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
 use serde_json::json;
@@ -70,7 +70,7 @@ async fn cancel(call: Call) -> Result<String, End> {
     let texts: Vec<&str> = call.operands.iter().flat_map(|word| split(word)).collect();
     let numbers =
         texts.iter().map(|text| number(text).ok_or_else(|| failed(format!("Invalid job id {text}"))));
-    let numbers = numbers.collect::<Result<Vec<_>, _>>()?;
+    let mut numbers = numbers.collect::<Result<Vec<_>, _>>()?;
     let states = call.get("state").map(State::list).transpose();
     let states = states.map_err(|name| failed(format!("Invalid job state specified: {name}")))?;
     let client = call::client().map_err(|error| failed(call::said(&error)));
@@ -79,6 +79,9 @@ async fn cancel(call: Call) -> Result<String, End> {
     } else {
         call.get("user").map(user::name)
     };
+    if let Ok(client) = &client {
+        crate::elements::resolve(client, &mut numbers).await?;
+    }
     let filter = JobFilter {
         numbers: numbers.iter().map(|(job, _)| *job).collect(),
         users: user.into_iter().collect(),

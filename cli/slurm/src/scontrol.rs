@@ -3,6 +3,7 @@
 use crate::VERSION;
 use crate::call::{self, Call, Command, End};
 use crate::dependency;
+use crate::elements;
 use crate::hostlist;
 use crate::machines::Partitions;
 use crate::record::{Part, Row};
@@ -12,10 +13,10 @@ use crate::update;
 use lote_api::filter::JobQuery;
 use lote_api::retry::{Retry, Which};
 use lote_cli::client::{Client, code_of, part};
-use lote_cli::job_runs::Latest;
+use lote_cli::job;
+use lote_cli::job::runs::Latest;
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
-use lote_cli::{job_retry, job_start};
 use lote_shared::model::HostChoice;
 use lote_shared::spec::StartChange;
 use serde_json::json;
@@ -163,8 +164,9 @@ async fn connect() -> Result<Client, End> {
 
 async fn jobs(wanted: Option<String>, is_short: bool) -> Result<String, End> {
     let unknown = || End::Failed("slurm_load_jobs error: Invalid job id specified".to_owned());
-    let wanted = wanted.map(|text| number(&text).ok_or_else(unknown)).transpose()?;
+    let mut wanted = wanted.map(|text| number(&text).ok_or_else(unknown)).transpose()?;
     let client = connect().await?;
+    elements::resolve(&client, wanted.as_mut_slice()).await?;
     let query = JobQuery::numbers(wanted.iter().map(|(job, _)| *job));
     let queue = ask(&client, query).await.map_err(|end| match end {
         End::Failed(why) => End::Failed(format!("slurm_load_jobs error: {why}")),
@@ -349,7 +351,8 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
     let unknown = |text: &str| End::Failed(format!("Invalid job id specified for job {text}"));
     let client = connect().await?;
     for text in texts {
-        let (job, index) = number(text.trim_start_matches("JobId=")).ok_or_else(|| unknown(&text))?;
+        let named = number(text.trim_start_matches("JobId=")).ok_or_else(|| unknown(&text))?;
+        let (job, index) = elements::resolve_one(&client, named).await?;
         let queue = ask(&client, JobQuery::numbers([job])).await?;
         let rows = queue.rows(true);
         let tasks = index.as_deref().map(dependency::tasks).transpose().map_err(failed)?.unwrap_or_default();
@@ -379,14 +382,14 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
                 if !ended.is_empty() {
                     let request =
                         Retry { job: first.job.id.clone(), which: Which::Tasks(ended), ..Retry::default() };
-                    let plan = job_retry::plan(&client, &request).await.map_err(refuse)?;
-                    job_retry::run(&client, &request, &plan).await.map_err(refuse)?;
+                    let plan = job::retry::plan(&client, &request).await.map_err(refuse)?;
+                    job::retry::run(&client, &request, &plan).await.map_err(refuse)?;
                 }
             }
             _ => {
                 let change =
                     if verb == "release" { StartChange::Release(tasks) } else { StartChange::Hold(tasks) };
-                job_start::change(&client, &first.job.id, &change).await.map_err(refuse)?;
+                job::start::change(&client, &first.job.id, &change).await.map_err(refuse)?;
             }
         }
     }

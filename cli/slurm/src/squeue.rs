@@ -2,6 +2,7 @@
 
 use crate::call::{self, Call, Command, End};
 use crate::columns::{self, Piece};
+use crate::elements::{self, JobAndIndex};
 use crate::order::job_of;
 use crate::record::{Queue, Row};
 use crate::state::State;
@@ -170,8 +171,8 @@ pub async fn ask(client: &Client, query: JobQuery) -> Result<Queue, End> {
     Ok(client.jobs(query).await?.into())
 }
 
-/// The numbers in `12`, `12_3` and `12_[4-9]`, and the own numbers of tasks.
-pub fn number(text: &str) -> Option<(u64, Option<String>)> {
+/// The numbers in `12`, `12_3` and `12_[4-9]`, and the long numbers of tasks. [`elements::resolve`] finds the short ones.
+pub fn number(text: &str) -> Option<JobAndIndex> {
     let (number, index) = text.split_once(['_', '.']).map_or((text, None), |(job, rest)| (job, Some(rest)));
     let (job, own) = job_of(number.parse().ok()?);
     let index = index.filter(|_| text.contains('_')).and_then(|index| index.split('.').next());
@@ -194,6 +195,7 @@ async fn list(call: Call) -> Result<String, End> {
         numbers.push(number(text).ok_or_else(|| End::Failed(format!("Invalid job id: {text}")))?);
     }
     let client = call::client().map_err(|error| failed(&call::said(&error)))?;
+    elements::resolve(&client, &mut numbers).await?;
     let users = match call.has("me") {
         true => vec![user::me(&client)],
         false => call.all("user").iter().map(|name| user::name(name)).collect(),

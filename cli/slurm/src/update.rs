@@ -3,15 +3,17 @@
 use crate::call::End;
 use crate::choice;
 use crate::dependency;
-use crate::order::{METADATA, Order};
+use crate::elements;
 use crate::record::{Part, Row};
 use crate::squeue::{ask, covers, number};
 use crate::state::State;
 use crate::times;
 use lote_api::filter::JobQuery;
+use lote_api::labels::{self, Label};
 use lote_cli::client::{Client, part};
+use lote_cli::clock;
+use lote_cli::job;
 use lote_cli::submit::sbatch::seconds;
-use lote_cli::{clock, job_start};
 use lote_shared::model::{HostChoice, Timestamp};
 use lote_shared::spec::StartChange;
 use serde_json::{Value, json};
@@ -41,11 +43,12 @@ enum Change {
     Features(String),
     Hosts(String),
     Except(String),
-    Label(&'static str, String),
+    Label(Label),
 }
 
 fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
     let wrong = || format!("Invalid {name} specification: {value}");
+    let text = || Some(value.to_owned()).filter(|text| !text.is_empty());
     Ok(match name.to_lowercase().as_str() {
         "timelimit" => Change::TimeLimit(Some(seconds(value).ok_or_else(wrong)?).filter(|limit| *limit > 0)),
         "priority" => match value.parse::<i64>() {
@@ -70,9 +73,9 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
         "features" => Change::Features(value.to_owned()),
         "reqnodelist" | "nodelist" => Change::Hosts(value.to_owned()),
         "excnodelist" => Change::Except(value.to_owned()),
-        "comment" => Change::Label("comment", value.to_owned()),
-        "account" => Change::Label("account", value.to_owned()),
-        "qos" => Change::Label("qos", value.to_owned()),
+        "comment" => Change::Label(Label::Comment(text())),
+        "account" => Change::Label(Label::Account(text())),
+        "qos" => Change::Label(Label::Qos(text())),
         "jobname" | "name" => return Err("a job keeps its name here".to_owned()),
         "nodename" => return Err("`lote host drain` and `lote host resume` change hosts".to_owned()),
         "partitionname" => return Err("`lote pool` changes partitions".to_owned()),
@@ -111,7 +114,7 @@ fn failed(why: impl std::fmt::Display) -> End {
 pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
     let (text, changes) = read(words, clock::wall().0).map_err(failed)?;
     let unknown = || End::Failed(format!("Invalid job id specified for job {text}"));
-    let (job, index) = number(&text).ok_or_else(unknown)?;
+    let (job, index) = elements::resolve_one(client, number(&text).ok_or_else(unknown)?).await?;
     let mut rows = ask(client, JobQuery::numbers([job])).await?.rows(true);
     rows.retain(|row| index.as_ref().is_none_or(|index| covers(row, index)));
     let first = rows.first().ok_or_else(unknown)?;
@@ -122,11 +125,10 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
         return Err(failed(format!("of a task TimeLimit alone can change: scontrol update JobId={job}")));
     }
     let mut hosts = first.job.hosts.clone().unwrap_or_default();
-    let mut order = first.job.order.clone();
     for change in changes {
         let done = match change {
             Change::TimeLimit(limit) => limit_time(client, &rows, limit).await,
-            change => of_job(client, &rows, change, (&mut hosts, &mut order)).await,
+            change => of_job(client, &rows, change, &mut hosts).await,
         };
         done.map_err(|end| match end {
             End::Failed(why) => End::Failed(format!("{why} for job {text}")),
@@ -158,12 +160,7 @@ async fn limit_time(client: &Client, rows: &[Row], limit: Option<u64>) -> Result
     Ok(())
 }
 
-async fn of_job(
-    client: &Client,
-    rows: &[Row],
-    change: Change,
-    (hosts, order): (&mut HostChoice, &mut Order),
-) -> Result<(), End> {
+async fn of_job(client: &Client, rows: &[Row], change: Change, hosts: &mut HostChoice) -> Result<(), End> {
     let job = &rows[0].job;
     let path = format!("/jobs/{}", part(&job.id));
     let choose = |constraint: Option<&str>, names: Option<&str>, except: Option<&str>| {
@@ -174,9 +171,12 @@ async fn of_job(
         Change::Priority(priority) => json!({ "priority": priority }),
         Change::Parallel(most) => json!({ "maxParallelTasks": most }),
         Change::Partition(pool) => return move_to(client, rows, &pool).await,
-        Change::Start(change) => {
+        Change::Start(mut change) => {
             check_some_wait(rows)?;
-            return job_start::change(client, &job.id, &change).await.map(drop).map_err(End::from);
+            if let StartChange::After { jobs, .. } = &mut change {
+                elements::resolve_dependencies(client, jobs).await?;
+            }
+            return job::start::change(client, &job.id, &change).await.map(drop).map_err(End::from);
         }
         Change::Features(text) => {
             hosts.labels = choose(Some(&text), None, None)?.labels;
@@ -190,17 +190,12 @@ async fn of_job(
             hosts.except = choose(None, None, Some(&text))?.except;
             json!({ "hosts": hosts })
         }
-        Change::Label(name, value) => {
-            let value = Some(value).filter(|value| !value.is_empty());
-            match name {
-                "comment" => order.comment = value,
-                "account" => order.account = value,
-                _ => order.qos = value,
-            }
-            let mut metadata = job.metadata.clone();
-            metadata.insert(METADATA.to_owned(), json!(order).to_string());
-            let metadata = metadata.iter().map(|(name, value)| json!({ "name": name, "value": value }));
-            json!({ "metadata": metadata.collect::<Vec<_>>() })
+        Change::Label(label) => {
+            return client
+                .post_repeatable(&labels::path(&part(&job.id)), &json!(label))
+                .await
+                .map(drop)
+                .map_err(End::from);
         }
     };
     client.patch(&path, &body).await.map_err(End::from)
@@ -225,7 +220,7 @@ async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
     // A begin time leaves the job's hold and dependencies as they are, and passes by itself if this command is interrupted.
     let pauses = !job.start.blocks_job();
     if pauses {
-        job_start::change(client, &job.id, &StartChange::NotBefore(Some(clock::wall().plus_ms(PAUSE_MS))))
+        job::start::change(client, &job.id, &StartChange::NotBefore(Some(clock::wall().plus_ms(PAUSE_MS))))
             .await?;
     }
     let moved = async {
@@ -242,7 +237,7 @@ async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
     };
     let moved = moved.await;
     if pauses {
-        job_start::change(client, &job.id, &StartChange::NotBefore(None)).await?;
+        job::start::change(client, &job.id, &StartChange::NotBefore(None)).await?;
     }
     moved
 }

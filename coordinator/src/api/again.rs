@@ -9,7 +9,7 @@ mod copy;
 use super::batch::access::{self, AccessProperties};
 use super::batch::errors::{Code, Error};
 use super::batch::{BatchApi, Caller, lookup};
-use super::ops::submission::Steps;
+use super::native::submission::Steps;
 use crate::auth::rights::{Right, Thing, Who};
 use crate::state::command::{FirstTasks, WholeJob};
 use crate::state::{Action, ClusterVersion, Condition, JobRecord, RETRIES_MAX};
@@ -193,14 +193,12 @@ impl Retrier<'_> {
             let jobs = vec![WholeJob { spec, after: Vec::new(), tasks: FirstTasks::Few(tasks) }];
             return steps.propose(Action::JobsMake { jobs }).await.map(drop);
         }
-        let (job, retry_of) = (spec.id.clone(), spec.retry_of);
-        steps.propose(Action::JobAdd { spec: Box::new(spec) }).await?;
+        let (job, is_partial) = (spec.id.clone(), self.api.engine.version() >= ClusterVersion::V11);
+        steps.propose(Action::JobAdd { spec: Box::new(JobSpec { is_partial, ..spec }) }).await?;
         let filled = async {
-            let number = retry_of.map_or_else(|| steps.number(), Ok)?;
             let mut failure = None;
-            let singles =
-                copier.singles(number).map_while(|task| task.map_err(|error| failure = Some(error)).ok());
-            steps.add(copier.arrays(number)?.into_iter(), singles.fuse().peekable(), false).await?;
+            let singles = copier.singles().map_while(|task| task.map_err(|error| failure = Some(error)).ok());
+            steps.add(copier.arrays()?.into_iter(), singles.fuse().peekable(), false).await?;
             failure.map_or(Ok(()), Err)?;
             steps.add(std::iter::empty(), std::iter::empty().peekable(), true).await
         };

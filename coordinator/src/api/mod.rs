@@ -1,4 +1,4 @@
-//! The REST interfaces: Azure Batch, Azure Blob, and health and metrics.
+//! The REST interfaces: Azure Batch, Azure Blob, and Lote's own (`native`).
 
 pub mod again;
 pub mod batch;
@@ -8,8 +8,8 @@ pub mod made;
 pub mod management;
 #[cfg(test)]
 mod manual;
+pub mod native;
 pub mod odata;
-pub mod ops;
 pub(crate) mod pages;
 mod versions;
 

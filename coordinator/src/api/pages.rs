@@ -2,10 +2,10 @@
 
 use super::batch::{self, BatchApi};
 use super::management;
-use super::ops::{
+use super::native::{
     self, Ops, account, applications, arrays, audit, backup, events, failures, following, identity, inspect,
-    jobs, links, logins, members, nodes, partitions, people, pool_rules, queue, resources, retention, retry,
-    start, status, storage, submission, submit, tunnels, upgrade, usage,
+    jobs, labels, links, logins, members, nodes, partitions, people, pool_rules, queue, resources, retention,
+    retry, start, status, storage, submission, submit, tunnels, upgrade, usage,
 };
 use super::versions;
 use crate::console::{self, Console};
@@ -30,7 +30,7 @@ pub struct Pages {
 
 impl Pages {
     pub fn register(&self, config: &mut ServiceConfig) {
-        ops::service(config, self.ops.clone());
+        native::service(config, self.ops.clone());
         status::service(config, self.watch.clone());
         inspect::service(config);
         backup::service(config, self.sources.clone());
@@ -49,6 +49,7 @@ impl Pages {
         following::service(config);
         retry::service(config);
         start::service(config);
+        labels::service(config);
         resources::service(config);
         usage::service(config);
         retention::service(config);

@@ -6,7 +6,7 @@ use super::forms::like;
 use super::specs::{self, SpecRedaction};
 use super::words::{moment, state};
 use crate::api::batch::operations::Operation;
-use crate::api::ops::events::TaskEvents;
+use crate::api::native::events::TaskEvents;
 use crate::state::{TaskEvent, TaskEventKind};
 use lote_shared::model::JobId;
 use maud::{Markup, html};

@@ -8,7 +8,7 @@ use super::layout::{FormAction, button};
 use super::map::letter;
 use super::specs::SpecRedaction;
 use super::words::count;
-use crate::api::ops::inspect::node_name;
+use crate::api::native::inspect::node_name;
 use crate::state::{Cluster, FailureGroup, TaskRecord};
 use lote_shared::model::{JobKey, TaskKey};
 use maud::{Markup, html};

@@ -5,7 +5,7 @@ use super::jobs::{is_over, more, sense};
 use super::words::{Kind, maybe_moment, state};
 use super::{PageRequest, files, job_failures};
 use crate::api::batch::lookup::{Slice, slice};
-use crate::api::ops::inspect::node_name;
+use crate::api::native::inspect::node_name;
 use crate::clock::monotonic;
 use crate::engine::Turn;
 use crate::state::{Cluster, JobRecord, TaskCounts, TaskRecord};

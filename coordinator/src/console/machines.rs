@@ -3,8 +3,8 @@
 use super::PageRequest;
 use super::layout::{FormAction, Page, button, form};
 use super::words::{maybe_moment, state};
-use crate::api::ops::members::tokens as tokens_of;
-use crate::api::ops::status::facts;
+use crate::api::native::members::tokens as tokens_of;
+use crate::api::native::status::facts;
 use lote_shared::model::{Mib, Timestamp};
 use maud::{Markup, html};
 use serde_json::Value;

@@ -48,7 +48,7 @@ use crate::api::batch::operations::Operation;
 use crate::api::batch::response::{Answer, Body};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::api::blob::{BlobApi, people};
-use crate::api::ops::status::StatusSources;
+use crate::api::native::status::StatusSources;
 use crate::auth::rights::{Right, Thing};
 use crate::state::access::Rights;
 use actix_web::error::InternalError;

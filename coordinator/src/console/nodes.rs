@@ -5,7 +5,7 @@ use super::layout::{FormAction, Page, button};
 use super::words::{self, count, maybe_moment, moment, node_class, node_state};
 use super::{PageRequest, ROOT};
 use crate::api::batch::operations::Operation;
-use crate::api::ops::inspect::of_node;
+use crate::api::native::inspect::of_node;
 use crate::state::{Cluster, NodeRecord};
 use lote_shared::model::{NodeKey, NodeState, PoolKey, Timestamp};
 use maud::{Markup, html};

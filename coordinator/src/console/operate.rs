@@ -4,8 +4,8 @@
 use super::PageRequest;
 use super::actions::{Form, Said};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::ops::members::{self, Admin, NewToken};
-use crate::api::ops::storage::{Stores, begin_everywhere};
+use crate::api::native::members::{self, Admin, NewToken};
+use crate::api::native::storage::{Stores, begin_everywhere};
 use crate::state::blobs::BlobAction;
 use crate::state::{Action, keys};
 use actix_web::HttpResponse;

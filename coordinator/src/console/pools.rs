@@ -5,7 +5,7 @@ use super::address::link;
 use super::layout::{FormAction, Page, button, form};
 use super::words::{self, node_state, state};
 use crate::api::batch::operations::Operation;
-use crate::api::ops::inspect::whole_pool;
+use crate::api::native::inspect::whole_pool;
 use lote_shared::model::NodeState;
 use maud::{Markup, html};
 use serde_json::Value;

@@ -9,7 +9,7 @@ use super::{Console, PAGES, ROOT, guarded, layout};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller};
 use crate::api::is_secure;
-use crate::api::ops::refuse;
+use crate::api::native::refuse;
 use crate::auth::bearer::{Bearer, Claim, Door};
 use crate::auth::percent_decode;
 use crate::state::Action;

@@ -6,7 +6,7 @@ use super::results::{Made, ResultLocation, look};
 use super::words::{count, moment, state};
 use super::{PageRequest, ROOT, deletion};
 use crate::api::blob::people;
-use crate::api::ops::storage::{Stores, shown};
+use crate::api::native::storage::{Stores, shown};
 use crate::auth::rights::Right;
 use crate::state::blobs::{COPIES_MAX, Container, Item};
 use lote_shared::model::Timestamp;

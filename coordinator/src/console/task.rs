@@ -10,7 +10,7 @@ use super::specs::{self, SpecRedaction};
 use super::words::{self, Kind, state};
 use crate::api::batch::errors::Error;
 use crate::api::batch::operations::Operation;
-use crate::api::ops::inspect::whole_task;
+use crate::api::native::inspect::whole_task;
 use crate::auth::rights::Right;
 use lote_shared::model::{JobId, OutputTo, TaskId};
 use lote_shared::words::size;

@@ -1,6 +1,6 @@
 //! Numbers, times and states as pages show them.
 
-use crate::api::ops::jobs::JobStatus;
+use crate::api::native::jobs::JobStatus;
 use crate::state::{TaskCounts, TaskPlace, TaskRecord};
 use lote_shared::model::{FailureInfo, NodeState, TaskResult, TaskState, Timestamp};
 use maud::{Markup, html};

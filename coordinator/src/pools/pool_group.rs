@@ -103,7 +103,10 @@ impl PoolGroup {
 
     fn wake(&mut self, ctx: &mut Context<Self>) {
         if self.core.wake() {
-            ctx.notify(MakePlan);
+            match self.core.pause_ms(clock::now()) {
+                0 => ctx.notify(MakePlan),
+                ms => _ = ctx.notify_later(MakePlan, Duration::from_millis(ms)),
+            }
         }
     }
 

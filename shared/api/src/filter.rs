@@ -14,7 +14,7 @@ pub const CANCEL_PATH: &str = "/lote/queue/cancel";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct JobFilter {
-    /// `numbers` and `ids` are one list. Entries that name no job are passed over.
+    /// `numbers` and `ids` are one list. Entries that name no job are passed over. The number of a task names its array.
     pub numbers: Vec<u64>,
     pub ids: Vec<String>,
     /// The job's owner or, for a job of the account itself, the user who called `sbatch`.

@@ -5,6 +5,7 @@
 use crate::filter::Cursor;
 use lote_types::model::{HostChoice, JobState, TaskState};
 use lote_types::spec::StartConditions;
+use lote_types::spec::slurm::{Array, Order};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -97,6 +98,12 @@ pub struct JobView {
     pub hosts: Option<HostChoice>,
     /// Empty if the caller may not read the job.
     pub metadata: BTreeMap<String, String>,
+    /// The options of a job from Slurm's commands, if the caller may read the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slurm: Option<Order>,
+    /// The indexes and numbers of an array from `sbatch`, which every caller sees.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub array: Option<Array>,
     pub active: u64,
     pub running: u64,
     pub succeeded: u64,

@@ -557,7 +557,7 @@ impl Worker {
                 }
                 // Simulated tasks have no files, and simulated pools have no start tasks.
                 Effect::RemoveDirectories(_)
-                | Effect::Pack(_)
+                | Effect::Pack { .. }
                 | Effect::RunStartTask { .. }
                 | Effect::EndStartTask { .. } => {}
                 Effect::Regrant(grant) => {

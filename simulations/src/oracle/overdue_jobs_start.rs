@@ -4,7 +4,7 @@
 //! The promise begins again when a job of a higher priority waits, or a host is away or comes back, as all do for a new leader.
 
 use lote_coordinator::state::{Cluster, HostState, JobRecord};
-use lote_shared::model::{JobKey, Timestamp};
+use lote_shared::model::{JobKey, Resources, Timestamp};
 
 /// The grace time of simulated tasks is below 30 s.
 const SLACK_MS: u64 = 90_000;
@@ -64,7 +64,20 @@ impl Promise {
 pub fn check_claims(cluster: &Cluster) -> Result<(), String> {
     for host in cluster.hosts() {
         let Some((has, _)) = cluster.machine_of(host.key) else { continue };
-        let claimed = cluster.peak_claims(host.key);
+        let claims: Vec<_> = cluster
+            .claims_on_machine(host.key)
+            .map(|(task, claim)| (task.job, task.held_by(), claim))
+            .collect();
+        let sum = |count: usize| {
+            claims.iter().take(count).fold(Resources::default(), |sum, (.., claim)| sum.plus(claim))
+        };
+        // One node may hold more equal tasks of one job than fit, because it runs only one in each slot.
+        let only_node = claims
+            .first()
+            .filter(|first| claims.iter().all(|claim| claim == *first))
+            .and_then(|(_, node, _)| *node);
+        let claimed =
+            sum(only_node.and_then(|node| cluster.node(node)).map_or(claims.len(), |node| node.slots.into()));
         if !claimed.fit_in(&has) {
             return Err(format!("tasks claim {claimed} on `{}`, which has {has}", host.name));
         }

@@ -227,7 +227,7 @@ impl Running {
                 | Effect::LastTry { .. }
                 | Effect::WallClock { .. }
                 | Effect::RemoveDirectories(_)
-                | Effect::Pack(_)
+                | Effect::Pack { .. }
                 | Effect::Remember(_)
                 | Effect::Forget(_) => continue,
             };

@@ -299,6 +299,7 @@ impl FakeSession<'_> {
             | LeaderMessage::Trust(_)
             | LeaderMessage::Reboot { .. }
             | LeaderMessage::Forget { .. }
+            | LeaderMessage::SlurmJobsEnded { .. }
             | LeaderMessage::JobsEnded { .. } => {}
         }
     }

@@ -14,7 +14,7 @@ use rustix::fs::{AtFlags, Dir, FileType, OFlags, statat};
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const KEPT_MS: u64 = 60_000;
 /// Names that are kept of all listings together.
@@ -129,9 +129,11 @@ impl NodeFiles<'_> {
         let mut found: Vec<(String, bool)> = or_packed(found, || self.packs.children(&path))?;
         let is_job = |path: &PathBuf| path.starts_with("workitems") && path.iter().count() == TASK_DEPTH - 1;
         if let Some(job) = inside(&path).filter(is_job) {
-            found.retain(|(name, _)| name != packs::FOLDER);
             found.extend(self.packs.tasks(&job)?.into_iter().map(|task| (task.into(), true)));
         }
+        let shared = self.packs.shared_below(&path, usize::MAX)?;
+        found.extend(shared.iter().filter_map(|task| Some((task.split('/').next()?.to_owned(), true))));
+        found.retain(|(name, _)| name != packs::FOLDER || !packs::is_of_packs(&join(&path, name)));
         Ok(found.into_iter().map(|(name, is_directory)| (join(below, &name), is_directory)).collect())
     }
 
@@ -140,7 +142,8 @@ impl NodeFiles<'_> {
         let of_job = |job: &'a PathBuf| {
             self.packs.tasks(job).into_iter().flatten().map(|task| job.join(task.as_str()))
         };
-        jobs.iter().flat_map(of_job)
+        let shared = self.packs.shared_below(packs::JOBS, usize::MAX).into_iter().flatten();
+        jobs.iter().flat_map(of_job).chain(shared.map(|task| Path::new(packs::JOBS).join(task.as_str())))
     }
 }
 

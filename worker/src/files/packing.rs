@@ -2,7 +2,7 @@
 //! and two files, 8 KiB on most disks; packed, it takes about a hundred bytes.
 
 use super::pack::{self, Item};
-use super::packs::{FOLDER, Packs};
+use super::packs::{FOLDER, JOBS, Packs};
 use super::{Root, properties};
 use crate::attempt::directories::set_aside;
 use crate::layout::{job_path, removed};
@@ -13,7 +13,7 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// A job with fewer directories on the node keeps them.
+/// A job with fewer directories on the node keeps them. Jobs from Slurm's commands count together.
 const TASKS_MIN: usize = 32;
 /// Requests for the node's files wait while one pack is made.
 const PACK_TASKS: usize = 256;
@@ -21,6 +21,14 @@ const PACK_TASKS: usize = 256;
 const ITEMS_MAX: usize = 16;
 /// ... whose names and contents have so many bytes together.
 const BYTES_MAX: u64 = 16 * 1024;
+
+/// A task's directory that is to be packed.
+#[derive(Debug)]
+pub(super) struct Loose {
+    job: SmolStr,
+    /// From the directory that holds the pack's folder.
+    name: SmolStr,
+}
 
 impl Packs {
     /// Allows [`Packs::pack`] to pack these jobs, until they are stopped.
@@ -38,49 +46,75 @@ impl Packs {
     }
 
     /// Packs a job in which nothing runs. After an error, the rest of its directories stay as they are.
-    pub fn pack(&self, job: &str) -> io::Result<()> {
-        let packed = job_path(job).map_or(Ok(()), |directory| self.pack_all(job, &directory));
+    ///
+    /// A small job from Slurm's commands waits for [`Packs::pack_small_jobs`]. Other small jobs stay, because programs written for Azure
+    /// may read the directory of an earlier job by its path.
+    pub fn pack(&self, job: &str, is_of_slurm: bool) -> io::Result<()> {
+        let directory = job_path(job).unwrap_or_default();
+        let entries =
+            fs::read_dir(self.root.join(&directory)).into_iter().flatten().filter(|_| !directory.is_empty());
+        let names = entries
+            .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+            .filter(|name| name != FOLDER);
+        let tasks: Vec<Loose> = names.map(|name| Loose { job: job.into(), name: name.into() }).collect();
+        if is_of_slurm && (1..TASKS_MIN).contains(&tasks.len()) {
+            let below = &directory[JOBS.len() + 1..];
+            self.of_small_jobs.lock().extend(
+                tasks.into_iter().map(|task| Loose { name: format!("{below}/{}", task.name).into(), ..task }),
+            );
+            return Ok(());
+        }
+        let packed = if tasks.len() < TASKS_MIN { Ok(()) } else { self.pack_all(&directory, &tasks) };
         self.stop(job);
         packed
     }
 
-    fn pack_all(&self, job: &str, directory: &str) -> io::Result<()> {
-        let Ok(entries) = fs::read_dir(self.root.join(directory)) else { return Ok(()) };
-        let tasks = entries.filter_map(|entry| Some(SmolStr::from(entry.ok()?.file_name().to_str()?)));
-        let tasks: Vec<SmolStr> = tasks.filter(|task| task != FOLDER).collect();
-        if tasks.len() < TASKS_MIN {
-            return Ok(());
-        }
-        for some in tasks.chunks(PACK_TASKS).take_while(|_| self.wanted.lock().contains(job)) {
-            self.pack_some(job, directory, some)?.iter().try_for_each(|packed| remove_tree(packed))?;
+    /// Packs the waiting small jobs together, once they have enough directories.
+    pub fn pack_small_jobs(&self) -> io::Result<()> {
+        let tasks = {
+            let mut waiting = self.of_small_jobs.lock();
+            if waiting.len() < TASKS_MIN { Vec::new() } else { std::mem::take(&mut *waiting) }
+        };
+        let packed = self.pack_all(JOBS, &tasks);
+        tasks.iter().for_each(|task| self.stop(&task.job));
+        packed
+    }
+
+    fn pack_all(&self, directory: &str, tasks: &[Loose]) -> io::Result<()> {
+        for some in tasks.chunks(PACK_TASKS) {
+            self.pack_some(directory, some)?.iter().try_for_each(|packed| remove_tree(packed))?;
         }
         Ok(())
     }
 
     /// Makes one pack. Returns the directories that it replaces, which are set aside.
-    fn pack_some(&self, job: &str, directory: &str, tasks: &[SmolStr]) -> io::Result<Vec<PathBuf>> {
+    fn pack_some(&self, directory: &str, tasks: &[Loose]) -> io::Result<Vec<PathBuf>> {
+        let tasks: Vec<&Loose> = tasks.iter().filter(|task| self.wanted.lock().contains(&task.job)).collect();
+        if tasks.is_empty() {
+            return Ok(Vec::new());
+        }
         let root = Root::at(&self.root)?;
         let _moving = self.moving.write();
         let (mut bytes, mut slots) = (Vec::new(), Vec::new());
         for task in tasks {
-            if let Some(items) = root.read_small(&format!("{directory}/{task}")) {
-                slots.push((task.clone(), pack::append(&mut bytes, task, &items)?));
+            if let Some(items) = root.read_small(&format!("{directory}/{}", task.name)) {
+                slots.push((task, pack::append(&mut bytes, &task.name, &items)?));
             }
         }
         if slots.is_empty() {
             return Ok(Vec::new());
         }
         self.with_index(Path::new(directory), |index| {
-            index.add(&bytes, slots.clone())?;
+            index.add(&bytes, slots.iter().map(|(task, slot)| (task.name.clone(), *slot)).collect())?;
             let mut replaced = Vec::new();
-            for (task, _) in slots {
-                let (real, wanted) = (self.root.join(directory).join(task.as_str()), self.wanted.lock());
+            for (Loose { job, name }, _) in slots {
+                let (real, wanted) = (self.root.join(directory).join(name.as_str()), self.wanted.lock());
                 // It may be in use again, or have been removed since it was read.
                 let aside = wanted.contains(job).then(|| set_aside(&real, &removed(&self.root))).flatten();
                 drop(wanted);
                 match aside.filter(|aside| *aside != real) {
                     Some(aside) => replaced.push(aside),
-                    None => index.erase(&task)?,
+                    None => index.erase(name)?,
                 }
             }
             Ok(replaced)

@@ -2,9 +2,13 @@
 //!
 //! The [packs](super::pack) of a job lie beside the directories of its tasks, in `.packs`, a name that no task can have. They
 //! are the only record of what is packed; memory has the index of a few jobs. A real directory hides a packed one of its name.
+//!
+//! Small jobs share the packs in `workitems/.packs`, which name each task by its path from `workitems`. The directories of these jobs
+//! exist only as parts of those names.
 
 use super::TASK_DEPTH;
 use super::pack::{self, Item, Slot};
+use super::packing::Loose;
 use crate::layout::inside;
 use lote_shared::protocol::files::Error;
 use parking_lot::{Mutex, RwLock};
@@ -17,6 +21,8 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 pub const FOLDER: &str = ".packs";
+/// The directory of all jobs.
+pub const JOBS: &str = "workitems";
 /// Jobs whose index stays in memory.
 const INDEXES_MAX: usize = 4;
 
@@ -25,17 +31,23 @@ const INDEXES_MAX: usize = 4;
 pub struct TaskPath {
     /// From the node's root.
     job: PathBuf,
-    pub task: String,
+    task: String,
     below: String,
 }
 
 impl TaskPath {
     pub fn of(path: &str) -> Option<TaskPath> {
-        let path = inside(path).filter(|path| path.starts_with("workitems"))?;
+        let path = inside(path).filter(|path| path.starts_with(JOBS))?;
         let mut names = path.iter();
         let job = names.by_ref().take(TASK_DEPTH - 1).collect();
         let task = names.next()?.to_str()?.to_owned();
         Some(TaskPath { job, task, below: names.as_path().to_str()?.to_owned() })
+    }
+
+    /// The places where the task may be packed, each as the directory of the packs and the task's name there.
+    fn places(&self) -> [(&Path, String); 2] {
+        let shared = self.job.strip_prefix(JOBS).unwrap_or(&self.job).join(&self.task);
+        [(&self.job, self.task.clone()), (Path::new(JOBS), shared.to_string_lossy().into_owned())]
     }
 
     /// What follows this path in the name of an item below it.
@@ -53,6 +65,8 @@ impl TaskPath {
 #[derive(Debug)]
 pub(super) struct Index {
     folder: PathBuf,
+    /// How many directories, from `folder` upwards, go with the last pack.
+    own_directories: usize,
     /// With the number of its pack.
     tasks: BTreeMap<SmolStr, (u32, Slot)>,
     /// How many tasks each pack still has.
@@ -60,7 +74,7 @@ pub(super) struct Index {
 }
 
 impl Index {
-    fn load(folder: PathBuf) -> io::Result<Index> {
+    fn load(folder: PathBuf, own_directories: usize) -> io::Result<Index> {
         let numbers: BTreeSet<u32> = match fs::read_dir(&folder) {
             Ok(entries) => {
                 entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect()
@@ -70,7 +84,7 @@ impl Index {
             }
             Err(error) => return Err(error),
         };
-        let mut index = Index { folder, tasks: BTreeMap::new(), counts: BTreeMap::new() };
+        let mut index = Index { folder, own_directories, tasks: BTreeMap::new(), counts: BTreeMap::new() };
         for number in numbers {
             index.enter(number, pack::tasks(&index.open(number, false)?)?)?;
         }
@@ -130,6 +144,14 @@ impl Index {
         slot.read(&self.open(*number, false)?, task)
     }
 
+    /// The names that begin with `prefix`.
+    fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a SmolStr> {
+        self.tasks
+            .range(SmolStr::from(prefix)..)
+            .map(|(name, _)| name)
+            .take_while(move |name| name.starts_with(prefix))
+    }
+
     pub fn erase(&mut self, task: &str) -> io::Result<()> {
         let Some((number, slot)) = self.tasks.remove(task) else { return Ok(()) };
         let left = self.counts.entry(number).or_insert(1);
@@ -141,7 +163,7 @@ impl Index {
     fn remove_pack(&mut self, number: u32) -> io::Result<()> {
         self.counts.remove(&number);
         fs::remove_file(self.path(number))?;
-        let _ = self.folder.ancestors().take(TASK_DEPTH - 1).try_for_each(fs::remove_dir);
+        let _ = self.folder.ancestors().take(self.own_directories).try_for_each(fs::remove_dir);
         Ok(())
     }
 }
@@ -154,8 +176,16 @@ pub struct Packs {
     pub(super) moving: RwLock<()>,
     /// The ids of the jobs that are to be packed.
     pub(super) wanted: Mutex<BTreeSet<SmolStr>>,
+    /// The directories of small jobs that wait for others.
+    pub(super) of_small_jobs: Mutex<Vec<Loose>>,
     /// The latest first.
     indexes: Mutex<VecDeque<Index>>,
+}
+
+/// For a path above the directories of tasks: how the names of its tasks begin in the shared packs.
+fn shared_prefix(path: &str) -> Option<String> {
+    let path = inside(path).filter(|path| path.iter().count() < TASK_DEPTH)?;
+    path.strip_prefix(JOBS).ok()?.iter().map(|name| Some(format!("{}/", name.to_str()?))).collect()
 }
 
 fn failed(error: io::Error) -> Error {
@@ -164,7 +194,13 @@ fn failed(error: io::Error) -> Error {
 
 impl Packs {
     pub fn new(root: PathBuf) -> Packs {
-        Packs { root, moving: RwLock::default(), wanted: Mutex::default(), indexes: Mutex::default() }
+        Packs {
+            root,
+            moving: RwLock::default(),
+            wanted: Mutex::default(),
+            of_small_jobs: Mutex::default(),
+            indexes: Mutex::default(),
+        }
     }
 
     /// `job`: its directory, from the node's root. After an error the index is read from the disk again.
@@ -176,7 +212,8 @@ impl Packs {
         let (folder, mut indexes) = (self.root.join(job).join(FOLDER), self.indexes.lock());
         let known = indexes.iter().position(|index| index.folder == folder).and_then(|at| indexes.remove(at));
         // An operator, or a request for the node's files, may have removed the job's directory.
-        let mut index = known.filter(|_| folder.exists()).map_or_else(|| Index::load(folder), Ok)?;
+        let mut index =
+            known.filter(|_| folder.exists()).map_or_else(|| Index::load(folder, job.iter().count()), Ok)?;
         let result = work(&mut index)?;
         if !index.tasks.is_empty() {
             indexes.push_front(index);
@@ -185,23 +222,56 @@ impl Packs {
         Ok(result)
     }
 
+    /// Calls `work` with the index that has the task, and the task's name there.
+    fn with_task<T>(
+        &self,
+        path: &TaskPath,
+        work: impl Fn(&mut Index, &str) -> io::Result<T>,
+    ) -> Result<T, Error> {
+        for (directory, name) in path.places() {
+            let found = self.with_index(directory, |index| {
+                index.tasks.contains_key(name.as_str()).then(|| work(index, &name)).transpose()
+            });
+            if let Some(found) = found.map_err(failed)? {
+                return Ok(found);
+            }
+        }
+        Err(Error::NotFound)
+    }
+
+    /// The names of at most `most` tasks in the shared packs, from `path` on.
+    pub(super) fn shared_below(&self, path: &str, most: usize) -> Result<Vec<SmolStr>, Error> {
+        let Some(prefix) = shared_prefix(path) else { return Ok(Vec::new()) };
+        let names = |index: &mut Index| {
+            Ok(index.below(&prefix).take(most).map(|name| name[prefix.len()..].into()).collect())
+        };
+        self.with_index(Path::new(JOBS), names).map_err(failed)
+    }
+
     /// All items of the task that a path leads into, and the place of its own among them.
     fn find(&self, path: &TaskPath) -> Result<(Vec<Item>, usize), Error> {
         if fs::symlink_metadata(self.root.join(&path.job).join(&path.task)).is_ok() {
             return Err(Error::NotFound);
         }
-        let items = self.with_index(&path.job, |index| index.items(&path.task)).map_err(failed)?;
+        let items = self.with_task(path, |index, name| index.items(name))?;
         let at = items.iter().position(|item| item.name == path.below).ok_or(Error::NotFound)?;
         Ok((items, at))
     }
 
     pub(super) fn item(&self, path: &str) -> Result<Item, Error> {
-        let (mut items, at) = self.find(&TaskPath::of(path).ok_or(Error::NotFound)?)?;
+        // The directory of a small job has the properties of its first task's.
+        let of_first = self.shared_below(path, 1)?.pop().map(|task| format!("{path}/{task}"));
+        let (mut items, at) =
+            self.find(&TaskPath::of(of_first.as_deref().unwrap_or(path)).ok_or(Error::NotFound)?)?;
         Ok(items.swap_remove(at))
     }
 
     /// The names in a packed directory, each with whether it is a directory.
     pub(super) fn children(&self, path: &str) -> Result<Vec<(String, bool)>, Error> {
+        if !self.shared_below(path, 1)?.is_empty() {
+            // The caller adds what the shared packs have, as it does to a real directory.
+            return Ok(Vec::new());
+        }
         let path = TaskPath::of(path).ok_or(Error::NotFound)?;
         let (items, _) = Some(self.find(&path)?)
             .filter(|(items, at)| items[*at].properties.directory)
@@ -221,29 +291,48 @@ impl Packs {
     }
 
     pub(super) fn delete(&self, path: &str, recursive: bool) -> Result<(), Error> {
+        if !self.shared_below(path, 1)?.is_empty() {
+            return self.erase(path).map_err(failed);
+        }
         let path = TaskPath::of(path).ok_or(Error::NotFound)?;
         let (items, _) = self.find(&path)?;
         if !recursive && items.iter().any(|item| path.rest_of(item).is_some()) {
             return Err(Error::NotEmpty);
         }
-        let deleted = self.with_index(&path.job, |index| {
+        self.with_task(&path, |index, name| {
             if path.below.is_empty() {
-                return index.erase(&path.task);
+                return index.erase(name);
             }
             // Read again, as another request may have deleted some since.
-            let mut items = index.items(&path.task)?;
+            let mut items = index.items(name)?;
             items.retain(|item| item.name != path.below && path.rest_of(item).is_none());
-            let (number, slot) = index.tasks.get(path.task.as_str()).ok_or(ErrorKind::NotFound)?;
-            slot.keep(&index.open(*number, false)?, &path.task, &items)
-        });
-        deleted.map_err(failed)
+            let (number, slot) = index.tasks.get(name).ok_or(ErrorKind::NotFound)?;
+            slot.keep(&index.open(*number, false)?, name, &items)
+        })
     }
 
-    /// Erases the task with this directory, if it is packed.
+    /// Erases the task with this directory if it is packed, or the tasks of small jobs below this directory.
     pub fn erase(&self, directory: &str) -> io::Result<()> {
-        let Some(path) = TaskPath::of(directory).filter(|path| path.below.is_empty()) else { return Ok(()) };
         // A request that deletes the directory holds it already.
         let _nothing_moves = self.moving.read_recursive();
-        self.with_index(&path.job, |index| index.erase(&path.task))
+        if let Some(prefix) = shared_prefix(directory) {
+            return self.with_index(Path::new(JOBS), |index| {
+                let names: Vec<SmolStr> = index.below(&prefix).cloned().collect();
+                names.iter().try_for_each(|name| index.erase(name))
+            });
+        }
+        let Some(path) = TaskPath::of(directory).filter(|path| path.below.is_empty()) else { return Ok(()) };
+        path.places()
+            .iter()
+            .try_for_each(|(directory, name)| self.with_index(directory, |index| index.erase(name)))
     }
+}
+
+/// Whether a path leads into a folder of packs, which is not served.
+pub fn is_of_packs(path: &str) -> bool {
+    let is_folder = |path: PathBuf| {
+        path.starts_with(JOBS)
+            && [1, TASK_DEPTH - 1].iter().any(|at| path.iter().nth(*at).is_some_and(|name| name == FOLDER))
+    };
+    path.contains(FOLDER) && inside(path).is_some_and(is_folder)
 }

@@ -203,7 +203,7 @@ impl NodeActor {
                 }
                 Effect::MakeDirectories => self.make_directories(ctx),
                 Effect::RemoveDirectories(places) => self.remove_directories(places),
-                Effect::Pack(jobs) => self.pack(jobs),
+                Effect::Pack { jobs, of_slurm } => self.pack(jobs, of_slurm),
                 Effect::Wipe => self.wipe(ctx),
                 Effect::Gone => {
                     let _ = self.signals.send(NodeExit::Gone(self.node()));
@@ -331,7 +331,7 @@ impl NodeActor {
         });
     }
 
-    fn pack(&self, jobs: Vec<SmolStr>) {
+    fn pack(&self, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr>) {
         // Do not pack on a temporary cluster: its logs are later copied out of these directories.
         if self.host.kept_logs.is_some() {
             return;
@@ -340,9 +340,12 @@ impl NodeActor {
         let (packs, node) = (Arc::clone(&self.packs), self.context.grant.node_id.clone());
         tokio::task::spawn_blocking(move || {
             for job in jobs {
-                if let Err(error) = packs.pack(&job) {
+                if let Err(error) = packs.pack(&job, of_slurm.contains(&job)) {
                     tracing::warn!(node, %job, %error, "could not archive a job's task directories; the remaining ones stay unpacked");
                 }
+            }
+            if let Err(error) = packs.pack_small_jobs() {
+                tracing::warn!(node, %error, "could not archive the directories of small jobs; the remaining ones stay unpacked");
             }
         });
     }

@@ -11,6 +11,9 @@ use lote_types::model::{NodeKey, PoolKey, TaskKey};
 /// Assignments under way at once; more would only queue behind them.
 const ASSIGNMENTS_MAX: usize = 8;
 
+/// The planner reads every machine for each plan. A millisecond between plans for so many machines keeps it to a tenth of a core.
+const MACHINES_PER_PAUSE_MS: u64 = 50;
+
 /// What is to be done.
 #[derive(Debug, PartialEq)]
 pub enum Plan {
@@ -33,6 +36,8 @@ pub struct Group {
     is_looking_up: bool,
     is_to_look_again: bool,
     assignments: usize,
+    /// No plan is worth making before this reading of the leader's clock.
+    next_plan_ms: u64,
 }
 
 impl Group {
@@ -47,12 +52,18 @@ impl Group {
             is_looking_up: false,
             is_to_look_again: false,
             assignments: 0,
+            next_plan_ms: 0,
         }
     }
 
     /// Something may be dispatchable. Whether [`Group::plan`] is to be called soon: it is not if that is due already.
     pub fn wake(&mut self) -> bool {
         !std::mem::replace(&mut self.is_plan_due, true)
+    }
+
+    /// How long the caller should put off a plan that is due, so that one plan serves the ends of many tasks.
+    pub fn pause_ms(&self, now: Now) -> u64 {
+        self.next_plan_ms.saturating_sub(now.ms)
     }
 
     /// How much a node wants to hold in all.
@@ -100,6 +111,7 @@ impl Group {
     fn decide(&mut self, now: Now, cluster: &Cluster, holders: &impl Holders) -> Plan {
         self.dispatcher.on_near(self.locality.near(now.time, cluster, holders));
         let decisions = self.dispatcher.plan(now.time, cluster);
+        self.next_plan_ms = now.ms + self.dispatcher.machines_read(cluster) / MACHINES_PER_PAUSE_MS;
         let is_assignment = |decision: &&Decision| matches!(decision, Decision::Assign { .. });
         self.assignments += decisions.iter().filter(is_assignment).count();
         let is_to_look_again = self.dispatcher.wants_room() && !self.is_to_look_again;

@@ -12,6 +12,7 @@ use super::command::{Action, CursorKey};
 use super::cursors::CursorRecord;
 use super::idempotency::ReplyCache;
 use super::index::{Account, Deadline, Host, Job, Node, Pool, Schedule, ShownState, TaskIndexEntry};
+use super::jobs::element_numbers::ElementNumbers;
 use super::jobs::failures::Failures;
 use super::jobs::following::Followers;
 use super::members::Membership;
@@ -156,7 +157,9 @@ pub struct Cluster {
     pub(super) nodes: Numbered<NodeKey, Node>,
     /// The latest [`super::pools::nodes::DEPARTED_MAX`] removed nodes.
     pub(super) departed: BTreeMap<NodeKey, DepartedNode>,
-    pub(super) jobs: BTreeMap<JobKey, Job>,
+    /// Boxed, because the nodes of a tree whose keys count up stay half empty.
+    pub(super) jobs: BTreeMap<JobKey, Box<Job>>,
+    pub(super) element_numbers: ElementNumbers,
     pub(super) followers: Followers,
     /// Maps each job to its retries. The job itself may have been deleted.
     pub(super) retries: BTreeMap<JobKey, BTreeSet<JobKey>>,

@@ -165,6 +165,9 @@ impl Cluster {
             sink.add(stored);
         }
         sink.add(self.last_schedule);
+        if self.element_numbers.counted > 0 {
+            sink.add(self.element_numbers.counted);
+        }
         for task in self.tasks.values() {
             sink.add_row(task);
         }

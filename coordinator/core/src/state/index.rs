@@ -371,6 +371,16 @@ impl Job {
         }
     }
 
+    /// Frees what the emptied indexes of an ended job still hold. A coordinator keeps many more ended jobs than others.
+    pub fn release_room(&mut self) {
+        if self.ready.is_empty() {
+            self.ready = BTreeMap::new();
+        }
+        if self.held.is_empty() {
+            self.held = TaskSet::default();
+        }
+    }
+
     /// Whether `maxParallelTasks` allows one more task, on top of the assigned and running tasks and `more` others.
     pub fn below_parallel_limit(&self, more: u64) -> bool {
         u64::try_from(self.record.spec.max_parallel_tasks)
@@ -381,6 +391,7 @@ impl Job {
     /// started once no other task is offered (`jobs-and-tasks.md` §7.1).
     pub fn offered(&self) -> OfferedTasks<'_> {
         match &self.manager {
+            _ if self.record.spec.is_partial => OfferedTasks::Nothing,
             Some(manager) if manager.ready => OfferedTasks::Manager(manager.task),
             Some(manager) if !manager.began => OfferedTasks::Nothing,
             _ => OfferedTasks::Tasks(&self.ready),

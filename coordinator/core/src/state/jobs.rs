@@ -5,11 +5,14 @@
 
 pub(super) mod auto_pools;
 pub(super) mod dependencies;
+pub(super) mod element_numbers;
 pub(super) mod failures;
 pub(super) mod following;
 pub(super) mod gates;
 mod managers;
 pub(super) mod names;
+mod partial;
+mod patch;
 pub mod retention;
 pub(super) mod retries;
 pub(super) mod schedules;
@@ -26,18 +29,17 @@ use super::cursors::{CursorRecord, Work};
 use super::index::{Deadline, Job};
 use super::keys;
 use super::people;
-use super::records::{JobRecord, TaskPlace};
+use super::records::JobRecord;
 use super::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
 use super::rows::JobChange;
 use super::step::Step;
 use super::tasks::leftovers;
 use super::version::ClusterVersion;
-use auto_pools::check_auto_pool_patch;
 use lote_types::model::{
     AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId, ScheduleKey,
-    TaskFailureAction, TaskKey, Timestamp,
+    TaskFailureAction, Timestamp,
 };
-use lote_types::spec::{JobPatch, JobSpec, StartConditions};
+use lote_types::spec::{JobSpec, StartConditions};
 use std::sync::Arc;
 use wishes::JobHostsAndStart;
 
@@ -83,18 +85,11 @@ fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 5] {
     ]
 }
 
-/// Whether the patch is allowed on a completed job: it changes only who may read the job, or whether the job is kept.
-fn applies_after_the_end(patch: &JobPatch) -> bool {
-    let Some(others) = &patch.others else { return false };
-    let is_alone = *patch == JobPatch { others: Some(others.clone()), ..JobPatch::default() };
-    is_alone && others.members().keys().all(|name| [people::SHARE, retention::KEEP].contains(&name.as_str()))
-}
-
 impl JobRecord {
     /// Creates the record of a new job.
     fn new(key: JobKey, account: AccountId, spec: JobSpec, version: Version) -> JobRecord {
         let now = version.modified;
-        let grace = spec.on_all_tasks_complete == AllTasksAction::TerminateJob;
+        let tasks_due = partial::first_due(&spec, now);
         JobRecord {
             key,
             account,
@@ -111,7 +106,7 @@ impl JobRecord {
             awaited: Vec::new(),
             preparations_removed: None,
             disable_tasks: None,
-            empty_grace_until: grace.then(|| now.plus_ms(EMPTY_GRACE_MS)),
+            empty_grace_until: tasks_due,
             counts: Default::default(),
         }
     }
@@ -193,6 +188,7 @@ impl Cluster {
         let (pool, failure) = made.unwrap_or_default();
         spec.pool = pool.unwrap_or(spec.pool);
         self.give_default_memory(account, &mut spec);
+        self.give_element_numbers(step, &mut spec);
         let has_failed = failure.is_some();
         let manager = spec.manager.clone().filter(|_| !has_failed);
         step.jobs.extend(spec.start.as_ref().map(|_| key));
@@ -236,7 +232,8 @@ impl Cluster {
             schedule.jobs.insert(record.key);
         }
         let key = record.key;
-        self.jobs.insert(key, job);
+        self.element_numbers.enter(record);
+        self.jobs.insert(key, Box::new(job));
         self.enter_follower(key);
         self.enter_retry(key);
         Ok(())
@@ -286,7 +283,7 @@ impl Cluster {
     pub(super) fn job_named(&mut self, step: &Step, id: &JobId) -> Result<&Job, Refusal> {
         let missing = || Refusal::new(RefusalCode::JobNotFound);
         let key = self.account_mut(step.account)?.jobs.get(id).copied().ok_or_else(missing)?;
-        self.jobs.get(&key).ok_or_else(missing)
+        self.jobs.get(&key).map(Box::as_ref).ok_or_else(missing)
     }
 
     /// Returns the named job, if it is not ending or ended and the condition holds.
@@ -300,96 +297,6 @@ impl Cluster {
         condition.check(record.version)?;
         ended(record.state)?;
         Ok(record)
-    }
-
-    pub(super) fn patch_job(
-        &mut self,
-        step: &mut Step,
-        id: &JobId,
-        condition: &Condition,
-        patch: &JobPatch,
-    ) -> Reply {
-        if let Some(sent) = &patch.auto_pool {
-            check_auto_pool_patch(&self.job_named(step, id)?.record.spec, sent)?;
-        }
-        let may_be_over = applies_after_the_end(patch) && self.version() >= ClusterVersion::V10;
-        let record = match self.job_named(step, id)?.record.state {
-            JobState::Completed if may_be_over => {
-                let record = &self.job_named(step, id)?.record;
-                condition.check(record.version)?;
-                record
-            }
-            _ => self.job_to_change(step, id, condition)?,
-        };
-        let moves = patch.pool.as_ref().is_some_and(|pool| *pool != record.spec.pool);
-        if moves && record.state != JobState::Disabled {
-            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
-                .because("only a disabled job can move to another pool"));
-        }
-        let automatic = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob;
-        if automatic && patch.on_all_tasks_complete == Some(AllTasksAction::NoAction) {
-            return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
-                .because("onAllTasksComplete cannot go back from terminatejob to noaction"));
-        }
-        let key = record.key;
-        if moves && record.spec.auto_pool.is_some() {
-            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
-                "a job cannot leave the pool that was made for it; of that only keepAlive can change",
-            ));
-        }
-        // Ids are compared case-insensitively, and an unchanged pool keeps its spelling.
-        let mut spec =
-            record.spec.patched(&JobPatch { pool: patch.pool.clone().filter(|_| moves), ..patch.clone() });
-        people::keep_owner(&record.spec, &mut spec);
-        let changes_auto_pool = spec.auto_pool != record.spec.auto_pool;
-        let version = self.next_version(step);
-        let becomes_automatic = patch.on_all_tasks_complete == Some(AllTasksAction::TerminateJob);
-        self.change_job(step, key, |record| {
-            record.version = version;
-            record.spec = Arc::new(spec);
-            if becomes_automatic && !automatic {
-                // Setting `terminatejob` by an update gives an empty job no time to wait for its first task.
-                record.empty_grace_until = None;
-            }
-        });
-        if patch.metadata.is_some() || patch.others.is_some() {
-            self.store_job(step, key, JobChange::Description);
-            self.renew_wishes(step, key);
-        }
-        if patch.constraints.is_some() {
-            self.end_expired(step, key);
-        }
-        if patch.max_parallel_tasks.is_some() {
-            self.recall_above_limit(step, key);
-        }
-        if changes_auto_pool {
-            self.store_job(step, key, JobChange::KeepAlive);
-        }
-        Ok(Outcome::Record(version))
-    }
-
-    fn store_job(&mut self, step: &mut Step, key: JobKey, change: JobChange) {
-        if let Some(job) = self.jobs.get_mut(&key) {
-            job.store(step, change);
-        }
-    }
-
-    /// Recalls the job's unstarted tasks that exceed its parallel limit, as many as one command allows.
-    fn recall_above_limit(&mut self, step: &mut Step, key: JobKey) {
-        let Some(job) = self.jobs.get(&key) else { return };
-        let Ok(limit) = u64::try_from(job.record.spec.max_parallel_tasks) else { return };
-        let above = usize::try_from(job.live.saturating_sub(limit)).unwrap_or(usize::MAX).min(step.budget);
-        let waits = |task: &TaskKey| {
-            let task = self.tasks.get(*task);
-            task.is_some_and(|t| matches!(t.place, TaskPlace::Assigned { .. }) && t.ending.is_none())
-        };
-        let held: Vec<TaskKey> = job.held.iter().collect();
-        let tasks: Vec<TaskKey> = held.into_iter().rev().filter(waits).take(above).collect();
-        for task in tasks {
-            if step.spend() {
-                self.recall_task(step, task);
-            }
-        }
     }
 
     pub(super) fn disable_job(
@@ -532,16 +439,6 @@ impl Cluster {
         due
     }
 
-    /// Ends the time that an empty job with `terminatejob` waits for its first task. Refused if that time has not passed.
-    pub(super) fn check_empty_job(&mut self, step: &mut Step, key: JobKey) -> Reply {
-        let over = self.jobs.get(&key).and_then(|job| job.record.empty_grace_until);
-        if over.is_none_or(|until| until > step.now) {
-            return Err(RefusalCode::Fenced.into());
-        }
-        self.change_job(step, key, |record| record.empty_grace_until = None);
-        Ok(Outcome::Done)
-    }
-
     /// Terminates or disables a job as a task's exit action demands, if the job opted in (spec §6.2).
     pub(super) fn exit_job(&mut self, step: &mut Step, key: JobKey, action: ExitJobAction) {
         let Some(job) = self.jobs.get(&key) else { return };
@@ -623,6 +520,7 @@ impl Cluster {
             }
             _ => {}
         }
+        let was_queued = self.jobs.get(&key).is_some_and(|job| job.queued.is_some());
         self.note_ready(step, key);
         self.requeue_job(key);
         let Some(job) = self.jobs.get(&key) else { return };
@@ -630,6 +528,9 @@ impl Cluster {
             && let Some(pool) = self.pool_by_id(job.record.account, &job.record.spec.pool)
         {
             step.dispatch.insert(pool.key);
+            if !was_queued && (pool.spec.follows_machines || job.request().is_some()) {
+                step.dispatch.extend(self.pools_of_machines());
+            }
         }
     }
 
@@ -645,6 +546,9 @@ impl Cluster {
             record.ended = Some(now);
             record.move_to(JobState::Completed, now);
         });
+        if let Some(job) = self.jobs.get_mut(&key) {
+            job.release_room();
+        }
         // The job does not wait for these release tasks, but they must still start before its auto pool is deleted.
         self.begin_releases(step, key);
         self.drop_job_pool(step, key);
@@ -663,6 +567,7 @@ impl Cluster {
             self.deadlines.remove(&deadline);
         }
         let record = &job.record;
+        self.element_numbers.leave(record);
         if let Some(account) = self.accounts.get_mut(&record.account) {
             account.jobs.remove(&record.id);
             for jobs in &mut account.jobs_by_end {

@@ -386,6 +386,11 @@ pub fn last_schedule() -> RowKey {
     key(CLUSTER, Table::Meta, &[3])
 }
 
+/// The row of the counter from which the tasks of Slurm's arrays get their numbers.
+pub fn element_numbers() -> RowKey {
+    key(CLUSTER, Table::Meta, &[21])
+}
+
 /// The row of a node's progress in a reimage, reboot or similar change.
 pub fn renewal(node: NodeKey) -> RowKey {
     let mut rest = [4; 5];

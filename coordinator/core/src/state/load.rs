@@ -106,6 +106,7 @@ impl Cluster {
                         cluster.shares.insert(name.to_owned(), row.decode()?);
                     }
                     [20] => cluster.supplies.last_released_job = Some(row.decode()?),
+                    [21] => cluster.element_numbers.counted = row.decode()?,
                     [8] => cluster.turn_rules = row.decode()?,
                     [9, account @ ..] => {
                         let account: [u8; 4] =

@@ -147,7 +147,7 @@ impl<'a> ReadyPool<'a> {
 
     /// Since when a queued job has waited for room or a limit.
     pub fn waiting_since(&self, job: JobKey) -> Timestamp {
-        self.cluster.jobs.get(&job).map(Job::waiting_since).unwrap_or_default()
+        self.cluster.jobs.get(&job).map(|job| job.waiting_since()).unwrap_or_default()
     }
 
     /// The nodes that take tasks now.

@@ -389,7 +389,11 @@ impl Cluster {
             return Some(WaitReason::ParallelLimit { limit: job.record.spec.max_parallel_tasks });
         }
         if !job.offers(key) {
-            return Some(WaitReason::Manager);
+            return Some(if job.record.spec.is_partial {
+                WaitReason::Submitting
+            } else {
+                WaitReason::Manager
+            });
         }
         let why = self.explain_place(job, task);
         Some(match (self.instances(key), &why) {

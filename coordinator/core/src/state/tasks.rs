@@ -40,9 +40,8 @@ impl Cluster {
             let result = self.add_task(step, key, task);
             results.push((task.spec.id.clone(), result));
         }
-        let graced = self.jobs.get(&key).is_some_and(|job| job.record.empty_grace_until.is_some());
-        if graced && results.iter().any(|(_, result)| result.is_ok()) {
-            self.change_job(step, key, |record| record.empty_grace_until = None);
+        if results.iter().any(|(_, result)| result.is_ok()) {
+            self.note_added_tasks(step, key);
         }
         Ok(Outcome::TasksAdded(results))
     }
@@ -78,6 +77,7 @@ impl Cluster {
         job_key: JobKey,
         task: &TaskAdd,
     ) -> Result<Version, Refusal> {
+        let task = &*self.with_slurm_numbers(job_key, task);
         let affinity = self.named_node(job_key, &task.spec.affinity_id);
         let (now, constraints) = (step.now, self.new_constraints(job_key, task));
         let job = self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;

@@ -226,7 +226,22 @@ impl Action {
     /// The first version at which this action may be proposed. A build that supports only older versions cannot decode the action
     /// and would stop at its log entry.
     pub fn since(&self) -> ClusterVersion {
-        let is_new = |job: &JobSpec| job.start.is_some() || job.retry_of.is_some() || job.worker_protocol > 0;
+        // Not recursive: with full link-time optimisation, Rust 1.95 concludes from `V10.max(action.since())` that no result is V8.
+        let (mut action, mut least) = (self, OLDEST);
+        while let Action::By { action: signed, .. } = action {
+            (action, least) = (signed, ClusterVersion::V10);
+        }
+        least.max(action.own_since())
+    }
+
+    fn own_since(&self) -> ClusterVersion {
+        let is_new = |job: &JobSpec| {
+            job.start.is_some()
+                || job.retry_of.is_some()
+                || job.worker_protocol > 0
+                || job.slurm.is_some()
+                || job.is_partial
+        };
         let has_process = |tasks: &[TaskAdd]| tasks.iter().any(|task| task.spec.process.is_some());
         match self {
             Action::JobStart { .. } | Action::JobBegin { .. } => ClusterVersion::V11,
@@ -235,6 +250,7 @@ impl Action {
             Action::JobsMake { jobs } if jobs.iter().any(|job| has_process(job.tasks.specs())) => {
                 ClusterVersion::V11
             }
+            Action::JobPatch { patch, .. } if patch.slurm.is_some() => ClusterVersion::V11,
             Action::JobAdd { spec } if is_new(spec) => ClusterVersion::V11,
             Action::JobsMake { jobs } if jobs.iter().any(|job| is_new(&job.spec)) => ClusterVersion::V11,
             Action::ApplicationChange { change: PackageChange::Make, .. }
@@ -264,7 +280,7 @@ impl Action {
             Action::HostTrust { .. } | Action::TaskRequeue { .. } => ClusterVersion::V10,
             Action::JobsCheck { .. } => ClusterVersion::V11,
             Action::Facts { attempts } => versions::command::facts_since(attempts),
-            Action::By { action, .. } => ClusterVersion::V10.max(action.since()),
+            Action::By { .. } => ClusterVersion::V10,
             Action::PoolAdd { spec } if spec.follows_machines => ClusterVersion::V10,
             Action::Blob(action) => action.since(),
             Action::AccessChange { change: AccessChange::Issue(token) } => match token.rights {

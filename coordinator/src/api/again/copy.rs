@@ -4,14 +4,14 @@ use super::Retrier;
 use super::choice::{Choice, Piece, Wanted};
 use crate::api::batch::access;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::ops::people;
-use crate::api::ops::submission::{COMMAND_BYTES, TASKS_PER_COMMAND, weigh};
+use crate::api::native::people;
+use crate::api::native::submission::{COMMAND_BYTES, TASKS_PER_COMMAND, weigh};
 use crate::state::command::{TaskAdd, TaskArray};
 use crate::state::people::OWNER;
 use crate::state::{ClusterVersion, JobRecord};
 use lote_shared::model::{
-    AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, JobKey, ResourceFile, ResourceSource,
-    TaskId, TaskIdRange, TaskKey, Terminal, UserIdentity,
+    AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource, TaskId,
+    TaskIdRange, TaskKey, Terminal, UserIdentity,
 };
 use lote_shared::spec::{IfNever, JobDependency, JobSpec, OtherJob, StartConditions, TaskSpec, Until};
 use serde_json::Value;
@@ -40,6 +40,7 @@ impl<'a> Copier<'a> {
             manager: None,
             on_all_tasks_complete: AllTasksAction::NoAction,
             start: self.conditions(wanted),
+            is_partial: false,
             retry_of: is_part.then(|| self.old.first_run()),
             ..(*self.old.spec).clone()
         };
@@ -113,39 +114,36 @@ impl<'a> Copier<'a> {
         });
     }
 
-    /// All tasks, if they fit into one command beside the job. The state gives them the job's number.
+    /// All tasks, if they fit into one command beside the job.
     pub fn few(&self, job: &JobSpec) -> Result<Option<Vec<TaskAdd>>, Error> {
         if self.choice.tasks.len() > TASKS_PER_COMMAND {
             return Ok(None);
         }
-        let tasks = self.singles(self.old.first_run()).collect::<Result<Vec<_>, _>>()?;
+        let tasks = self.singles().collect::<Result<Vec<_>, _>>()?;
         Ok((weigh(&tasks) + weigh(job) <= COMMAND_BYTES).then_some(tasks))
     }
 
-    /// The tasks that are stored one by one. `number` is the job number that Slurm's scripts see.
-    pub fn singles(&self, number: JobKey) -> impl Iterator<Item = Result<TaskAdd, Error>> {
+    /// The tasks that are stored one by one.
+    pub fn singles(&self) -> impl Iterator<Item = Result<TaskAdd, Error>> {
         self.choice.pieces.iter().filter_map(move |piece| {
             let Piece::One(key) = *piece else { return None };
             let spec = self.retrier.api.engine.task_spec(self.old.account, key).map_err(Error::from);
-            Some(spec.and_then(|spec| self.task(key, spec.ok_or(Code::TaskNotFound)?, number)))
+            Some(spec.and_then(|spec| self.task(key, spec.ok_or(Code::TaskNotFound)?)))
         })
     }
 
-    pub fn arrays(&self, number: JobKey) -> Result<Vec<TaskArray>, Error> {
+    pub fn arrays(&self) -> Result<Vec<TaskArray>, Error> {
         let mut arrays = Vec::new();
         for piece in &self.choice.pieces {
             let Piece::Array(key, numbers) = *piece else { continue };
             let template =
                 self.retrier.api.engine.read(|cluster| Some(cluster.array_of(key)?.1.task.spec.clone()));
-            arrays.push(TaskArray {
-                numbers,
-                task: self.task(key, template.ok_or(Code::TaskNotFound)?, number)?,
-            });
+            arrays.push(TaskArray { numbers, task: self.task(key, template.ok_or(Code::TaskNotFound)?)? });
         }
         Ok(arrays)
     }
 
-    fn task(&self, key: TaskKey, spec: TaskSpec, number: JobKey) -> Result<TaskAdd, Error> {
+    fn task(&self, key: TaskKey, spec: TaskSpec) -> Result<TaskAdd, Error> {
         let Retrier { api, request, person, .. } = self.retrier;
         let stored = api.engine.read(|cluster| {
             let task = cluster.task(key)?;
@@ -161,7 +159,6 @@ impl<'a> Copier<'a> {
             ties: ties.unwrap_or_default(),
         };
         task.ties.depends_on = self.ids.among(&task.ties.depends_on);
-        task.spec.set_job_number(number.0.into());
         // No terminal is connected to a retry.
         task.spec.others.set(Terminal::MEMBER, Value::Null);
         if let UserIdentity::Person(_) = task.spec.user_identity {

@@ -31,7 +31,7 @@ pub mod views;
 pub(crate) use pages::{For, Pages, SignedJson, is_revoked};
 
 use super::is_secure;
-use super::ops::Metrics;
+use super::native::Metrics;
 use crate::audit;
 use crate::auth::batch as auth;
 use crate::auth::bearer::Bearer;

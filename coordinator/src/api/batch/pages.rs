@@ -6,7 +6,7 @@
 use super::access::{self, AccessProperties};
 use super::errors::{Code, Error};
 use super::{BatchApi, Caller, authenticate, base, drain, read_body, requests, response};
-use crate::api::ops;
+use crate::api::native;
 use crate::audit;
 use crate::auth::percent_decode;
 use crate::auth::rights::{Right, Thing, Who};
@@ -62,7 +62,7 @@ async fn guard_page(
     next: Next<impl MessageBody + 'static>,
 ) -> actix_web::Result<ServiceResponse> {
     let Some(api) = request.app_data::<web::Data<BatchApi>>().cloned() else {
-        return Ok(request.into_response(ops::refuse(&Code::InternalError.into())));
+        return Ok(request.into_response(native::refuse(&Code::InternalError.into())));
     };
     match admit(request.request(), &api, rule).await {
         Ok(caller) => {
@@ -113,7 +113,7 @@ fn admitted(request: &HttpRequest) -> Result<Caller, Error> {
 }
 
 fn refusal(error: &Error) -> actix_web::Error {
-    InternalError::from_response("refused", ops::refuse(error)).into()
+    InternalError::from_response("refused", native::refuse(error)).into()
 }
 
 /// The job id in the path, if any.

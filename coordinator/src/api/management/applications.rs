@@ -2,7 +2,7 @@
 
 use super::{Ask, Said};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::ops::applications::{CONTAINER, blob_name};
+use crate::api::native::applications::{CONTAINER, blob_name};
 use crate::auth::blob::sas::{ContainerSas, sign_container};
 use crate::state::blobs::BlobAction;
 use crate::state::command::PackageChange;

@@ -1,13 +1,14 @@
 //! `/lote/queue` of 8974e15: the pages of `/lote/queue/jobs` in one answer.
 
 use crate::api::batch::{BatchApi, Caller, For, Pages};
-use crate::api::ops::{queue, refuse};
+use crate::api::native::{queue, refuse};
 use crate::auth::rights::Right;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::views::{JobList, JobStatus, JobView, WaitCause};
 use lote_shared::model::JobState;
+use lote_shared::versions::slurm::metadata_item;
 use serde::{Deserialize, Serialize};
 
 /// `/lote/queue` has no pages, so its answer ends with the page that reaches one of these numbers.
@@ -99,6 +100,7 @@ fn as_released(mut job: JobView) -> JobView {
     if is_disabled && job.starts_at.is_some() && job.after.is_empty() {
         job.standing = JobStatus::Disabled;
     }
+    job.metadata.extend(job.slurm.take().as_ref().map(metadata_item).map(|item| (item.name, item.value)));
     for range in &mut job.waiting {
         range.why = match range.why {
             WaitCause::Backoff if is_disabled => WaitCause::Held,

@@ -5,7 +5,7 @@ use super::{Field, Typed, like};
 use crate::api::batch::Caller;
 use crate::api::batch::errors::Error;
 use crate::api::made;
-use crate::api::ops::submission::{self, specs::ENTRY};
+use crate::api::native::submission::{self, specs::ENTRY};
 use crate::auth::rights::Right;
 use crate::console::PageRequest;
 use crate::console::address::{Address, link};

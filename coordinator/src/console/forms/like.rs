@@ -6,7 +6,7 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::operations::Operation;
 use crate::api::batch::response::Body;
 use crate::api::made;
-use crate::api::ops::submission::specs::{ENTRY, INDEX};
+use crate::api::native::submission::specs::{ENTRY, INDEX};
 use crate::console::PageRequest;
 use actix_web::http::header::HeaderMap;
 use lote_shared::model::{Demand, JobId, Span, TaskId};

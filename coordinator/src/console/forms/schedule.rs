@@ -3,7 +3,7 @@
 use super::{Field, Typed, job};
 use crate::api::batch::errors::Error;
 use crate::api::batch::operations::Operation;
-use crate::api::ops::submission::specs::for_schedule;
+use crate::api::native::submission::specs::for_schedule;
 use crate::console::PageRequest;
 use crate::console::address::link;
 use lote_shared::model::Timestamp;

@@ -3,7 +3,7 @@
 use super::super::Console;
 use super::super::words::{Kind, count};
 use super::Walk;
-use crate::api::ops::inspect::node_name;
+use crate::api::native::inspect::node_name;
 use crate::state::{Cluster, TaskRecord};
 use lote_shared::model::{JobKey, NodeKey, TaskId, TaskKey, Timestamp};
 use lote_shared::words::duration;

@@ -2,7 +2,7 @@
 
 use super::Span;
 use super::chart::{Amount, Chart, Column, People, Who};
-use crate::api::ops::usage::by_day;
+use crate::api::native::usage::by_day;
 use crate::console::PageRequest;
 use crate::state::people::ledger::{Day, UsageTotals};
 use crate::state::people::samples::{KEPT_MINUTES, Sample, minute};

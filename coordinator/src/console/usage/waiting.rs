@@ -1,7 +1,7 @@
 //! The table of waiting jobs and their estimated start times.
 
-use crate::api::ops::jobs::{Order, find};
-use crate::api::ops::turn::{self, QueuePosition};
+use crate::api::native::jobs::{Order, find};
+use crate::api::native::turn::{self, QueuePosition};
 use crate::console::PageRequest;
 use crate::console::address::link;
 use crate::console::jobs::{is_over, left, obstacle};

@@ -203,6 +203,8 @@ pub enum LeaderMessage {
     Trust(String),
     /// The answer to [`HostMessage::HaveJobsEnded`]: these jobs have ended, and their release tasks have run.
     JobsEnded { node: NodeKey, jobs: Vec<SmolStr> },
+    /// The same answer, which also says which of the jobs are from Slurm's commands. Since protocol 11.
+    SlurmJobsEnded { node: NodeKey, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr> },
 }
 
 impl LeaderMessage {
@@ -217,6 +219,7 @@ impl LeaderMessage {
             | LeaderMessage::Limits { node, .. }
             | LeaderMessage::Clean { node, .. }
             | LeaderMessage::JobsEnded { node, .. }
+            | LeaderMessage::SlurmJobsEnded { node, .. }
             | LeaderMessage::Forget { node, .. } => Some(*node),
             LeaderMessage::Reboot { grant, .. } => Some(grant.node),
             LeaderMessage::Grant(_) | LeaderMessage::Members { .. } | LeaderMessage::Trust(_) => None,

@@ -1,5 +1,6 @@
 //! The specification of a job, as the user submits it (`jobs-and-tasks.md` §2, §8, §9, `task-execution.md` §11, §12).
 
+use super::slurm::Order;
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
     AllTasksAction, Demand, EnvironmentSetting, JobConstraints, JobId, JobKey, MetadataItem, Others, PoolId,
@@ -53,6 +54,12 @@ pub struct JobSpec {
     /// The job whose tasks this job runs again, and of which it counts as a part. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry_of: Option<JobKey>,
+    /// The options of a job from Slurm's commands; read them with [`JobSpec::slurm_order`]. Since cluster version 11.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub slurm: Option<Box<Order>>,
+    /// The job's submitter is still adding tasks, so none starts yet. Since cluster version 11.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_partial: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub others: Others,
 }
@@ -82,6 +89,8 @@ impl JobSpec {
             metadata: Vec::new(),
             start: None,
             retry_of: None,
+            slurm: None,
+            is_partial: false,
             others: Others::default(),
         }
     }

@@ -1,5 +1,6 @@
 //! Patches of specs. Each field of a patch that is `Some` replaces the spec's field of the same name.
 
+use super::slurm::Order;
 use super::{AutoPool, JobSpec, PoolSpec, ScheduleSpec, StartTask, is_default};
 use crate::model::{
     AllTasksAction, FillType, JobConstraints, JobOrder, MetadataItem, Others, PackageReference, PoolId,
@@ -76,6 +77,9 @@ pub struct JobPatch {
     pub on_all_tasks_complete: Option<AllTasksAction>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Option<Vec<MetadataItem>>,
+    /// Since cluster version 11.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub slurm: Option<Box<Order>>,
     /// Raw JSON properties, merged into the job's one by one: see [`Others::merge`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub others: Option<Others>,

@@ -2,18 +2,19 @@
 
 pub mod variables;
 
+use crate::model::Resources;
 use crate::typed::patterns;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
-/// The variable of a task that has its [`Order`] as JSON, and the metadata of the job with the same.
+/// The variable of a task that has its [`Order`] as JSON.
 pub const VARIABLE: &str = "LOTE_SLURM";
-pub const METADATA: &str = "slurm";
 
 /// Numbers and texts are those that `sbatch` was given; what was not asked for is absent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Order {
-    /// The number of the job; 0 in a submission and in the job's metadata. The cluster sets it in the tasks when it creates the job.
+    /// The number of the job; 0 in a submission and in the job's spec. The cluster sets it in each task that it adds.
     #[serde(skip_serializing_if = "is_zero")]
     pub number: u64,
     pub name: String,
@@ -69,6 +70,24 @@ pub struct Order {
     pub wckey: Option<String>,
 }
 
+impl Order {
+    /// What Slurm's commands show for a job that they did not submit.
+    pub fn of_other_job(resources: Resources) -> Order {
+        let gpus = Some(resources.gpus).filter(|gpus| *gpus > 0);
+        Order { cpus: resources.cores.max(1), nodes: 1, gpus, ..Order::default() }
+    }
+
+    /// The number of the task `index` of the array `job`, by which Slurm's commands know it besides `JOB_INDEX`.
+    pub fn element_number(&self, job: u64, index: u64) -> u64 {
+        let short = self.array.as_ref().and_then(|array| {
+            let numbers = array.element_numbers()?;
+            Some(numbers.start.saturating_add(index.checked_sub(array.min)?))
+                .filter(|number| numbers.contains(number))
+        });
+        short.unwrap_or_else(|| job.saturating_mul(OF_TASKS).saturating_add(index))
+    }
+}
+
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -84,17 +103,37 @@ pub struct Array {
     /// `%8` of `0-99%8`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub most: Option<u32>,
+    /// The number of the task `min`; the others follow by their indexes. The cluster sets it, from version 11 on.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub first_number: u64,
 }
 
-/// Above all numbers of jobs, which have 32 bits.
+/// The numbers that tasks of arrays get. Programs keep `SLURM_JOB_ID` in 32 bits with a sign.
+pub const ELEMENT_NUMBERS: Range<u64> = 1 << 30..1 << 31;
+
+impl Array {
+    /// How many numbers the array takes: one for each index from the least to the greatest.
+    pub fn span(&self) -> u64 {
+        self.max.saturating_sub(self.min).saturating_add(1)
+    }
+
+    /// `None` if the array's tasks have only the long numbers.
+    pub fn element_numbers(&self) -> Option<Range<u64>> {
+        (self.first_number > 0).then(|| self.first_number..self.first_number.saturating_add(self.span()))
+    }
+
+    /// The index of the task that has this number.
+    pub fn index_of(&self, number: u64) -> Option<u64> {
+        self.element_numbers()
+            .filter(|numbers| numbers.contains(&number))
+            .map(|numbers| self.min + (number - numbers.start))
+    }
+}
+
+/// The long number of a task is its job's number times this, plus its index. Release 8974e15 gave only these.
 const OF_TASKS: u64 = 10_000_000_000;
 
-/// The number that a task of an array has besides `JOB_INDEX`. It follows from these two, so that all who need it come to the same.
-pub fn own_number(job: u64, index: u64) -> u64 {
-    job.saturating_mul(OF_TASKS).saturating_add(index)
-}
-
-/// The job that a number names, and its task if it is of an array.
+/// The job that a number names, and its task if it is a long number.
 pub fn job_of(number: u64) -> (u64, Option<u64>) {
     match number / OF_TASKS {
         0 => (number, None),
@@ -110,7 +149,7 @@ pub fn file_name(pattern: &str, order: &Order, job: u64, index: Option<u64>) -> 
     patterns::fill(pattern, |letter| {
         Some(match letter {
             'A' => job.to_string(),
-            'j' | 'J' => index.map_or(job, |index| own_number(job, index)).to_string(),
+            'j' | 'J' => index.map_or(job, |index| order.element_number(job, index)).to_string(),
             'a' => index.unwrap_or(NO_INDEX).to_string(),
             'b' => (index? % 10).to_string(),
             'x' => order.name.clone(),
@@ -144,9 +183,16 @@ mod tests {
 
     #[test]
     fn tasks_of_arrays_have_numbers_of_their_own() {
-        assert_eq!(own_number(12, 3), 120_000_000_003);
+        let array = Array { min: 3, max: 9, first_number: ELEMENT_NUMBERS.start, ..Array::default() };
+        let order = Order { array: Some(array.clone()), ..Order::default() };
+        for index in [3, 9] {
+            let number = order.element_number(12, index);
+            assert!(ELEMENT_NUMBERS.contains(&number));
+            assert_eq!(array.index_of(number), Some(index));
+        }
+        assert_eq!(array.index_of(ELEMENT_NUMBERS.start + 7), None);
         for (job, index) in [(1, 0), (12, 3), (800_000_000, 4_000_000)] {
-            assert_eq!(job_of(own_number(job, index)), (job, Some(index)));
+            assert_eq!(job_of(Order::default().element_number(job, index)), (job, Some(index)));
         }
         assert_eq!(job_of(u64::from(u32::MAX)), (u64::from(u32::MAX), None));
     }

@@ -74,10 +74,11 @@ impl TaskSpec {
         }
     }
 
-    /// Tells a task from Slurm's commands the number of its job.
-    pub fn set_job_number(&mut self, number: u64) {
+    /// Tells a task from Slurm's commands the number of its job, and the first of the numbers that the tasks of its array have.
+    pub fn set_slurm_numbers(&mut self, job: u64, first_element: u64) {
         if let Some(order) = self.process.as_mut().and_then(|process| process.slurm.as_mut()) {
-            order.number = number;
+            order.number = job;
+            order.array.iter_mut().for_each(|array| array.first_number = first_element);
         }
     }
 

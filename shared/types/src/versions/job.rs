@@ -270,6 +270,7 @@ impl JobPatch {
             auto_pool: auto_pool.map(|auto| Box::new(auto.into())),
             on_all_tasks_complete: self.on_all_tasks_complete,
             metadata: self.metadata,
+            slurm: None,
             others: self.echo,
         }
     }

@@ -9,6 +9,7 @@ pub mod host;
 pub mod job;
 pub mod pool;
 pub mod process;
+pub mod slurm;
 pub mod task;
 
 /// Converts each item of a list.

@@ -27,7 +27,7 @@ fn tree_with_a_job() -> Tree {
 impl Tree {
     fn pack(&self) {
         self.packs.begin(&["j".into()]);
-        self.packs.pack("j").unwrap();
+        self.packs.pack("j", false).unwrap();
     }
 
     fn restart(&mut self) {
@@ -44,14 +44,23 @@ impl Tree {
 
     /// Everything in the job's directory, page by page, with the content of each file.
     fn served(&self) -> Vec<(Entry, Result<String, Error>)> {
+        self.served_below(JOB)
+    }
+
+    fn served_below(&self, path: &str) -> Vec<(Entry, Result<String, Error>)> {
         let mut found: Vec<(Entry, _)> = Vec::new();
         loop {
             let after = found.last().map(|(entry, _)| entry.name.clone());
-            let list =
-                Operation::List { path: JOB.into(), prefix: String::new(), recursive: true, after, max: 500 };
+            let list = Operation::List {
+                path: path.into(),
+                prefix: String::new(),
+                recursive: true,
+                after,
+                max: 500,
+            };
             let Ok(Response::Entries { entries, more }) = self.run(list) else { panic!("no list") };
             for entry in entries {
-                let content = self.read(&format!("{JOB}/{}", entry.name), 0, None);
+                let content = self.read(&format!("{path}/{}", entry.name), 0, None);
                 found.push((entry, content));
             }
             if !more {
@@ -148,7 +157,7 @@ fn a_job_that_is_in_use_again_keeps_its_directories() {
     let tree = tree_with_a_job();
     tree.packs.begin(&["j".into()]);
     tree.packs.stop("j");
-    tree.packs.pack("j").unwrap();
+    tree.packs.pack("j", false).unwrap();
     assert_eq!(tree.on_disk().len(), TASKS);
 }
 
@@ -170,4 +179,51 @@ fn a_damaged_pack_gives_errors_and_never_other_bytes() {
             |(entry, text): &(Entry, _)| before.get(&entry.name).is_none_or(|before| before == text);
         assert!(served.iter().all(is_right), "damage at {at}");
     }
+}
+
+/// Jobs of one task each; the first is not from Slurm's commands.
+fn tree_with_small_jobs(packed: usize) -> Tree {
+    let tree = Tree::new();
+    for number in 0..40 {
+        let task = tree.root().join(format!("workitems/s{number}/job-1/1"));
+        fs::create_dir_all(task.join("wd")).unwrap();
+        fs::write(task.join("stdout.txt"), format!("output of {number}")).unwrap();
+    }
+    for number in 0..packed {
+        let job = format!("s{number}");
+        tree.packs.begin(&[job.as_str().into()]);
+        tree.packs.pack(&job, number > 0).unwrap();
+    }
+    tree.packs.pack_small_jobs().unwrap();
+    tree
+}
+
+#[test]
+fn small_jobs_of_slurm_share_packs_and_are_served_and_deleted_as_before() {
+    let on_disk = |tree: &Tree| fs::read_dir(tree.root().join("workitems")).unwrap().count();
+    let contents = |tree: &Tree| {
+        Vec::from_iter(tree.served_below("workitems").into_iter().map(|(entry, text)| (entry.name, text)))
+    };
+    let (loose, mut packed) = (tree_with_small_jobs(32), tree_with_small_jobs(40));
+    assert_eq!((on_disk(&loose), on_disk(&packed)), (40, 2));
+    assert_eq!(contents(&packed), contents(&loose));
+    for (path, recursive) in [
+        ("s1", false),
+        ("s1", true),
+        ("s1", true),
+        ("s2/job-1", true),
+        ("s2", true),
+        ("s3/job-1/1/stdout.txt", false),
+        (".packs", true),
+    ] {
+        let path = format!("workitems/{path}");
+        // The directories of a packed job go with its last task.
+        let expected = loose.delete(&path, recursive);
+        let expected = if path.ends_with("s2") { Err(Error::NotFound) } else { expected };
+        assert_eq!(packed.delete(&path, recursive), expected, "{path}");
+    }
+    packed.restart();
+    assert_eq!(contents(&packed), contents(&loose));
+    (0..40).for_each(|number| packed.packs.erase(&format!("workitems/s{number}/job-1/1")).unwrap());
+    assert_eq!(on_disk(&packed), 1);
 }

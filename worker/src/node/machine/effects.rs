@@ -93,7 +93,10 @@ pub enum Effect {
     /// Remove these task directories.
     RemoveDirectories(Vec<DirectoryName>),
     /// Pack the small directories of the jobs with these ids, until a task of such a job starts.
-    Pack(Vec<SmolStr>),
+    Pack {
+        jobs: Vec<SmolStr>,
+        of_slurm: Vec<SmolStr>,
+    },
     Remember(Vec<Note>),
     /// The leader needs no further reports of these attempts, so the keeper (task supervisor) may discard their exit records.
     Forget(Vec<AttemptRef>),

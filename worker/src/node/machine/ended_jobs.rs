@@ -65,13 +65,13 @@ impl NodeMachine {
     }
 
     /// The leader's answer. A new job of the same name may have sent tasks since the question.
-    pub fn on_jobs_ended(&mut self, now: Now, mut jobs: Vec<SmolStr>) -> Vec<Effect> {
+    pub fn on_jobs_ended(&mut self, now: Now, mut jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr>) -> Vec<Effect> {
         jobs.retain(|id| {
             let was_asked = self.unpacked.jobs.get(id).is_some_and(|job| job.ask_again_ms.is_some());
             let runs = self.running.values().any(|running| running.place.job_id == *id);
             was_asked && !runs && self.unpacked.jobs.remove(id).is_some()
         });
-        let effects = if jobs.is_empty() { vec![] } else { vec![Effect::Pack(jobs)] };
+        let effects = if jobs.is_empty() { vec![] } else { vec![Effect::Pack { jobs, of_slurm }] };
         self.out(now, effects)
     }
 }

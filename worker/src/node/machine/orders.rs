@@ -28,7 +28,8 @@ impl NodeMachine {
             LeaderMessage::Clean { directories, .. } => self.on_clean(now, directories),
             LeaderMessage::Reboot { grant, asked } => self.on_reboot(now, *grant, asked),
             LeaderMessage::Forget { tasks, .. } => self.on_forget(now, tasks),
-            LeaderMessage::JobsEnded { jobs, .. } => self.on_jobs_ended(now, jobs),
+            LeaderMessage::JobsEnded { jobs, .. } => self.on_jobs_ended(now, jobs, Vec::new()),
+            LeaderMessage::SlurmJobsEnded { jobs, of_slurm, .. } => self.on_jobs_ended(now, jobs, of_slurm),
             // The host handles the messages that are not for a node.
             LeaderMessage::Members { .. } | LeaderMessage::Trust(_) => Vec::new(),
         }

@@ -58,6 +58,14 @@ impl Dispatcher {
         plan
     }
 
+    /// How many machines of this pool a plan reads, if it is a pool of machines.
+    pub fn machines_read(&self, cluster: &Cluster) -> u64 {
+        cluster
+            .pool(self.pool)
+            .filter(|pool| pool.spec.follows_machines)
+            .map_or(0, |_| self.asks.len() as u64)
+    }
+
     /// The node of a planned start in a pool of Azure's sizes, if it still has the slots.
     pub(super) fn planned_node(&self, start: &Start) -> Option<NodeKey> {
         let has_slots = |node: &NodeKey| {

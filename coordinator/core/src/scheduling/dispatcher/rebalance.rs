@@ -58,6 +58,12 @@ impl Dispatcher {
     }
 }
 
+/// Whether an attempt has waited at its node for long enough to be asked back.
+pub(super) fn has_waited(now: Timestamp, cluster: &Cluster, attempt: AttemptRef) -> bool {
+    let place = cluster.task(attempt.task).map(|task| task.place);
+    matches!(place, Some(TaskPlace::Assigned { at, .. }) if now.since_ms(at) >= REBALANCE_MS)
+}
+
 /// Attempts that a node cannot start now and that waited long enough, youngest first, as far as `free` has room.
 fn beyond_its_slots(
     now: Timestamp,
@@ -73,10 +79,7 @@ fn beyond_its_slots(
         return attempts;
     }
     let waiting = cluster.attempts_on(key).filter(|held| !held.started && held.ending.is_none());
-    let waiting = waiting.filter(|held| {
-        let place = cluster.task(held.attempt.task).map(|task| task.place);
-        matches!(place, Some(TaskPlace::Assigned { at, .. }) if now.since_ms(at) >= REBALANCE_MS)
-    });
+    let waiting = waiting.filter(|held| has_waited(now, cluster, held.attempt));
     for held in waiting.collect::<Vec<_>>().into_iter().rev() {
         if attempts.len() >= count_max || beyond < u32::from(held.slots) {
             break;

@@ -2,10 +2,10 @@
 //!
 //! The planner's order is not touched, because tasks are sent ahead only while no other job waits for a machine.
 
-use super::rebalance::REBALANCE_MS;
+use super::rebalance::{REBALANCE_MS, has_waited};
 use super::{Decision, Dispatcher, IN_FLIGHT_MAX, beyond_slots};
 use crate::state::query::ReadyPool;
-use crate::state::{Cluster, TaskPlace, held_slots_max};
+use crate::state::{Cluster, held_slots_max};
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 
@@ -90,7 +90,7 @@ impl Dispatcher {
             self.slots_to_node.contains_key(node)
                 || cluster.carrier(*node).is_some_and(|node| beyond_slots(&node) > 0)
         });
-        // No event tells this pool of a job in another pool, or that time has passed.
+        // No event tells this pool that time has passed.
         self.lacks |= !self.successors.is_empty();
         let is_time_to_look = self.rebalanced.is_none_or(|at| now.since_ms(at) >= REBALANCE_MS);
         if is_time_to_look {
@@ -106,11 +106,9 @@ impl Dispatcher {
             // The node knows best which of them it has not started, and returns only those.
             let unstarted = cluster.attempts_on(*node).filter(|held| !held.started && held.ending.is_none());
             let attempts: Vec<AttemptRef> = unstarted.map(|held| held.attempt).collect();
-            let has_waited = |attempt: &AttemptRef| {
-                let place = cluster.task(attempt.task).map(|task| task.place);
-                matches!(place, Some(TaskPlace::Assigned { at, .. }) if now.since_ms(at) >= REBALANCE_MS)
-            };
-            if !attempts.is_empty() && (is_in_the_way || attempts.iter().any(has_waited)) {
+            if !attempts.is_empty()
+                && (is_in_the_way || attempts.iter().any(|attempt| has_waited(now, cluster, *attempt)))
+            {
                 sent.is_recalled = true;
                 decisions.push(Decision::Recall { node: *node, attempts });
             }

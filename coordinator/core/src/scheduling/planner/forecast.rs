@@ -53,24 +53,26 @@ impl Forecast {
         }
     }
 
-    /// Names each overdue job of the account that waits for a task without a time limit, and that task.
-    pub fn held_up(&self, cluster: &Cluster, account: AccountId) -> Vec<String> {
+    /// Names each overdue job of the account that waits for a task without a time limit, and that task's job.
+    pub fn held_up(cluster: &Cluster, account: AccountId, now: Timestamp) -> Vec<String> {
+        let mut people = cluster
+            .planned_pools()
+            .filter(|view| view.pool.account == account)
+            .flat_map(|view| view.shapes());
+        // Most of the time no job is overdue, and no plan is needed.
+        if !people.any(|(person, _)| cluster.overdue_job(account, person, now).is_some()) {
+            return Vec::new();
+        }
         let describe = |reservation: &Reservation| {
             let job = cluster.job(reservation.job).filter(|job| job.account == account)?;
-            let task = cluster.task(reservation.after?)?;
-            let which =
-                if task.account == account { format!("task `{}`", task.id) } else { "a task".to_owned() };
             Some(format!(
-                "{} is overdue, and waits for {which} of {}, which has no time limit",
+                "{} is overdue, and waits for a task of {}, which has no time limit",
                 name(job, cluster, job.key)?,
-                name(job, cluster, task.job)?
+                name(job, cluster, cluster.task(reservation.after?)?.job)?
             ))
         };
-        self.reservations
-            .iter()
-            .filter(|reservation| reservation.start.is_none())
-            .filter_map(describe)
-            .collect()
+        let reservations = Forecast::of(cluster, now).reservations;
+        reservations.iter().filter(|reservation| reservation.start.is_none()).filter_map(describe).collect()
     }
 
     /// Says for what the room in the job's pool is kept.

@@ -118,10 +118,8 @@ fn an_overdue_job_trusts_no_estimate() {
         lab.why("large")
     );
     assert_eq!(
-        lab.forecast().held_up(&lab.w.cluster, ACCOUNT),
-        [
-            "ben's job `large` is overdue, and waits for task `0` of anna's job `long`, which has no time limit"
-        ]
+        super::Forecast::held_up(&lab.w.cluster, ACCOUNT, lab.w.now),
+        ["ben's job `large` is overdue, and waits for a task of anna's job `long`, which has no time limit"]
     );
 }
 

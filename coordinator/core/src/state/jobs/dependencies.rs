@@ -456,7 +456,7 @@ impl Cluster {
     pub(in crate::state) fn enter_dependent(&mut self, job: JobKey, task: TaskKey) -> Result<(), LoadError> {
         let waits =
             |job: &mut Job| job.dependencies.watch(task, usize::MAX) || job.record.spec.start.is_some();
-        if self.jobs.get_mut(&job).is_some_and(waits) {
+        if self.jobs.get_mut(&job).map(Box::as_mut).is_some_and(waits) {
             return Ok(());
         }
         Err(LoadError::Inconsistent(format!("task {task} waits for others and has nothing to wait for")))

@@ -74,7 +74,7 @@ impl Cluster {
 
     pub(super) fn run_jobs(&self, job: JobKey) -> impl DoubleEndedIterator<Item = &Job> {
         let retries = self.retries.get(&job).into_iter().flatten().copied();
-        [job].into_iter().chain(retries).filter_map(|run| self.jobs.get(&run))
+        [job].into_iter().chain(retries).filter_map(|run| self.jobs.get(&run)).map(Box::as_ref)
     }
 
     /// A job and its retries, the oldest first. A retry that is asked for by itself has only itself.

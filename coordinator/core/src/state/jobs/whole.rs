@@ -11,7 +11,6 @@ use crate::state::tasks::check_count;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{AwaitedJob, DisableTasks, JobId, JobKey, TaskKey};
 use lote_types::spec::{IfNever, JobSpec, StartConditions};
-use std::borrow::Cow;
 
 /// Maximum jobs per command. With 100 tasks each, they stay within the limit on records changed per command.
 const JOBS_PER_COMMAND_MAX: usize = 10;
@@ -105,14 +104,14 @@ impl Cluster {
             self.begin_disable(step, key, DisableTasks::Requeue);
             step.budget = budget;
         }
-        match &*numbered(tasks, self.job(key).map_or(key, JobRecord::first_run)) {
+        match tasks {
             FirstTasks::Array(array) => drop(self.insert_array(step, key, array)?),
             FirstTasks::Few(tasks) => {
                 for task in tasks {
                     self.insert_task(step, key, task)?;
                 }
                 if !tasks.is_empty() {
-                    self.change_job(step, key, |record| record.empty_grace_until = None);
+                    self.note_added_tasks(step, key);
                 }
             }
         }
@@ -139,19 +138,6 @@ impl Cluster {
         }
         Ok(())
     }
-}
-
-/// Gives tasks from Slurm's commands the number of their job, which their submission could not know.
-fn numbered(tasks: &FirstTasks, job: JobKey) -> Cow<'_, FirstTasks> {
-    let mut tasks = Cow::Borrowed(tasks);
-    if tasks.specs().iter().any(|task| task.spec.is_of_slurm()) {
-        let all = match tasks.to_mut() {
-            FirstTasks::Array(array) => std::slice::from_mut(&mut array.task),
-            FirstTasks::Few(tasks) => tasks,
-        };
-        all.iter_mut().for_each(|task| task.spec.set_job_number(job.0.into()));
-    }
-    tasks
 }
 
 #[cfg(test)]

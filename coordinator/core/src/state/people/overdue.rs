@@ -38,7 +38,7 @@ impl Cluster {
     /// Records the time if the job is about to enter its pool's queue. Most jobs enter it when they become active, and need no row.
     pub(in crate::state) fn note_ready(&mut self, step: &mut Step, key: JobKey) {
         let enters = |job: &&Job| job.queued.is_none() && job.may_start() && step.now > job.waiting_since();
-        let Some(job) = self.jobs.get(&key).filter(enters) else { return };
+        let Some(job) = self.jobs.get(&key).map(Box::as_ref).filter(enters) else { return };
         let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
         let claims = job.request().is_some() || pool.is_some_and(|pool| pool.spec.follows_machines);
         if claims

@@ -199,7 +199,7 @@ impl<'a> ReadyPool<'a> {
 
     /// Whether the per-user limits allow one more task of the job, given that its owner already holds `held`.
     pub fn allows_share(&self, job: JobKey, work: Work, held: &HeldResources) -> bool {
-        let job: Option<&Job> = self.cluster.jobs.get(&job);
+        let job: Option<&Job> = self.cluster.jobs.get(&job).map(Box::as_ref);
         job.is_some_and(|job| self.cluster.share_beyond(job, work, held).is_none())
     }
 }

@@ -9,7 +9,7 @@ use crate::state::cluster::Cluster;
 use crate::state::index::{Job, Node};
 use crate::state::query::ReadyPool;
 use crate::state::records::TaskRecord;
-use lote_types::model::{HostKey, JobKey, NodeKey, Resources, TaskKey};
+use lote_types::model::{HostKey, JobKey, NodeKey, PoolKey, Resources, TaskKey};
 
 impl Cluster {
     /// Whether the task may be assigned to the node even if the machine has no room left.
@@ -32,18 +32,22 @@ impl Cluster {
             && node.held.iter().all(|held| job.held.contains(held))
     }
 
-    /// The most that the tasks on a host's machine can use at one time: a node of a pool of machines runs a task for each slot.
+    /// The most that the tasks on a host's machine can use at one time. Successors do not count.
     pub fn peak_claims(&self, host: HostKey) -> Resources {
         let nodes = self.supplies.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
         nodes.fold(Resources::default(), |sum, node| {
-            let claims: Vec<_> = self.claims_on_node(node.key).map(|(_, claim)| claim.resources).collect();
-            let all = claims.iter().fold(Resources::default(), |all, claim| all.plus(claim));
-            if claims.len() <= usize::from(node.slots) || !self.is_of_machines(node.pool) {
-                return sum.plus(&all);
-            }
-            let largest = claims.iter().fold(Resources::default(), |most, claim| most.at_least(claim));
-            sum.plus(&largest.times(node.slots.into()))
+            let claims: Vec<_> =
+                self.claims_on_node(node.key).map(|(task, claim)| (task.job, claim.resources)).collect();
+            let has_successors = self.is_of_machines(node.pool)
+                && claims.iter().all(|claim| *claim == claims[0] && claim.1.cores == 1);
+            let running = if has_successors { node.slots.into() } else { claims.len() };
+            claims.iter().take(running).fold(sum, |sum, (_, claim)| sum.plus(claim))
         })
+    }
+
+    /// The pools that may hold successors, and have to recall them when another job begins to wait for a machine.
+    pub(in crate::state) fn pools_of_machines(&self) -> impl Iterator<Item = PoolKey> {
+        self.pools.values().filter(|pool| pool.record.spec.follows_machines).map(|pool| pool.record.key)
     }
 
     /// The first two jobs that wait for machines, in any pool.

@@ -45,7 +45,7 @@ pub struct JobRecord {
     pub preparations_removed: Option<NodeKey>,
     /// What to do with running tasks while the job is being disabled.
     pub disable_tasks: Option<DisableTasks>,
-    /// For a job created with `terminatejob` and no tasks: the time until which it may stay empty without being terminated.
+    /// Until when the job waits for tasks: for its first if it was created with `terminatejob`, or for its next if it is partial.
     pub empty_grace_until: Option<Timestamp>,
     /// Derived from the tasks; not stored in the job's row but rebuilt on load.
     #[serde(skip)]

@@ -111,7 +111,7 @@ impl Cluster {
     pub fn has_preemptible_tasks(&self) -> bool {
         let mut jobs =
             self.open_jobs().filter(|job| job.counts.running > 0).filter_map(|job| self.jobs.get(&job.key));
-        jobs.any(Job::may_be_preempted)
+        jobs.any(|job| job.may_be_preempted())
     }
 
     /// Requeues the attempts that give way to a waiting job and have run long enough.

@@ -329,20 +329,15 @@ impl Cluster {
     ) -> Reply {
         let affinity = self.named_node(job_key, &array.task.spec.affinity_id);
         let (key, constraints) = (self.meta.last_task.next(), self.new_constraints(job_key, &array.task));
-        let job = self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
-        let record = ArrayRecord {
-            key,
-            account: job.record.account,
-            job: job_key,
-            array: array.clone(),
-            constraints,
-            affinity,
+        let array = TaskArray {
+            numbers: array.numbers,
+            task: self.with_slurm_numbers(job_key, &array.task).into_owned(),
         };
+        let job = self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
+        let record =
+            ArrayRecord { key, account: job.record.account, job: job_key, array, constraints, affinity };
         step.put_array(&record);
         job.arrays.arrays.insert(key, Arc::new(record));
-        if job.record.empty_grace_until.is_some() {
-            self.change_job(step, job_key, |record| record.empty_grace_until = None);
-        }
         self.advance(step, CursorRecord { key: CursorKey::Array(job_key), position: 0, work: Work::Array });
         Ok(Outcome::Done)
     }
@@ -354,6 +349,7 @@ impl Cluster {
         job_key: JobKey,
         position: &mut u64,
     ) -> bool {
+        self.note_added_tasks(step, job_key);
         let last = self.jobs.get(&job_key).and_then(|job| job.arrays.arrays.values().next_back());
         let Some(array) = last.cloned() else { return true };
         let numbers = array.array.numbers;

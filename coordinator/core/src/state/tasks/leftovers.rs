@@ -34,9 +34,13 @@ impl Cluster {
 
     /// Whether the job named `job` is completed (including its release tasks) or deleted. False if `node` is not on `host`.
     pub fn has_job_ended(&self, host: HostKey, node: NodeKey, job: &str) -> bool {
-        let Some(node) = self.node(node).filter(|node| node.host == host) else { return false };
-        let job = JobId::new(job).ok().and_then(|id| self.job_by_id(node.account, &id));
-        job.is_none_or(|job| job.state == JobState::Completed)
+        self.node(node).is_some_and(|node| node.host == host)
+            && self.job_on_node(node, job).is_none_or(|job| job.state == JobState::Completed)
+    }
+
+    /// The job that a node knows by this id.
+    pub fn job_on_node(&self, node: NodeKey, id: &str) -> Option<&JobRecord> {
+        self.job_by_id(self.node(node)?.account, &JobId::new(id).ok()?)
     }
 
     /// Whether the directory of a job preparation or release task must still be kept.

@@ -59,6 +59,8 @@ pub enum WaitReason {
         needs: u16,
         free: u32,
     },
+    /// Its job is partial: the submitter is still adding tasks.
+    Submitting,
     /// Its job's manager comes first.
     Manager,
     /// The preparation of its job runs there.
@@ -166,6 +168,7 @@ impl fmt::Display for WaitReason {
             WaitReason::Dependency { on, state: Some(state) } => {
                 write!(f, "it depends on {on}, which is {}", state.as_str())
             }
+            WaitReason::Submitting => f.write_str("its job is still being submitted"),
             WaitReason::TooOld => f.write_str("it was added more than 180 days ago"),
             WaitReason::PreviousRunEnding { node } => {
                 write!(f, "node {node} has not confirmed that its previous run has ended")

@@ -37,6 +37,8 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
         PoolInfo::Auto(auto) => (auto.pool.id.clone(), Some(auto)),
     };
     Ok(JobSpec {
+        slurm: None,
+        is_partial: false,
         id,
         pool,
         auto_pool,
@@ -82,6 +84,7 @@ pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
     let others = job.changed_others(&OTHERS);
     let (pool, auto_pool) = split(pool_info(&mut job)?);
     Ok(JobPatch {
+        slurm: None,
         priority: priority(&mut job)?,
         max_parallel_tasks: max_parallel_tasks(&mut job)?,
         allow_task_preemption: job.boolean("allowTaskPreemption"),
@@ -101,6 +104,7 @@ pub fn put(bytes: &[u8]) -> Result<JobPatch, Error> {
     let pool = pool_info(&mut job)?.ok_or_else(|| Error::missing("poolInfo"))?;
     let (pool, auto_pool) = split(Some(pool));
     Ok(JobPatch {
+        slurm: None,
         priority: Some(priority(&mut job)?.unwrap_or(0)),
         max_parallel_tasks: Some(max_parallel_tasks(&mut job)?.unwrap_or(-1)),
         allow_task_preemption: Some(job.boolean("allowTaskPreemption").unwrap_or(false)),

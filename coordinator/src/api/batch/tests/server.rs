@@ -3,7 +3,7 @@
 use crate::api::batch::files::{Content, Listing, Logs, NodeFiles};
 use crate::api::batch::schema::{check, schema};
 use crate::api::batch::{BatchApi, service};
-use crate::api::ops::{self, Metrics, Ops};
+use crate::api::native::{self, Metrics, Ops};
 use crate::auth::{encode_signature, query_pairs, sign};
 use crate::engine::{Engine, direct};
 use crate::state::testing::World;
@@ -276,7 +276,7 @@ impl Server {
         let leadership = tokio::sync::watch::channel(leads).1;
         let ops = Ops { engine: self.engine.clone(), metrics: self.api.metrics.clone(), leadership };
         let app = App::new()
-            .configure(|config| ops::service(config, ops))
+            .configure(|config| native::service(config, ops))
             .configure(|config| service(config, self.api.clone()));
         let app = test::init_service(app).await;
         let mut request =

@@ -1,6 +1,6 @@
 //! The environment of a job, as Slurm has it. Some variables are there only if their option was given: programs take that for an answer.
 
-use super::{Order, own_number};
+use super::Order;
 
 /// The variable with the id of the script's process.
 pub const PROCESS_ID: &str = "SLURM_TASK_PID";
@@ -75,7 +75,7 @@ pub fn is_of_a_job(name: &str) -> bool {
 /// The variables of the script.
 pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
     let array = order.array.as_ref().zip(here.task.parse::<u64>().ok());
-    let id = array.map_or(order.number, |(_, index)| own_number(order.number, index)).to_string();
+    let id = array.map_or(order.number, |(_, index)| order.element_number(order.number, index)).to_string();
     let nodes = order.nodes.max(1);
     let (cpus, gpus) = match order.is_exclusive {
         true => (here.cores.max(1), u32::try_from(here.gpus.len()).ok()),
@@ -193,7 +193,7 @@ mod tests {
     fn what_was_asked_for_is_as_it_was_asked_for() {
         let order = Order {
             number: 12,
-            array: Some(Array { min: 0, max: 8, step: 4, count: 3, most: None }),
+            array: Some(Array { min: 0, max: 8, step: 4, count: 3, most: None, first_number: 1 << 30 }),
             ntasks_per_node: Some(2),
             cpus_per_task: Some(3),
             cpus: 6,
@@ -205,7 +205,7 @@ mod tests {
         let here = Here { restarts: 2, gpus: vec!["0".to_owned(), "3".to_owned()], ..here("4") };
         let set = set(&order, &here);
         for (name, value) in [
-            ("SLURM_JOB_ID", "120000000004"),
+            ("SLURM_JOB_ID", "1073741828"),
             ("SLURM_ARRAY_JOB_ID", "12"),
             ("SLURM_ARRAY_TASK_ID", "4"),
             ("SLURM_ARRAY_TASK_MIN", "0"),

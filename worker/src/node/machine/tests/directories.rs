@@ -28,8 +28,8 @@ impl Bench {
     }
 
     fn packs(&mut self) -> bool {
-        let effects = self.machine.on_jobs_ended(self.now(), vec!["j".into()]);
-        effects.contains(&Effect::Pack(vec!["j".into()]))
+        let effects = self.machine.on_jobs_ended(self.now(), vec!["j".into()], vec![]);
+        effects.contains(&Effect::Pack { jobs: vec!["j".into()], of_slurm: vec![] })
     }
 }
 

@@ -1,0 +1,79 @@
+//! `lote console`: signs a browser in to the cluster's pages.
+
+use crate::common::{Common, client};
+use crate::output::{cell, say};
+use anyhow::Context;
+use serde_json::{Value, json};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+
+/// What opens a file on a desktop.
+const OPENER: &str = "xdg-open";
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Open it without the right to change anything or see secrets, e.g. for a screen on the wall
+    #[arg(long)]
+    read_only: bool,
+    /// Print the link instead of opening it
+    #[arg(long)]
+    print: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    crate::block_on(async {
+        let client = client(&arguments.common)?;
+        let made = client.post("/lote/console", &json!({ "readOnly": arguments.read_only })).await?;
+        let made: Value = serde_json::from_slice(&made)?;
+        let link = cell(&made["link"]);
+        say(arguments.common.output, &made, &link)?;
+        let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
+        if !arguments.print && has_desktop {
+            // The link also helps users without a browser here, or with one that may not read the file.
+            let _ = open(&link);
+        }
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+/// By a file that leads on to the link: everybody on the machine can read what programs are started with, and might be faster.
+fn open(link: &str) -> anyhow::Result<()> {
+    let folder = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|folder| folder.is_dir());
+    let file = leading_to(link, &folder.unwrap_or_else(std::env::temp_dir))?;
+    Command::new(OPENER).arg(file).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    Ok(())
+}
+
+/// One for each user, which the next takes the place of; what it leads to is good once.
+fn leading_to(link: &str, folder: &Path) -> anyhow::Result<PathBuf> {
+    let mut file = tempfile::NamedTempFile::new_in(folder)?;
+    let link = link.replace('&', "&amp;").replace('"', "&quot;").replace('<', "&lt;");
+    writeln!(
+        file,
+        "<!DOCTYPE html><meta charset=\"utf-8\"><title>Lote</title><meta http-equiv=\"refresh\" content=\"0;url={link}\">\
+         <a href=\"{link}\">To the console</a>"
+    )?;
+    let path = folder.join(format!("lote-console-{}.html", rustix::process::getuid().as_raw()));
+    file.persist(&path).with_context(|| format!("writing {}", path.display()))?;
+    Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn the_file_that_leads_on_is_for_its_owner() {
+        let folder = tempfile::tempdir().unwrap();
+        leading_to("http://h/?a=\"", folder.path()).unwrap();
+        let path = leading_to("http://h/lote/ui/in?code=1&b", folder.path()).unwrap();
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        let said = std::fs::read_to_string(&path).unwrap();
+        assert!(said.contains("content=\"0;url=http://h/lote/ui/in?code=1&amp;b\""), "{said}");
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+}

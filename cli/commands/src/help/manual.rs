@@ -1,0 +1,74 @@
+//! Writes `docs/reference/commands.md` from what the program says of itself: `cargo xtask docs`.
+
+use clap::{Arg, Command};
+use std::fmt::Write;
+
+/// What nearly every command has; said once.
+const EVERYWHERE: [&str; 6] = ["data-dir", "output", "help", "log", "log-json", "version"];
+
+fn cell(text: &str) -> String {
+    text.replace('|', "\\|").split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// An argument as one types it, what it is, and what holds without it.
+fn row(argument: &Arg) -> String {
+    let values: Vec<String> =
+        argument.get_value_names().unwrap_or_default().iter().map(|name| format!("<{name}>")).collect();
+    let takes = argument.get_action().takes_values();
+    let name = match argument.get_long() {
+        Some(long) if takes => format!("--{long} {}", values.join(" ")),
+        Some(long) => format!("--{long}"),
+        None => values.join(" "),
+    };
+    let help = argument.get_help().unwrap_or_else(|| panic!("{name} has no help text"));
+    let mut text = cell(&help.to_string());
+    let possible: Vec<String> = argument
+        .get_possible_values()
+        .iter()
+        .filter(|value| takes && !value.is_hide_set())
+        .map(|value| format!("`{}`", value.get_name()))
+        .collect();
+    if !possible.is_empty() {
+        write!(text, " ({})", possible.join(", ")).expect("text grows");
+    }
+    let default: Vec<&str> =
+        argument.get_default_values().iter().filter_map(|value| value.to_str()).collect();
+    let default =
+        if takes && !default.is_empty() { format!("`{}`", default.join(",")) } else { String::new() };
+    let variable = argument.get_env().and_then(|name| name.to_str()).map(|name| format!("`{name}`"));
+    format!("| `{}` | {text} | {default} | {} |\n", cell(&name), variable.unwrap_or_default())
+}
+
+fn write_command(page: &mut String, command: &Command, path: &str) {
+    let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+    let named = |argument: &&Arg| argument.get_long().is_none_or(|long| !EVERYWHERE.contains(&long));
+    let own: Vec<&Arg> =
+        command.get_arguments().filter(|argument| !argument.is_hide_set()).filter(named).collect();
+    write!(page, "\n## `{path}`\n\n{}.\n", cell(&about).trim_end_matches('.')).expect("text grows");
+    if !own.is_empty() && !command.has_subcommands() {
+        page.push_str("\n| | | default | variable |\n| --- | --- | --- | --- |\n");
+        own.into_iter().for_each(|argument| page.push_str(&row(argument)));
+    }
+    for below in command.get_subcommands().filter(|below| !below.is_hide_set() && below.get_name() != "help")
+    {
+        write_command(page, below, &format!("{path} {}", below.get_name()));
+    }
+}
+
+#[test]
+fn the_manual_has_all_commands() {
+    let mut lote = crate::help::command();
+    lote.build();
+    let mut page = "# Commands\n\nWritten by `cargo xtask docs` from the program's own help. Each takes `--help`; most take `--data-dir FOLDER`, \
+                    where the cluster's settings are (`LOTE_DATA_DIR`, or `./.lote`), and `--output json` for programs. \
+                    Settings of `lote up`, \
+                    `coordinator` and `worker` can also stand in a file (`--config FILE`, TOML): an option counts before its variable, that before \
+                    the file.\n"
+        .to_owned();
+    for command in
+        lote.get_subcommands().filter(|command| !command.is_hide_set() && command.get_name() != "help")
+    {
+        write_command(&mut page, command, &format!("lote {}", command.get_name()));
+    }
+    expect_test::expect_file!["../../../../docs/reference/commands.md"].assert_eq(&page);
+}

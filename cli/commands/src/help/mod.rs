@@ -1,0 +1,292 @@
+//! What `--help` shows: commands by what people do, options in groups with the general ones last, and examples.
+
+pub mod docs;
+#[cfg(test)]
+mod manual;
+pub mod names;
+#[cfg(test)]
+mod released;
+
+use clap::builder::{StyledStr, Styles};
+use clap::{Arg, ArgAction, Command, CommandFactory};
+use std::fmt::Write;
+
+const GENERAL: &str = "General options";
+/// Where options of all commands stand among the general ones.
+const LAST: usize = 1_000;
+
+/// All commands that are shown, each in one group.
+const COMMANDS: [(&str, &[&str]); 6] = [
+    ("Start on this machine", &["up", "demo"]),
+    ("Run commands", &["run", "shell", "job", "schedule", "forward", "pool", "app", "limit", "turn"]),
+    ("Look", &["status", "usage", "events", "inspect", "console"]),
+    ("Be known to the cluster", &["login", "logout", "whoami"]),
+    (
+        "Run a cluster of several machines",
+        &[
+            "init",
+            "coordinator",
+            "worker",
+            "token",
+            "host",
+            "node",
+            "account",
+            "storage",
+            "disk",
+            "backup",
+            "restore",
+            "recover",
+            "upgrade",
+        ],
+    ),
+    ("More", &["docs", "slurm", "sim", "completion", "help"]),
+];
+
+/// Options of `lote run` and `lote job submit`, by their ids. The others are for the job as a whole.
+const OPTIONS: [(&str, &[&str]); 4] = [
+    ("Many tasks", &["array", "each", "colsep", "max_parallel"]),
+    ("What each task needs", &["slots", "cores", "memory", "gpus", "needs"]),
+    ("When tasks fail or take long", &["retries", "retry_memory", "time_limit"]),
+    (
+        "Where tasks run, and what they find there",
+        &[
+            "here",
+            "cwd",
+            "variables",
+            "env_file",
+            "export_all",
+            "files",
+            "folder",
+            "inputs",
+            "patterns",
+            "store_in",
+            "stdin",
+            "no_stdin",
+            "collect",
+        ],
+    ),
+];
+
+/// Jobs of schedules do not have them.
+const NOT_OF_SCHEDULE: [&str; 21] = [
+    "id",
+    "array",
+    "each",
+    "colsep",
+    "after",
+    "notify",
+    "max_parallel",
+    "cores",
+    "memory",
+    "gpus",
+    "retry_memory",
+    "needs",
+    "patterns",
+    "store_in",
+    "stdout",
+    "stderr",
+    "append",
+    "signal",
+    "collect",
+    "wait",
+    "no_stdin",
+];
+
+/// `lote run` refuses them, or does so by itself.
+const NOT_OF_RUN: [&str; 5] = ["array", "each", "colsep", "max_parallel", "wait"];
+
+/// A terminal has no use for them.
+const NOT_OF_SHELL: [&str; 4] = ["collect", "stdin", "no_stdin", "retries"];
+
+const COMMAND_OF_SHELL: &str = "Command and arguments [default: the shell of the user whom the task runs as]";
+const COMMAND_OF_RUN: &str =
+    "Command and arguments, run without a shell. Without a command, standard input is the script";
+
+const EXAMPLES: [(&str, &str); 18] = [
+    (
+        "run",
+        "lote run -- python3 train.py data.csv
+cat data.csv | lote run -- wc -l
+lote run --cores 4 --memory 8G --collect 'out/*' -- ./simulate",
+    ),
+    (
+        "shell",
+        "lote shell --cores 4 --gpus 1 --time-limit 4h
+lote shell -- python3",
+    ),
+    ("forward", "lote forward notebook 8888"),
+    (
+        "job submit",
+        "lote job submit --wait -- ./render {} ::: *.blend
+lote job submit --array 1-100 --cores 2 --memory 4G -- ./simulate {}
+lote job submit --time-limit 2h --after prepare < fit.sh",
+    ),
+    (
+        "job retry",
+        "lote job retry frames --wait
+lote job retry frames --tasks 10-20",
+    ),
+    (
+        "schedule create",
+        "lote schedule create nightly --every 1d --start-after 2026-12-24T02:00Z -- python3 report.py
+lote schedule create sync --every 10m --window 2m < sync.sh",
+    ),
+    ("job collect", "lote job collect frames 'out/*.png' --to pictures"),
+    (
+        "pool create",
+        "lote pool create mine --nodes 4 --slots 2 --wait
+lote pool create numpy --nodes 2 --start 'cd $AZ_BATCH_NODE_SHARED_DIR && python3 -m venv env && env/bin/pip install numpy'",
+    ),
+    (
+        "up",
+        "lote up
+lote up -- pytest",
+    ),
+    (
+        "app package add",
+        "zip -r tools.zip bin lib
+lote app package add tools 1.0 tools.zip --default",
+    ),
+    (
+        "limit set",
+        "lote limit set arnold 10
+lote job submit --needs arnold -- ./render",
+    ),
+    ("inspect", "lote inspect job frames"),
+    (
+        "usage",
+        "lote usage --since 30d
+lote usage --by job --since 2026-12-01 --csv",
+    ),
+    ("token create", "lote token create --role worker --uses 4"),
+    ("host drain", "lote host drain machine-3 --wait"),
+    ("host trust", "lote host trust login-node"),
+    ("backup", "lote backup /backups/monday"),
+    ("restore", "lote restore /backups/monday --data-dir cluster"),
+];
+
+/// The arguments of the program.
+pub fn command() -> Command {
+    let help = Arg::new("help").short('h').long("help").action(ArgAction::Help).help("Print help");
+    let version =
+        Arg::new("version").short('V').long("version").action(ArgAction::Version).help("Print version");
+    let root = crate::Arguments::command().disable_help_flag(true).disable_version_flag(true);
+    let root = root.args([help, version].map(|arg| arg.global(true)));
+    let root = root.mut_args(|arg| arg.help_heading(GENERAL).display_order(LAST));
+    let root = with_help(root, "");
+    let template = template(&root);
+    root.help_template(template)
+}
+
+/// `path`: the command without `lote`.
+fn with_help(command: Command, path: &str) -> Command {
+    let takes_command = ["run", "shell", "submit", "job submit", "schedule create"].contains(&path);
+    // Those of members have a folder of their own, and settings.
+    let is_client = command.get_arguments().any(|arg| arg.get_id().as_str() == "output");
+    let mut command = command.mut_args(|arg| {
+        let id = arg.get_id().as_str();
+        let group = OPTIONS.iter().find(|(_, ids)| takes_command && ids.contains(&id));
+        let is_for_one = ["run", "shell"].contains(&path);
+        let is_hidden = is_for_one && NOT_OF_RUN.contains(&id)
+            || path == "shell" && NOT_OF_SHELL.contains(&id)
+            || path == "schedule create" && NOT_OF_SCHEDULE.contains(&id);
+        match group {
+            _ if is_hidden => arg.hide(true),
+            None if ["run", "schedule create"].contains(&path) && id == "command" => arg.help(COMMAND_OF_RUN),
+            None if path == "shell" && id == "command" => arg.help(COMMAND_OF_SHELL),
+            Some((title, _)) => arg.help_heading(*title),
+            None if is_client && ["data_dir", "output"].contains(&id) => arg.help_heading(GENERAL),
+            None => arg,
+        }
+    });
+    if let Some((_, examples)) = EXAMPLES.iter().find(|(of, _)| *of == path) {
+        let mut text = heading(command.get_styles(), "Examples");
+        examples.lines().for_each(|line| write!(text, "\n  {line}").expect("text grows"));
+        command = command.after_help(StyledStr::from(text));
+    }
+    command.mut_subcommands(|below| {
+        let path = format!("{path} {}", below.get_name());
+        with_help(below, path.trim_start())
+    })
+}
+
+fn heading(styles: &Styles, title: &str) -> String {
+    let header = styles.get_header();
+    format!("{header}{title}:{header:#}")
+}
+
+/// Of `lote --help`; clap has no groups of commands.
+fn template(root: &Command) -> StyledStr {
+    let (styles, mut text) =
+        (root.get_styles(), "{about-with-newline}\n{usage-heading} {usage}\n".to_owned());
+    let literal = styles.get_literal();
+    for (title, names) in COMMANDS {
+        write!(text, "\n{}\n", heading(styles, title)).expect("text grows");
+        for name in names {
+            let about = root.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
+            let about = about.unwrap_or_else(|| "Print the help of a command".to_owned());
+            writeln!(text, "  {literal}{name:<11}{literal:#}  {about}").expect("text grows");
+        }
+    }
+    write!(text, "\n{}\n{{options}}", heading(styles, GENERAL)).expect("text grows");
+    StyledStr::from(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn help(path: &str) -> String {
+        let mut command = command();
+        command.build();
+        let below = path
+            .split_whitespace()
+            .fold(&mut command, |above, name| above.find_subcommand_mut(name).unwrap());
+        below.render_help().to_string()
+    }
+
+    #[test]
+    fn each_command_is_in_one_group() {
+        let root = command();
+        let shown = root.get_subcommands().filter(|below| !below.is_hide_set()).map(Command::get_name);
+        let mut shown: Vec<&str> = shown.chain(["help"]).collect();
+        let mut grouped = COMMANDS.map(|(_, names)| names).concat();
+        shown.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(shown, grouped);
+        assert!(help("").contains("Look:\n  status "), "{}", help(""));
+    }
+
+    #[test]
+    fn examples_are_commands() {
+        for (path, examples) in EXAMPLES {
+            for line in examples.lines().filter_map(|line| line.find("lote ").map(|at| &line[at..])) {
+                let line = line.split(" < ").next().unwrap_or_default();
+                let words = shell_words::split(line).unwrap();
+                assert!(command().try_get_matches_from(words).is_ok(), "{line}");
+            }
+            assert!(help(path).contains(&format!("Examples:\n  {}", examples.lines().next().unwrap())));
+        }
+    }
+
+    #[test]
+    fn options_are_grouped_and_the_general_ones_come_last() {
+        for path in ["run", "job submit", "pool create", "up", "job list"] {
+            let text = help(path);
+            let last = text.find(GENERAL).unwrap_or_else(|| panic!("{path}: {text}"));
+            assert!(text[last..].contains("--log ") && !text[..last].contains("--log "), "{text}");
+            let end = text.find("Examples:").unwrap_or(text.len());
+            assert!(!text[last..end].contains("--wait"), "{text}");
+        }
+        let ids: Vec<&str> =
+            OPTIONS.iter().flat_map(|(_, ids)| ids.iter().copied()).chain(NOT_OF_RUN).collect();
+        let root = command();
+        let submit = root.find_subcommand("submit").unwrap();
+        let known = |id: &&str| submit.get_arguments().any(|arg| arg.get_id().as_str() == *id);
+        assert_eq!(ids.iter().find(|id| !known(id)), None);
+        assert!(!help("run").contains("--array") && !help("run").contains(":::"));
+        assert!(help("job submit").contains("--array"));
+        let parsed = command().try_get_matches_from(["lote", "run", "--array", "1-3", "--", "true"]);
+        assert!(parsed.is_ok(), "it is `lote run` that says why not");
+    }
+}

@@ -1,0 +1,307 @@
+//! `lote job cat`: what a task wrote, as it writes it if so wished.
+
+use crate::client::{Client, code_of, is_passing, part};
+use crate::job::why_it_waits;
+use anyhow::{bail, ensure};
+use lote_shared::model::OutputTo;
+use serde_json::Value;
+use std::io::Write;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+/// How long a task may wait before it is said why.
+const SAY_WHY_AFTER: Duration = Duration::from_secs(3);
+/// How long the cluster may have no news.
+const NEWS_WAIT_S: u32 = 20;
+/// How long a task that a user has ended may still write.
+const LAST_WORDS: Duration = Duration::from_secs(10);
+/// How often the last read of a completed task's output is tried. The task's worker may be looking for a new leader.
+const LAST_READS_MAX: u32 = 100;
+
+#[derive(Debug, Clone, clap::Args)]
+pub struct Cat {
+    /// Id of the job
+    job: String,
+    /// Id of the task; tasks of a range have their number.
+    #[arg(default_value = "1")]
+    task: String,
+    /// Print stderr instead of stdout.
+    #[arg(long, conflicts_with = "file")]
+    stderr: bool,
+    /// Print this file of the task, e.g. wd/result.txt.
+    #[arg(long)]
+    file: Option<String>,
+    /// Keep printing until the task is completed.
+    #[arg(long, short)]
+    follow: bool,
+    /// Data folder of a running coordinator
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = crate::member::folder::parser())]
+    data_dir: PathBuf,
+}
+
+pub async fn main(cat: &Cat) -> anyhow::Result<()> {
+    let client = Client::of(&cat.data_dir)?;
+    let cat = &Cat { job: crate::job::runs::of_task(&client, &cat.job, &cat.task).await?, ..cat.clone() };
+    if cat.follow {
+        let mut stdout = std::io::stdout();
+        let (ended, failed) =
+            follow(&client, &cat.job, &cat.task, &mut [Stream::new(file(cat), &mut stdout)]).await?;
+        if cat.file.is_none() {
+            say_where(&cat.task, &ended);
+        }
+        return failed.map_or(Ok(()), |error| Err(error.context("reading what the completed task wrote")));
+    }
+    let mut length = 0;
+    let written = client.get_after(&file(cat), &mut length, &mut std::io::stdout()).await;
+    if written.is_ok() && length == 0 && cat.file.is_none() {
+        say_where(&cat.task, &client.get(&task(cat)).await?);
+    }
+    if written.as_ref().is_err_and(|error| code_of(error) == "TaskFilesUnavailable")
+        && client.get(&task(cat)).await.is_ok_and(|task| task["executionInfo"]["startTime"].is_null())
+    {
+        may_run(&client, &cat.job, &cat.task).await?;
+        bail!(
+            "task {} has not started yet: --follow waits for it, `lote inspect task {} {}` says why",
+            cat.task,
+            cat.job,
+            cat.task
+        );
+    }
+    written
+}
+
+/// Names the files that a task writes to in place of its own.
+fn say_where(id: &str, task: &Value) {
+    if let Ok(to) = serde_json::from_value::<OutputTo>(task[OutputTo::MEMBER].clone()) {
+        eprintln!("lote: task {id}: {}", to.said());
+    }
+}
+
+fn task(cat: &Cat) -> String {
+    format!("/jobs/{}/tasks/{}", part(&cat.job), part(&cat.task))
+}
+
+fn file(cat: &Cat) -> String {
+    let name = match &cat.file {
+        Some(file) => file.as_str(),
+        None if cat.stderr => "stderr.txt",
+        None => "stdout.txt",
+    };
+    format!("{}/files/{}", task(cat), part(name))
+}
+
+/// Fails if none of the job's tasks will start any more.
+async fn may_run(client: &Client, job: &str, task: &str) -> anyhow::Result<()> {
+    let job = client.get(&format!("/jobs/{}", part(job))).await;
+    let is_over =
+        |job: Value| ["terminating", "completed", "deleting"].iter().any(|state| job["state"] == *state);
+    ensure!(!job.is_ok_and(is_over), "task {task} never ran, and its job is over");
+    Ok(())
+}
+
+/// Whether the process of a task that a user has ended may still run. Coordinators of 430dd06 do not tell.
+async fn may_write(client: &Client, job: &str, task: &str) -> bool {
+    let path = format!("/lote/inspect/tasks/{}/{}", part(job), part(task));
+    client.get_patiently(&path).await.is_ok_and(|task| task["endConfirmed"] == false)
+}
+
+/// Waits until a task has started or is over, and says what it waits for; gives the task.
+pub async fn started(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
+    until(client, job, task, |state| ["running", "completed"].contains(&state)).await
+}
+
+/// Waits until a task is over; gives it.
+pub async fn ended(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
+    until(client, job, task, |state| state == "completed").await
+}
+
+async fn until(
+    client: &Client,
+    job: &str,
+    task: &str,
+    is_reached: impl Fn(&str) -> bool,
+) -> anyhow::Result<Value> {
+    let path = format!("/jobs/{}/tasks/{}", part(job), part(task));
+    let (mut news, mut waiting) = (News::of(client, job), Waiting::default());
+    loop {
+        let found = client.get_patiently(&path).await?;
+        if found["state"].as_str().is_some_and(&is_reached) {
+            return Ok(found);
+        }
+        waiting.say_why(client, (job, task), &found).await?;
+        news.wait(LOOK_EVERY).await;
+    }
+}
+
+/// Prints what a task writes, to the streams that it writes to, until it is completed; gives the task.
+pub async fn print(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
+    let file = |name: &str| format!("/jobs/{}/tasks/{}/files/{name}", part(job), part(task));
+    let (mut stdout, mut stderr) = (std::io::stdout(), std::io::stderr());
+    let mut streams =
+        [Stream::new(file("stdout.txt"), &mut stdout), Stream::new(file("stderr.txt"), &mut stderr)];
+    let (task, failed) = follow(client, job, task, &mut streams).await?;
+    match failed {
+        // One that never started has no files.
+        Some(error) if !["FileNotFound", "TaskFilesUnavailable"].contains(&code_of(&error)) => Err(error),
+        Some(error)
+            if code_of(&error) == "TaskFilesUnavailable" && !task["executionInfo"]["exitCode"].is_null() =>
+        {
+            eprintln!("lote: the end of the output may be missing: {error}");
+            Ok(task)
+        }
+        _ => Ok(task),
+    }
+}
+
+/// A file of a task, as far as it was printed.
+struct Stream<'a> {
+    path: String,
+    written: u64,
+    out: &'a mut dyn Write,
+}
+
+impl Stream<'_> {
+    fn new(path: String, out: &mut dyn Write) -> Stream<'_> {
+        Stream { path, written: 0, out }
+    }
+
+    async fn go_on(&mut self, client: &Client) -> anyhow::Result<()> {
+        match client.get_after(&self.path, &mut self.written, &mut self.out).await {
+            // Nothing new.
+            Err(error) if code_of(&error) == "InvalidRange" => Ok(()),
+            result => result,
+        }
+    }
+}
+
+/// Prints until the task is completed; gives it, and why not all of it could be read then.
+async fn follow(
+    client: &Client,
+    job: &str,
+    task: &str,
+    streams: &mut [Stream<'_>],
+) -> anyhow::Result<(Value, Option<anyhow::Error>)> {
+    let path = format!("/jobs/{}/tasks/{}", part(job), part(task));
+    let (mut run, mut last_reads, mut news) = (Value::Null, 0, News::of(client, job));
+    let mut waiting = Waiting::default();
+    let mut ended: Option<Instant> = None;
+    loop {
+        // Looked at before the files are: of a task whose end is confirmed nothing more will come.
+        let found = client.get_patiently(&path).await?;
+        let mut is_completed = found["state"] == "completed";
+        if is_completed && found["executionInfo"]["failureInfo"]["code"] == "TaskEnded" {
+            let is_late = ended.get_or_insert_with(Instant::now).elapsed() >= LAST_WORDS;
+            is_completed = is_late || !may_write(client, job, task).await;
+        }
+        let started = &found["executionInfo"]["startTime"];
+        if *started != run {
+            // Each attempt writes its files anew.
+            run = started.clone();
+            streams.iter_mut().for_each(|stream| stream.written = 0);
+        }
+        waiting.say_why(client, (job, task), &found).await?;
+        let mut failed = None;
+        // What an attempt that is over wrote may be there until the next one starts.
+        if is_completed || ended.is_some() || found["state"] == "running" {
+            for stream in &mut *streams {
+                match stream.go_on(client).await {
+                    // It cannot be written here.
+                    Err(error) if error.is::<std::io::Error>() => return Err(error),
+                    Err(error) if is_completed => failed = Some(error),
+                    // It has not begun, or its node is away for a moment.
+                    Err(error) => tracing::debug!(%error, "could not read the task's output yet"),
+                    Ok(()) => {}
+                }
+            }
+        }
+        if is_completed {
+            last_reads += 1;
+            match &failed {
+                Some(error) if last_reads < LAST_READS_MAX && may_come_back(client, &found, error).await => {}
+                _ => return Ok((found, failed)),
+            }
+        }
+        news.wait(LOOK_EVERY).await;
+    }
+}
+
+/// Whether the files of a completed task may be readable in a moment: the coordinator was lost, or the node exists but did not answer.
+async fn may_come_back(client: &Client, task: &Value, error: &anyhow::Error) -> bool {
+    if code_of(error) != "TaskFilesUnavailable" {
+        return is_passing(error) && code_of(error) != "InternalError";
+    }
+    let (Some(pool), Some(node)) = (task["nodeInfo"]["poolId"].as_str(), task["nodeInfo"]["nodeId"].as_str())
+    else {
+        return false;
+    };
+    let node = client.get_patiently(&format!("/pools/{}/nodes/{}", part(pool), part(node))).await;
+    node.is_ok_and(|node| node["state"] == "idle" || node["state"] == "running")
+}
+
+/// Says why a task waits.
+struct Waiting {
+    since: Instant,
+    said: String,
+}
+
+impl Default for Waiting {
+    fn default() -> Waiting {
+        Waiting { since: Instant::now(), said: String::new() }
+    }
+}
+
+impl Waiting {
+    /// Fails if it will never run.
+    async fn say_why(
+        &mut self,
+        client: &Client,
+        (job, task): (&str, &str),
+        found: &Value,
+    ) -> anyhow::Result<()> {
+        if found["state"] == "active" && self.since.elapsed() < SAY_WHY_AFTER {
+            return Ok(());
+        }
+        self.since = Instant::now();
+        if found["state"] == "active" {
+            may_run(client, job, task).await?;
+            if let Some(why) = why_it_waits(client, job).await.filter(|why| *why != self.said) {
+                eprintln!("lote: it waits: {why}");
+                self.said = why;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What the cluster tells of a job's tasks as it happens. One of an early build tells nothing.
+struct News<'a> {
+    client: &'a Client,
+    job: String,
+    after: Option<String>,
+    asked: Option<Pin<Box<dyn Future<Output = anyhow::Result<Value>> + 'a>>>,
+}
+
+impl<'a> News<'a> {
+    fn of(client: &'a Client, job: &str) -> News<'a> {
+        News { client, job: job.to_owned(), after: None, asked: None }
+    }
+
+    /// Until a task begins or ends, but no longer than this.
+    async fn wait(&mut self, most: Duration) {
+        let (client, after) = (self.client, &self.after);
+        let asked = self.asked.get_or_insert_with(|| {
+            let after = after.as_ref().map_or_else(String::new, |after| format!("&after={after}"));
+            let path = format!("/lote/events?wait={NEWS_WAIT_S}&job={}{after}", self.job);
+            Box::pin(async move { client.get(&path).await })
+        });
+        let Ok(news) = tokio::time::timeout(most, asked).await else { return };
+        self.asked = None;
+        match news {
+            Ok(news) => self.after = news["next"].as_str().map(str::to_owned).or(self.after.take()),
+            Err(_) => tokio::time::sleep(most).await,
+        }
+    }
+}

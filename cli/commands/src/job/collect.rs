@@ -1,0 +1,260 @@
+//! Downloads files of a job's tasks. Local files that changed after the job was submitted are kept.
+
+use crate::client::{Client, Listed, part, path};
+use crate::job::runs::Latest;
+use crate::replacing;
+use crate::submit::files;
+use anyhow::{Context, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use lote_coordinator::clock;
+use lote_shared::model::Timestamp;
+use lote_worker::attempt::pattern::{Pattern, fits};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, FileTimes, Metadata, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const AT_ONCE: usize = 8;
+/// Where a task's own files are among those of its directory.
+const WORKING: &str = "wd/";
+/// Files that are named one by one.
+const NAMED_MAX: usize = 5;
+/// Downloaded files get a modification time with these nanoseconds. An edit changes them, so a file that still has them is untouched.
+const BROUGHT_NS: u32 = 107_430_941;
+
+/// Which files of which job go where.
+#[derive(Debug)]
+struct Collect<'a> {
+    client: &'a Client,
+    job: &'a str,
+    patterns: &'a [String],
+    /// What was sent along with the tasks.
+    sent: BTreeMap<String, Listed>,
+    /// What has changed here after that stays.
+    since: Timestamp,
+}
+
+/// What came of it.
+#[derive(Debug, Default)]
+struct Brought {
+    files: usize,
+    kept: Vec<PathBuf>,
+    /// Patterns that something matched.
+    matched: BTreeSet<String>,
+}
+
+/// All files that match one of the patterns: of a job of one task into the folder itself, else into one for each task. `since`: when
+/// the job was submitted by the clock of this machine, if that is known.
+pub async fn all(
+    client: &Client,
+    job: &str,
+    patterns: &[String],
+    into: &Path,
+    since: Option<Timestamp>,
+) -> anyhow::Result<()> {
+    if patterns.is_empty() {
+        return Ok(());
+    }
+    let found = client.get(&format!("/jobs/{}", part(job))).await?;
+    let latest = Latest::of(client, job).await?;
+    let mut sent = BTreeMap::new();
+    for run in latest.runs() {
+        let found =
+            if run == job { found.clone() } else { client.get(&format!("/jobs/{}", part(run))).await? };
+        let files = match files::of_job(&found) {
+            Some(container) => client.list_blobs(container).await.unwrap_or_default(),
+            None => BTreeMap::new(),
+        };
+        sent.insert(run.as_str(), files);
+    }
+    let made = || found["creationTime"].as_str().and_then(Timestamp::parse);
+    let since = since.or_else(made).context("the answer does not say when the job was made")?;
+    let of_run = |(job, sent)| (job, Collect { client, job, patterns, sent, since });
+    let (runs, latest): (&BTreeMap<&str, Collect>, _) = (&sent.into_iter().map(of_run).collect(), &latest);
+    let tasks = latest.tasks(client, "?$select=id", usize::MAX).await?;
+    let tasks: Vec<&str> = tasks.iter().filter_map(|task| task["id"].as_str()).collect();
+    let is_one = tasks.len() == 1;
+    let brought = stream::iter(&tasks).map(|task| async move {
+        let into = if is_one { into.to_owned() } else { into.join(task) };
+        runs[latest.run(task)]
+            .of_task(task, &into)
+            .await
+            .with_context(|| format!("bringing files of task {task}"))
+    });
+    let brought: Vec<Brought> = brought.buffer_unordered(AT_ONCE).try_collect().await?;
+    let count: usize = brought.iter().map(|brought| brought.files).sum();
+    eprintln!("lote: {count} file(s) brought to {}", into.display());
+    for pattern in patterns.iter().filter(|pattern| !brought.iter().any(|one| one.matched.contains(*pattern)))
+    {
+        eprintln!(
+            "lote: no file matches `{pattern}`; `lote job files {job} TASK` lists what there is in wd/"
+        );
+    }
+    let kept: Vec<String> =
+        brought.iter().flat_map(|brought| &brought.kept).map(|path| path.display().to_string()).collect();
+    if !kept.is_empty() {
+        let more = if kept.len() > NAMED_MAX { ", …" } else { "" };
+        eprintln!(
+            "lote: {} file(s) stay as they are, for they were changed here after the job was submitted: {}{more}; \
+             `lote job collect {job} PATTERN --to FOLDER` brings what the task has",
+            kept.len(),
+            kept[..kept.len().min(NAMED_MAX)].join(", ")
+        );
+    }
+    Ok(())
+}
+
+impl Collect<'_> {
+    async fn of_task(&self, task: &str, into: &Path) -> anyhow::Result<Brought> {
+        let files = format!("/jobs/{}/tasks/{}/files", part(self.job), part(task));
+        let listed = self
+            .client
+            .list(&format!("{files}?recursive=true&$filter=startswith(name,'{WORKING}')"), usize::MAX)
+            .await?;
+        let mut brought = Brought::default();
+        for file in listed.iter().filter(|file| file["isDirectory"] != true) {
+            let Some(name) = file["name"].as_str().and_then(|name| name.strip_prefix(WORKING)) else {
+                continue;
+            };
+            let matching: Vec<&String> =
+                self.patterns.iter().filter(|pattern| is_wanted(pattern, name)).collect();
+            if matching.is_empty() {
+                continue;
+            }
+            brought.matched.extend(matching.into_iter().cloned());
+            let is_inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+            ensure!(is_inside, "`{name}` would not be below {}", into.display());
+            let target = into.join(name);
+            match self.bring(&format!("{files}/{WORKING}{}", path(name)), name, &target).await? {
+                Outcome::Brought => brought.files += 1,
+                Outcome::AsSent => {}
+                Outcome::Kept => brought.kept.push(target),
+            }
+        }
+        Ok(brought)
+    }
+
+    /// Puts a file of a task in the place of the one here, once it is complete.
+    async fn bring(&self, url: &str, name: &str, target: &Path) -> anyhow::Result<Outcome> {
+        let at = || format!("writing {}", target.display());
+        // What a link leads to is what is meant.
+        let target = &fs::canonicalize(target).unwrap_or_else(|_| target.to_owned());
+        let folder = target.parent().with_context(at)?;
+        fs::create_dir_all(folder).with_context(at)?;
+        let mut new = tempfile::Builder::new()
+            .prefix(".lote-")
+            .permissions(Permissions::from_mode(0o666))
+            .tempfile_in(folder)
+            .with_context(at)?;
+        self.client.get_after(url, &mut 0, &mut new).await?;
+        let sent = self.sent.get(name);
+        let is_as_sent = |file: &Path| anyhow::Ok(sent.is_some() && sent == Some(&files::sum(file)?));
+        if is_as_sent(new.path())? {
+            return Ok(Outcome::AsSent);
+        }
+        if let Ok(here) = fs::metadata(target) {
+            ensure!(here.is_file(), "{} is there and is no file", target.display());
+            if !is_untouched(&here, self.since) && !is_as_sent(target)? {
+                let is_same = files::sum(target)? == files::sum(new.path())?;
+                return Ok(if is_same { Outcome::AsSent } else { Outcome::Kept });
+            }
+            replacing::inherit(new.as_file(), &here).with_context(at)?;
+        }
+        new.as_file().set_times(FileTimes::new().set_modified(mark(clock::wall()))).with_context(at)?;
+        new.persist(target).with_context(at)?;
+        Ok(Outcome::Brought)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Brought,
+    /// The task has what was sent to it, or what is here.
+    AsSent,
+    Kept,
+}
+
+/// Whether a pattern means this file: by itself, or by the name of a folder that it is in.
+pub fn is_wanted(pattern: &str, name: &str) -> bool {
+    let working = Path::new("/wd");
+    let folder = Pattern::parse(pattern, working);
+    let is_in_folder =
+        || !pattern.is_empty() && !folder.has_wildcard() && working.join(name).starts_with(&folder.base);
+    fits(pattern, name) || is_in_folder()
+}
+
+/// The latest second at which files that are brought by now were changed.
+fn mark(now: Timestamp) -> SystemTime {
+    UNIX_EPOCH + Duration::new((now.0 / 1000).saturating_sub(1), BROUGHT_NS)
+}
+
+/// Whether a local file is unchanged since then, or since it was downloaded.
+fn is_untouched(file: &Metadata, since: Timestamp) -> bool {
+    // A file that was put in its place may be old itself.
+    let changed = (file.mtime(), file.mtime_nsec()).max((file.ctime(), file.ctime_nsec()));
+    let since = Duration::from_millis(since.0);
+    let is_older = changed < (since.as_secs().cast_signed(), since.subsec_nanos().into());
+    is_older || file.mtime_nsec() == i64::from(BROUGHT_NS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    #[test]
+    fn folders_are_meant_by_their_names() {
+        for (pattern, name, expected) in [
+            ("results", "results/deep/.a", true),
+            ("./results/", "results/a", true),
+            ("results", "results.txt", false),
+            (".", "a/b", true),
+            ("", "a", false),
+            ("*", "a/b", false),
+            ("*", "a", true),
+            ("a/*.txt", "a/b.txt", true),
+            ("../a", "a", false),
+        ] {
+            assert_eq!(is_wanted(pattern, name), expected, "{pattern} {name}");
+        }
+    }
+
+    #[test]
+    fn what_was_changed_here_is_known() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let is_untouched = |since| is_untouched(&file.as_file().metadata().unwrap(), since);
+        let now = clock::wall();
+        assert!(is_untouched(now.plus_ms(1_000)), "it is older");
+        assert!(!is_untouched(Timestamp(now.0 - 60_000)));
+        let set = |time| file.as_file().set_times(FileTimes::new().set_modified(time)).unwrap();
+        set(UNIX_EPOCH);
+        assert!(!is_untouched(Timestamp(now.0 - 60_000)), "an old file that was moved here a moment ago");
+        set(mark(now));
+        assert!(is_untouched(Timestamp(now.0 - 60_000)), "we have brought it");
+        std::fs::write(file.path(), "changed").unwrap();
+        assert!(!is_untouched(Timestamp(now.0 - 60_000)));
+    }
+
+    #[tokio::test]
+    async fn a_download_that_breaks_off_leaves_the_file_here() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = crate::client::tests::client_of(&listener);
+        let folder = tempfile::tempdir().unwrap();
+        let target = folder.path().join("result");
+        fs::write(&target, "of yesterday").unwrap();
+        let since = clock::wall().plus_ms(1_000);
+        let collect = Collect { client: &client, job: "j", patterns: &[], sent: BTreeMap::new(), since };
+        let serve = async {
+            let (mut connection, _) = listener.accept().await.unwrap();
+            let _ = connection.read(&mut [0; 4_096]).await.unwrap();
+            connection.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\nhalf").await.unwrap();
+        };
+        let (brought, ()) =
+            tokio::join!(collect.bring("/jobs/j/tasks/1/files/wd/result", "result", &target), serve);
+        assert!(brought.is_err());
+        assert_eq!(fs::read_to_string(&target).unwrap(), "of yesterday");
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+}

@@ -1,0 +1,389 @@
+//! `lote job`: a command, once or for every number of a range, as the tasks of a job; and how far a job is.
+
+pub mod cat;
+pub mod collect;
+pub mod list;
+pub mod retention;
+pub mod retry;
+pub mod runs;
+pub mod several;
+pub mod start;
+pub mod tasks;
+pub mod why;
+
+use crate::client::{Client, code_of, part, refused};
+use crate::common::{Common, client, show};
+use crate::duration::Seconds;
+use crate::member::temporary;
+use crate::output::{self, Column, Output, cell};
+use crate::submit::{self, Submit, notify};
+use crate::times;
+use anyhow::{Context, bail, ensure};
+use indicatif::{ProgressBar, ProgressStyle};
+use lote_api::retry::Runs;
+use lote_shared::spec::StartConditions;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use several::JobAction;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// The first looks come sooner, as most single tasks are short.
+const LOOK_FIRST: Duration = Duration::from_millis(20);
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+/// Looks at a job of which nothing runs before it is said why.
+const SAY_WHY_AFTER: u32 = 10;
+/// As shells have it for what Ctrl-C ended.
+const INTERRUPTED: u8 = 130;
+/// Jobs among which the newest is looked for that a person has made.
+const LAST_AMONG: usize = 100;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Job {
+    /// Create a job that runs a command once, or for each number of a range or line of a file.
+    Submit(Box<Submit>),
+    /// List the jobs, the newest first, and how they stand.
+    List(list::List),
+    /// Follow jobs until their tasks are completed. Exits with 1 if one of them failed.
+    Wait {
+        /// Ids of the jobs
+        #[arg(required = true)]
+        job: Vec<String>,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// List the tasks of a job: state, node, exit code.
+    Tasks(tasks::Tasks),
+    /// Show why tasks failed, grouped by reason.
+    Failures {
+        /// Id of the job
+        job: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Print the output of a task.
+    Cat(cat::Cat),
+    /// Run failed tasks again; jobs that were skipped because of them wait again.
+    Retry(retry::Retry),
+    /// End jobs, or some tasks of one; records and files are kept.
+    Cancel(several::Cancel),
+    /// Change a job's priority and limits, and who may see what is in it.
+    Set {
+        /// Id of the job
+        job: String,
+        /// Priority, -1000 to 1000; higher runs first
+        #[arg(long, allow_negative_numbers = true)]
+        #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
+        priority: Option<i16>,
+        /// Most tasks that run at the same time
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
+        max_parallel: Option<u32>,
+        /// End the job and its tasks this long after it was created, e.g. 10m, 1h, 2d
+        #[arg(long)]
+        time_limit: Option<Seconds>,
+        /// Whether others may see the command, the output and the files
+        #[arg(long)]
+        share: Option<bool>,
+        /// Whether it stays for ever, also where older jobs are deleted (`lote job retention`)
+        #[arg(long)]
+        keep: Option<bool>,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Show or set how long jobs are kept after their end. Until you set a time, none is deleted by its age.
+    Retention(retention::Retention),
+    /// List the files of a task.
+    Files {
+        /// Id of the job
+        job: String,
+        /// Id of the task; tasks of a range have their number
+        #[arg(default_value = "1")]
+        task: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Download files of a job's tasks; with several tasks, into a folder for each.
+    Collect {
+        /// Id of the job
+        job: String,
+        /// Files relative to the task's working directory, e.g. `out/*.png`
+        #[arg(required = true)]
+        patterns: Vec<String>,
+        /// Destination folder
+        #[arg(long, default_value = ".")]
+        to: PathBuf,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Print the id of the newest job.
+    Last {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Delete jobs with their tasks and files; running tasks are ended.
+    Delete(several::Jobs),
+    /// Start no more tasks of these jobs until `lote job release`; running tasks continue.
+    Hold(several::Jobs),
+    /// Lift the hold of jobs; a job that is not held starts without waiting for other jobs or its begin time.
+    Release(several::Jobs),
+}
+
+pub fn main(command: Job) -> anyhow::Result<ExitCode> {
+    crate::block_on(async move {
+        match command {
+            Job::Submit(submit) => return submit::submit(*submit).await,
+            Job::Wait { job, common } => return wait_for_all(&client(&common)?, &job, common.output).await,
+            Job::List(list) => list::main(&list).await?,
+            Job::Tasks(tasks) => tasks::main(&tasks).await?,
+            Job::Failures { job, common } => why::show(&common, &job).await?,
+            Job::Cat(cat) => cat::main(&cat).await?,
+            Job::Retry(retry) => return retry::main(&retry).await,
+            Job::Cancel(cancel) => return several::cancel(&cancel).await,
+            Job::Delete(jobs) => return several::main(JobAction::Delete, &jobs).await,
+            Job::Hold(jobs) => return several::main(JobAction::Hold, &jobs).await,
+            Job::Release(jobs) => return several::main(JobAction::Release, &jobs).await,
+            Job::Set { job, priority, max_parallel, time_limit, share, keep, common } => {
+                let mut change = json!({});
+                if let Some(priority) = priority {
+                    change["priority"] = json!(priority);
+                }
+                if let Some(most) = max_parallel {
+                    change["maxParallelTasks"] = json!(most);
+                }
+                if let Some(Seconds(limit)) = time_limit {
+                    change["constraints"] = json!({ "maxWallClockTime": format!("PT{limit}S") });
+                }
+                for (member, wanted) in [("share", share), ("keep", keep)] {
+                    if let Some(wanted) = wanted {
+                        change[member] = json!(wanted);
+                    }
+                }
+                ensure!(
+                    change != json!({}),
+                    "nothing to change: give --priority, --max-parallel, --time-limit, --share or --keep"
+                );
+                client(&common)?.patch(&format!("/jobs/{}", part(&job)), &change).await?;
+                output::say(common.output, &change, &format!("job {job} is changed"))?;
+            }
+            Job::Retention(retention) => retention::main(&retention).await?,
+            Job::Files { job, task, common } => files_of(&common, &job, &task).await?,
+            Job::Collect { job, patterns, to, common } => {
+                collect::all(&client(&common)?, &job, &patterns, &to, None).await?;
+            }
+            Job::Last { common } => {
+                let name = last(&client(&common)?).await?;
+                output::say(common.output, &json!({ "job": name }), &name)?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+/// The newest job that was not made for another one's `--notify`.
+async fn last(client: &Client) -> anyhow::Result<String> {
+    let notifies = |job: &Value| {
+        let items = job["metadata"].as_array().into_iter().flatten();
+        items.into_iter().any(|item| item["name"] == notify::METADATA)
+    };
+    let (newest, _) = list::newest(client, &list::Filter::default(), LAST_AMONG).await?;
+    for name in newest.iter().map(|job| cell(&job["job"])) {
+        let job = client.get(&format!("/jobs/{}", part(&name))).await;
+        if job.is_ok_and(|job| !notifies(&job)) {
+            return Ok(name);
+        }
+    }
+    bail!("there are no jobs")
+}
+
+/// How a job ended that was followed.
+enum Followed {
+    Succeeded,
+    Failed,
+    /// By Ctrl-C; the job runs on.
+    Left,
+}
+
+pub async fn wait(client: &Client, job: &str, output: Output) -> anyhow::Result<ExitCode> {
+    Ok(match watch(client, job, output).await? {
+        Followed::Succeeded => ExitCode::SUCCESS,
+        Followed::Failed => ExitCode::FAILURE,
+        Followed::Left => ExitCode::from(INTERRUPTED),
+    })
+}
+
+/// One that cannot be followed does not keep the others from it.
+async fn wait_for_all(client: &Client, jobs: &[String], output: Output) -> anyhow::Result<ExitCode> {
+    if let [job] = jobs {
+        return wait(client, job, output).await;
+    }
+    let mut code = ExitCode::SUCCESS;
+    for job in jobs {
+        match watch(client, job, output).await {
+            Ok(Followed::Succeeded) => {}
+            Ok(Followed::Failed) => code = ExitCode::FAILURE,
+            Ok(Followed::Left) => return Ok(ExitCode::from(INTERRUPTED)),
+            Err(error) => {
+                eprintln!("lote: job {job}: {}", refused::text(&error));
+                code = ExitCode::FAILURE;
+            }
+        }
+    }
+    Ok(code)
+}
+
+async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Followed> {
+    let bar = ProgressBar::new(0);
+    bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} tasks completed{msg}")?);
+    let counts = tokio::select! {
+        counts = follow(client, job, &bar) => counts?,
+        _ = tokio::signal::ctrl_c() => {
+            bar.finish_and_clear();
+            eprintln!("lote: the job runs on; `lote job wait {job}` follows it, `lote job cancel {job}` ends it");
+            return Ok(Followed::Left);
+        }
+    };
+    let failed = counts["failed"].as_u64().unwrap_or(0);
+    let groups = if failed > 0 { why::groups(client, job).await? } else { Vec::new() };
+    match output {
+        Output::Json => {
+            let failed = if failed > 0 { why::json(client, job, &groups).await? } else { json!([]) };
+            show(&json!({ "job": job, "taskCounts": counts, "failed": failed }))?
+        }
+        Output::Text => {
+            println!("job {job}: {} succeeded, {failed} failed", counts["succeeded"]);
+            if !groups.is_empty() {
+                println!("{}", why::text(&groups));
+                let next = format!(
+                    "`lote job cat {job} TASK --stderr` shows what one wrote, `lote inspect task {job} TASK` tells of each attempt, \
+                     `lote job retry {job}` runs them again"
+                );
+                println!("{}", temporary::next_step(next, &format!("tasks/{job}")));
+            }
+        }
+    }
+    Ok(if failed > 0 { Followed::Failed } else { Followed::Succeeded })
+}
+
+/// How far a job is, with its retries.
+struct Progress {
+    /// The job, or its retry that stands for it.
+    run: String,
+    state: String,
+    terminate_reason: Option<String>,
+    counts: Value,
+}
+
+async fn progress(client: &Client, job: &str) -> anyhow::Result<Progress> {
+    match client.get_patiently(&format!("/lote/jobs/{}/runs", part(job))).await {
+        // A coordinator of a release.
+        Err(error) if code_of(&error) == "InvalidUri" => {}
+        answer => {
+            let Runs { current, state, terminate_reason, active, running, succeeded, failed, .. } =
+                serde_json::from_value(answer?)?;
+            let completed = succeeded + failed;
+            let counts = json!({ "active": active, "running": running, "completed": completed, "succeeded": succeeded, "failed": failed });
+            return Ok(Progress { run: current, state, terminate_reason, counts });
+        }
+    }
+    // Looked at before its tasks are: a job may end with the last of them at any moment.
+    let found = client.get_patiently(&format!("/jobs/{}", part(job))).await?;
+    let counts = client.get_patiently(&format!("/jobs/{}/taskcounts", part(job))).await?["taskCounts"].take();
+    let terminate_reason = found["executionInfo"]["terminateReason"].as_str().map(str::to_owned);
+    Ok(Progress { run: job.to_owned(), state: cell(&found["state"]), terminate_reason, counts })
+}
+
+/// Shows how far a job is until all of its tasks are completed; then their counts.
+async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result<Value> {
+    let mut still = 0;
+    let mut pause = LOOK_FIRST / 2;
+    let mut said = String::new();
+    loop {
+        let Progress { run, state, terminate_reason, counts } =
+            progress(client, job).await.context("looking how far it is")?;
+        let count = |name: &str| counts[name].as_u64().unwrap_or(0);
+        let (completed, all) = (count("completed"), count("active") + count("running") + count("completed"));
+        ensure!(all > 0, "the job `{job}` has no tasks");
+        bar.set_length(all);
+        bar.set_message(match count("failed") {
+            0 => format!(", {} running", count("running")),
+            failed => format!(", {} running, {failed} failed", count("running")),
+        });
+        if completed == all {
+            bar.finish_and_clear();
+            // Tasks that wait are the first to be deleted with their job, and those that are left look like all.
+            let now = client.get(&format!("/jobs/{job}")).await;
+            ensure!(!now.is_ok_and(|now| now["state"] == "deleting"), "the job `{job}` is being deleted");
+            return Ok(counts);
+        }
+        if state == "disabled" && !awaits(client, &run).await {
+            // What it waited for may have ended a moment ago: then it says next what follows from that.
+            let now = client.get(&format!("/jobs/{run}")).await.unwrap_or_default();
+            if now["state"] != "disabled" {
+                continue;
+            }
+            bar.finish_and_clear();
+            bail!("the job `{job}` is disabled, {completed} of its {all} tasks are completed");
+        }
+        if ["completed", "terminating", "deleting"].contains(&state.as_str()) {
+            bar.finish_and_clear();
+            let how = match terminate_reason.as_deref() {
+                Some("JobDependencyFailed") => {
+                    "did not begin, as a job that it waited for did not end as --after has it".to_owned()
+                }
+                Some("UserTerminate") => "was cancelled".to_owned(),
+                Some("MaxWallClockTimeExpiry") => "has reached its time limit".to_owned(),
+                Some(reason) => format!("is {state} ({reason})"),
+                None => format!("is {state}"),
+            };
+            bail!("the job `{job}` {how}, {completed} of its {all} tasks are completed");
+        }
+        let has_moved = bar.position() != completed;
+        let stands_still = count("running") == 0 && !has_moved;
+        still = if stands_still { still + 1 } else { 0 };
+        bar.set_position(completed);
+        if still > 0
+            && still % SAY_WHY_AFTER == 0
+            && let Some(why) = why_it_waits(client, &run).await.filter(|why| *why != said)
+        {
+            bar.suspend(|| eprintln!("lote: nothing runs: {why}"));
+            said = why;
+        }
+        pause = match has_moved {
+            // Looked at again when it may be over.
+            true => bar.eta().clamp(LOOK_FIRST, LOOK_EVERY),
+            false => LOOK_EVERY.min(pause * 2),
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Whether a disabled job starts by itself: after other jobs, or at its begin time.
+async fn awaits(client: &Client, job: &str) -> bool {
+    let found = client.get_patiently(&format!("/lote/inspect/jobs/{job}")).await;
+    found.is_ok_and(|found| match StartConditions::deserialize(&found["start"]) {
+        Ok(start) => !start.hold.is_whole(),
+        // A coordinator of a release.
+        Err(_) => found["awaits"].as_array().is_some_and(|jobs| !jobs.is_empty()),
+    })
+}
+
+/// What the first of a job's waiting tasks wait for, if that is known.
+pub async fn why_it_waits(client: &Client, job: &str) -> Option<String> {
+    let found = client.get(&format!("/lote/inspect/jobs/{job}")).await.ok()?;
+    found["waiting"][0]["because"].as_str().map(str::to_owned)
+}
+
+async fn files_of(common: &Common, job: &str, task: &str) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let job = runs::of_task(&client, job, task).await?;
+    let path = format!("/jobs/{}/tasks/{}/files?recursive=true", part(&job), part(task));
+    let found = client.list(&path, usize::MAX).await?;
+    let files: Vec<Value> = found.into_iter().filter(|file| file["isDirectory"] != true).collect();
+    let row = |file: &Value| {
+        let properties = &file["properties"];
+        vec![cell(&file["name"]), cell(&properties["contentLength"]), times::ago(&properties["lastModified"])]
+    };
+    let columns = [Column::Name("FILE"), Column::Number("BYTES"), Column::Words("CHANGED")];
+    output::list(common.output, "files", &files, &columns, row)
+}

@@ -1,0 +1,144 @@
+//! `lote job retry`: failed tasks of a job run again, or those that the user names, with the files as they are now. The coordinator makes
+//! the retry; this side sends the files that have changed, and a worker's word for the caller.
+
+use crate::client::{Client, code_of, part, refused};
+use crate::common::{Common, client};
+use crate::job;
+use crate::member::temporary;
+use crate::numbers::Numbers;
+use crate::output;
+use crate::submit::files;
+use crate::submit::person::Person;
+use crate::submit::sent::Changes;
+use anyhow::{Context, anyhow, ensure};
+use lote_api::retry::{Retried, Retry as Request, Which};
+use serde_json::json;
+use std::process::ExitCode;
+
+/// Tasks that `--tasks` may name.
+const CHOSEN_MAX: u64 = 10_000;
+/// The refusals whose detail says it all.
+const TOLD_IN_FULL: [&str; 3] = ["TaskNotFound", "TaskNotCompleted", "OperationInvalidForCurrentState"];
+
+#[derive(Debug, clap::Args)]
+pub struct Retry {
+    /// Id of the job
+    job: String,
+    /// Make a job of its own with this id [default: the retry is a part of the job, and is also known as JOB-retry-1]
+    #[arg(long)]
+    id: Option<String>,
+    /// Only tasks of this group, as numbered by `lote job failures`
+    #[arg(long)]
+    group: Option<u32>,
+    /// These tasks, whether they failed or succeeded: numbers as in `10-20,25`, or ids
+    #[arg(long, value_name = "TASKS", conflicts_with = "group")]
+    tasks: Option<String>,
+    /// Run commands as you that another user submitted with --here
+    #[arg(long)]
+    as_me: bool,
+    /// Wait for the job to end and show its progress.
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
+    let (client, name, output) = (client(&retry.common)?, &retry.job, retry.common.output);
+    let which = match (&retry.tasks, retry.group) {
+        (Some(wanted), _) => Which::Tasks(ids(wanted)?),
+        (None, Some(group)) => Which::Group(group),
+        (None, None) => Which::Failed,
+    };
+    let mut request =
+        Request { job: name.clone(), which, id: retry.id.clone(), as_me: retry.as_me, ..Request::default() };
+    let plan = plan(&client, &request).await?;
+    if plan.tasks == 0 {
+        output::say(output, &json!({ "job": name, "tasks": 0 }), &format!("no task of {name} failed"))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let old = client.get(&format!("/jobs/{}", part(name))).await?;
+    let mut changes = match files::of_job(&old) {
+        Some(container) => Some(Changes::find(&client, name, container).await?),
+        None => None,
+    };
+    for told in changes.iter().flat_map(Changes::told) {
+        eprintln!("lote: {told}");
+    }
+    if plan.has_text {
+        eprintln!("lote: what came by standard input runs as it was; submit the job again if it has changed");
+    }
+    if let Some(changes) = changes.as_mut().filter(|changes| !changes.is_empty()) {
+        request.files = Some(changes.send(&client).await?);
+    }
+    let Retried { job, tasks, waiting_again, still_skipped, .. } = run(&client, &request, &plan).await?;
+    if let Some(changes) = &changes {
+        changes.remember(
+            &client,
+            &job,
+            request.files.as_ref().map_or(changes.container(), |files| &files.container),
+        );
+    }
+    if !waiting_again.is_empty() {
+        eprintln!("lote: these jobs were skipped and wait again: {}", waiting_again.join(", "));
+    }
+    for (job, why) in &still_skipped {
+        eprintln!("lote: the job {job} stays skipped. {}", output::plain(why));
+    }
+    if retry.wait {
+        return job::wait(&client, &job, output).await;
+    }
+    let next = temporary::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
+    let text = format!("job {job}: {tasks} task(s) run again; {next}");
+    output::say(output, &json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }), &text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The ids of the tasks that `--tasks` names.
+fn ids(wanted: &str) -> anyhow::Result<Vec<String>> {
+    let Ok(numbers) = wanted.parse::<Numbers>() else {
+        return Ok(wanted.split(',').map(|id| id.trim().to_owned()).collect());
+    };
+    ensure!(numbers.count() <= CHOSEN_MAX, "--tasks: at most {CHOSEN_MAX} tasks at a time");
+    Ok(numbers.texts(numbers.ranges()).collect())
+}
+
+/// Asks what a retry would run.
+pub async fn plan(client: &Client, request: &Request) -> anyhow::Result<Retried> {
+    post(client, None, &Request { dry_run: true, ..request.clone() }).await
+}
+
+/// Runs the tasks again. Those that ran as a person now run as the caller.
+pub async fn run(client: &Client, request: &Request, plan: &Retried) -> anyhow::Result<Retried> {
+    let person = match Person::find(client).await {
+        // Only jobs that wait for this one may need the voucher, and the answer names those that stay skipped.
+        Err(_) if !plan.runs_as_person => return post(client, None, request).await,
+        found => found?,
+    };
+    let user = Some(rustix::process::geteuid().as_raw());
+    match post(client, person.as_ref(), &Request { user, ..request.clone() }).await {
+        Err(error) if !plan.runs_as_person && code_of(&error) == "AuthenticationFailed" => {
+            post(client, None, request).await
+        }
+        answer => answer,
+    }
+}
+
+async fn post(client: &Client, person: Option<&Person>, request: &Request) -> anyhow::Result<Retried> {
+    let body = match person {
+        Some(person) => person.vouched(serde_json::to_string(request)?).await?,
+        None => serde_json::to_value(request)?,
+    };
+    let path = format!("/lote/jobs/{}/retry", part(&request.job));
+    let answer = client.make(&path, &body, request.id.as_deref().unwrap_or_default()).await;
+    let answer = answer.map_err(|error| match code_of(&error) {
+        "InvalidUri" | "UnsupportedHttpVerb" => anyhow!(
+            "the coordinator is older than this `lote` and cannot make the retry; upgrade the coordinator, or use the `lote` of its build"
+        ),
+        code if TOLD_IN_FULL.contains(&code) && !refused::detail_of(&error).is_empty() => {
+            anyhow!(output::plain(refused::detail_of(&error)))
+        }
+        _ => error,
+    })?;
+    serde_json::from_slice(&answer).context("reading the cluster's answer")
+}

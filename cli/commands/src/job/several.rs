@@ -1,0 +1,208 @@
+//! `lote job cancel`, `delete`, `hold` and `release`: one job or several, each with an answer of its own.
+
+use crate::client::{Client, code_of, part, refused};
+use crate::common::{Common, client};
+use crate::job;
+use crate::job::list::{CALLS_AT_ONCE, Filter, newest};
+use crate::job::runs::Latest;
+use crate::output::{self, Output};
+use crate::submit::files;
+use anyhow::{Context, bail};
+use futures::{StreamExt, stream};
+use lote_coordinator::api::native::jobs::{JobStatus, SHOWN_MAX};
+use lote_shared::spec::StartChange;
+use serde_json::{Value, json};
+use std::process::ExitCode;
+
+/// Of a job that can be ended.
+const OPEN: [JobStatus; 4] = [JobStatus::Running, JobStatus::Waiting, JobStatus::Idle, JobStatus::Disabled];
+
+#[derive(Debug, clap::Args)]
+pub struct Cancel {
+    /// Id of the job
+    #[arg(required_unless_present_any = ["all", "mine"])]
+    job: Option<String>,
+    /// Only these tasks of the job, by number or id; or more jobs
+    tasks: Vec<String>,
+    /// End every job that is not over
+    #[arg(long, conflicts_with = "job")]
+    all: bool,
+    /// End every job of yours that is not over
+    #[arg(long, conflicts_with_all = ["job", "all"])]
+    mine: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Jobs {
+    /// Ids of the jobs
+    #[arg(required = true)]
+    job: Vec<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum JobAction {
+    Cancel,
+    Delete,
+    Hold,
+    Release,
+}
+
+impl JobAction {
+    /// Does it; gives what becomes of the job.
+    async fn apply(self, client: &Client, job: &str) -> anyhow::Result<String> {
+        let path = format!("/jobs/{}", part(job));
+        match self {
+            JobAction::Cancel => {
+                let mut outcome = "had ended already";
+                for run in [job.to_owned()].into_iter().chain(job::runs::of(client, job).await?.retries) {
+                    match client.post(&format!("/jobs/{}/terminate", part(&run)), &json!({})).await {
+                        Err(error) if ["JobCompleted", "JobBeingTerminated"].contains(&code_of(&error)) => {}
+                        ends => outcome = ends.map(|_| "ends")?,
+                    }
+                }
+                Ok(outcome.to_owned())
+            }
+            JobAction::Delete => {
+                let found = client.get(&path).await.unwrap_or_default();
+                client.delete(&path).await?;
+                if let Some(container) = files::of_job(&found) {
+                    let cleaned = files::clean_up(client, container).await;
+                    cleaned.context("removing the files that were sent with the job")?;
+                }
+                Ok("is being removed".to_owned())
+            }
+            JobAction::Hold => {
+                job::start::change(client, job, &StartChange::Hold(Vec::new())).await?;
+                Ok("starts no more tasks; `lote job release` lets it continue".to_owned())
+            }
+            JobAction::Release => {
+                Ok(job::start::released(&job::start::change(client, job, &StartChange::Proceed).await?))
+            }
+        }
+    }
+
+    /// In the answer for programs.
+    fn name(self) -> &'static str {
+        match self {
+            JobAction::Cancel => "cancelled",
+            JobAction::Delete => "deleting",
+            JobAction::Hold => "held",
+            JobAction::Release => "released",
+        }
+    }
+}
+
+pub async fn cancel(cancel: &Cancel) -> anyhow::Result<ExitCode> {
+    let client = client(&cancel.common)?;
+    let output = cancel.common.output;
+    let Some(job) = &cancel.job else {
+        let (open, more) =
+            newest(&client, &Filter { mine: cancel.mine, ..Filter::of(&OPEN) }, SHOWN_MAX).await?;
+        let names: Vec<String> =
+            open.iter().filter_map(|job| job["job"].as_str().map(str::to_owned)).collect();
+        if names.is_empty() && output == Output::Text {
+            println!("no job is left to end");
+        }
+        let code = each(&client, output, JobAction::Cancel, &names).await?;
+        if more > 0 {
+            bail!("{more} more jobs are not over; the same command ends them too");
+        }
+        return Ok(code);
+    };
+    let Some(first) = cancel.tasks.first() else { return one(&client, output, JobAction::Cancel, job).await };
+    if is_task(&client, job, first).await? {
+        return tasks(&client, output, job, &cancel.tasks).await;
+    }
+    let jobs: Vec<String> = [job].into_iter().chain(&cancel.tasks).cloned().collect();
+    each(&client, output, JobAction::Cancel, &jobs).await
+}
+
+pub async fn main(deed: JobAction, jobs: &Jobs) -> anyhow::Result<ExitCode> {
+    let client = client(&jobs.common)?;
+    match jobs.job.as_slice() {
+        [job] => one(&client, jobs.common.output, deed, job).await,
+        several => each(&client, jobs.common.output, deed, several).await,
+    }
+}
+
+async fn one(client: &Client, output: Output, deed: JobAction, job: &str) -> anyhow::Result<ExitCode> {
+    let outcome = deed.apply(client, job).await?;
+    output::say(output, &json!({ deed.name(): job }), &format!("job {job} {outcome}"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Those that fail do not keep the others from it.
+async fn each(client: &Client, output: Output, deed: JobAction, jobs: &[String]) -> anyhow::Result<ExitCode> {
+    let calls = stream::iter(jobs).map(|job| async move { (job, deed.apply(client, job).await) });
+    let mut answers = calls.buffered(CALLS_AT_ONCE);
+    let (mut done, mut code) = (Vec::new(), ExitCode::SUCCESS);
+    while let Some((job, answer)) = answers.next().await {
+        match answer {
+            Ok(outcome) => {
+                done.push(job);
+                if output == Output::Text {
+                    println!("job {job} {outcome}");
+                }
+            }
+            Err(error) => {
+                code = ExitCode::FAILURE;
+                match code_of(&error) {
+                    "JobNotFound" => eprintln!("lote: there is no job {job}"),
+                    _ => eprintln!("lote: job {job}: {}", refused::text(&error)),
+                }
+            }
+        }
+    }
+    if output == Output::Json {
+        output::say(output, &json!({ deed.name(): done }), "")?;
+    }
+    Ok(code)
+}
+
+/// Whether the words behind a job are tasks of it; else they are more jobs.
+async fn is_task(client: &Client, job: &str, word: &str) -> anyhow::Result<bool> {
+    let found = |answer: anyhow::Result<Value>| match answer {
+        Err(error) if ["TaskNotFound", "JobNotFound"].contains(&code_of(&error)) => Ok(false),
+        found => found.map(|_| true),
+    };
+    if found(client.get(&format!("/jobs/{}/tasks/{}", part(job), part(word))).await)? {
+        return Ok(true);
+    }
+    if !found(client.get(&format!("/jobs/{}", part(word))).await)? {
+        bail!(
+            "`{word}` is neither a task of the job `{job}` nor a job; `lote job tasks {job}` and `lote job list` show them"
+        );
+    }
+    Ok(false)
+}
+
+async fn tasks(client: &Client, output: Output, job: &str, tasks: &[String]) -> anyhow::Result<ExitCode> {
+    let latest = &Latest::of(client, job).await?;
+    let calls = stream::iter(tasks).map(|task| async move {
+        let path = format!("/jobs/{}/tasks/{}/terminate", part(latest.run(task)), part(task));
+        (task, client.post(&path, &json!({})).await)
+    });
+    let mut answers = calls.buffered(CALLS_AT_ONCE);
+    let (mut ended, mut code) = (Vec::new(), ExitCode::SUCCESS);
+    while let Some((task, answer)) = answers.next().await {
+        match answer.as_ref().err().map(code_of) {
+            None => ended.push(task),
+            Some("TaskCompleted") => {
+                ended.push(task);
+                eprintln!("lote: task {task} had ended already");
+            }
+            Some("TaskNotFound") => {
+                code = ExitCode::FAILURE;
+                eprintln!("lote: job {job} has no task {task}");
+            }
+            Some(_) => drop(answer.with_context(|| format!("ending task {task}"))?),
+        }
+    }
+    let text = format!("{} task(s) of job {job} end", ended.len());
+    output::say(output, &json!({ "cancelled": ended }), &text)?;
+    Ok(code)
+}

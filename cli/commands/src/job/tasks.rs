@@ -1,0 +1,162 @@
+//! `lote job tasks`: the tasks of a job, where they ran and how they ended.
+
+use crate::client::Client;
+use crate::common::{Common, client};
+use crate::job::runs::Latest;
+use crate::operate::node;
+use crate::output::{self, Column, Output, cell};
+use crate::times;
+use serde_json::{Value, json};
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+/// Tasks that are shown.
+const SHOWN_MAX: usize = 10_000;
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Which {
+    #[value(alias = "waiting")]
+    Active,
+    Running,
+    Completed,
+    #[value(alias = "done")]
+    Succeeded,
+    Failed,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Tasks {
+    /// Id of the job
+    job: String,
+    /// Only tasks in this state.
+    #[arg(long, value_enum)]
+    state: Option<Which>,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
+    let filter = match tasks.state {
+        None => "",
+        Some(Which::Active) => "?$filter=state eq 'active'",
+        Some(Which::Running) => "?$filter=state eq 'running'",
+        Some(Which::Completed) => "?$filter=state eq 'completed'",
+        Some(Which::Succeeded) => "?$filter=executionInfo/result eq 'success'",
+        Some(Which::Failed) => "?$filter=executionInfo/result eq 'failure'",
+    };
+    let client = client(&tasks.common)?;
+    let mut found = Latest::of(&client, &tasks.job).await?.tasks(&client, filter, SHOWN_MAX).await?;
+    if tasks.common.output == Output::Json {
+        output::say(Output::Json, &json!({ "tasks": found }), "")?;
+    } else {
+        found.sort_by(|one, other| by_number(&cell(&one["id"]), &cell(&other["id"])));
+        let machines = machines_of(&client, &found).await;
+        let (columns, rows) = table(&found, &machines);
+        let text = if rows.is_empty() { "no tasks".to_owned() } else { output::table(&columns, &rows) };
+        println!("{text}");
+    }
+    if found.len() == SHOWN_MAX {
+        eprintln!("lote: there may be more; --state narrows it down");
+    }
+    Ok(())
+}
+
+/// 1, 2, 10: numbers by their size, before names.
+fn by_number(one: &str, other: &str) -> Ordering {
+    match (one.parse::<u64>(), other.parse::<u64>()) {
+        (Ok(first), Ok(second)) => first.cmp(&second),
+        (Ok(_), Err(_)) => Ordering::Less,
+        (Err(_), Ok(_)) => Ordering::Greater,
+        (Err(_), Err(_)) => Ordering::Equal,
+    }
+    .then_with(|| one.cmp(other))
+}
+
+/// The machines on which the nodes of these tasks are, by the node; none of nodes that are gone.
+async fn machines_of(client: &Client, tasks: &[Value]) -> BTreeMap<String, String> {
+    let mut pools: Vec<&str> = tasks.iter().filter_map(|task| task["nodeInfo"]["poolId"].as_str()).collect();
+    pools.sort_unstable();
+    pools.dedup();
+    let mut machines = BTreeMap::new();
+    for pool in pools {
+        machines.extend(node::machines(client, pool).await);
+    }
+    machines
+}
+
+/// Rows with a reason or a name only where a task has one.
+fn table(tasks: &[Value], machines: &BTreeMap<String, String>) -> (Vec<Column<'static>>, Vec<Vec<String>>) {
+    // What the exit code says already is no reason.
+    let why = |task: &Value| {
+        let code = task["executionInfo"]["failureInfo"]["code"].as_str().unwrap_or_default();
+        if code == "FailureExitCode" { String::new() } else { code.to_owned() }
+    };
+    let have_why = tasks.iter().any(|task| !why(task).is_empty());
+    // Those of a list have its entries as names.
+    let have_names = tasks.iter().any(|task| task["displayName"].is_string());
+    let row = |task: &Value| {
+        let info = &task["executionInfo"];
+        let state = match info["result"].as_str() {
+            Some("success") => "done",
+            Some("failure") => "failed",
+            _ if task["state"] == "active" => "waiting",
+            _ => task["state"].as_str().unwrap_or("-"),
+        };
+        let node = cell(&task["nodeInfo"]["nodeId"]);
+        let machine = machines.get(&node).unwrap_or(&node).clone();
+        // One that runs again has the start of its last attempt.
+        let has_begun = state != "waiting" && !info["startTime"].is_null();
+        let time = |text: String| if has_begun { text } else { "-".to_owned() };
+        let mut row = vec![
+            cell(&task["id"]),
+            state.to_owned(),
+            cell(&info["exitCode"]),
+            machine,
+            time(times::ago(&info["startTime"])),
+            time(times::took(&info["startTime"], &info["endTime"])),
+        ];
+        row.extend(have_why.then(|| why(task)));
+        row.extend(have_names.then(|| cell(&task["displayName"])));
+        row
+    };
+    let mut columns = vec![
+        Column::Name("TASK"),
+        Column::Whole("STATE"),
+        Column::Number("EXIT"),
+        Column::Name("MACHINE"),
+        Column::Number("STARTED"),
+        Column::Number("TOOK"),
+    ];
+    columns.extend(have_why.then_some(Column::Words("WHY")));
+    columns.extend(have_names.then_some(Column::Words("NAME")));
+    (columns, tasks.iter().map(row).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_are_in_the_order_of_their_numbers() {
+        let mut tasks = ["b", "10", "2", "007", "1", "a"];
+        tasks.sort_by(|one, other| by_number(one, other));
+        assert_eq!(tasks, ["1", "2", "007", "10", "a", "b"]);
+    }
+
+    #[test]
+    fn a_task_is_a_line() {
+        let times = json!({ "startTime": "2026-12-22T18:46:35Z", "endTime": "2026-12-22T18:46:35.2Z" });
+        let mut failed = json!({ "id": "7", "state": "completed", "executionInfo": times, "nodeInfo": { "nodeId": "tvm-1" } });
+        failed["executionInfo"]["result"] = json!("failure");
+        failed["executionInfo"]["exitCode"] = json!(1);
+        failed["executionInfo"]["failureInfo"] = json!({ "code": "FailureExitCode" });
+        let waits = json!({ "id": "8", "state": "active" });
+        let machines = BTreeMap::from([("tvm-1".to_owned(), "n1".to_owned())]);
+        let (columns, rows) = table(&[failed, waits], &machines);
+        assert_eq!(
+            (columns.len(), &rows[0][..4], &rows[0][5..]),
+            (6, &["7", "failed", "1", "n1"].map(str::to_owned)[..], &["200 ms".to_owned()][..])
+        );
+        assert_eq!(rows[1], ["8", "waiting", "-", "-", "-", "-"]);
+    }
+}

@@ -1,0 +1,332 @@
+//! `lote`: the one binary. `lote up` is a whole cluster on this machine, `lote demo` shows it at work; `lote init`,
+//! `lote coordinator` and `lote worker` make one of several machines.
+
+mod app;
+pub mod client;
+mod common;
+mod console;
+mod demo;
+mod help;
+pub mod job;
+mod login;
+mod member;
+mod operate;
+mod pool;
+mod replacing;
+mod schedule;
+mod secrets;
+mod shell;
+mod sim;
+mod storage;
+pub mod submit;
+mod times;
+
+pub use lote_coordinator::clock;
+pub use lote_shared::typed::numbers;
+#[cfg(feature = "fuzzing")]
+pub use submit::{env_file, lists, text};
+
+use anyhow::Context;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use client::refused::{self, Refused};
+use help::{docs, names};
+use lote_coordinator::manual::Manual;
+use lote_shared::{open_files, software};
+use lote_terminal::{duration, log, output, reader};
+use member::{coordinator, init, member_settings, settings, temporary, up, worker};
+use operate::{
+    account, backup, disk, events, inspect, limit, members, node, recover, status, turn, upgrade, usage,
+};
+use shell::forward;
+use std::ffi::OsString;
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::process::ExitCode;
+
+/// The state machine makes and drops small pieces all day: a coordinator needs a fifth less CPU than with the system's.
+#[cfg(not(feature = "fuzzing"))]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Batch computing on your own machines, with the Azure Batch interface.
+#[derive(Debug, Parser)]
+#[command(name = "lote", version = software::name(), propagate_version = true)]
+struct Arguments {
+    #[command(flatten)]
+    log: log::Log,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a coordinator and workers on this machine until Ctrl-C.
+    Up(settings::UpArguments),
+    /// Run a whole workflow on a temporary cluster and check the result.
+    Demo(demo::Arguments),
+    /// Create the data folder of a cluster's first coordinator, or convert that of a `lote up`.
+    Init(init::Arguments),
+    /// Run a coordinator of a cluster until SIGTERM or Ctrl-C.
+    Coordinator(member_settings::CoordinatorArguments),
+    /// Run a worker. SIGTERM stops it and leaves its tasks running; Ctrl-C ends them too.
+    Worker(member_settings::WorkerArguments),
+    /// Create, resize and delete pools of nodes.
+    #[command(subcommand)]
+    Pool(pool::Pool),
+    /// Submit jobs, follow them and read their output.
+    #[command(subcommand)]
+    Job(job::Job),
+    /// Create jobs at set times.
+    #[command(subcommand)]
+    Schedule(schedule::Schedule),
+    /// Run one command on a pool and print its output.
+    Run(submit::Submit),
+    /// Open a shell on a node, or run a command there in this terminal.
+    Shell(submit::shell::Shell),
+    /// Have a port of a running task's machine answer on this one.
+    Forward(forward::Forward),
+    /// The same as `lote job submit`.
+    #[command(hide = true)]
+    Submit(submit::Submit),
+    /// Manage application packages for pools and tasks.
+    #[command(subcommand)]
+    App(app::App),
+    /// Limit how many tasks of all jobs run at once, e.g. for software licences.
+    #[command(subcommand)]
+    Limit(limit::Limit),
+    /// See what people used lately, by which they take turns, and change what counts.
+    #[command(subcommand)]
+    Turn(turn::Turn),
+    /// Manage accounts, their keys and access tokens.
+    #[command(subcommand)]
+    Account(account::Account),
+    /// Manage the tokens with which machines join the cluster.
+    #[command(subcommand)]
+    Token(members::Token),
+    /// List, drain and remove the machines of the cluster.
+    #[command(subcommand)]
+    Host(members::Host),
+    /// Manage single nodes: disable, reboot, reimage, deallocate.
+    #[command(subcommand)]
+    Node(node::Node),
+    /// Open the console in a browser.
+    Console(console::Arguments),
+    /// Use the cluster under your own name from another machine, without a key.
+    Login(login::Login),
+    /// Forget the login of this machine.
+    Logout(login::Logout),
+    /// Show who you are to the cluster, by what, and where it is.
+    Whoami(login::Whoami),
+    /// Show the state of a running cluster.
+    Status(status::Arguments),
+    /// Show, verify and repair the stored content of files.
+    #[command(subcommand)]
+    Storage(storage::Storage),
+    /// Show what fills the disk of a data folder on this machine, and free space.
+    #[command(subcommand)]
+    Disk(disk::Disk),
+    /// Hold the cluster version before an upgrade of the coordinators, and release it afterwards.
+    #[command(subcommand)]
+    Upgrade(upgrade::Upgrade),
+    /// Show who used how much: tasks, core hours, GPU hours.
+    Usage(usage::Arguments),
+    /// Show when tasks start and end.
+    Events(events::Arguments),
+    /// Explain why a task waits or failed, and show details of jobs, pools and nodes.
+    Inspect(inspect::Arguments),
+    /// Copy the jobs, pools and files of a running cluster into a folder.
+    Backup(backup::BackupArguments),
+    /// Create a data folder from a backup.
+    Restore(backup::RestoreArguments),
+    /// Make a damaged coordinator, or the only one left, a cluster of its own.
+    Recover(recover::Arguments),
+    /// Simulate clusters of any size, with faults, in virtual time.
+    #[command(subcommand)]
+    Sim(lote_terminal::sim::Sim),
+    /// Read the manual, or search it.
+    Docs(docs::Arguments),
+    /// Print a completion script for a shell.
+    Completion {
+        /// The shell: `source <(lote completion bash)`
+        shell: clap_complete::Shell,
+    },
+    /// Run a command of Slurm here, as in `lote slurm squeue`; `install FOLDER` makes links with their names.
+    Slurm {
+        /// One of Slurm's, with its options
+        #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true, required = true)]
+        words: Vec<OsString>,
+    },
+    /// What a word of a command may be; asked by the scripts of `completion`.
+    #[command(hide = true)]
+    Names(names::Arguments),
+    /// Write the pages for `man` into a folder; for packages.
+    #[command(hide = true)]
+    Manual { folder: PathBuf },
+    /// The process that owns task processes; started by workers.
+    #[command(hide = true)]
+    Keeper {
+        #[arg(long)]
+        dir: PathBuf,
+    },
+}
+
+/// As clap has it, with a word for those who forget what stands before a command.
+fn parse() -> Arguments {
+    let words: Vec<_> = std::env::args_os().collect();
+    let parsed = help::command()
+        .try_get_matches_from(&words)
+        .and_then(|mut matches| Arguments::from_arg_matches_mut(&mut matches));
+    parsed.unwrap_or_else(|error| {
+        let takes_command =
+            words.iter().any(|word| ["run", "shell", "submit"].iter().any(|takes| word == takes));
+        let is_unknown = error.kind() == clap::error::ErrorKind::UnknownArgument;
+        if is_unknown && takes_command && !words.iter().any(|word| word == "--") {
+            let _ = error.print();
+            eprintln!("lote: write `--` before the command, as in `lote job submit -- echo hello`");
+            std::process::exit(2);
+        }
+        error.exit()
+    })
+}
+
+/// Commands that stand in another crate, as it uses this one: runs the command with these words, or none if the first names no command.
+pub type Others = fn(&[OsString]) -> Option<ExitCode>;
+
+/// The files of the manual, by their paths in the repository.
+pub type Files = fn() -> Vec<(String, &'static [u8])>;
+
+/// `build` names this program, also to other members of its cluster. `slurm`: also by the name that it was started with.
+pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
+    software::set_name(build);
+    // Two TLS libraries may be linked one day; say which one is meant before anything asks.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let words: Vec<OsString> = std::env::args_os().collect();
+    if let Some(code) = slurm(&words) {
+        return code;
+    }
+    let arguments = parse();
+    Manual::new(manual()).carry();
+    let kept_logs = match &arguments.command {
+        Command::Up(up) => up.keep_logs.as_deref().map(temporary::open_logs).transpose(),
+        _ => Ok(None),
+    };
+    match kept_logs {
+        Ok(file) => arguments.log.start("warn", file),
+        Err(error) => {
+            eprintln!("lote: {error:#}");
+            return ExitCode::FAILURE;
+        }
+    }
+    // These have something to end in order.
+    let serves = matches!(
+        arguments.command,
+        Command::Up(_)
+            | Command::Demo(_)
+            | Command::Coordinator(_)
+            | Command::Worker(_)
+            | Command::Keeper { .. }
+    );
+    match arguments.command {
+        Command::Keeper { .. } => open_files::go_back(),
+        _ if serves => open_files::take_all(),
+        _ => reader::end_when_nobody_reads(),
+    }
+    #[cfg(debug_assertions)]
+    if std::env::var_os("LOTE_NEXT_BUILD").is_some() {
+        lote_coordinator::state::version::play_next_build();
+    }
+    let outcome = match arguments.command {
+        Command::Up(up) => up::main(up),
+        Command::Demo(demo) => demo::main(demo),
+        Command::Init(init) => init::main(init),
+        Command::Coordinator(coordinator) => coordinator::main(coordinator),
+        Command::Worker(worker) => worker::main(worker),
+        Command::Account(account) => account::main(account),
+        Command::App(app) => app::main(app),
+        Command::Pool(pool) => pool::main(pool),
+        Command::Job(job) => job::main(job),
+        Command::Schedule(schedule) => schedule::main(schedule),
+        Command::Limit(limit) => limit::main(limit),
+        Command::Turn(turn) => turn::main(turn),
+        Command::Run(submit) => block_on(submit::run::main(submit)).flatten(),
+        Command::Shell(shell) => block_on(submit::shell::main(shell)).flatten(),
+        Command::Forward(forward) => block_on(forward::main(&forward)).flatten().map(|()| ExitCode::SUCCESS),
+        Command::Submit(submit) => block_on(submit::submit(submit)).flatten(),
+        Command::Token(token) => members::token(token),
+        Command::Host(host) => members::host(host),
+        Command::Node(node) => node::main(node),
+        Command::Console(console) => console::main(&console),
+        Command::Login(login) => login::login(login),
+        Command::Logout(logout) => login::logout(&logout),
+        Command::Whoami(whoami) => login::whoami(&whoami),
+        Command::Status(status) => status::main(status),
+        Command::Storage(storage) => storage::main(storage),
+        Command::Disk(disk) => disk::main(disk),
+        Command::Upgrade(upgrade) => upgrade::main(upgrade),
+        Command::Backup(backup) => backup::backup(backup),
+        Command::Restore(restore) => backup::restore(restore),
+        Command::Recover(recover) => recover::main(recover),
+        Command::Usage(usage) => usage::main(&usage),
+        Command::Events(events) => events::main(events),
+        Command::Inspect(inspect) => inspect::main(inspect),
+        Command::Sim(command) => sim::main(command),
+        Command::Docs(docs) => docs::main(&docs),
+        Command::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut help::command(), "lote", &mut script);
+            print!("{}{}", String::from_utf8_lossy(&script), names::script(shell));
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Slurm { words } => slurm(&words).with_context(|| {
+            format!("Slurm's `{}` is not here; docs/reference/slurm.md has what is", words[0].display())
+        }),
+        // Nobody reads here what went wrong.
+        Command::Names(names) => {
+            block_on(names::main(Arguments::command(), names)).map(|_| ExitCode::SUCCESS)
+        }
+        Command::Manual { folder } => std::fs::create_dir_all(&folder)
+            .and_then(|()| clap_mangen::generate_to(help::command(), &folder))
+            .map(|()| ExitCode::SUCCESS)
+            .map_err(Into::into),
+        Command::Keeper { dir } => {
+            lote_worker::keeper::run(&dir).map(|()| ExitCode::SUCCESS).map_err(Into::into)
+        }
+    };
+    outcome.unwrap_or_else(|error| {
+        let io = error.downcast_ref::<std::io::Error>();
+        if !serves && io.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe) {
+            return ExitCode::SUCCESS; // As below.
+        }
+        let text = refused::text(&error);
+        eprintln!("lote: {text}");
+        if std::io::stderr().is_terminal() && Manual::carried().explains(&text) {
+            eprintln!("lote: `lote docs troubleshooting` explains this");
+        }
+        if let Some(next) = error.downcast_ref::<Refused>().and_then(Refused::next) {
+            eprintln!("lote: {next}");
+        }
+        ExitCode::FAILURE
+    })
+}
+
+/// On as many threads as the machine has cores.
+pub fn block_on<F: Future>(work: F) -> anyhow::Result<F::Output> {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    block_on_threads(threads, work)
+}
+
+/// For a question or two: the threads of a larger runtime would take longer to start than the answer takes.
+pub fn block_on_one<F: Future>(work: F) -> anyhow::Result<F::Output> {
+    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work))
+}
+
+/// A multi-thread runtime under an actix system: with actix's own, every spawned task would share one thread.
+fn block_on_threads<F: Future>(threads: usize, work: F) -> anyhow::Result<F::Output> {
+    // One type for all commands, or the compiler would make a runtime for each.
+    let work: Pin<Box<dyn Future<Output = F::Output> + '_>> = Box::pin(work);
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(threads).enable_all().thread_name("lote").build()?;
+    let system = actix_rt::System::with_tokio_rt(move || runtime);
+    Ok(system.block_on(work))
+}

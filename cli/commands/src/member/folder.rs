@@ -1,0 +1,417 @@
+//! The data folder of an embedded cluster: its lock, its version, its account, and the file clients read.
+//!
+//! ```text
+//! <data-dir>/lock            held while a cluster runs on it
+//!            format-version  what wrote it; newer than this build is refused
+//!            account.json    name and key of the account, made once
+//!            lote.env        endpoints and keys while it runs
+//!            coordinator/    identity, raft, state, chunks
+//!            workers/N/      identity, keeper, nodes
+//! ```
+
+use crate::submit::text;
+use anyhow::{Context, bail, ensure};
+use base64::Engine as _;
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use lote_worker::users::rights::let_through;
+use rand::RngCore;
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+/// Layout of the folder this build writes.
+const FORMAT_VERSION: u32 = 1;
+const ACCOUNT_NAME: &str = "lote";
+pub const ACCOUNT_FILE: &str = "account.json";
+/// What clients read.
+pub const ENV_FILE: &str = "lote.env";
+/// The `lote.env` of a stopped coordinator whose cluster has other coordinators.
+pub const STOPPED_ENV_FILE: &str = "stopped.lote.env";
+const KEY_BYTES: usize = 64;
+/// Stands in a folder that `lote restore` has not filled yet.
+const UNFINISHED: &str = "restore-unfinished";
+
+/// Where commands look for the cluster if no folder is named.
+const NEAREST: &str = ".lote";
+
+/// How commands read `--data-dir`: from a subfolder they find the cluster of a folder above.
+pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(|named| match std::env::current_dir() {
+        Ok(here) if named == Path::new(NEAREST) && !named.exists() => {
+            above(&here, rustix::process::geteuid().as_raw()).unwrap_or(named)
+        }
+        _ => named,
+    })
+}
+
+/// Another user's folder could name another cluster, which would then get what we submit. One of root that is closed to us is for those
+/// who run its cluster.
+fn above(here: &Path, user: u32) -> Option<PathBuf> {
+    let is_ours = |folder: &PathBuf| {
+        fs::symlink_metadata(folder).is_ok_and(|facts| facts.is_dir() && [0, user].contains(&facts.uid()))
+            && !is_closed(folder)
+    };
+    here.ancestors().skip(1).map(|folder| folder.join(NEAREST)).find(is_ours)
+}
+
+/// Whether commands were given no folder and find none of use here, so that we may be let in to a cluster by other means.
+pub fn is_none(data_dir: &Path) -> bool {
+    data_dir == Path::new(NEAREST) && (!data_dir.exists() || is_closed(data_dir))
+}
+
+/// Whether the key in it is not for us.
+fn is_closed(folder: &Path) -> bool {
+    File::open(folder.join(ENV_FILE)).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
+/// Whether the data is that of a `lote up`, whose workers are on this machine.
+pub fn is_up(data_dir: &Path) -> bool {
+    data_dir.join(ACCOUNT_FILE).exists()
+        && data_dir.join("workers").is_dir()
+        && !crate::member::cluster::exists(data_dir)
+}
+
+/// A locked data folder.
+#[derive(Debug)]
+pub struct Folder {
+    path: PathBuf,
+    _lock: File,
+}
+
+/// The one account of an embedded cluster.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Account {
+    pub name: String,
+    /// Base64, as clients want it.
+    pub key: String,
+}
+
+impl Account {
+    pub fn set_key(&mut self, key: &[u8]) {
+        self.key = base64::engine::general_purpose::STANDARD.encode(key);
+    }
+
+    pub fn key_bytes(&self) -> anyhow::Result<Vec<u8>> {
+        base64::engine::general_purpose::STANDARD.decode(&self.key).context("the account key is not base64")
+    }
+}
+
+impl Folder {
+    /// Makes or opens the folder and locks it.
+    pub fn open(path: &Path) -> anyhow::Result<Folder> {
+        let folder = Folder::lock(path)?;
+        ensure!(
+            !folder.path.join(UNFINISHED).exists(),
+            "{0} has a part of a backup alone, as `lote restore` has not come to its end; run it again with --data-dir {0}",
+            folder.path.display()
+        );
+        Ok(folder)
+    }
+
+    /// Opens a folder that is empty, or is made, for a backup to be restored into it. Nothing starts on it until it is
+    /// [filled](Folder::set_filled); one that was left before can be filled again.
+    pub fn open_to_fill(path: &Path) -> anyhow::Result<Folder> {
+        let unusable = || format!("making {}", path.display());
+        if !path.join(UNFINISHED).exists() {
+            if !path.exists() {
+                make(path).with_context(unusable)?;
+                fs::set_permissions(path, Permissions::from_mode(0o700)).with_context(unusable)?;
+            }
+            let mut entries = fs::read_dir(path).with_context(|| format!("reading {}", path.display()))?;
+            ensure!(entries.next().is_none(), "{} is not empty; choose another --data-dir", path.display());
+            File::create_new(path.join(UNFINISHED)).and_then(|_| sync(path)).with_context(unusable)?;
+        }
+        Folder::lock(path)
+    }
+
+    /// From here on the folder can be started.
+    pub fn set_filled(&self) -> anyhow::Result<()> {
+        let mark = self.path.join(UNFINISHED);
+        let removed = fs::remove_file(&mark).and_then(|()| sync(&self.path));
+        removed.with_context(|| format!("removing {}", mark.display()))
+    }
+
+    fn lock(path: &Path) -> anyhow::Result<Folder> {
+        make(path).with_context(|| {
+            format!("cannot make the data folder {}; choose a writable place with --data-dir", path.display())
+        })?;
+        let path = fs::canonicalize(path).with_context(|| format!("resolving {}", path.display()))?;
+        let lock_path = path.join("lock");
+        let lock = OpenOptions::new()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(0o600)
+            .open(&lock_path)
+            .with_context(|| {
+            format!("the data folder {} is not writable; choose another with --data-dir", path.display())
+        })?;
+        if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
+            bail!(
+                "another `lote` is running on {}; stop it or choose another folder with --data-dir",
+                path.display()
+            );
+        }
+        check_version(&path)?;
+        keep_out_of_git(&path)?;
+        Ok(Folder { path, _lock: lock })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub fn env_path(&self) -> PathBuf {
+        self.path.join(ENV_FILE)
+    }
+
+    /// The account of this folder, made on first use.
+    pub fn account(&self) -> anyhow::Result<Account> {
+        let path = self.path.join(ACCOUNT_FILE);
+        match fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {
+                format!("{} is damaged; restore it from a copy (it holds the account's key)", path.display())
+            }),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                let mut key = [0_u8; KEY_BYTES];
+                rand::rng().fill_bytes(&mut key);
+                let key = base64::engine::general_purpose::STANDARD.encode(key);
+                let account = Account { name: ACCOUNT_NAME.to_owned(), key };
+                write_private(&path, &serde_json::to_vec_pretty(&account)?)?;
+                Ok(account)
+            }
+            Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),
+        }
+    }
+
+    /// Takes over the account of a cluster that was joined, or its new key.
+    pub fn keep_account(&self, account: &Account) -> anyhow::Result<()> {
+        write_private(&self.path.join(ACCOUNT_FILE), &serde_json::to_vec_pretty(account)?)
+    }
+
+    /// Tells clients where to go; written by rename once everything answers.
+    pub fn write_env(&self, pairs: &[(&str, String)]) -> anyhow::Result<()> {
+        let mode = if is_of_service() { 0o640 } else { 0o600 };
+        write_with_mode(&self.env_path(), env_text(pairs).as_bytes(), mode)?;
+        remove(&self.path.join(STOPPED_ENV_FILE))
+    }
+
+    /// Removes `lote.env`, whose presence says that the coordinator answers. If it names other coordinators, it is kept under another
+    /// name, so that commands still find those.
+    pub fn remove_env(&self) -> anyhow::Result<()> {
+        let path = self.env_path();
+        match read_env(&path).is_ok_and(|env| env.contains_key(crate::member::announce::OTHERS)) {
+            true => fs::rename(&path, self.path.join(STOPPED_ENV_FILE))
+                .with_context(|| format!("renaming {}", path.display())),
+            false => remove(&path),
+        }
+    }
+}
+
+fn remove(path: &Path) -> anyhow::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("removing {}", path.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// As shells read them.
+pub fn env_text(pairs: &[(&str, String)]) -> String {
+    let line = |(name, value): &(&str, String)| format!("{name}='{}'\n", value.replace('\'', r"'\''"));
+    pairs.iter().map(line).collect()
+}
+
+/// Makes a folder, and those above it that are missing. Tasks of a root worker run as other users, who have to get through whatever the
+/// umask is.
+fn make(path: &Path) -> std::io::Result<()> {
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
+    fs::create_dir_all(path)?;
+    match rustix::process::geteuid().is_root() {
+        true => missing.into_iter().try_for_each(let_through),
+        false => Ok(()),
+    }
+}
+
+fn sync(folder: &Path) -> std::io::Result<()> {
+    File::open(folder)?.sync_all()
+}
+
+/// Tells git to take no notice of a folder with keys, which is often made in the middle of a project.
+pub fn keep_out_of_git(folder: &Path) -> anyhow::Result<()> {
+    let file = folder.join(".gitignore");
+    match file.exists() {
+        true => Ok(()),
+        false => fs::write(&file, "*\n").with_context(|| format!("writing {}", file.display())),
+    }
+}
+
+fn check_version(path: &Path) -> anyhow::Result<()> {
+    let file = path.join("format-version");
+    match fs::read_to_string(&file) {
+        Ok(text) => {
+            let found: u32 = text
+                .trim()
+                .parse()
+                .with_context(|| format!("{} is damaged: `{}`", file.display(), text.trim()))?;
+            if found > FORMAT_VERSION {
+                bail!(
+                    "{} was written by a newer lote (format {found}; this build reads {FORMAT_VERSION}); use that version or another --data-dir",
+                    path.display()
+                );
+            }
+            Ok(())
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            write_private(&file, format!("{FORMAT_VERSION}\n").as_bytes())
+        }
+        Err(error) => Err(error).with_context(|| format!("reading {}", file.display())),
+    }
+}
+
+/// Whether our group is `lote`, which packages make for the service: its members may operate the cluster. Any other group may
+/// be that of everybody.
+fn is_of_service() -> bool {
+    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+    let mut lines = groups.lines().map(|line| line.split(':').collect::<Vec<_>>());
+    let lote = lines.find(|fields| fields[0] == "lote").and_then(|fields| fields.get(2)?.parse().ok());
+    lote == Some(rustix::process::getegid().as_raw())
+}
+
+/// Writes a file that only its owner reads, all or nothing, and durable.
+pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
+    write_with_mode(path, content, 0o600)
+}
+
+fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
+    let temporary = path.with_extension("new");
+    let write = || -> std::io::Result<()> {
+        // One that is left over may belong to others, or be open to them.
+        match fs::remove_file(&temporary) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let mut file = OpenOptions::new().create_new(true).write(true).mode(mode).open(&temporary)?;
+        file.write_all(content)?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)?;
+        path.parent().map_or(Ok(()), sync)
+    };
+    write().with_context(|| format!("writing {}", path.display()))
+}
+
+/// Reads a `lote.env` as shells do, also if it was edited since.
+pub fn read_env(path: &Path) -> anyhow::Result<std::collections::BTreeMap<String, String>> {
+    let bytes = fs::read(path).map_err(|error| anyhow::anyhow!(unreadable(path, &error)))?;
+    let words = text::decoded(&bytes).and_then(|text| Ok(shell_words::split(&text)?));
+    let words = words.with_context(|| format!("{} is damaged", path.display()))?;
+    let pair = |word: &String| word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+    Ok(words.iter().filter_map(pair).collect())
+}
+
+/// Why there is no `lote.env`, and what to do.
+fn unreadable(path: &Path, error: &std::io::Error) -> String {
+    let (folder, file) = (path.parent().unwrap_or(path).display(), path.display());
+    if error.kind() != std::io::ErrorKind::NotFound {
+        return format!("cannot read {file}: {error}");
+    }
+    // `lote init` makes the account, and the first start the rest.
+    if path.with_file_name("coordinator").is_dir() || path.with_file_name(ACCOUNT_FILE).exists() {
+        return format!(
+            "no coordinator answers for {folder}: it is not running (start it with `lote up` or `lote coordinator`), or it waits for a \
+             majority of the coordinators; its log says which"
+        );
+    }
+    if path.with_file_name("cluster.json").exists() {
+        return format!("{folder} is a worker's; name the folder of a coordinator with --data-dir");
+    }
+    format!(
+        "no cluster seems to run here: there is no {file}; start one with `lote up`, or name its folder with --data-dir"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn a_folder_is_locked_versioned_and_keeps_its_account() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::open(dir.path()).unwrap();
+        let account = folder.account().unwrap();
+        assert_eq!(account.key_bytes().unwrap().len(), KEY_BYTES);
+        assert_eq!(folder.account().unwrap().key, account.key);
+        assert!(Folder::open(dir.path()).unwrap_err().to_string().contains("another `lote` is running"));
+        drop(folder);
+        fs::write(dir.path().join("format-version"), "2\n").unwrap();
+        assert!(Folder::open(dir.path()).unwrap_err().to_string().contains("newer lote (format 2"));
+    }
+
+    #[test]
+    fn a_cluster_is_found_from_below_if_it_is_ones_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let deep = dir.path().join("a/b");
+        fs::create_dir_all(&deep).unwrap();
+        fs::create_dir(dir.path().join(".lote")).unwrap();
+        let owner = fs::metadata(dir.path()).unwrap().uid();
+        assert_eq!(above(&deep, owner), Some(dir.path().join(".lote")));
+        std::os::unix::fs::symlink(dir.path(), dir.path().join("a/.lote")).unwrap();
+        assert_eq!(above(&deep, owner), Some(dir.path().join(".lote")), "a link may lead anywhere");
+        if owner != 0 {
+            assert_ne!(above(&deep, owner + 1), Some(dir.path().join(".lote")));
+        }
+    }
+
+    #[test]
+    fn keys_are_written_for_their_owner_whatever_was_left_there() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, left) = (dir.path().join("ready"), dir.path().join("ready.new"));
+        fs::write(&left, "of an earlier start").unwrap();
+        fs::set_permissions(&left, fs::Permissions::from_mode(0o666)).unwrap();
+        let others = File::open(&left).unwrap();
+        write_private(&path, b"key").unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(std::io::read_to_string(others).unwrap(), "of an earlier start");
+    }
+
+    #[test]
+    fn half_a_restore_is_not_started_and_can_be_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("new");
+        for _ in 0..2 {
+            Folder::open_to_fill(&path).unwrap();
+            let refused = Folder::open(&path).unwrap_err().to_string();
+            assert!(refused.contains("run it again with --data-dir"), "{refused}");
+        }
+        Folder::open_to_fill(&path).unwrap().set_filled().unwrap();
+        Folder::open(&path).unwrap();
+        assert!(Folder::open_to_fill(&path).unwrap_err().to_string().contains("is not empty"));
+    }
+
+    #[test]
+    fn the_env_file_is_shell_quoted_and_reads_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::open(dir.path()).unwrap();
+        folder.write_env(&[("A", "x y".to_owned()), ("B", "it's".to_owned())]).unwrap();
+        let text = fs::read_to_string(folder.env_path()).unwrap();
+        assert_eq!(text, "A='x y'\nB='it'\\''s'\n");
+        let env = read_env(&folder.env_path()).unwrap();
+        assert_eq!((env["A"].as_str(), env["B"].as_str()), ("x y", "it's"));
+        fs::write(folder.env_path(), "\u{feff}# mine\r\nexport A=x\r\nB=\"it's\"\r\n").unwrap();
+        let env = read_env(&folder.env_path()).unwrap();
+        assert_eq!((env["A"].as_str(), env["B"].as_str()), ("x", "it's"));
+        folder.remove_env().unwrap();
+        let refusal = || read_env(&folder.env_path()).unwrap_err().to_string();
+        assert!(refusal().contains("start one with `lote up`"));
+        fs::write(dir.path().join("cluster.json"), "{}").unwrap();
+        assert!(refusal().contains("is a worker's"));
+        fs::write(dir.path().join(ACCOUNT_FILE), "{}").unwrap();
+        assert!(refusal().contains("no coordinator answers"));
+    }
+}

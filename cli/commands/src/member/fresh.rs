@@ -1,0 +1,111 @@
+//! `lote up -- COMMAND`: a cluster for as long as a command runs, which finds it by its environment.
+//!
+//! Nothing is printed, so that the command's output is all there is; its exit code is ours.
+
+use crate::member::settings::UpArguments;
+use crate::member::stop::{Signals, Stop};
+use crate::member::temporary::{self, Temporary};
+use crate::member::up::{Cluster, worker_home};
+use anyhow::{Context, anyhow};
+use lote_worker::kept_logs;
+use lote_worker::users::TaskUsers;
+use rustix::process::{Pid, kill_process};
+use std::io::ErrorKind;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{ExitCode, ExitStatus};
+use tokio::process::{Child, Command};
+
+const DATA_DIR: &str = "LOTE_DATA_DIR";
+
+pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
+    // The variable names a cluster that is there already, or the one around this command.
+    let named = arguments
+        .data_dir
+        .take()
+        .filter(|folder| Some(folder.as_os_str()) != std::env::var_os(DATA_DIR).as_deref());
+    let temporary = if named.is_none() { Some(Temporary::create()?) } else { None };
+    arguments.data_dir = named.or_else(|| temporary.as_ref().map(|folder| folder.path().to_owned()));
+    let command = std::mem::take(&mut arguments.command);
+    // A temporary folder is closed to other users.
+    let task_users = arguments.task_users.or(temporary.as_ref().map(|_| TaskUsers::Worker));
+    let settings = UpArguments {
+        batch_port: arguments.batch_port.or(Some(0)),
+        blob_port: arguments.blob_port.or(Some(0)),
+        task_users,
+        ..arguments
+    };
+    let settings = settings.resolve()?;
+    crate::block_on(async move {
+        // Whoever asks us to stop while the cluster starts has the command told.
+        let mut signals = Signals::listen()?;
+        let mut cluster = Cluster::start(&settings).await?;
+        cluster.announce().await?;
+        let logs = settings.kept_logs.as_deref().map(|folder| folder.display().to_string());
+        cluster.env.insert(temporary::VARIABLE.to_owned(), logs.unwrap_or_default());
+        let outcome = match start(&command, &cluster) {
+            Ok(child) => until_it_ends(child, &cluster, &mut signals).await,
+            Err(refused) => Ok(refused),
+        };
+        // The command has ended. What goes wrong from here on changes nothing about that.
+        if let Err(error) = cluster.stop().await {
+            eprintln!("lote: warning: {error:#}");
+        }
+        if let Some(folder) = &settings.kept_logs {
+            for number in 0..settings.workers {
+                kept_logs::keep_all(&worker_home(&settings.data_dir, number), folder);
+            }
+        }
+        outcome
+    })?
+}
+
+/// The command, or what a shell ends with if there is none.
+fn start(command: &[std::ffi::OsString], cluster: &Cluster) -> Result<Child, ExitCode> {
+    let mut process = Command::new(&command[0]);
+    process.args(&command[1..]).envs(&cluster.env);
+    process.spawn().map_err(|error| {
+        eprintln!("lote: could not start `{}`: {error}", command[0].display());
+        ExitCode::from(if error.kind() == ErrorKind::NotFound { 127 } else { 126 })
+    })
+}
+
+async fn until_it_ends(
+    mut child: Child,
+    cluster: &Cluster,
+    signals: &mut Signals,
+) -> anyhow::Result<ExitCode> {
+    let process = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+    let tell = |signal| process.map(|process| kill_process(process, signal));
+    let mut failure = None;
+    loop {
+        tokio::select! {
+            ended = child.wait() => {
+                let code = code(ended.context("waiting for the command")?);
+                return failure.map_or(Ok(code), Err);
+            }
+            signal = signals.next() => match signal {
+                Stop::Terminate => drop(tell(rustix::process::Signal::TERM)),
+                Stop::Interrupt if has_terminal() => {} // The terminal has told it, too.
+                Stop::Interrupt => drop(tell(rustix::process::Signal::INT)),
+            },
+            reason = cluster.stopped(), if failure.is_none() => {
+                tell(rustix::process::Signal::TERM);
+                failure = Some(anyhow!("the coordinator stopped by itself: {reason}"));
+            }
+        }
+    }
+}
+
+/// As shells have it.
+fn code(ended: ExitStatus) -> ExitCode {
+    let signalled = || ended.signal().map_or(1, |signal| 128 + signal);
+    ExitCode::from(u8::try_from(ended.code().unwrap_or_else(signalled)).unwrap_or(1))
+}
+
+/// Whether we, and the command with us, are what a terminal sends Ctrl-C to.
+fn has_terminal() -> bool {
+    let own = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // After the name, which is in brackets: state, parent, group, session, terminal, the group that the terminal speaks to.
+    let fields: Vec<&str> = own.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+    fields.len() > 5 && fields[2] == fields[5]
+}

@@ -1,0 +1,36 @@
+//! HTTPS of a cluster in one process: an authority of its folder's own, which `lote init` later takes over.
+
+use crate::member::cluster::{self, CA_FILE};
+use crate::member::folder::{Folder, write_private};
+use anyhow::Context;
+use lote_coordinator::clock;
+use lote_coordinator::join::Https;
+use lote_coordinator::join::authority::Authority;
+use std::fs;
+
+const FILE: &str = "authority.json";
+/// By these names, too, a machine reaches itself.
+pub const DOMAIN: &str = "localhost";
+
+/// The folder's own authority, made when it is first asked for.
+pub fn authority(folder: &Folder) -> anyhow::Result<Authority> {
+    let path = folder.path().join(FILE);
+    match fs::read(&path) {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .with_context(|| format!("{} is damaged; without it a new authority is made", path.display())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            let authority = Authority::make(clock::wall())?;
+            write_private(&path, &serde_json::to_vec_pretty(&authority)?)?;
+            Ok(authority)
+        }
+        Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),
+    }
+}
+
+/// What the interfaces are served with on loopback, and by these names too.
+pub fn on_loopback(folder: &Folder, domain: &str, more_names: &[String]) -> anyhow::Result<Https> {
+    let authority = authority(folder)?;
+    write_private(&folder.path().join(CA_FILE), authority.certificate.as_bytes())?;
+    let names = cluster::certificate_names(None, Some(domain), &[], more_names);
+    Ok(Https { tls: cluster::tls(&authority, folder, &names)?, authority: authority.certificate })
+}

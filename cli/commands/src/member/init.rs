@@ -1,0 +1,82 @@
+//! `lote init`: makes the data folder of a cluster's first coordinator, an empty one or that of a `lote up`.
+
+use crate::duration::Seconds;
+use crate::member::cluster::{self, SavedCoordinator};
+use crate::member::folder::Folder;
+use crate::member::https;
+use crate::output::Output;
+use anyhow::{bail, ensure};
+use lote_coordinator::join::authority::hex;
+use lote_coordinator::join::message::check_name;
+use serde_json::json;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Where the coordinator is to keep everything.
+    #[arg(long, env = "LOTE_DATA_DIR")]
+    data_dir: PathBuf,
+    /// How long a worker may be silent before its tasks run elsewhere; fixed for the whole cluster.
+    #[arg(long, default_value = "60s")]
+    lease: Seconds,
+    /// Name of this coordinator [default: the machine's]
+    #[arg(long)]
+    name: Option<String>,
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+}
+
+pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
+    ensure!((2..=3_600).contains(&arguments.lease.0), "--lease must be 2s to 1h");
+    let name = arguments.name.unwrap_or_else(cluster::machine_name);
+    check_name(&name).map_err(anyhow::Error::msg)?;
+    let folder = Folder::open(&arguments.data_dir)?;
+    if cluster::exists(folder.path()) {
+        bail!("{} holds a cluster already; choose another --data-dir", folder.path().display());
+    }
+    // What `lote up` has stored there goes on, with workers of its own on other machines or this one.
+    let has_grown = folder.path().join("coordinator").exists();
+    folder.account()?;
+    let facts = SavedCoordinator {
+        name,
+        cluster_id: uuid::Uuid::new_v4().to_string(),
+        lease_ms: arguments.lease.0 * 1000,
+        // Clients of `lote up --tls` believe it already.
+        authority: https::authority(&folder)?,
+        joined: None,
+    };
+    // Last, because it makes the folder a cluster's.
+    facts.write(&folder)?;
+    let authority = hex(&facts.authority.fingerprint()?);
+    match arguments.output {
+        Output::Json => println!(
+            "{}",
+            serde_json::to_string_pretty(&json!({
+                "clusterId": facts.cluster_id,
+                "name": facts.name,
+                "dataDir": folder.path(),
+                "authority": authority,
+            }))?
+        ),
+        Output::Text => {
+            if has_grown {
+                println!(
+                    "The cluster in {} takes other machines from now on; `lote up` does not start it any more.",
+                    folder.path().display()
+                );
+            }
+            println!("cluster   {}", facts.cluster_id);
+            println!("authority {authority}");
+            println!(
+                "The keys of the cluster are in {}; keep the folder to yourself.",
+                folder.path().display()
+            );
+            println!(
+                "Start its first coordinator with:  lote coordinator --data-dir {}",
+                folder.path().display()
+            );
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,329 @@
+//! `lote up`: one coordinator and some workers in this process, over real sockets on loopback.
+
+use crate::member::announce::{Endpoints, announce};
+use crate::member::cluster::CA_FILE;
+use crate::member::folder::{Account, Folder, write_private};
+use crate::member::https;
+use crate::member::settings::{UpArguments, UpSettings};
+use anyhow::{Context, ensure};
+use lote_coordinator::join::{Front, base_url};
+use lote_coordinator::service::{Coordinator, CoordinatorConfig};
+use lote_coordinator::state::Admission;
+use lote_shared::model::{HostCapacity, MemberRole};
+use lote_shared::network::Identity;
+use lote_worker::machine::Machine;
+use lote_worker::users::TaskUsers;
+use lote_worker::users::rights::let_through;
+use lote_worker::{Worker, WorkerConfig};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io::IsTerminal;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// What a stop may take before it is called a failure.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the start waits for its workers, and how often it looks.
+const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
+    if !arguments.command.is_empty() {
+        return crate::member::fresh::main(arguments);
+    }
+    let settings = arguments.resolve()?;
+    crate::block_on(async move {
+        let mut cluster = Cluster::start(&settings).await?;
+        // Whoever reads that we are up may ask us to stop at once.
+        let mut signals = crate::member::stop::Signals::listen()?;
+        // Announce the cluster even if its workers cannot connect, because the operator needs `lote.env` to find the cause.
+        let _ = tokio::time::timeout(CONNECT_WITHIN, cluster.workers_connected()).await;
+        cluster.announce().await?;
+        println!("lote is up");
+        println!("  batch     {}", cluster.batch_endpoint);
+        println!("  blob      {}", cluster.blob_endpoint);
+        println!("  account   {}", cluster.account.name);
+        println!("  console   {}", cluster.console().await);
+        println!("  settings  {}", cluster.folder.env_path().display());
+        let path = cluster.folder.env_path().display().to_string();
+        println!("Point a client at it with:  set -a; . {}; set +a", shell_words::quote(&path));
+        println!("Stop it with Ctrl-C.");
+        let failure = loop {
+            let known = cluster.account.key_bytes()?;
+            let key = tokio::select! {
+                _ = signals.next() => break None,
+                reason = cluster.stopped() => break Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}")),
+                key = cluster.coordinator.other_key(&cluster.account.name, &known) => key,
+            };
+            cluster.account.set_key(&key);
+            cluster.folder.keep_account(&cluster.account)?;
+            cluster.announce().await?;
+        };
+        println!("stopping ...");
+        cluster.stop().await?;
+        println!("stopped");
+        failure.map_or(Ok(ExitCode::SUCCESS), Err)
+    })?
+}
+
+/// A running embedded cluster.
+pub struct Cluster {
+    pub folder: Folder,
+    pub account: Account,
+    pub batch_endpoint: String,
+    /// Of the account.
+    pub blob_endpoint: String,
+    /// The certificate of the authority they are served under; `None` = plain HTTP.
+    ca_file: Option<PathBuf>,
+    pub env: BTreeMap<String, String>,
+    /// A copy of `lote.env` where somebody waits for it.
+    ready_file: Option<PathBuf>,
+    coordinator: Coordinator,
+    workers: Vec<Worker>,
+    grace: Duration,
+}
+
+impl Cluster {
+    /// Nobody knows of it before [`Cluster::announce`].
+    pub async fn start(settings: &UpSettings) -> anyhow::Result<Cluster> {
+        let folder = Folder::open(&settings.data_dir)?;
+        folder.remove_env()?;
+        remove_ready(settings.ready_file.as_deref())?;
+        let account = folder.account()?;
+        ensure!(
+            !crate::member::cluster::exists(folder.path()),
+            "{0} belongs to a cluster made by `lote init`; start it with `lote coordinator --data-dir {0}`",
+            folder.path().display()
+        );
+        // A package that was being unpacked may have filled the disk, on which the coordinator could not start.
+        lote_worker::reclaim::clear_unfinished(folder.path());
+        let mut admit = Vec::new();
+        let mut homes = Vec::new();
+        for number in 0..settings.workers {
+            let home = worker_home(folder.path(), number);
+            std::fs::create_dir_all(&home).with_context(|| format!("making {}", home.display()))?;
+            let identity = Identity::load_or_create(&home.join("identity"))?;
+            admit.push(Admission {
+                peer: identity.peer().to_string(),
+                role: MemberRole::Worker,
+                name: format!("worker-{number}"),
+                addresses: Vec::new(),
+                machine: lote_shared::machine::hash(),
+                endpoints: None,
+                replaces: None,
+            });
+            homes.push((home, identity));
+        }
+        let domain = settings.domain.as_deref().unwrap_or(https::DOMAIN);
+        if settings.domain.is_some() {
+            for kind in ["blob", "batch"] {
+                leads_here(&format!("{}.{kind}.{domain}", account.name)).await?;
+            }
+        }
+        let https = settings
+            .tls
+            .then(|| https::on_loopback(&folder, domain, &settings.certificate_names))
+            .transpose()?;
+        let ca_file = https.as_ref().map(|_| folder.path().join(CA_FILE));
+        let front = Front {
+            https,
+            domain: Some(domain.to_owned()),
+            names: settings.certificate_names.clone(),
+            origins: settings.origins.clone(),
+        };
+        let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let coordinator = Coordinator::start(CoordinatorConfig {
+            data_dir: folder.path().join("coordinator"),
+            account_name: account.name.clone(),
+            account_key: account.key_bytes()?,
+            batch_bind: loopback(settings.batch_port),
+            blob_bind: loopback(settings.blob_port),
+            p2p_bind: loopback(settings.p2p_port),
+            discover: false,
+            admit,
+            front,
+            joinable: None,
+            joined: None,
+            lease_ms: settings.lease_ms,
+            storage: settings.storage,
+            faults: Default::default(),
+        })
+        .await?;
+        let mut cluster = Cluster {
+            batch_endpoint: base_url(None, settings.tls, coordinator.batch_address()),
+            blob_endpoint: blob_endpoint(settings, &account.name, coordinator.blob_address()),
+            ca_file,
+            env: BTreeMap::new(),
+            ready_file: settings.ready_file.clone(),
+            coordinator,
+            workers: Vec::new(),
+            grace: Duration::from_millis(settings.grace_ms),
+            folder,
+            account,
+        };
+        let task_users = whom(settings, &cluster.folder)?;
+        // What tasks ask for beyond slots is this machine's, whatever pools are offered.
+        let machine = Machine::this(settings.gpus);
+        for (number, (home, identity)) in homes.into_iter().enumerate() {
+            let share =
+                |cores: u32| cores / settings.workers + u32::from((number as u32) < cores % settings.workers);
+            let offered = capacity(share(settings.cores));
+            let real = share(machine.has().cores).clamp(1, offered.cores);
+            let coordinator = (cluster.coordinator.peer(), cluster.coordinator.p2p_addresses());
+            let mut config = WorkerConfig::new(
+                home,
+                format!("worker-{number}"),
+                vec![coordinator],
+                offered.having(real),
+                keeper_command()?,
+            );
+            config.identity = Some(identity);
+            config.grace = cluster.grace;
+            config.shares = machine.clone();
+            config.task_users = Some(task_users);
+            config.serves_root = true;
+            config.login_port = settings.node_users;
+            config.kept_logs = settings.kept_logs.clone();
+            config.listen = "/ip4/127.0.0.1/tcp/0".parse().into_iter().collect();
+            cluster.workers.push(Worker::start(config).await?);
+        }
+        Ok(cluster)
+    }
+
+    /// Waits until the coordinator has a session with each worker, so that a script's first request finds them.
+    async fn workers_connected(&self) {
+        for worker in &self.workers {
+            while !self.coordinator.has_session(worker.peer()).await {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        }
+    }
+
+    /// Tells clients where the cluster is, and with which key it is used.
+    pub async fn announce(&mut self) -> anyhow::Result<()> {
+        let endpoints = Endpoints {
+            batch: self.batch_endpoint.clone(),
+            blob: self.blob_endpoint.clone(),
+            ca_file: self.ca_file.clone(),
+            others: Vec::new(),
+        };
+        self.env = announce(&self.folder, &self.account, &endpoints, true).await?;
+        if let Some(path) = &self.ready_file {
+            let path =
+                std::path::absolute(path).with_context(|| format!("--ready-file {}", path.display()))?;
+            write_private(&path, &std::fs::read(self.folder.env_path())?)?;
+        }
+        Ok(())
+    }
+
+    /// How to come to the console. Logs are read by others and kept, so they have no link.
+    async fn console(&self) -> String {
+        if std::io::stdout().is_terminal()
+            && let Some(path) = self.coordinator.console_link(&self.account.name).await
+        {
+            let link = format!("{}{path}", self.batch_endpoint);
+            return format!("{link}  (good once, for ten minutes; `lote console` makes another)");
+        }
+        let folder = self.folder.path().display().to_string();
+        format!("lote console --data-dir {}", shell_words::quote(&folder))
+    }
+
+    /// Why the coordinator ended without being asked; waits until it does.
+    pub async fn stopped(&self) -> String {
+        self.coordinator.stopped().await
+    }
+
+    /// Ends tasks with grace, then everything else.
+    pub async fn stop(self) -> anyhow::Result<()> {
+        let told = self.folder.remove_env().and(remove_ready(self.ready_file.as_deref()));
+        let stop = async {
+            let workers = self.workers.into_iter().map(|worker| worker.shutdown(self.grace));
+            futures::future::join_all(workers).await;
+            self.coordinator.shutdown().await;
+        };
+        tokio::time::timeout(STOP_TIMEOUT, stop)
+            .await
+            .with_context(|| format!("the cluster did not stop within {} s", STOP_TIMEOUT.as_secs()))?;
+        told
+    }
+}
+
+/// By the account's own name if there is a domain for it, which some clients insist on.
+fn blob_endpoint(settings: &UpSettings, account: &str, bound: SocketAddr) -> String {
+    match &settings.domain {
+        Some(domain) => {
+            let scheme = if settings.tls { "https" } else { "http" };
+            format!("{scheme}://{account}.blob.{domain}:{}", bound.port())
+        }
+        None => format!("{}/{account}", base_url(None, settings.tls, bound)),
+    }
+}
+
+/// Clients would look for the cluster elsewhere.
+async fn leads_here(name: &str) -> anyhow::Result<()> {
+    let found = tokio::net::lookup_host((name, 0)).await.into_iter().flatten();
+    let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+    let elsewhere = found.iter().find(|address| !address.is_loopback());
+    let is = match elsewhere {
+        Some(address) => format!("is {address}"),
+        None => "has no address".to_owned(),
+    };
+    ensure!(
+        !found.is_empty() && elsewhere.is_none(),
+        "--domain: {name} {is}; it has to be this machine, as by the line `127.0.0.1 {name}` in /etc/hosts"
+    );
+    Ok(())
+}
+
+/// The folder of an embedded worker.
+pub fn worker_home(data_dir: &Path, number: u32) -> PathBuf {
+    data_dir.join("workers").join(number.to_string())
+}
+
+/// Whom tasks run as. A cluster on one machine works wherever its folder is; it says so if that makes tasks root.
+fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
+    let workers = folder.path().join("workers");
+    if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
+        // Users of their own have to get to their nodes, whatever the umask was when we made these.
+        for made in [folder.path(), &workers] {
+            let_through(made).with_context(|| format!("opening {}", made.display()))?;
+        }
+    }
+    match TaskUsers::choose(settings.task_users, &workers) {
+        Err(why) if settings.task_users.is_none() => {
+            eprintln!("lote: tasks run as root, since {why}");
+            Ok(TaskUsers::Worker)
+        }
+        chosen => chosen.map_err(anyhow::Error::msg),
+    }
+}
+
+/// One that is there says that the cluster answers.
+fn remove_ready(file: Option<&Path>) -> anyhow::Result<()> {
+    let Some(file) = file else { return Ok(()) };
+    match std::fs::remove_file(file) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("removing the --ready-file {}", file.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// What one embedded worker offers to pools, whatever the machine has: programs carry the sizes of a cloud.
+fn capacity(cores: u32) -> HostCapacity {
+    const MEMORY_MIB_PER_CORE: u64 = 4 * 1024;
+    HostCapacity {
+        cores,
+        memory_mib: u64::from(cores) * MEMORY_MIB_PER_CORE,
+        disk_mib: u64::from(cores) * 10 * 1024,
+        labels: Vec::new(),
+    }
+}
+
+/// The keeper is this very binary.
+pub fn keeper_command() -> anyhow::Result<Vec<OsString>> {
+    let program = std::env::current_exe().context("finding this program to start keepers with")?;
+    Ok(vec![program.into(), "keeper".into()])
+}

@@ -1,0 +1,194 @@
+//! `lote worker`: one host of a cluster.
+//!
+//! Started the first time with a token, it joins and keeps who it is and whom it belongs to in its data folder; from
+//! then on it needs none. SIGTERM ends this process and leaves tasks to the keeper, so that the next one finds them
+//! again, as an upgrade wants it; Ctrl-C ends the tasks as well.
+
+use crate::member::cluster::{self, SavedWorker};
+use crate::member::discover;
+use crate::member::folder::Folder;
+use crate::member::member_settings::{WorkerArguments, WorkerSettings};
+use crate::member::stop::{Signals, Stop};
+use crate::secrets;
+use anyhow::{Context, anyhow, bail, ensure};
+
+use lote_coordinator::join::client::Newcomer;
+use lote_coordinator::join::message::{Member, check_name};
+use lote_coordinator::join::token::Token;
+use lote_shared::model::{HostCapacity, MemberRole};
+use lote_shared::network::{Identity, Multiaddr, PeerId, multiaddr};
+use lote_worker::machine::{Machine, memory_mib};
+use lote_worker::swarm::Rates;
+use lote_worker::users::TaskUsers;
+use lote_worker::{Worker, WorkerConfig};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// For each so many, the network gets a thread.
+const CORES_PER_THREAD: usize = 8;
+
+pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
+    arguments.join = secrets::take_token(arguments.join)?;
+    let settings = arguments.resolve()?;
+    // The cores are the tasks'. One thread carries some Gbit/s, and more of them mostly wake each other.
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    crate::block_on_threads(cores.div_ceil(CORES_PER_THREAD), run(settings))?
+}
+
+async fn run(settings: WorkerSettings) -> anyhow::Result<ExitCode> {
+    let token = settings.join.as_deref().map(Token::parse).transpose()?;
+    let folder = Folder::open(&settings.data_dir)?;
+    // Before it becomes a member, which it would stay.
+    let task_users = TaskUsers::choose(settings.task_users, folder.path());
+    let task_users = task_users.map_err(|why| match settings.task_users {
+        None => anyhow!("tasks would run as root, since {why}; if they may be root, add --task-users worker"),
+        Some(_) => anyhow!(why),
+    })?;
+    let identity = Identity::load_or_create(&folder.path().join("identity"))?;
+    let known = cluster::facts::<SavedWorker>(folder.path())?;
+    let facts = match (known, token) {
+        (Some(facts), None) => facts,
+        (Some(facts), Some(token)) if facts.tokens().contains(&token.id.to_string()) => facts,
+        (known, Some(token)) => join(&settings, &folder, &identity, &token, known.as_ref()).await?,
+        (None, None) => bail!(
+            "{} belongs to no cluster; join one with --join TOKEN (`lote token create` on a coordinator)",
+            folder.path().display()
+        ),
+    };
+    let coordinators = facts.coordinators.iter().map(coordinator).collect::<anyhow::Result<Vec<_>>>()?;
+    let capacity = capacity(&settings, folder.path())?;
+    let machine = Machine::this(settings.gpus).offering(capacity.cores, capacity.memory_mib);
+    let mut config = WorkerConfig::new(
+        folder.path().to_owned(),
+        settings.name.clone().unwrap_or_else(|| facts.name.clone()),
+        coordinators,
+        capacity,
+        crate::member::up::keeper_command()?,
+    );
+    config.address = address(&settings, &config.coordinators);
+    let bind = settings.p2p_bind.unwrap_or_else(|| any_port(&config.address));
+    config.listen = vec![multiaddr(&bind.ip().to_string(), bind.port())];
+    config.grace = Duration::from_millis(settings.grace_ms);
+    config.identity = Some(identity);
+    config.discover = settings.discover;
+    config.task_users = Some(task_users);
+    config.login_port = settings.node_users;
+    config.shares = machine;
+    config.cache_bytes = settings.cache_mib.map(|mib| mib.saturating_mul(1 << 20));
+    config.rates = Rates::of_mbit(settings.upload_mbit, settings.download_mbit);
+    let grace = config.grace;
+    let worker = Worker::start(config).await?;
+    // Whoever reads that we are up may ask us to stop at once.
+    let mut signals = Signals::listen()?;
+    println!("worker {} ({}) of cluster {} is up", facts.name, worker.peer(), facts.cluster_id);
+    let how = signals.next().await;
+    let stopped = async {
+        match how {
+            Stop::Interrupt => {
+                println!("ending tasks ...");
+                worker.shutdown(grace).await;
+            }
+            Stop::Terminate => {
+                println!("leaving tasks to the keeper ...");
+                worker.detach().await;
+            }
+        }
+    };
+    tokio::time::timeout(STOP_TIMEOUT, stopped)
+        .await
+        .with_context(|| format!("the worker did not stop within {} s", STOP_TIMEOUT.as_secs()))?;
+    println!("stopped");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Becomes a member, and writes down of what.
+async fn join(
+    settings: &WorkerSettings,
+    folder: &Folder,
+    identity: &Identity,
+    token: &Token,
+    known: Option<&SavedWorker>,
+) -> anyhow::Result<SavedWorker> {
+    ensure!(
+        token.role == MemberRole::Worker,
+        "the token is for a {}; make one with `lote token create --role worker`",
+        token.role
+    );
+    if let Some(SavedWorker { cluster_id, authority: Some(authority), .. }) = known {
+        cluster::check_token(folder.path(), cluster_id, authority, token)?;
+    }
+    let name = settings.name.clone().unwrap_or_else(cluster::machine_name);
+    check_name(&name).map_err(anyhow::Error::msg)?;
+    let newcomer =
+        Newcomer { name: name.clone(), machine: lote_shared::machine::hash(), ..Newcomer::default() };
+    let answer = discover::join(token, identity, &newcomer, settings.discover).await?;
+    if let Some(known) = known.filter(|known| known.cluster_id != answer.cluster_id) {
+        bail!(
+            "{} belongs to cluster {}, the token to {}; choose another --data-dir",
+            folder.path().display(),
+            known.cluster_id,
+            answer.cluster_id
+        );
+    }
+    let facts = SavedWorker {
+        name,
+        cluster_id: answer.cluster_id,
+        coordinators: answer.members,
+        token: token.id.to_string(),
+        earlier_tokens: known.map(SavedWorker::tokens).unwrap_or_default(),
+        authority: Some(token.authority),
+    };
+    facts.write(folder)?;
+    Ok(facts)
+}
+
+fn coordinator(member: &Member) -> anyhow::Result<(PeerId, Vec<Multiaddr>)> {
+    let peer = member.peer.parse().with_context(|| format!("`{}` is no peer id", member.peer))?;
+    Ok((peer, member.addresses.iter().filter_map(|address| address.parse().ok()).collect()))
+}
+
+/// Peers dial this host for content; on the coordinator's machine nobody else has to.
+fn any_port(address: &str) -> SocketAddr {
+    let is_near = address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+    let ip = if is_near { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+    SocketAddr::from((ip, 0))
+}
+
+/// As nodes show it, and tasks on several nodes find each other: where it listens, else what it is to its coordinators. On
+/// the machine of its coordinator a host is at loopback.
+fn address(settings: &WorkerSettings, coordinators: &[(PeerId, Vec<Multiaddr>)]) -> String {
+    let all: Vec<String> =
+        coordinators.iter().flat_map(|(_, known)| known).map(Multiaddr::to_string).collect();
+    let near = !all.is_empty() && all.iter().all(|address| address.starts_with("/ip4/127."));
+    let bound = settings.p2p_bind.map(|bound| bound.ip()).filter(|ip| !ip.is_unspecified());
+    let towards = || {
+        let others = all.iter().filter_map(|address| address.split('/').nth(2)?.parse().ok());
+        others.filter_map(cluster::address_towards).next()
+    };
+    let here = || match near {
+        true => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        false => bound.or_else(towards).unwrap_or_else(cluster::outward_address),
+    };
+    settings.advertise.clone().unwrap_or_else(|| here().to_string())
+}
+
+/// What this machine offers: what it has, or less if told so.
+fn capacity(settings: &WorkerSettings, folder: &Path) -> anyhow::Result<HostCapacity> {
+    let cores =
+        std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
+    let disk = rustix::fs::statvfs(folder).with_context(|| format!("looking at {}", folder.display()))?;
+    let mut capacity = HostCapacity {
+        cores: settings.cores.unwrap_or(cores),
+        memory_mib: settings.memory_mib.unwrap_or_else(memory_mib),
+        disk_mib: disk.f_bavail.saturating_mul(disk.f_frsize) / (1024 * 1024),
+        labels: Vec::new(),
+    };
+    for label in &settings.labels {
+        capacity.say(label).map_err(|why| anyhow!("--label {why}"))?;
+    }
+    Ok(capacity)
+}

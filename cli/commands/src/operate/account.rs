@@ -1,0 +1,233 @@
+//! `lote account`: what programs sign in with.
+
+use crate::client::Client;
+use crate::common::{Common, client, show};
+use crate::member::announce::{self, Endpoints};
+use crate::member::cluster::CA_FILE;
+use crate::member::folder::{self, ENV_FILE, env_text, keep_out_of_git, write_private};
+use crate::operate::access::{self, Token};
+use crate::output::{self, Output, cell, say, table};
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Account {
+    /// Create an account with pools, jobs and files of its own on the same machines.
+    Add {
+        /// 3 to 24 lowercase letters and digits
+        name: String,
+        /// Folder to create with the account's `lote.env`. Commands take it as `--data-dir FOLDER` [default: ./NAME]
+        #[arg(long, value_name = "FOLDER")]
+        to: Option<PathBuf>,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// List the accounts.
+    List {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Let a user of the machines use an account. They choose it with `LOTE_ACCOUNT=NAME`; the first account is for all.
+    Allow {
+        /// Name of the account
+        name: String,
+        /// Name of the user
+        user: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Stop letting a user of the machines use an account.
+    Disallow {
+        /// Name of the account
+        name: String,
+        /// Name of the user
+        user: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Remove an account that has no pools, jobs or files.
+    Remove {
+        /// Name of the account
+        name: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Manage the account's one or two keys.
+    #[command(subcommand)]
+    Key(Key),
+    /// Manage access tokens, for programs with fewer rights than the key gives.
+    #[command(subcommand)]
+    Token(Token),
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Key {
+    /// Create a second key and print it. Coordinators write it into their `lote.env`.
+    Add {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// List the ids of the keys, newest first.
+    List {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Remove a key. Programs that use it are refused, and so are signed URLs and task tokens made with it.
+    Remove {
+        /// Id of the key, from `lote account key list`
+        id: String,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+fn users_path(account: &str, user: &str) -> String {
+    format!("/lote/accounts/{}/users/{}", crate::client::part(account), crate::client::part(user))
+}
+
+pub fn main(command: Account) -> anyhow::Result<ExitCode> {
+    crate::block_on(async move {
+        let command = match command {
+            Account::Key(command) => command,
+            Account::Token(command) => return access::main(command).await,
+            Account::Add { name, to, common } => {
+                add(&name, &to.unwrap_or_else(|| PathBuf::from(&name)), &common).await?;
+                return Ok(ExitCode::SUCCESS);
+            }
+            Account::List { common } => {
+                let found = client(&common)?.get("/lote/accounts").await?;
+                let accounts = found["accounts"].as_array().cloned().unwrap_or_default();
+                let row = |account: &Value| {
+                    let operator = if account["isOperator"] == true { "runs the cluster" } else { "" };
+                    vec![
+                        cell(&account["name"]),
+                        cell(&account["pools"]),
+                        cell(&account["jobs"]),
+                        operator.to_owned(),
+                    ]
+                };
+                output::list(common.output, "accounts", &accounts, &["ACCOUNT", "POOLS", "JOBS", ""], row)?;
+                return Ok(ExitCode::SUCCESS);
+            }
+            Account::Allow { name, user, common } => {
+                let made = client(&common)?.post(&users_path(&name, &user), &json!({})).await?;
+                let text = format!("{user} can use account {name}, with LOTE_ACCOUNT={name}");
+                say(common.output, &serde_json::from_slice::<Value>(&made)?, &text)?;
+                return Ok(ExitCode::SUCCESS);
+            }
+            Account::Disallow { name, user, common } => {
+                let made = client(&common)?.delete(&users_path(&name, &user)).await?;
+                let text = format!("{user} can no longer use account {name} without its key");
+                say(common.output, &serde_json::from_slice::<Value>(&made)?, &text)?;
+                return Ok(ExitCode::SUCCESS);
+            }
+            Account::Remove { name, common } => {
+                client(&common)?.delete(&format!("/lote/accounts/{}", crate::client::part(&name))).await?;
+                say(common.output, &json!({ "removed": name }), &format!("account {name} is removed"))?;
+                return Ok(ExitCode::SUCCESS);
+            }
+        };
+        match command {
+            Key::Add { common } => {
+                let made = client(&common)?.post("/lote/account/keys", &json!({})).await?;
+                let made: Value = serde_json::from_slice(&made)?;
+                let text = |name: &str| made[name].as_str().unwrap_or_default().to_owned();
+                say(common.output, &made, &text("key"))?;
+                if common.output == Output::Text {
+                    eprintln!(
+                        "lote: key {} is good from now on, and so is the one before until it is removed",
+                        text("id")
+                    );
+                }
+            }
+            Key::List { common } => {
+                let found = client(&common)?.get("/lote/account/keys").await?;
+                let rows = found["keys"].as_array().into_iter().flatten().map(|key| {
+                    let use_ = if key["isNewest"] == true { "newest" } else { "" };
+                    vec![key["id"].as_str().unwrap_or_default().to_owned(), use_.to_owned()]
+                });
+                match common.output {
+                    Output::Json => show(&found)?,
+                    Output::Text => println!("{}", table(&["KEY", ""], &rows.collect::<Vec<_>>())),
+                }
+            }
+            Key::Remove { id, common } => {
+                client(&common)?.delete(&format!("/lote/account/keys/{}", crate::client::part(&id))).await?;
+                say(common.output, &json!({ "removed": id }), &format!("key {id} is removed"))?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+/// Makes the folder by which an account is used, and the account.
+async fn add(name: &str, folder: &Path, common: &Common) -> anyhow::Result<()> {
+    let client = client(common)?;
+    ensure!(!folder.exists(), "{} is there already; choose another folder with --to", folder.display());
+    let is_https = client.batch_endpoint.starts_with("https:");
+    let authority = common.data_dir.join(CA_FILE);
+    let authority = is_https
+        .then(|| std::fs::read(&authority).with_context(|| format!("reading {}", authority.display())))
+        .transpose()?;
+    // The key is shown once, so there must be a place for it first.
+    std::fs::create_dir_all(folder.parent().unwrap_or(folder))
+        .and_then(|()| std::fs::create_dir(folder))
+        .with_context(|| format!("making {}", folder.display()))?;
+    let folder = std::fs::canonicalize(folder)?;
+    let path = format!("/lote/accounts/{}", crate::client::part(name));
+    let made = async {
+        keep_out_of_git(&folder)?;
+        let made = client.post(&path, &json!({})).await?;
+        let written = write_settings(&client, &folder, name, &made, authority.as_deref());
+        if written.is_err() {
+            client.delete(&path).await.context("removing the account, whose key could not be written")?;
+        }
+        written
+    };
+    let file = match made.await {
+        Ok(file) => file,
+        Err(error) => {
+            let _ = std::fs::remove_dir_all(&folder);
+            return Err(error);
+        }
+    };
+    let told = json!({ "name": name, "settings": file });
+    say(common.output, &told, &format!("account {name} is there; its users need {}", folder.display()))
+}
+
+/// Writes what clients of the new account read; gives the file.
+fn write_settings(
+    client: &Client,
+    folder: &Path,
+    name: &str,
+    made: &[u8],
+    authority: Option<&[u8]>,
+) -> anyhow::Result<PathBuf> {
+    let made: Value = serde_json::from_slice(made)?;
+    let key = made["key"].as_str().context("the coordinator's answer has no key")?.to_owned();
+    let account = folder::Account { name: name.to_owned(), key };
+    let ca_file = authority.map(|_| folder.join(CA_FILE));
+    if let Some((file, authority)) = ca_file.as_ref().zip(authority) {
+        std::fs::write(file, authority).with_context(|| format!("writing {}", file.display()))?;
+    }
+    let endpoints = Endpoints {
+        batch: client.batch_endpoint.clone(),
+        blob: blob_of(&client.blob_endpoint, &client.account, name),
+        ca_file,
+        others: client.others(),
+    };
+    let pairs = announce::settings(folder, &account, &endpoints)?;
+    let file = folder.join(ENV_FILE);
+    write_private(&file, env_text(&pairs).as_bytes())?;
+    Ok(file)
+}
+
+/// The Blob endpoint of another account, by path or by name as is that of ours.
+fn blob_of(endpoint: &str, ours: &str, other: &str) -> String {
+    match endpoint.strip_suffix(&format!("/{ours}")) {
+        Some(base) => format!("{base}/{other}"),
+        None => endpoint.replacen(&format!("://{ours}."), &format!("://{other}."), 1),
+    }
+}

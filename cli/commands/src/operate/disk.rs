@@ -1,0 +1,74 @@
+//! `lote disk`: what fills the disk of a data folder, and room on it. Works on the folder itself, so that it helps where nothing
+//! can be started or written any more.
+
+use crate::common::show;
+use crate::output::{Column, Output, table};
+use anyhow::Context;
+use lote_shared::large_files::{self, Large};
+use lote_worker::reclaim;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+const SHOWN: usize = 20;
+const MIB: u64 = 1 << 20;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Disk {
+    /// List the largest files of the data folder, and the free space of its disk.
+    Show {
+        #[command(flatten)]
+        folder: Folder,
+        #[arg(long, value_enum, default_value_t)]
+        output: Output,
+    },
+    /// Delete files or folders of tasks, or application packages, and free their space at once.
+    Remove {
+        /// Paths as shown by `lote disk show`
+        #[arg(required = true)]
+        paths: Vec<PathBuf>,
+        #[command(flatten)]
+        folder: Folder,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Folder {
+    /// Data folder of `lote up`, a coordinator or a worker on this machine
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = crate::member::folder::parser())]
+    data_dir: PathBuf,
+}
+
+pub fn main(disk: Disk) -> anyhow::Result<ExitCode> {
+    match disk {
+        Disk::Show { folder, output } => show_largest(&folder.data_dir, output)?,
+        Disk::Remove { paths, folder } => {
+            for path in paths {
+                reclaim::remove(&folder.data_dir, &path)
+                    .with_context(|| format!("removing {}", path.display()))?;
+                println!("{} is removed", path.display());
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show_largest(folder: &Path, output: Output) -> anyhow::Result<()> {
+    let folder =
+        folder.canonicalize().with_context(|| format!("there is no data folder {}", folder.display()))?;
+    let disk = rustix::fs::statvfs(&folder)?;
+    let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    let largest = large_files::below(&folder, SHOWN);
+    if output == Output::Json {
+        let files = largest.iter().map(|Large { bytes, path }| json!({ "bytes": bytes, "path": path }));
+        return show(
+            &json!({ "freeBytes": free, "totalBytes": total, "largest": files.collect::<Vec<_>>() }),
+        );
+    }
+    println!("{} MiB of {} MiB are free on the disk of {}\n", free / MIB, total / MIB, folder.display());
+    let rows = largest
+        .iter()
+        .map(|Large { bytes, path }| vec![bytes.div_ceil(MIB).to_string(), path.display().to_string()]);
+    println!("{}", table(&[Column::Number("MIB"), Column::Whole("FILE")], &rows.collect::<Vec<_>>()));
+    Ok(())
+}

@@ -1,0 +1,186 @@
+//! `lote events`: what becomes of tasks, as it happens.
+
+use crate::client::{Client, is_passing};
+use crate::common::{Common, client};
+use crate::output::{Output, cell};
+use serde_json::Value;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Seconds that the coordinator may wait for news before it answers.
+const WAIT: u64 = 20;
+/// Answers with what a coordinator has kept; more come only where events happen faster than they are read.
+const PAGES_MAX: usize = 20;
+/// Entries of the audit log that are shown.
+const AUDITED: usize = 1_000;
+/// How long to wait before a coordinator that does not answer is asked again.
+const AGAIN: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Only events of this job
+    #[arg(long)]
+    job: Option<String>,
+    /// Keep printing until Ctrl-C
+    #[arg(long, short)]
+    follow: bool,
+    /// Start after the event with this id
+    #[arg(long)]
+    after: Option<String>,
+    /// Show only this many of the latest events
+    #[arg(long, value_name = "COUNT")]
+    tail: Option<usize>,
+    /// Show who changed what in the last 90 days instead: jobs, pools, machines, tokens, containers
+    #[arg(long, conflicts_with_all = ["follow", "after"])]
+    audit: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
+    crate::block_on(async move {
+        let client = client(&arguments.common)?;
+        if arguments.audit {
+            return audit(&client, &arguments).await;
+        }
+        let mut after = arguments.after.clone();
+        let mut kept = Vec::new();
+        for _ in 0..PAGES_MAX {
+            match ask(&client, &arguments, &mut after, 0).await {
+                Ok(page) if page.is_empty() => break,
+                Ok(mut page) => kept.append(&mut page),
+                // Whoever knows where they are goes on from there when somebody answers again.
+                Err(error) if arguments.follow && after.is_some() && is_passing(&error) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        let first = arguments.tail.map_or(0, |tail| kept.len().saturating_sub(tail));
+        print(arguments.common.output, &kept[first..]);
+        if !arguments.follow {
+            return Ok(ExitCode::SUCCESS);
+        }
+        loop {
+            match ask(&client, &arguments, &mut after, WAIT).await {
+                Ok(events) => print(arguments.common.output, &events),
+                // A coordinator may start anew meanwhile. What was refused for good is refused again.
+                Err(error) if is_passing(&error) => {
+                    eprintln!("lote: {error:#}");
+                    tokio::time::sleep(AGAIN).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    })?
+}
+
+/// Prints who changed what, the latest last.
+async fn audit(client: &Client, arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let mut path = format!("/lote/audit?most={}", arguments.tail.unwrap_or(AUDITED));
+    if let Some(job) = &arguments.job {
+        path.push_str(&format!("&job={job}"));
+    }
+    let found = client.get(&path).await?;
+    for entry in found["entries"].as_array().into_iter().flatten().rev() {
+        match arguments.common.output {
+            Output::Json => println!("{entry}"),
+            Output::Text => println!("{}", deed(entry)),
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn deed(entry: &Value) -> String {
+    let by = match entry["kind"].as_str() {
+        Some("person") => cell(&entry["by"]),
+        Some("key") => "the account's key".to_owned(),
+        Some(kind) => format!("{kind} {}", cell(&entry["by"])),
+        None => String::new(),
+    };
+    let mut line = format!("{} {by}: {}", cell(&entry["time"]), cell(&entry["action"]));
+    if let Some(object) = entry["object"].as_str().filter(|object| !object.is_empty()) {
+        line.push_str(&format!(" {object}"));
+    }
+    match entry["count"].as_u64() {
+        Some(count @ 2..) => format!("{line}, {count} times since {}", cell(&entry["first"])),
+        _ => line,
+    }
+}
+
+fn print(output: Output, events: &[Value]) {
+    for event in events {
+        match output {
+            Output::Json => println!("{event}"),
+            Output::Text => println!("{}", line(event)),
+        }
+    }
+}
+
+/// The events behind the one that was seen last, which then is the last of them.
+async fn ask(
+    client: &Client,
+    arguments: &Arguments,
+    after: &mut Option<String>,
+    wait: u64,
+) -> anyhow::Result<Vec<Value>> {
+    let mut path = format!("/lote/events?wait={wait}");
+    for (name, value) in [("after", after.as_deref()), ("job", arguments.job.as_deref())] {
+        if let Some(value) = value {
+            path.push_str(&format!("&{name}={value}"));
+        }
+    }
+    let mut found = client.get(&path).await?;
+    if found["missed"] == true {
+        eprintln!("lote: some events were missed");
+    }
+    *after = found["next"].as_str().map(str::to_owned).or(after.take());
+    match found["events"].take() {
+        Value::Array(events) => Ok(events),
+        _ => Ok(Vec::new()),
+    }
+}
+
+fn line(event: &Value) -> String {
+    let (what, of) = (&event["properties"], event["operationName"].as_str().unwrap_or_default());
+    let node = &what["nodeInfo"]["nodeId"];
+    let mut line = format!(
+        "{} {:<18} {}/{} attempt {}",
+        cell(&event["time"]),
+        of.trim_end_matches("Event"),
+        cell(&what["jobId"]),
+        cell(&what["id"]),
+        cell(&what["systemTaskVersion"]),
+    );
+    if !node.is_null() {
+        line.push_str(&format!(" on {}", cell(node)));
+    }
+    let execution = &what["executionInfo"];
+    for (member, name) in [("exitCode", "exit code"), ("schedulingError", "because")] {
+        let value = &execution[member];
+        match value {
+            Value::Null => {}
+            Value::Object(error) => {
+                line.push_str(&format!(", {}", error.get("code").map(cell).unwrap_or_default()))
+            }
+            value => line.push_str(&format!(", {name} {}", cell(value))),
+        }
+    }
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_event_is_a_line() {
+        let event = json!({ "time": "noon", "operationName": "TaskFailEvent", "properties": {
+            "jobId": "j", "id": "t", "systemTaskVersion": 2, "nodeInfo": { "nodeId": "tvm-1" },
+            "executionInfo": { "exitCode": 3, "schedulingError": { "code": "FailureExitCode" } } } });
+        let expected = "noon TaskFail           j/t attempt 2 on tvm-1, exit code 3, FailureExitCode";
+        assert_eq!(line(&event), expected);
+        let entry = json!({ "time": "noon", "first": "dawn", "count": 2, "kind": "person", "by": "anna",
+            "action": "retry tasks", "object": "fit" });
+        assert_eq!(deed(&entry), "noon anna: retry tasks fit, 2 times since dawn");
+    }
+}

@@ -1,0 +1,146 @@
+//! `lote limit`: what tasks of all jobs share, as licences, and how much of it one person may have.
+
+use crate::client::part;
+use crate::common::{Common, client};
+use crate::output::{self, Column, cell};
+use lote_coordinator::state::people::shares::MEMORY;
+use lote_shared::model::Mib;
+use lote_shared::typed::Memory;
+use serde_json::{Value, json};
+use std::process::ExitCode;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Limit {
+    /// Set how many tasks may use this limit at the same time; tasks ask for it with `--needs NAME`.
+    ///
+    /// `cores`, `memory` and `gpus` limit what the tasks of one person have of machines: `lote limit set gpus --each 4`.
+    Set {
+        /// Letters, digits, `-`, `_` and `.`
+        name: String,
+        /// Most tasks that use it at the same time
+        #[arg(required_unless_present = "each")]
+        most: Option<u32>,
+        /// Most that one person has at the same time, of `memory` e.g. 256G; `all`: as many as there are
+        #[arg(long, value_name = "N", value_parser = read_each)]
+        each: Option<Each>,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// List the limits and how much of each is in use.
+    List {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Remove a limit; jobs that ask for it no longer wait.
+    Remove {
+        /// Name of the limit
+        name: String,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+/// The most that one person may have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Each {
+    All,
+    Number(u32),
+    /// An amount of memory with its unit, in MiB.
+    Memory(u32),
+}
+
+impl Each {
+    fn number(self) -> Option<u32> {
+        match self {
+            Each::All => None,
+            Each::Number(number) | Each::Memory(number) => Some(number),
+        }
+    }
+}
+
+fn read_each(text: &str) -> Result<Each, String> {
+    match text {
+        "all" => Ok(Each::All),
+        _ => {
+            let memory = || {
+                u32::try_from(text.parse::<Memory>().ok()?.mib())
+                    .ok()
+                    .filter(|_| text.ends_with(char::is_alphabetic))
+            };
+            let each = text.parse().ok().map(Each::Number).or_else(|| memory().map(Each::Memory));
+            each.ok_or_else(|| "a number, an amount of memory like 256G, or `all` is expected".to_owned())
+        }
+    }
+}
+
+/// What was set, in words.
+fn told(name: &str, most: Option<u32>, each: Option<Each>) -> String {
+    let most = most.map(|most| format!("{most} tasks may have `{name}` at a time"));
+    let each = each.map(|each| match each {
+        Each::Number(each) => format!("each person may have {each} of `{name}` at a time"),
+        Each::Memory(mib) => format!("each person may have {} of `{name}` at a time", Mib(mib.into())),
+        Each::All => format!("each person may have all of `{name}`"),
+    });
+    most.into_iter().chain(each).collect::<Vec<_>>().join("; ")
+}
+
+pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
+    crate::block_on(async move {
+        match command {
+            Limit::Set { name, most, each, common } => {
+                let (mut asked, mut shown) = (json!({}), json!({ "name": name }));
+                if let Some(most) = most {
+                    (asked["most"], shown["most"]) = (json!(most), json!(most));
+                }
+                anyhow::ensure!(
+                    name == MEMORY || !matches!(each, Some(Each::Memory(_))),
+                    "--each of `{name}` is a number; only `{MEMORY}` takes an amount of memory"
+                );
+                if let Some(each) = each.map(Each::number) {
+                    (asked["each"], shown["each"]) =
+                        (each.map_or(json!("all"), |each| json!(each)), json!(each));
+                }
+                client(&common)?.post(&format!("/lote/limits/{}", part(&name)), &asked).await?;
+                output::say(common.output, &shown, &told(&name, most, each))?;
+            }
+            Limit::List { common } => {
+                let found = client(&common)?.get("/lote/limits").await?;
+                let limits = found["limits"].as_array().cloned().unwrap_or_default();
+                let row = |limit: &Value| {
+                    let memory =
+                        limit["each"].as_u64().filter(|_| limit["name"] == MEMORY && limit["most"].is_null());
+                    let each = memory.map_or_else(|| cell(&limit["each"]), |mib| Mib(mib).to_string());
+                    vec![cell(&limit["name"]), cell(&limit["most"]), cell(&limit["inUse"]), each]
+                };
+                let columns = [
+                    Column::Name("LIMIT"),
+                    Column::Number("MOST"),
+                    Column::Number("IN USE"),
+                    Column::Number("EACH PERSON"),
+                ];
+                output::list(common.output, "limits", &limits, &columns, row)?;
+            }
+            Limit::Remove { name, common } => {
+                client(&common)?.delete(&format!("/lote/limits/{}", part(&name))).await?;
+                output::say(common.output, &json!({ "removed": name }), &format!("limit {name} is removed"))?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_is_a_number_or_all() {
+        assert_eq!((read_each("4"), read_each("all")), (Ok(Each::Number(4)), Ok(Each::All)));
+        assert_eq!(read_each("2G"), Ok(Each::Memory(2_048)));
+        assert!(read_each("some").is_err());
+        assert_eq!(
+            told("gpus", Some(8), Some(Each::Number(4))),
+            "8 tasks may have `gpus` at a time; each person may have 4 of `gpus` at a time"
+        );
+    }
+}

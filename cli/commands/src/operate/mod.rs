@@ -1,0 +1,16 @@
+//! The commands that look at a cluster and look after it.
+
+pub mod access;
+pub mod account;
+pub mod backup;
+pub mod disk;
+pub mod events;
+pub mod inspect;
+pub mod limit;
+pub mod members;
+pub mod node;
+pub mod recover;
+pub mod status;
+pub mod turn;
+pub mod upgrade;
+pub mod usage;

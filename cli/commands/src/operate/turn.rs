@@ -1,0 +1,89 @@
+//! `lote turn`: by what people take turns.
+
+use crate::common::{Common, client};
+use crate::duration::Seconds;
+use crate::output::{self, Column, cell};
+use anyhow::ensure;
+use serde_json::{Value, json};
+use std::process::ExitCode;
+
+const HOUR: u64 = 3_600;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Turn {
+    /// List what people used lately and have now. The next free slot goes to the first of them who has a task for it.
+    List {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Change what counts as used.
+    Set {
+        /// After this time half of what people used is forgotten: whole hours [default: 7d]
+        #[arg(long, value_name = "TIME", required_unless_present = "gpu_cores")]
+        half_life: Option<Seconds>,
+        /// A GPU counts as so many cores [default: 16]
+        #[arg(long, value_name = "N")]
+        gpu_cores: Option<u32>,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+/// A row of the list.
+fn of_person(person: &Value) -> Vec<String> {
+    let name = person["person"].as_str().unwrap_or("(the account)").to_owned();
+    let hours = person["coreSeconds"].as_u64().unwrap_or(0) as f64 / HOUR as f64;
+    vec![name, format!("{hours:.1}"), cell(&person["cores"]), cell(&person["gpus"])]
+}
+
+pub fn main(command: Turn) -> anyhow::Result<ExitCode> {
+    crate::block_on(async move {
+        match command {
+            Turn::List { common } => {
+                let found = client(&common)?.get("/lote/turns").await?;
+                let people = found["people"].as_array().cloned().unwrap_or_default();
+                let columns = [
+                    Column::Name("PERSON"),
+                    Column::Number("CORE HOURS LATELY"),
+                    Column::Number("CORES NOW"),
+                    Column::Number("GPUS NOW"),
+                ];
+                output::list(common.output, "people", &people, &columns, of_person)?;
+            }
+            Turn::Set { half_life, gpu_cores, common } => {
+                let mut asked = json!({});
+                if let Some(Seconds(seconds)) = half_life {
+                    ensure!(
+                        seconds > 0 && seconds % HOUR == 0,
+                        "--half-life takes whole hours, as 12h or 7d"
+                    );
+                    asked["halfLifeHours"] = json!(seconds / HOUR);
+                }
+                if let Some(cores) = gpu_cores {
+                    asked["gpuCores"] = json!(cores);
+                }
+                let answer = client(&common)?.post("/lote/turns", &asked).await?;
+                let rules: Value = serde_json::from_slice(&answer)?;
+                let text = format!(
+                    "half of what people used is forgotten after {} hours, and a GPU counts as {} cores",
+                    cell(&rules["halfLifeHours"]),
+                    cell(&rules["gpuCores"])
+                );
+                output::say(common.output, &rules, &text)?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_person_has_a_line() {
+        let anna = json!({ "person": "anna", "coreSeconds": 5_400, "cores": 2.0, "gpus": 1 });
+        assert_eq!(of_person(&anna), ["anna", "1.5", "2.0", "1"]);
+        assert_eq!(of_person(&json!({ "person": null }))[0], "(the account)");
+    }
+}

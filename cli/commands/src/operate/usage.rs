@@ -1,0 +1,149 @@
+//! `lote usage`: who used what, and how much of what they asked for.
+
+use crate::common::{Common, client};
+use crate::output::{self, Column, Output, cell};
+use crate::times::Since;
+use anyhow::Context;
+use lote_shared::model::Mib;
+use serde_json::Value;
+use std::process::ExitCode;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum By {
+    Person,
+    Pool,
+    Job,
+    Day,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// A line for each of these
+    #[arg(long, value_enum, default_value = "person")]
+    by: By,
+    /// From this day on, e.g. 2026-12-01, or for so long, e.g. 30d [default: 400 days]
+    #[arg(long, value_name = "TIME")]
+    since: Option<Since>,
+    /// Print comma-separated values, for a spreadsheet
+    #[arg(long, conflicts_with = "output")]
+    csv: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Members of a line in the answer, as columns for a spreadsheet.
+const NUMBERS: [&str; 6] = ["tasks", "failures", "coreSeconds", "gpuSeconds", "cpuSeconds", "peakMemoryMiB"];
+
+impl By {
+    /// The members that say what a line is about.
+    fn names(self) -> &'static [&'static str] {
+        match self {
+            By::Person => &["person"],
+            By::Pool => &["pool"],
+            By::Job => &["job", "person", "pool"],
+            By::Day => &["day"],
+        }
+    }
+}
+
+pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let Arguments { by, since, csv, common } = arguments;
+    let names = by.names();
+    let mut path = format!("/lote/usage?by={}", names[0]);
+    if let Some(Since(at)) = since {
+        path.push_str(&format!("&since={at}"));
+    }
+    let client = client(common)?;
+    let found = crate::block_on(async move { client.get(&path).await })?.context("asking who used what")?;
+    let lines = found["usage"].as_array().cloned().unwrap_or_default();
+    if *csv {
+        println!("{}", comma_separated(names, &lines));
+    } else {
+        let mut columns: Vec<Column> = names
+            .iter()
+            .map(|name| match *name {
+                "person" => Column::Name("PERSON"),
+                "pool" => Column::Name("POOL"),
+                "job" => Column::Name("JOB"),
+                _ => Column::Whole("DAY"),
+            })
+            .collect();
+        let numbers = ["TASKS", "FAILED", "CORE HOURS", "GPU HOURS", "CPU USED", "MOST MEMORY"];
+        columns.extend(numbers.map(Column::Number));
+        output::list(common.output, "usage", &lines, &columns, |line| row(names, line))?;
+    }
+    let left = found["left"].as_u64().unwrap_or(0);
+    if left > 0 && (*csv || common.output == Output::Text) {
+        eprintln!("lote: {left} more lines are not shown; --since and --by make it fewer");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn row(names: &[&str], line: &Value) -> Vec<String> {
+    let number = |name: &str| line[name].as_u64().unwrap_or(0);
+    let hours = |seconds: u64| match seconds {
+        1..180 => "<0.1".to_owned(),
+        _ => format!("{:.1}", seconds as f64 / 3_600.0),
+    };
+    let named = names.iter().map(|name| match (*name, &line[*name]) {
+        ("person", Value::Null) => "(the account)".to_owned(),
+        (_, value) => cell(value),
+    });
+    // Tasks may take more processors than they asked for.
+    let used = match number("coreSeconds") {
+        0 => "-".to_owned(),
+        asked => format!("{} %", number("cpuSeconds").saturating_mul(100) / asked),
+    };
+    let memory = match number("peakMemoryMiB") {
+        0 => "-".to_owned(),
+        mib => Mib(mib).to_string(),
+    };
+    let numbers = [
+        number("tasks").to_string(),
+        number("failures").to_string(),
+        hours(number("coreSeconds")),
+        hours(number("gpuSeconds")),
+        used,
+        memory,
+    ];
+    named.chain(numbers).collect()
+}
+
+fn comma_separated(names: &[&str], lines: &[Value]) -> String {
+    let columns: Vec<&str> = names.iter().copied().chain(NUMBERS).collect();
+    let quoted = |value: &Value| {
+        let text = if value.is_null() { String::new() } else { cell(value) };
+        match text.contains([',', '"', '\n', '\r']) {
+            true => format!("\"{}\"", text.replace('"', "\"\"")),
+            false => text,
+        }
+    };
+    let mut rows = vec![columns.join(",")];
+    rows.extend(
+        lines
+            .iter()
+            .map(|line| columns.iter().map(|name| quoted(&line[*name])).collect::<Vec<_>>().join(",")),
+    );
+    rows.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_line_says_what_was_asked_for_and_what_was_used() {
+        let line = json!({
+            "person": "anna", "tasks": 12, "failures": 1, "coreSeconds": 36_000, "gpuSeconds": 5_400,
+            "cpuSeconds": 3_600, "peakMemoryMiB": 1_536,
+        });
+        assert_eq!(row(&["person"], &line), ["anna", "12", "1", "10.0", "1.5", "10 %", "1.5 GiB"]);
+        assert_eq!(row(&["person"], &json!({})), ["(the account)", "0", "0", "0.0", "0.0", "-", "-"]);
+        let of_job = json!({ "job": "a,b", "person": null, "pool": "p", "tasks": 1 });
+        assert_eq!(
+            comma_separated(By::Job.names(), &[of_job]),
+            "job,person,pool,tasks,failures,coreSeconds,gpuSeconds,cpuSeconds,peakMemoryMiB\n\"a,b\",,p,1,,,,,"
+        );
+    }
+}

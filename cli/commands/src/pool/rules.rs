@@ -1,0 +1,91 @@
+//! `lote pool set`: the scheduling rules of a pool.
+
+use crate::client::part;
+use crate::common::{Common, client};
+use crate::duration::Seconds;
+use crate::output::say;
+use lote_api::pools::{PATH, PoolView};
+use lote_shared::model::{Mib, PoolRules};
+use lote_shared::spec::PoolRulesPatch;
+use lote_shared::typed::Memory;
+use lote_shared::words::duration;
+
+/// The value of a rule; `None` removes the rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Rule<T>(Option<T>);
+
+fn time(text: &str) -> Result<Rule<u32>, String> {
+    if text == "none" {
+        return Ok(Rule(None));
+    }
+    let Seconds(seconds) = text.parse().map_err(|error| format!("{error}; `none` removes the rule"))?;
+    u32::try_from(seconds)
+        .map(|seconds| Rule(Some(seconds)))
+        .map_err(|_| format!("`{text}` is too long; `none` removes the rule"))
+}
+
+fn memory(text: &str) -> Result<Rule<u64>, String> {
+    match text {
+        "none" => Ok(Rule(None)),
+        _ => text.parse().map(|memory: Memory| Rule(Some(memory.mib()))),
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Set {
+    /// Id of the pool
+    pool: String,
+    /// Jobs that name no pool go to this one; `--default=false` takes that back
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    default: Option<bool>,
+    /// Time limit of new tasks that name none, e.g. 4h, or `none`
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    default_time: Option<Rule<u32>>,
+    /// Longest time limit of new tasks, e.g. 7d, or `none`
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    max_time: Option<Rule<u32>>,
+    /// Memory for each core of new jobs that ask for no memory, e.g. 4G, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = memory)]
+    memory_per_core: Option<Rule<u64>>,
+    /// How long a job waits until it comes before the fair-share order; `none` is a day
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    overdue: Option<Rule<u32>>,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub async fn main(set: Set) -> anyhow::Result<()> {
+    let patch = PoolRulesPatch {
+        is_default: set.default,
+        default_time_s: set.default_time.map(|rule| rule.0),
+        max_time_s: set.max_time.map(|rule| rule.0),
+        memory_per_core_mib: set.memory_per_core.map(|rule| rule.0),
+        overdue_s: set.overdue.map(|rule| rule.0),
+    };
+    let client = client(&set.common)?;
+    let view: PoolView = if patch == PoolRulesPatch::default() {
+        let views: Vec<PoolView> = serde_json::from_value(client.get(PATH).await?)?;
+        let found = views.into_iter().find(|view| view.pool.eq_ignore_ascii_case(&set.pool));
+        found
+            .ok_or_else(|| anyhow::anyhow!("there is no pool `{}`; `lote pool list` shows them", set.pool))?
+    } else {
+        serde_json::from_slice(
+            &client.post(&format!("{PATH}/{}/rules", part(&set.pool)), &serde_json::to_value(patch)?).await?,
+        )?
+    };
+    say(set.common.output, &serde_json::to_value(&view)?, &text(&view))
+}
+
+fn text(PoolView { pool, is_default, rules }: &PoolView) -> String {
+    let time = |seconds: Option<u32>| {
+        seconds.map_or_else(|| "none".to_owned(), |seconds| duration(u64::from(seconds) * 1_000))
+    };
+    let memory = rules.memory_per_core_mib.map_or_else(|| "none".to_owned(), |mib| Mib(mib).to_string());
+    format!(
+        "pool {pool}{}\n  default time limit: {}\n  longest time limit: {}\n  memory for a core:  {memory}\n  overdue after:      {}",
+        if *is_default { ", the default" } else { "" },
+        time(rules.default_time_s),
+        time(rules.max_time_s),
+        time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S)))
+    )
+}

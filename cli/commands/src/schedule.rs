@@ -1,0 +1,258 @@
+//! `lote schedule`: jobs that are created at set times.
+
+use crate::client::{Client, code_of, part};
+use crate::common::{Common, client, show};
+use crate::duration::Seconds;
+use crate::output::{self, Column, Output, cell};
+use crate::submit::{Submit, files, repeated};
+use crate::times::{self, Coming};
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use std::process::ExitCode;
+
+const JOBS_SHOWN: usize = 10;
+const COLUMNS: [Column<'_>; 6] = [
+    Column::Name("SCHEDULE"),
+    Column::Whole("STATE"),
+    Column::Words("POOL"),
+    Column::Whole("EVERY"),
+    Column::Whole("NEXT JOB"),
+    Column::Name("LATEST JOB"),
+];
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Schedule {
+    /// Create a schedule. Each of its jobs runs one command, and starts when the one before has ended.
+    Create(Box<Create>),
+    /// List the schedules, and when each creates its next job.
+    List {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Show a schedule and its latest jobs.
+    Show(One),
+    /// Change when jobs are created. `create --replace` changes what they run.
+    Change {
+        /// Id of the schedule
+        schedule: String,
+        #[command(flatten)]
+        times: Times,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Create no more jobs until `lote schedule enable`; a running job continues.
+    Disable(One),
+    /// Create jobs again, from the next time on.
+    Enable(One),
+    /// End a schedule for ever, and its running job; its jobs are kept.
+    End(One),
+    /// Delete a schedule with all of its jobs, their tasks and files.
+    Delete(One),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct One {
+    /// Id of the schedule
+    schedule: String,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub struct Times {
+    /// From one job to the next, a minute or more, e.g. 10m, 1h, 1d [default: there is one job]
+    #[arg(long, value_name = "TIME")]
+    every: Option<Seconds>,
+    /// When the first job is created: 2026-12-24T02:00Z, or 8h from now [default: now]
+    #[arg(long, value_name = "TIME")]
+    start_after: Option<Coming>,
+    /// Create no more jobs after this time: 2026-12-31, or 30d from now
+    #[arg(long, value_name = "TIME")]
+    end: Option<Coming>,
+    /// Skip a job that could not be created within this time, e.g. because the one before still runs [default: until the next]
+    #[arg(long, value_name = "TIME")]
+    window: Option<Seconds>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Create {
+    /// Id of the schedule; its jobs are called SCHEDULE:job-1, SCHEDULE:job-2, …
+    schedule: String,
+    #[command(flatten)]
+    times: Times,
+    /// Replace the times and the command of a schedule that exists; its jobs stay
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    submit: Submit,
+}
+
+impl Times {
+    /// Changes what is given.
+    fn apply(self, schedule: &mut Value) {
+        let span = |Seconds(seconds)| json!(format!("PT{seconds}S"));
+        let time = |Coming(at)| json!(at.to_string());
+        let members = [
+            ("recurrenceInterval", self.every.map(span)),
+            ("startWindow", self.window.map(span)),
+            ("doNotRunUntil", self.start_after.map(time)),
+            ("doNotRunAfter", self.end.map(time)),
+        ];
+        for (name, value) in members.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+            schedule[name] = value;
+        }
+    }
+}
+
+pub fn main(command: Schedule) -> anyhow::Result<ExitCode> {
+    crate::block_on(async move {
+        match command {
+            Schedule::Create(create) => self::create(*create).await?,
+            Schedule::List { common } => {
+                let schedules = client(&common)?.list("/jobschedules", usize::MAX).await;
+                output::list(
+                    common.output,
+                    "schedules",
+                    &schedules.context("listing schedules")?,
+                    &COLUMNS,
+                    row,
+                )?;
+            }
+            Schedule::Show(one) => self::show_one(&one).await?,
+            Schedule::Change { schedule, times, common } => {
+                let client = client(&common)?;
+                let mut known = client.get(&path(&schedule)).await?["schedule"].take();
+                let before = known.clone();
+                times.apply(&mut known);
+                ensure!(known != before, "nothing to change: give --every, --start-after, --end or --window");
+                client.patch(&path(&schedule), &json!({ "schedule": known })).await?;
+                say(&client, &schedule, common.output).await?;
+            }
+            Schedule::Disable(one) => {
+                let text = "creates no more jobs; `lote schedule enable` lets it continue";
+                one.tell("disable", "disabled", text).await?;
+            }
+            Schedule::Enable(one) => one.tell("enable", "enabled", "creates jobs again").await?,
+            Schedule::End(one) => one.tell("terminate", "ended", "ends, and its running job with it").await?,
+            Schedule::Delete(One { schedule, common }) => {
+                let client = client(&common)?;
+                let found = client.get(&path(&schedule)).await?;
+                client.delete(&path(&schedule)).await?;
+                if let Some(container) = files::of_job(&found["jobSpecification"]) {
+                    let cleaned = files::clean_up(&client, container).await;
+                    cleaned.context("removing the files that were sent with the schedule")?;
+                }
+                let text = format!("schedule {schedule} is being removed with its jobs");
+                output::say(common.output, &json!({ "deleting": schedule }), &text)?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+fn path(schedule: &str) -> String {
+    format!("/jobschedules/{}", part(schedule))
+}
+
+impl One {
+    async fn tell(&self, verb: &str, done: &str, text: &str) -> anyhow::Result<()> {
+        let One { schedule, common } = self;
+        client(common)?.post(&format!("{}/{verb}", path(schedule)), &json!({})).await?;
+        output::say(common.output, &json!({ done: schedule }), &format!("schedule {schedule} {text}"))
+    }
+}
+
+async fn create(create: Create) -> anyhow::Result<()> {
+    let Create { schedule, times, replace, mut submit } = create;
+    let client = client(&submit.common)?;
+    let mut when = json!({});
+    times.apply(&mut when);
+    let specification = repeated::specification(&client, &mut submit).await?;
+    let mut body = json!({ "schedule": when, "jobSpecification": specification });
+    let before = match replace {
+        true => match client.get(&path(&schedule)).await {
+            Err(error) if code_of(&error) == "JobScheduleNotFound" => None,
+            found => Some(found?),
+        },
+        false => None,
+    };
+    if let Some(before) = before {
+        client.patch(&path(&schedule), &body).await?;
+        if let Some(container) = files::of_job(&before["jobSpecification"]) {
+            files::clean_up(&client, container).await.context("removing the files of the old command")?;
+        }
+    } else {
+        body["id"] = json!(schedule);
+        client.make("/jobschedules", &body, &schedule).await?;
+    }
+    say(&client, &schedule, submit.common.output).await
+}
+
+/// When the next job comes.
+async fn say(client: &Client, schedule: &str, output: Output) -> anyhow::Result<()> {
+    let found = client.get(&path(schedule)).await?;
+    let info = &found["executionInfo"];
+    let latest = match &info["recentJob"]["id"] {
+        Value::Null => String::new(),
+        job => format!("; `lote job cat {}` shows what its latest job writes", cell(job)),
+    };
+    let next = match &info["nextRunTime"] {
+        Value::Null => "creates no more jobs".to_owned(),
+        next => format!("creates its next job {}", times::when(next)),
+    };
+    output::say(output, &found, &format!("schedule {schedule} {next}{latest}"))
+}
+
+fn row(schedule: &Value) -> Vec<String> {
+    let info = &schedule["executionInfo"];
+    vec![
+        cell(&schedule["id"]),
+        cell(&schedule["state"]),
+        cell(&schedule["jobSpecification"]["poolInfo"]["poolId"]),
+        times::span(&schedule["schedule"]["recurrenceInterval"]),
+        if info["nextRunTime"].is_null() { "-".to_owned() } else { times::when(&info["nextRunTime"]) },
+        cell(&info["recentJob"]["id"]),
+    ]
+}
+
+async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let mut found = client.get(&path(schedule)).await?;
+    let jobs = client.list(&format!("{}/jobs", path(schedule)), usize::MAX).await?;
+    if common.output == Output::Json {
+        found["jobs"] = jobs.iter().map(|job| job["id"].clone()).collect();
+        return show(&found);
+    }
+    println!("{}", output::table(&COLUMNS, &[row(&found)]));
+    let times = &found["schedule"];
+    for (name, what) in [("doNotRunUntil", "first job"), ("doNotRunAfter", "no jobs after")] {
+        if !times[name].is_null() {
+            println!("{what}: {}", cell(&times[name]));
+        }
+    }
+    if !times["startWindow"].is_null() {
+        println!("a job that is {} late is skipped", times::span(&times["startWindow"]));
+    }
+    let command = &found["jobSpecification"]["jobManagerTask"]["commandLine"];
+    if !command.is_null() {
+        println!("runs: {}", cell(command));
+    }
+    let latest = jobs.iter().rev().take(JOBS_SHOWN);
+    let rows: Vec<_> = latest
+        .map(|job| {
+            let info = &job["executionInfo"];
+            vec![
+                cell(&job["id"]),
+                cell(&job["state"]),
+                times::ago(&job["creationTime"]),
+                times::took(&job["creationTime"], &info["endTime"]),
+            ]
+        })
+        .collect();
+    if !rows.is_empty() {
+        let columns =
+            [Column::Name("JOB"), Column::Whole("STATE"), Column::Number("CREATED"), Column::Number("TOOK")];
+        println!("\n{}", output::table(&columns, &rows));
+    }
+    Ok(())
+}

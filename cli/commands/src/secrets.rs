@@ -1,0 +1,230 @@
+//! What gives access to a cluster, and so stays on this machine: it goes neither with tasks nor into lists of processes.
+
+use crate::client::pass;
+use crate::member::cluster;
+use crate::member::folder::{ACCOUNT_FILE, Account, ENV_FILE};
+use anyhow::{Context, ensure};
+use lote_coordinator::auth::bearer::Claim;
+use lote_coordinator::join::token::Token;
+use lote_shared::trust;
+use rustix::io::{FdFlags, fcntl_setfd};
+use std::ffi::OsString;
+use std::fs;
+use std::io::Write;
+use std::os::fd::AsRawFd;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+/// What `lote.env` sets, but for the `LOTE_…` and where programs find authorities.
+const SETTINGS: [&str; 9] = [
+    "AZURE_BATCH_ACCESS_KEY",
+    "AZURE_BATCH_ACCOUNT",
+    "AZURE_BATCH_ENDPOINT",
+    "AZURE_STORAGE_ACCOUNT",
+    "AZURE_STORAGE_BLOB_ENDPOINT",
+    "AZURE_STORAGE_CONNECTION_STRING",
+    "AZURE_STORAGE_KEY",
+    "IDENTITY_ENDPOINT",
+    "IDENTITY_HEADER",
+];
+
+/// Whether a variable is a setting of `lote.env`, or has the account's key (in base64) or a token.
+pub fn is_variable(name: &str, value: &str, key: &str) -> bool {
+    let is_token = || Claim::parse(value).is_some() || Token::parse(value).is_ok() || pass::is_in(value);
+    name.starts_with("LOTE_")
+        || SETTINGS.contains(&name)
+        || is_authority_of_cluster(name, Path::new(value))
+        || (!key.is_empty() && value.contains(key))
+        || is_token()
+}
+
+/// People may have a list of authorities of their own; that of a cluster lies beside its keys, and on this machine alone.
+fn is_authority_of_cluster(name: &str, file: &Path) -> bool {
+    let is_list = trust::variables(file).iter().any(|(variable, _)| *variable == name);
+    is_list && (!file.exists() || file.parent().is_some_and(|folder| key_file(folder).is_some()))
+}
+
+/// The file that makes a folder one with keys: the data of a cluster's member, a backup, a person's logins, or the settings of an
+/// account.
+fn key_file(folder: &Path) -> Option<&'static str> {
+    let is_account = || match fs::read(folder.join(ACCOUNT_FILE)) {
+        // People have files of this name, too.
+        Ok(bytes) => serde_json::from_slice(&bytes).is_ok_and(|account: Account| account.key_bytes().is_ok()),
+        Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
+    };
+    if is_account() {
+        return Some(ACCOUNT_FILE);
+    }
+    if cluster::exists(folder) && folder.join("identity").exists() {
+        return Some("identity");
+    }
+    if pass::is_kept_in(folder) {
+        return Some(pass::LOGIN_FILE);
+    }
+    folder.join(ENV_FILE).exists().then_some(ENV_FILE)
+}
+
+/// Refuses to send a folder of keys. One with nothing but `lote.env` is a project whose owner has put the settings there. `remedy` says
+/// how single files are sent.
+pub fn check_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
+    ensure!(
+        key_file(folder).is_none_or(|file| file == ENV_FILE),
+        "{} is the data folder of a cluster, a backup or a folder of logins, and has its keys; {remedy}",
+        folder.display()
+    );
+    Ok(())
+}
+
+/// Whether an entry below a folder that is sent has keys, and so stays here. Tells the user if it does.
+pub fn keeps_back(entry: &walkdir::DirEntry) -> bool {
+    let has_keys = match entry.file_type().is_dir() {
+        true => key_file(entry.path()).is_some(),
+        false => entry.file_name() == ENV_FILE,
+    };
+    if has_keys {
+        eprintln!("lote: {} stays here: it has keys of a cluster", entry.path().display());
+    }
+    has_keys
+}
+
+/// Starts this program anew with the value of an option in its environment, if it is among the arguments: those everybody on the
+/// machine can read, tasks as well.
+pub fn hide_argument(option: &str, variable: &str) -> anyhow::Result<()> {
+    let arguments: Vec<OsString> = std::env::args_os().collect();
+    let Some((value, others)) = take_argument(&arguments, option) else { return Ok(()) };
+    let program = std::env::current_exe().context("looking for this program")?;
+    let error = Command::new(program).args(others.iter().skip(1)).env(variable, value).exec();
+    Err(error).with_context(|| format!("starting anew without {option} among the arguments"))
+}
+
+/// Stands before the number of a pipe, in place of a token.
+const PIPE: &str = "pipe:";
+
+/// The join token that a member was started with. Who may look at the process, as tasks of its user may, reads the arguments and the
+/// environment that it began with for as long as it runs: so it starts anew without the token, which comes by a pipe.
+pub fn take_token(given: Option<String>) -> anyhow::Result<Option<String>> {
+    let Some(given) = given else { return Ok(None) };
+    if let Some(pipe) = given.strip_prefix(PIPE) {
+        let number: u32 = pipe.parse().context("--join names no pipe")?;
+        let token = fs::read_to_string(format!("/proc/self/fd/{number}")).context("reading the token")?;
+        return Ok(Some(token));
+    }
+    // One that is too long would fill the pipe.
+    Token::parse(&given)?;
+    let (reader, mut writer) = std::io::pipe().context("handing the token over")?;
+    writer.write_all(given.as_bytes()).context("handing the token over")?;
+    fcntl_setfd(&reader, FdFlags::empty()).context("handing the token over")?;
+    let arguments: Vec<OsString> = std::env::args_os().collect();
+    let others = take_argument(&arguments, "--join").map_or(arguments, |(_, others)| others);
+    let program = std::env::current_exe().context("looking for this program")?;
+    let pipe = format!("{PIPE}{}", reader.as_raw_fd());
+    let error = Command::new(program).args(others.iter().skip(1)).env("LOTE_JOIN", pipe).exec();
+    Err(error).context("starting anew without the token")
+}
+
+/// The value of an option, and the other arguments. What follows `--` is the task's command.
+fn take_argument(arguments: &[OsString], option: &str) -> Option<(OsString, Vec<OsString>)> {
+    let (mut found, mut others) = (None, Vec::new());
+    let mut words = arguments.iter();
+    while let Some(word) = words.next() {
+        let joined = || word.to_str()?.strip_prefix(option)?.strip_prefix('=');
+        if word == "--" {
+            others.push(word.clone());
+            others.extend(words.by_ref().cloned());
+        } else if word == option {
+            found = words.next().cloned();
+        } else if let Some(value) = joined() {
+            found = Some(value.into());
+        } else {
+            others.push(word.clone());
+        }
+    }
+    Some((found?, others))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::member::announce::{Endpoints, settings};
+
+    #[test]
+    fn all_that_lote_env_can_have_stays_and_what_is_peoples_own_goes() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: &str| {
+            fs::write(folder.path().join(name), text).unwrap();
+            folder.path().join(name)
+        };
+        let account = Account { name: "team1".to_owned(), key: "a2V5IG9mIHRlYW0x".to_owned() };
+        let ca_file = Some(file("ca.pem", "-----BEGIN CERTIFICATE-----\n"));
+        let endpoints = Endpoints {
+            batch: "https://b".to_owned(),
+            blob: "https://s/team1".to_owned(),
+            ca_file,
+            others: Vec::new(),
+        };
+        let set = settings(folder.path(), &account, &endpoints).unwrap();
+        assert!(set.len() > 12, "with HTTPS it has all");
+        file(ENV_FILE, "");
+        for (name, value) in &set {
+            assert!(is_variable(name, value, ""), "{name}");
+        }
+        let token = &set.iter().find(|(name, _)| *name == "IDENTITY_HEADER").unwrap().1;
+        assert!(is_variable("AZURE_CLIENT_SECRET", token, &account.key));
+        assert!(is_variable("MINE", &format!("key={};", account.key), &account.key));
+
+        let elsewhere = tempfile::tempdir().unwrap();
+        fs::write(elsewhere.path().join("all.pem"), "").unwrap();
+        let own_list = elsewhere.path().join("all.pem");
+        for (name, value) in [
+            ("SSL_CERT_FILE", own_list.to_str().unwrap()),
+            ("AZURE_STORAGE_SAS_TOKEN", "sv=2024&sig=x"),
+            ("AZURE_CLIENT_SECRET", "of the cloud"),
+            ("PATH", "/opt/lote1.2/bin:/opt/lote2.0/bin"),
+        ] {
+            assert!(!is_variable(name, value, &account.key), "{name}");
+        }
+    }
+
+    #[test]
+    fn folders_with_keys_are_known() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path();
+        fs::write(path.join(ACCOUNT_FILE), r#"{"name": "Ann", "balance": 7}"#).unwrap();
+        assert_eq!(key_file(path), None);
+        fs::write(path.join(ENV_FILE), "").unwrap();
+        assert_eq!(key_file(path), Some(ENV_FILE));
+        fs::write(path.join(ACCOUNT_FILE), r#"{"name": "lote", "key": "a2V5"}"#).unwrap();
+        assert_eq!(key_file(path), Some(ACCOUNT_FILE));
+    }
+
+    #[test]
+    fn a_login_stays_as_a_variable_and_as_a_file() {
+        let text = r#"{"person": "ann", "account": "lote", "cluster": "c", "token": "t", "expires": 1, "coordinators": []}"#;
+        let login = pass::to_text(&serde_json::from_str(text).unwrap()).unwrap();
+        assert!(is_variable("MINE", &login, ""));
+        assert!(!is_variable("HOST", "lote-login.example.org", ""));
+        for (name, content, has_keys) in
+            [("login.json", text, true), ("pass-w1.json", text, true), ("login.json", "{}", false)]
+        {
+            let folder = tempfile::tempdir().unwrap();
+            fs::write(folder.path().join(name), content).unwrap();
+            assert_eq!(check_folder(folder.path(), "").is_err(), has_keys, "{name}: {content}");
+        }
+    }
+
+    #[test]
+    fn a_value_is_taken_out_of_the_arguments() {
+        let taken = |text: &str| {
+            let arguments: Vec<OsString> = text.split(' ').map(OsString::from).collect();
+            let (value, others) = take_argument(&arguments, "--join")?;
+            Some((value, others.join(&OsString::from(" "))))
+        };
+        let expected = Some(("t".into(), "lote worker --join-bind x --name y".into()));
+        assert_eq!(taken("lote worker --join t --join-bind x --name y"), expected);
+        assert_eq!(taken("lote worker --join-bind x --join=t --name y"), expected);
+        for nothing in ["lote worker --name y", "lote worker --join", "lote run -- x --join t"] {
+            assert_eq!(taken(nothing), None, "{nothing}");
+        }
+    }
+}

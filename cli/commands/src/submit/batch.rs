@@ -1,0 +1,85 @@
+//! Jobs that other commands than `lote job submit` make, as `sbatch` does.
+
+use super::Submit;
+use super::place::PlaceOptions;
+use crate::client::Client;
+use crate::common;
+use lote_api::submission::Submission;
+use lote_shared::model::{EnvironmentSetting, HostChoice, OutputTo, WarnBefore};
+use lote_shared::spec::StartConditions;
+use lote_shared::spec::process::Limit;
+use lote_shared::spec::slurm::Order;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+/// Names the folder with the settings of a cluster.
+const CLUSTER: &str = "LOTE_DATA_DIR";
+
+/// What such a job has beyond the options of `lote job submit`.
+#[derive(Debug, Default)]
+pub struct Batch {
+    pub order: Order,
+    /// The script's name and its arguments.
+    pub command: Vec<String>,
+    /// With Slurm's patterns; `None`: the cluster keeps the output.
+    pub output: Option<OutputTo>,
+    /// The resource limits that the job takes from this process.
+    pub limits: Vec<Limit>,
+    pub warning: Option<WarnBefore>,
+    pub start: StartConditions,
+    pub hosts: Option<HostChoice>,
+    /// The slots of each node of the job's pool, if the command has seen that the pool exists.
+    pub pool_slots: Option<u32>,
+    /// Each task has a node to itself.
+    pub takes_node: bool,
+    /// The job is checked and not submitted.
+    pub is_test: bool,
+    /// Known when the job is there.
+    pub number: OnceLock<u64>,
+}
+
+impl Submit {
+    /// A script, of which the rest is to be filled in.
+    pub fn of_batch(script: String, place: PlaceOptions) -> Submit {
+        let mut submit = usual::<Submit>();
+        submit.input = Some(script.into_bytes());
+        submit.place = place;
+        submit
+    }
+}
+
+/// What comes of no options.
+fn usual<A: clap::Args>() -> A {
+    let typed = A::augment_args(clap::Command::new("lote")).get_matches_from(["lote"]);
+    A::from_arg_matches(&typed).unwrap_or_else(|error| error.exit())
+}
+
+/// The cluster that commands without an option for it mean.
+pub fn client() -> anyhow::Result<Client> {
+    common::client(&usual())
+}
+
+/// The folder with the settings of that cluster, if it is on this machine. Jobs may submit others.
+fn folder() -> Option<PathBuf> {
+    std::path::absolute(usual::<common::Common>().data_dir).ok().filter(|folder| folder.is_dir())
+}
+
+impl Batch {
+    pub(super) fn complete(&self, submission: &mut Submission) {
+        let own = |limit: &Limit| {
+            (*limit, rustix::process::getrlimit(lote_worker::keeper::setup::resource(*limit)).current)
+        };
+        submission.process.limits = self.limits.iter().map(own).collect();
+        submission.process.output.clone_from(&self.output);
+        submission.process.slurm = Some(Box::new(self.order.clone()));
+        if let Some(folder) = folder() {
+            submission.environment.retain(|setting| setting.name != CLUSTER);
+            let value = folder.to_string_lossy().into_owned();
+            submission.environment.push(EnvironmentSetting { name: CLUSTER.to_owned(), value });
+        }
+        submission.warning.clone_from(&self.warning);
+        submission.hosts.clone_from(&self.hosts);
+        submission.start = self.start.clone();
+        submission.dry_run = self.is_test;
+    }
+}

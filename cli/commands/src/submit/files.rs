@@ -1,0 +1,385 @@
+//! Files that travel with a submitted command: they become a container of the account's storage, from which each task gets them.
+//!
+//! Containers are named by what is in them, so jobs with the same files share one. What another of them has already is copied there by
+//! the cluster and not sent again. The job's metadata names its container, which goes with the last job that does.
+
+use crate::client::{Client, Listed};
+use crate::member::folder::ENV_FILE;
+use crate::secrets;
+use anyhow::{Context, bail, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use indicatif::{ProgressBar, ProgressStyle};
+use lote_coordinator::api::made::FILES_PREFIX as PREFIX;
+use lote_shared::spec::process::{FileSums, SUMS_FILE};
+use md5::{Digest, Md5};
+use serde_json::{Value, json};
+use sha2::Sha256;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Component, Path, PathBuf};
+use walkdir::WalkDir;
+
+/// Under which a job's metadata has the container.
+pub use lote_shared::model::FILES_METADATA as METADATA;
+const FILES_MAX: usize = 100_000;
+/// Containers that are looked at for what need not be sent again.
+const LOOKED_AT: usize = 20;
+const AT_ONCE: usize = 8;
+/// What is never meant by a folder: a repository's own, and a cluster's data. Others with keys are known by their files.
+const LEFT_OUT: [&str; 2] = [".git", ".lote"];
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct Carried {
+    /// Send these files or folders along; tasks find them under the same names in their working directory
+    #[arg(long = "file", value_name = "PATH", num_args = 1..)]
+    files: Vec<PathBuf>,
+    /// Send the content of this folder along, except `.git` and `.lote`
+    #[arg(long, value_name = "FOLDER")]
+    folder: Option<PathBuf>,
+    /// Put the files of this storage container into the working directory of each task, or those whose names begin so:
+    /// `scenes`, `scenes/shot-12/`. `{}` is the task's number or line
+    #[arg(long = "input", value_name = "CONTAINER[/PREFIX]")]
+    pub inputs: Vec<String>,
+}
+
+impl Carried {
+    pub fn is_nothing(&self) -> bool {
+        self.files.is_empty() && self.folder.is_none() && self.inputs.is_empty()
+    }
+
+    /// The container of an earlier job, which has all that the command names.
+    pub fn earlier(&self) -> Option<&String> {
+        self.inputs.iter().find(|input| input.starts_with(PREFIX))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Content {
+    File(PathBuf),
+    Text(Vec<u8>),
+    /// A blob of the same name in this container.
+    Sent(String, Listed),
+}
+
+/// Files by the names that they have for the tasks.
+#[derive(Debug, Default)]
+pub struct Files(pub(super) BTreeMap<String, Content>);
+
+impl Files {
+    pub fn of(carried: &Carried) -> anyhow::Result<Files> {
+        let mut files = Files::default();
+        if let Some(folder) = &carried.folder {
+            ensure!(folder.is_dir(), "--folder {} is no folder", folder.display());
+            files.add_folder(folder, Path::new(""))?;
+        }
+        for path in &carried.files {
+            files.add(path)?;
+        }
+        Ok(files)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// A text that was added by this name, which is not to travel as a file.
+    pub fn take_text(&mut self, name: &str) -> Option<Vec<u8>> {
+        match self.0.remove(name) {
+            Some(Content::Text(text)) => Some(text),
+            other => {
+                self.0.extend(other.map(|content| (name.to_owned(), content)));
+                None
+            }
+        }
+    }
+
+    pub fn add_text(&mut self, name: &str, text: Vec<u8>) {
+        self.0.insert(name.to_owned(), Content::Text(text));
+    }
+
+    /// By its name from here if it lies below, else by its last one.
+    pub fn add(&mut self, path: &Path) -> anyhow::Result<()> {
+        let is_below = path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+        let name = match is_below {
+            true => path.components().filter(|part| matches!(part, Component::Normal(_))).collect(),
+            false => PathBuf::from(
+                path.file_name().with_context(|| format!("--file {} has no name", path.display()))?,
+            ),
+        };
+        if std::fs::metadata(path).with_context(|| format!("--file {}", path.display()))?.is_dir() {
+            return self.add_folder(path, &name);
+        }
+        if name.ends_with(ENV_FILE) {
+            eprintln!("lote: {} goes along, and with it the account's key", path.display());
+        }
+        self.insert(&name, path)
+    }
+
+    /// What is below a folder, also by links, but no keys of clusters.
+    fn add_folder(&mut self, folder: &Path, name: &Path) -> anyhow::Result<()> {
+        secrets::check_folder(folder, "send what is needed of it with --file")?;
+        let mut folders = Vec::new();
+        let mut entries = WalkDir::new(folder).follow_links(true).min_depth(1).into_iter();
+        while let Some(entry) = entries.next() {
+            let entry = match entry {
+                Ok(entry) => entry,
+                // Links that lead in a circle, or nowhere.
+                Err(error) if error.loop_ancestor().is_some() => continue,
+                Err(error) if error.path().is_some_and(|path| path.is_symlink() && !path.exists()) => {
+                    continue;
+                }
+                Err(error) => return Err(error).context("reading what is to go along"),
+            };
+            let (path, is_folder) = (entry.path(), entry.file_type().is_dir());
+            if secrets::keeps_back(&entry) || LEFT_OUT.iter().any(|left_out| entry.file_name() == *left_out) {
+                if is_folder {
+                    entries.skip_current_dir();
+                }
+                continue;
+            }
+            let name = name.join(path.strip_prefix(folder)?);
+            match is_folder {
+                true => folders.push(name),
+                false if entry.file_type().is_file() => self.insert(&name, path)?,
+                false => {}
+            }
+        }
+        // The innermost come first, so that one with an empty folder is none itself.
+        for folder in folders.iter().rev() {
+            let name = format!("{}/", as_text(folder, folder)?);
+            if !self.0.range(name.clone()..).next().is_some_and(|(first, _)| first.starts_with(&name)) {
+                // Nodes make a folder of it.
+                self.add_text(&name, Vec::new());
+            }
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, name: &Path, path: &Path) -> anyhow::Result<()> {
+        self.0.insert(as_text(name, path)?.to_owned(), Content::File(path.to_owned()));
+        ensure!(
+            self.0.len() <= FILES_MAX,
+            "more than {FILES_MAX} files; pack them, or use a container of your own"
+        );
+        Ok(())
+    }
+
+    /// Adds the file with the hashes of the others, and returns what identifies it. Blocking.
+    pub fn add_sums(&mut self) -> anyhow::Result<FileSums> {
+        let (sums, count) = self.sums()?;
+        let hash = Sha256::digest(&sums).iter().map(|byte| format!("{byte:02x}")).collect();
+        self.add_text(SUMS_FILE, sums.into_bytes());
+        Ok(FileSums { hash, count: count.try_into()? })
+    }
+
+    /// The SHA-256 hash of each, as `sha256sum` checks them, and how many there are. Blocking.
+    pub fn sums(&self) -> anyhow::Result<(String, usize)> {
+        let (mut sums, mut count) = (String::new(), 0);
+        // Those that end in a slash are empty folders.
+        for (name, content) in self.0.iter().filter(|(name, _)| !name.ends_with('/')) {
+            ensure!(
+                !name.contains(['\n', '\r', '\\']),
+                "{name:?} cannot go along with --here; give it another name"
+            );
+            let mut hasher = Sha256::new();
+            match content {
+                Content::Text(text) => hasher.update(text),
+                Content::File(path) => {
+                    let file = File::open(path).with_context(|| format!("reading {}", path.display()))?;
+                    std::io::copy(&mut std::io::BufReader::new(file), &mut hasher)?;
+                }
+                Content::Sent(..) => bail!("{name} is not here any more"),
+            }
+            let hash: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+            sums.push_str(&format!("{hash}  {name}\n"));
+            count += 1;
+        }
+        Ok((sums, count))
+    }
+
+    /// Has them in a container; gives its name.
+    pub async fn send(self, client: &Client) -> anyhow::Result<String> {
+        let summed = tokio::task::spawn_blocking(move || sum_up(self.0)).await??;
+        let mut hasher = blake3::Hasher::new();
+        for (name, (_, facts)) in &summed {
+            hasher
+                .update(&(name.len() as u64).to_le_bytes())
+                .update(name.as_bytes())
+                .update(&facts.md5)
+                .update(&facts.length.to_le_bytes());
+        }
+        // Each person has containers of their own, though others may have sent the same files.
+        hasher.update(client.person().unwrap_or_default().as_bytes());
+        let container = format!("{PREFIX}{}", &hasher.finalize().to_hex()[..24]);
+        client.ensure_container(&container).await?;
+        let there = client.list_blobs(&container).await?;
+        let missing: Vec<_> =
+            summed.into_iter().filter(|(name, (_, facts))| there.get(name) != Some(facts)).collect();
+        if missing.is_empty() {
+            return Ok(container);
+        }
+        let known = known(client, &container).await?;
+        let bar = ProgressBar::new(missing.iter().map(|(_, (_, facts))| facts.length).sum());
+        bar.set_style(ProgressStyle::with_template("{bar:40} {binary_bytes} of {binary_total_bytes} sent")?);
+        let (target, bar_) = (&container, &bar);
+        let sent = stream::iter(missing).map(|(name, (content, facts))| {
+            let from = known.get(&facts);
+            async move {
+                let copied = match from {
+                    Some((container, blob)) => {
+                        client.copy_blob((container, blob), (target, &name)).await.is_ok()
+                    }
+                    None => false,
+                };
+                if !copied {
+                    match content {
+                        Content::File(path) => {
+                            client.send_file(target, &name, &path, facts.length, bar_).await?
+                        }
+                        Content::Text(text) => {
+                            client.put_blob(target, &crate::client::path(&name), text).await?
+                        }
+                        Content::Sent(container, _) => {
+                            client.copy_blob((&container, &name), (target, &name)).await?
+                        }
+                    }
+                }
+                anyhow::Ok(())
+            }
+        });
+        sent.buffer_unordered(AT_ONCE).try_collect::<Vec<()>>().await?;
+        bar.finish_and_clear();
+        Ok(container)
+    }
+}
+
+fn as_text<'a>(name: &'a Path, path: &Path) -> anyhow::Result<&'a str> {
+    name.to_str().with_context(|| format!("the name of {} is not UTF-8; give it another", path.display()))
+}
+
+pub(super) type Summed = BTreeMap<String, (Content, Listed)>;
+
+/// Length and MD5 of each file, by which storage knows them as well.
+pub(super) fn sum_up(files: BTreeMap<String, Content>) -> anyhow::Result<Summed> {
+    let summed = |(name, content): (String, Content)| {
+        let facts = match &content {
+            Content::Text(text) => Listed { length: text.len() as u64, md5: Md5::digest(text).into() },
+            Content::File(path) => sum(path)?,
+            Content::Sent(_, facts) => *facts,
+        };
+        Ok((name, (content, facts)))
+    };
+    files.into_iter().map(summed).collect()
+}
+
+pub fn sum(path: &Path) -> anyhow::Result<Listed> {
+    let at = || format!("reading {}", path.display());
+    let mut hasher = Md5::new();
+    let mut file = File::open(path).with_context(at)?;
+    let length = std::io::copy(&mut file, &mut hasher).with_context(at)?;
+    Ok(Listed { length, md5: hasher.finalize().into() })
+}
+
+/// What is in other containers of this kind.
+async fn known(client: &Client, but: &str) -> anyhow::Result<BTreeMap<Listed, (String, String)>> {
+    let mut known = BTreeMap::new();
+    for container in
+        client.list_containers(PREFIX).await?.into_iter().filter(|name| name != but).take(LOOKED_AT)
+    {
+        for (blob, facts) in client.list_blobs(&container).await.unwrap_or_default() {
+            known.insert(facts, (container.clone(), blob));
+        }
+    }
+    Ok(known)
+}
+
+pub fn metadata(container: &str) -> Value {
+    json!([{ "name": METADATA, "value": container }])
+}
+
+/// The container that a job names.
+pub fn of_job(job: &Value) -> Option<&str> {
+    let items = job["metadata"].as_array()?;
+    items.iter().find(|item| item["name"] == METADATA)?["value"]
+        .as_str()
+        .filter(|name| name.starts_with(PREFIX))
+}
+
+/// Removes a container if neither a job nor a schedule names it any more.
+pub async fn clean_up(client: &Client, container: &str) -> anyhow::Result<()> {
+    let is_there = |one: &&Value| one["state"] != "deleting";
+    let jobs = client.list("/jobs", usize::MAX).await?;
+    let schedules = client.list("/jobschedules", usize::MAX).await?;
+    let specifications = schedules.iter().filter(is_there).map(|schedule| &schedule["jobSpecification"]);
+    if jobs.iter().filter(is_there).chain(specifications).any(|job| of_job(job) == Some(container)) {
+        return Ok(());
+    }
+    match client.delete_container(container).await {
+        Err(error) if crate::client::status_of(&error) != Some(404) => bail!(error),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_keep_their_names_from_here() {
+        let folder = tempfile::tempdir().unwrap();
+        for name in ["scene/a.txt", "scene/deep/b c", ".git/config", "tool"] {
+            std::fs::create_dir_all(folder.path().join(name).parent().unwrap()).unwrap();
+            std::fs::write(folder.path().join(name), name).unwrap();
+        }
+        let elsewhere = tempfile::tempdir().unwrap();
+        std::fs::write(elsewhere.path().join("large"), "x").unwrap();
+        for (link, target) in [
+            ("up", ".."),
+            ("link", "../tool"),
+            ("nowhere", "none"),
+            ("disk", elsewhere.path().to_str().unwrap()),
+        ] {
+            std::os::unix::fs::symlink(target, folder.path().join("scene").join(link)).unwrap();
+        }
+        std::fs::create_dir_all(folder.path().join("results/deep")).unwrap();
+        let names = |carried: Carried| Files::of(&carried).unwrap().0.into_keys().collect::<Vec<_>>();
+        let whole = Carried { folder: Some(folder.path().to_owned()), ..Carried::default() };
+        let all =
+            ["results/deep/", "scene/a.txt", "scene/deep/b c", "scene/disk/large", "scene/link", "tool"];
+        assert_eq!(names(whole), all);
+        let from_elsewhere = Carried {
+            folder: None,
+            files: vec![folder.path().join("scene/deep"), folder.path().join("tool")],
+            ..Carried::default()
+        };
+        assert_eq!(names(from_elsewhere), ["deep/b c", "tool"]);
+        let missing = Carried { files: vec!["not/there".into()], ..Carried::default() };
+        assert!(Files::of(&missing).unwrap_err().to_string().contains("not/there"));
+    }
+
+    #[test]
+    fn keys_of_clusters_stay_here() {
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            std::fs::create_dir_all(folder.path().join(name).parent().unwrap()).unwrap();
+            std::fs::write(folder.path().join(name), text).unwrap();
+        };
+        let account = r#"{"name": "lote", "key": "a2V5"}"#;
+        write("a.txt", "a");
+        write("team1/lote.env", "AZURE_BATCH_ACCESS_KEY='a2V5'");
+        write("cluster/deep/account.json", account);
+        write("cluster/deep/state.snapshot", "");
+        write("customers/account.json", r#"{"name": "Ann"}"#);
+        let files = || Files::of(&Carried { folder: Some(folder.path().to_owned()), ..Carried::default() });
+        let names = || files().unwrap().0.into_keys().collect::<Vec<_>>();
+        assert_eq!(names(), ["a.txt", "cluster/", "customers/account.json"]);
+        write("lote.env", "");
+        assert_eq!(names(), ["a.txt", "cluster/", "customers/account.json"]);
+        write("account.json", account);
+        assert!(files().unwrap_err().to_string().contains("has its keys"));
+    }
+}

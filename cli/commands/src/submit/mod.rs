@@ -1,0 +1,263 @@
+//! `lote job submit`: a command, once or for each number of a range or line of a file, as the tasks of a job.
+
+pub mod after;
+pub mod batch;
+pub mod env_file;
+pub mod files;
+pub mod getopt;
+mod input;
+pub mod lists;
+pub mod notify;
+pub mod output;
+pub mod person;
+pub mod place;
+mod plan;
+mod pools;
+pub mod repeated;
+pub mod resources;
+mod results;
+pub mod run;
+pub mod sbatch;
+pub mod send;
+pub mod sent;
+pub mod shell;
+pub mod slurm;
+pub mod text;
+mod what;
+
+use crate::client::{Client, code_of};
+use crate::common::{Common, client, show};
+use crate::duration::Seconds;
+use crate::job;
+use crate::job::collect;
+use crate::member::temporary;
+use crate::numbers::Numbers;
+use crate::output::Output;
+use crate::secrets;
+use after::After;
+use anyhow::ensure;
+use batch::Batch;
+use files::Carried;
+use lote_api::submission::Tasks;
+use lote_coordinator::clock;
+use lote_shared::model::Terminal;
+use place::PlaceOptions;
+use plan::{Plan, There};
+use resources::Wants;
+use serde_json::json;
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+/// Letters of a job's name in its id, which may have 64, also with `-notify` behind it.
+const ID_BEGINS_MAX: usize = 48;
+
+#[derive(Debug, clap::Args)]
+pub struct Submit {
+    /// Pool that runs the job; it may be created later [default: the only pool]
+    #[arg(long)]
+    pub pool: Option<String>,
+    /// Id of the job [default: a generated one]
+    #[arg(long)]
+    id: Option<String>,
+    /// One task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. It replaces `{}` and is in
+    /// LOTE_ARRAY_INDEX
+    #[arg(long)]
+    pub array: Option<Numbers>,
+    /// One task for each line of this file, or of standard input (`-`). It replaces `{}` and is in LOTE_ENTRY
+    #[arg(long, value_name = "FILE", conflicts_with = "array")]
+    each: Option<PathBuf>,
+    /// Divide the lines of --each at this text into columns `{1}`, `{2}`, …
+    #[arg(long, value_name = "TEXT", requires = "each")]
+    colsep: Option<String>,
+    /// Task slots that each task takes.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    slots: u16,
+    /// Retries of a task that exits with another code than 0; -1 = until it succeeds.
+    #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(value_parser = clap::value_parser!(i32).range(-1..))]
+    retries: i32,
+    /// End tasks that run longer, e.g. 90s, 10m, 1h30m or 01:30:00 [default: no limit]
+    #[arg(long)]
+    pub time_limit: Option<Seconds>,
+    /// Start after this job: `JOB` or `JOB:ok` if it succeeds, `JOB:failed` if it fails, `JOB:any` in both cases, `JOB:started` once all its tasks have
+    /// started. `JOB/TASK` names one task; with `JOB:each`, each task starts when the task of JOB with its number has succeeded
+    #[arg(long, value_name = "JOB", value_delimiter = ',')]
+    pub after: Vec<After>,
+    #[command(flatten)]
+    pub when: after::When,
+    /// When the job ends, run this shell command on a node, or post to this URL. LOTE_AFTER has the result
+    #[arg(long, value_name = "COMMAND|URL", env = notify::VARIABLE, hide_env_values = true)]
+    notify: Option<String>,
+    /// Most tasks that run at the same time [default: no limit]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
+    pub max_parallel: Option<u32>,
+    /// Priority, -1000 to 1000; higher runs first
+    #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
+    priority: i16,
+    /// Let others see the command, the output and the files of the job
+    #[arg(long)]
+    share: bool,
+    /// Keep the job for ever, also where older ones are deleted (`lote job retention`)
+    #[arg(long)]
+    keep: bool,
+    #[command(flatten)]
+    pub wants: Wants,
+    #[command(flatten)]
+    place: PlaceOptions,
+    #[command(flatten)]
+    carried: Carried,
+    #[command(flatten)]
+    stored: results::Stored,
+    #[command(flatten)]
+    streams: output::Streams,
+    /// Send standard input along, for the command to read. `lote run` does so by itself with what is given to it alone
+    #[arg(long)]
+    stdin: bool,
+    /// Leave standard input alone, e.g. in a loop that reads from it
+    #[arg(short = 'n', long, conflicts_with = "stdin")]
+    no_stdin: bool,
+    /// What came by standard input: the script, or what the command reads.
+    #[arg(skip)]
+    input: Option<Vec<u8>>,
+    /// What a batch script says of itself.
+    #[arg(skip)]
+    asked: slurm::ScriptRequest,
+    /// What the task has in place of output files.
+    #[arg(skip)]
+    terminal: Option<Terminal>,
+    /// Set by other commands that submit jobs.
+    #[arg(skip)]
+    pub batch: Option<Batch>,
+    /// Download matching files when the job ends, e.g. `out/*.png`; with several tasks, into a folder for each
+    #[arg(long, value_name = "PATTERN")]
+    collect: Vec<String>,
+    /// Wait for the job to end and show its progress.
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    pub common: Common,
+    /// Command and arguments, run without a shell. Without a command, standard input is the script. What stands behind
+    /// `:::` is a task each, by the rules of GNU parallel: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`
+    #[arg(last = true)]
+    command: Vec<String>,
+}
+
+pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
+    ensure!(
+        submit.wait || submit.collect.is_empty(),
+        "--collect needs --wait; later, `lote job collect JOB PATTERN` brings files here"
+    );
+    let is_given = |program: &String| {
+        !submit.stdin && !submit.no_stdin && input::is_unsent(program, submit.command.len())
+    };
+    if let Some(program) = submit.command.first().filter(|program| is_given(program)) {
+        eprintln!(
+            "lote: standard input is not sent to `{program}`; --stdin sends it, and without a command it is the script itself"
+        );
+    }
+    submit.take_input()?;
+    slurm::follow(&mut submit)?;
+    let begun = clock::wall();
+    let client = client(&submit.common)?;
+    let (id, count) = make(&client, &submit).await?;
+    if submit.wait {
+        let ended = job::wait(&client, &id, submit.common.output).await;
+        collect::all(&client, &id, &submit.collect, Path::new("."), Some(begun)).await?;
+        return ended;
+    }
+    match submit.common.output {
+        Output::Json => show(&json!({ "job": id, "pool": submit.pool, "tasks": count }))?,
+        Output::Text => {
+            let next = format!("`lote job wait {id}` follows it, `lote job cat {id}` shows what it wrote");
+            let next = temporary::next_step(next, &format!("tasks/{id}"));
+            println!("job {id}: {count} task(s); {next}")
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub fn new_name() -> String {
+    named("job")
+}
+
+/// An id for one of several jobs with the same name.
+fn named(name: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    let name: String = name.chars().take(ID_BEGINS_MAX).map(|c| if is_plain(c) { c } else { '-' }).collect();
+    format!("{name}-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
+}
+
+impl Submit {
+    /// Reads what comes by standard input, if it is the script or for the command. Before that, a secret is taken out of the arguments:
+    /// for that this program starts anew.
+    fn take_input(&mut self) -> anyhow::Result<()> {
+        if self.notify.as_deref().is_some_and(notify::is_url) {
+            secrets::hide_argument("--notify", notify::VARIABLE)?;
+        }
+        if self.command.is_empty() {
+            ensure!(
+                !std::io::stdin().is_terminal(),
+                "there is nothing to run: end with `-- COMMAND`, or give a script by standard input"
+            );
+            let script = input::read()?;
+            ensure!(
+                !script.is_empty(),
+                "there is nothing to run: the script that came by standard input is empty"
+            );
+            self.input = Some(script);
+        } else if self.stdin {
+            self.input = Some(input::read()?).filter(|input| !input.is_empty());
+        }
+        Ok(())
+    }
+}
+
+/// Makes the job with all of its tasks; gives its name and their number.
+pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u64)> {
+    // What is wrong with the list is known before there is a job.
+    let many = Many::of(submit)?;
+    let there = There::find(client, submit).await?;
+    let Plan { submission, origin } = Plan::make(client, submit, many, &there).await?;
+    let (id, count, sent) = (submission.id.clone(), submission.tasks.count(), submission.sent.clone());
+    let receipt = send::all(client, there.person.as_ref(), submission, &submit.after).await?;
+    if let Some(container) = &sent {
+        origin.remember(client, &id, container);
+    }
+    if let Some(batch) = &submit.batch {
+        let _ = batch.number.set(receipt.number);
+    }
+    if there.found.is_err_and(|error| code_of(&error) == "PoolNotFound") {
+        eprintln!("lote: there is no pool `{}` yet; the job waits for it", there.pool);
+    }
+    Ok((id, count))
+}
+
+/// The tasks of a job, and the command that they share.
+struct Many {
+    tasks: Tasks,
+    /// Without the words that list the tasks.
+    command: Vec<String>,
+}
+
+impl Many {
+    fn of(submit: &Submit) -> anyhow::Result<Many> {
+        let command = submit.command.clone();
+        let list = match (&submit.array, &submit.each) {
+            (Some(numbers), _) => {
+                let tasks = Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() };
+                return Ok(Many { tasks, command });
+            }
+            (None, Some(file)) => Some(lists::of_lines(file, submit.colsep.as_deref(), &command)?),
+            (None, None) => lists::of_words(&command)?,
+        };
+        Ok(match list {
+            Some(list) => Many {
+                tasks: Tasks::List { first: 1, entries: list.entries().collect() },
+                command: list.command,
+            },
+            None => Many { tasks: Tasks::One, command },
+        })
+    }
+}

@@ -1,0 +1,75 @@
+//! The pool that is meant where none is named.
+
+use super::person::Person;
+use crate::client::{Client, code_of};
+use crate::member::folder;
+use crate::pool;
+use anyhow::{Context, bail};
+use lote_api::pools::{PATH, PoolView};
+use lote_coordinator::state::machines::FIRST_POOL as FIRST;
+use serde_json::Value;
+use std::path::Path;
+use std::time::Duration;
+
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const LOOKS: u32 = 40;
+
+/// The default pool, as the cluster tells it. On a `lote up` that has none it is made of the whole machine: that is what whoever tries a
+/// first command means.
+pub async fn only(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
+    let pools = client.list("/pools", usize::MAX).await.context("looking for a pool")?;
+    let mut there: Vec<Value> = pools.into_iter().filter(|pool| pool["state"] != "deleting").collect();
+    match there.len() {
+        1 => Ok(there.remove(0)),
+        0 if folder::is_up(data_dir) => first(client).await,
+        0 => bail!("there is no pool; `lote pool create main --machines --wait` makes one of all machines"),
+        _ => {
+            let views: Vec<PoolView> =
+                serde_json::from_value(client.get(PATH).await.context("looking for the default pool")?)?;
+            let default = views.iter().find(|view| view.is_default);
+            let found =
+                default.and_then(|default| there.into_iter().find(|pool| pool["id"] == *default.pool));
+            found.context("the pools have just changed; try again, or name one with --pool")
+        }
+    }
+}
+
+async fn first(client: &Client) -> anyhow::Result<Value> {
+    let mut body = pool::of_machine(FIRST);
+    // Others could neither read nor write there.
+    let place = if are_us(client).await {
+        pool::run_here(&mut body);
+        "commands run in the folder where they are typed"
+    } else {
+        "files that a command names go along with it"
+    };
+    match client.post("/pools", &body).await {
+        // Another first command was faster.
+        Err(error) if code_of(&error) == "PoolExists" => {}
+        made => {
+            made.context("making a pool")?;
+            eprintln!(
+                "lote: made the pool `{FIRST}` for {} tasks at the same time; {place}",
+                body["taskSlotsPerNode"]
+            );
+        }
+    }
+    Ok(body)
+}
+
+/// Whether tasks run as who we are. Workers of a cluster that has just begun are there in a moment.
+async fn are_us(client: &Client) -> bool {
+    let own = rustix::process::geteuid().as_raw().to_string();
+    let is_us = |host: &Value| {
+        let user = host["taskUser"].as_str().and_then(|user| user.split_once(' '));
+        user.is_some_and(|(id, _)| id == own)
+    };
+    for _ in 0..LOOKS {
+        let status = client.get("/lote/status").await.unwrap_or_default();
+        match status["hosts"].as_array() {
+            Some(hosts) if !hosts.is_empty() => return hosts.iter().all(is_us) || Person::is_among(hosts),
+            _ => tokio::time::sleep(LOOK_AGAIN).await,
+        }
+    }
+    false
+}

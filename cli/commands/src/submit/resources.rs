@@ -1,0 +1,128 @@
+//! What each task of a submitted job asks for of its machine, and of what all jobs share.
+
+use lote_shared::model::{Demand, HostChoice, Resources};
+pub use lote_shared::typed::Memory;
+use std::str::FromStr;
+
+/// `x2` or `2`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Growth(u8);
+
+impl FromStr for Growth {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Growth, String> {
+        let times = text.trim_start_matches('x').parse().ok().filter(|times| (2..=16).contains(times));
+        times.map(Growth).ok_or_else(|| format!("`{text}` must be x2 to x16"))
+    }
+}
+
+/// `2` or `a100:2`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Gpus {
+    pub count: u32,
+    pub of_type: Option<String>,
+}
+
+impl FromStr for Gpus {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Gpus, String> {
+        let (of_type, count) =
+            text.rsplit_once(':').map_or((None, text), |(name, count)| (Some(name), count));
+        let count = count.parse().ok().filter(|count| *count > 0 && of_type != Some(""));
+        let count = count
+            .ok_or_else(|| format!("`{text}` is no number of GPUs; write it like 2, or a100:2 for a type"))?;
+        Ok(Gpus { count, of_type: of_type.map(str::to_owned) })
+    }
+}
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct Wants {
+    /// Cores reserved for each task [default: none, tasks share the cores]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pub cores: Option<u32>,
+    /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is ended [default: no limit]
+    #[arg(long, value_name = "SIZE")]
+    pub memory: Option<Memory>,
+    /// GPUs for each task, e.g. 2, or a100:2 for a type; their numbers are in CUDA_VISIBLE_DEVICES
+    #[arg(long, value_name = "[TYPE:]N")]
+    pub gpus: Option<Gpus>,
+    /// Give each task a machine to itself, with all of its cores and GPUs; in a pool of sizes, a node
+    #[arg(long)]
+    pub exclusive: bool,
+    /// Run in room that other jobs leave; tasks are requeued when those need it
+    #[arg(long)]
+    pub preemptible: bool,
+    /// Run only on these hosts
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    host: Vec<String>,
+    /// Do not run on these hosts
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    not_host: Vec<String>,
+    /// Run only on hosts with all of these labels (`lote worker --label`); `a|b` is one of two
+    #[arg(long, value_name = "LABEL", value_delimiter = ',')]
+    label: Vec<String>,
+    /// Restart tasks that ran out of memory with this many times as much, e.g. x2, up to the largest machine's
+    #[arg(long, value_name = "xN", requires = "memory")]
+    retry_memory: Option<Growth>,
+    /// Limits that each task counts against while it runs (`lote limit set NAME N`)
+    #[arg(long, value_name = "LIMIT", value_delimiter = ',')]
+    pub needs: Vec<String>,
+}
+
+impl Wants {
+    /// `None`: every host will do.
+    pub fn hosts(&self) -> Option<HostChoice> {
+        let choice = HostChoice {
+            names: self.host.clone(),
+            except: self.not_host.clone(),
+            labels: self.label.clone(),
+        };
+        (choice != HostChoice::default()).then_some(choice)
+    }
+
+    pub fn gpu_count(&self) -> Option<u32> {
+        self.gpus.as_ref().map(|gpus| gpus.count)
+    }
+
+    /// `None`: tasks ask for nothing but slots.
+    pub fn request(&self) -> Option<Demand> {
+        let Wants { cores, memory, gpus, retry_memory, needs, .. } = self;
+        let resources = Resources {
+            cores: cores.unwrap_or(0),
+            memory_mib: memory.map_or(0, Memory::mib),
+            gpus: self.gpu_count().unwrap_or(0),
+        };
+        let memory_growth = retry_memory.map_or(0, |growth| growth.0);
+        let request = Demand {
+            resources,
+            memory_growth,
+            limits: needs.clone(),
+            gpu_type: gpus.as_ref().and_then(|gpus| gpus.of_type.clone()),
+            is_exclusive: self.exclusive,
+            is_preemptible: self.preemptible,
+        };
+        (request != Demand::default()).then_some(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gpus_are_a_number_and_may_have_a_type() {
+        assert_eq!("2".parse(), Ok(Gpus { count: 2, of_type: None }));
+        assert_eq!("3090:1".parse(), Ok(Gpus { count: 1, of_type: Some("3090".to_owned()) }));
+        for wrong in ["0", "a100", ":2", "a100:", "-1"] {
+            assert!(wrong.parse::<Gpus>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn memory_grows_by_a_factor() {
+        assert_eq!("x2".parse(), Ok(Growth(2)));
+        assert!("x1".parse::<Growth>().is_err() && "much".parse::<Growth>().is_err());
+    }
+}

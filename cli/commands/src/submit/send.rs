@@ -1,0 +1,121 @@
+//! Sends a submission to the cluster, and repeats the request until the cluster has answered it.
+
+use super::after;
+use super::person::Person;
+use crate::client::{Client, code_of, is_passing, part, refused};
+use anyhow::{Context, anyhow};
+use indicatif::{ProgressBar, ProgressStyle};
+use lote_api::submission::{PATH, Receipt, Submission};
+use std::fmt;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a request is repeated, and how far apart.
+const REPEAT_FOR: Duration = Duration::from_secs(30);
+const REPEAT_EVERY: Duration = Duration::from_millis(300);
+/// What a coordinator of a release answers to a route that it does not have.
+const NO_ROUTE: [&str; 3] = ["InvalidUri", "UnsupportedHttpVerb", "NotImplemented"];
+
+/// The cluster has not said whether it has created the job.
+#[derive(Debug)]
+pub struct Unconfirmed {
+    job: String,
+    /// The last failure.
+    pub why: String,
+}
+
+impl std::error::Error for Unconfirmed {}
+
+impl fmt::Display for Unconfirmed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Unconfirmed { job, why } = self;
+        write!(
+            f,
+            "it is not known whether the job `{job}` was submitted: {why}; look with `lote job list` before you submit it again"
+        )
+    }
+}
+
+/// Submits the job. `person`: its tasks run as that user, not as a user of the pool.
+pub async fn all(
+    client: &Client,
+    person: Option<&Person>,
+    submission: Submission,
+    others: &[after::After],
+) -> anyhow::Result<Receipt> {
+    let (id, count) = (submission.id.clone(), submission.tasks.count());
+    let style = ProgressStyle::with_template("{bar:40} {pos}/{len} tasks added")?;
+    let bar = if count > 1 { ProgressBar::new(count).with_style(style) } else { ProgressBar::hidden() };
+    let mut receipt = Receipt::default();
+    for request in submission.into_requests() {
+        receipt = match one(client, person, &request).await {
+            Ok(receipt) => receipt,
+            Err(error) if !request.continues && !request.has_more => {
+                return Err(after::explain(error, others));
+            }
+            Err(error) => return Err(of_part(client, &request, after::explain(error, others)).await),
+        };
+        let name = if request.process.slurm.is_some() { "warning" } else { "lote" };
+        receipt
+            .warnings
+            .iter()
+            .for_each(|warning| bar.suspend(|| eprintln!("{name}: {}", crate::output::plain(warning))));
+        if request.dry_run {
+            break;
+        }
+        bar.inc(request.tasks.count().saturating_sub(receipt.tasks_to_come));
+    }
+    // The cluster adds the rest of an array by itself, so the job is submitted even if no answer comes any more.
+    let mut left = receipt.tasks_to_come;
+    while left > 0 {
+        sleep(REPEAT_EVERY).await;
+        let answer = client.get(&format!("/lote/jobs/{}/array", part(&id))).await.unwrap_or_default();
+        left = answer["tasksToCome"].as_u64().unwrap_or(0);
+        bar.set_position(count.saturating_sub(left));
+    }
+    bar.finish_and_clear();
+    Ok(receipt)
+}
+
+/// Says what has become of a job that takes several requests, after one of them has failed.
+async fn of_part(client: &Client, request: &Submission, error: anyhow::Error) -> anyhow::Error {
+    let id = &request.id;
+    match error.downcast_ref::<Unconfirmed>() {
+        Some(Unconfirmed { why, .. }) if request.has_more => {
+            anyhow!(
+                "the job `{id}` was not submitted whole: {why}; if `lote job list` still has it, `lote job delete {id}` removes it"
+            )
+        }
+        None if request.continues => {
+            // The cluster would remove the job by itself, but its id is free sooner this way.
+            let _ = client.delete(&format!("/jobs/{}", part(id))).await;
+            error.context(format!("the job `{id}` was not submitted"))
+        }
+        _ => error,
+    }
+}
+
+async fn one(client: &Client, person: Option<&Person>, request: &Submission) -> anyhow::Result<Receipt> {
+    let body = match person {
+        Some(person) => person.vouched(serde_json::to_string(request)?).await?,
+        None => serde_json::to_value(request)?,
+    };
+    let begun = Instant::now();
+    loop {
+        match client.make_repeatable(PATH, &body, &request.id).await {
+            Ok(answer) => return serde_json::from_slice(&answer).context("reading the cluster's answer"),
+            Err(error) if NO_ROUTE.contains(&code_of(&error)) => {
+                return Err(anyhow!(
+                    "the coordinator is older than this `lote` and cannot take its jobs; upgrade the coordinator, or submit with \
+                     the `lote` of the coordinator's build"
+                ));
+            }
+            Err(error) if !is_passing(&error) || request.dry_run => return Err(error),
+            Err(error) if begun.elapsed() >= REPEAT_FOR => {
+                return Err(Unconfirmed { job: request.id.clone(), why: refused::text(&error) }.into());
+            }
+            // The request's key keeps the cluster from creating the job twice.
+            Err(_) => sleep(REPEAT_EVERY).await,
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! `lote shell`: a task with a terminal, which is this one.
+
+use super::run::end;
+use super::{Submit, lists, make, named};
+use crate::client::Client;
+use crate::common::client;
+use crate::job;
+use crate::member::stop::Ends;
+use crate::shell::{Here, Leaving, TASK, stay};
+use anyhow::ensure;
+use lote_shared::model::{Terminal, TerminalSize};
+use std::process::ExitCode;
+
+/// Goes where the user stands, if the machine has that folder, and starts the shell of whom the task runs as.
+const START: &str = "cd -- \"$1\" 2>/dev/null; SHELL=$(getent passwd \"$(id -u)\" | cut -d: -f7); \
+                     case \"$SHELL\" in */nologin|*/false|'') SHELL=$(command -v bash || echo /bin/sh);; esac; export SHELL; \
+                     exec \"$SHELL\" -i";
+
+#[derive(Debug, clap::Args)]
+pub struct Shell {
+    /// Go back to the shell of this job
+    #[arg(long, value_name = "JOB")]
+    attach: Option<String>,
+    #[command(flatten)]
+    submit: Submit,
+}
+
+pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
+    let Shell { attach, mut submit } = shell;
+    Here::look()?;
+    let client = client(&submit.common)?;
+    if let Some(job) = attach {
+        job::cat::started(&client, &job, TASK).await?;
+        return stay(&client, &job, false, Leaving::KeepsJob, &mut Ends::listen()?).await;
+    }
+    ensure!(
+        submit.array.is_none() && submit.each.is_none() && lists::of_words(&submit.command)?.is_none(),
+        "`lote shell` is for one task; `lote job submit` makes many"
+    );
+    if submit.command.is_empty() {
+        let folder = match submit.place.is_shared() {
+            true => ".".to_owned(),
+            false => std::env::current_dir().unwrap_or_default().to_string_lossy().into_owned(),
+        };
+        submit.command = ["/bin/sh", "-c", START, "lote", &folder].map(str::to_owned).into();
+    }
+    submit.take_input()?;
+    open(&client, &mut submit, |_| {}).await
+}
+
+/// Makes the job, and stays with its terminal until that ends or the user leaves it. `begins` is called when it has started.
+pub async fn open(
+    client: &Client,
+    submit: &mut Submit,
+    begins: impl FnOnce(&Submit),
+) -> anyhow::Result<ExitCode> {
+    let here = Here::look()?;
+    let size = TerminalSize { rows: here.rows, columns: here.columns };
+    submit.terminal = Some(Terminal { size, term: here.term });
+    let name = submit.batch.as_ref().map_or("shell", |batch| batch.order.name.as_str());
+    let job = submit.id.clone().unwrap_or_else(|| named(name));
+    submit.id = Some(job.clone());
+    // From here on there may be something to end.
+    let mut ends = Ends::listen()?;
+    let started = async {
+        make(client, submit).await?;
+        job::cat::started(client, &job, TASK).await
+    };
+    tokio::select! {
+        started = started => drop(started?),
+        code = ends.next() => {
+            end(client, &job).await?;
+            return Ok(ExitCode::from(code));
+        }
+    }
+    begins(submit);
+    // Slurm gives the machines back as soon as the terminal is gone.
+    let leaving = if submit.batch.is_some() { Leaving::EndsJob } else { Leaving::KeepsJob };
+    stay(client, &job, true, leaving, &mut ends).await
+}

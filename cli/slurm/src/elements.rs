@@ -1,0 +1,58 @@
+//! Finds the arrays behind the numbers of tasks, such as `SLURM_JOB_ID` in an array. Only the cluster knows them.
+
+use crate::call::End;
+use lote_api::filter::{JobFilter, TaskDetail};
+use lote_cli::client::Client;
+use lote_shared::model::{JobKey, TaskId};
+use lote_shared::spec::slurm::ELEMENT_NUMBERS;
+use lote_shared::spec::{JobDependency, OtherJob};
+
+/// So many numbers fit into the query of one request.
+const NUMBERS_AT_ONCE: usize = 200;
+
+/// A job's number, and the indexes of some of its tasks.
+pub type JobAndIndex = (u64, Option<String>);
+
+/// Replaces each number of a task by its job and index. Makes no request if there is no such number.
+pub async fn resolve(client: &Client, all: &mut [JobAndIndex]) -> Result<(), End> {
+    let mut all: Vec<_> = all
+        .iter_mut()
+        .filter(|(number, index)| index.is_none() && ELEMENT_NUMBERS.contains(number))
+        .collect();
+    for some in all.chunks_mut(NUMBERS_AT_ONCE) {
+        let filter =
+            JobFilter { numbers: some.iter().map(|named| named.0).collect(), ..JobFilter::default() };
+        let jobs: Vec<_> = client.jobs(filter.with(TaskDetail::Counts)).await?.into_jobs().collect();
+        for named in some.iter_mut().filter(|named| jobs.iter().all(|job| job.number != named.0)) {
+            // Numbers are given again in the end, and then name the latest array.
+            if let Some(found) = jobs
+                .iter()
+                .rev()
+                .find_map(|job| Some((job.number, Some(job.array.as_ref()?.index_of(named.0)?.to_string()))))
+            {
+                **named = found;
+            }
+        }
+    }
+    Ok(())
+}
+
+pub async fn resolve_one(client: &Client, named: JobAndIndex) -> Result<JobAndIndex, End> {
+    let mut all = [named];
+    resolve(client, &mut all).await?;
+    let [named] = all;
+    Ok(named)
+}
+
+/// Lets each dependency on the number of a task wait for that task of its array.
+pub async fn resolve_dependencies(client: &Client, all: &mut [JobDependency]) -> Result<(), End> {
+    for dependency in all.iter_mut().filter(|dependency| dependency.task.is_none()) {
+        if let OtherJob::Number(JobKey(number)) = dependency.on
+            && let (job, Some(index)) = resolve_one(client, (number.into(), None)).await?
+        {
+            dependency.on = OtherJob::Number(JobKey(job.try_into().unwrap_or(number)));
+            dependency.task = TaskId::new(&index).ok();
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,166 @@
+//! The numbers by which Slurm's commands know jobs and the tasks of arrays.
+//!
+//! An array takes a run of [`ELEMENT_NUMBERS`] from a counter. The counter starts again at its end, and then passes over the arrays that
+//! have not ended.
+
+use crate::state::cluster::Cluster;
+use crate::state::command::TaskAdd;
+use crate::state::keys;
+use crate::state::records::JobRecord;
+use crate::state::step::Step;
+use crate::state::tasks::arrays::ARRAY_MAX;
+use lote_types::model::JobKey;
+use lote_types::spec::JobSpec;
+use lote_types::spec::slurm::ELEMENT_NUMBERS;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+const COUNT: u64 = ELEMENT_NUMBERS.end - ELEMENT_NUMBERS.start;
+
+#[derive(Debug, Clone, Default)]
+pub(in crate::state) struct ElementNumbers {
+    /// How many numbers the counter has given or passed over, in all its rounds.
+    pub counted: u64,
+    /// The end of each run and its job, by the run's start. Of runs that overlap it has only the latest. No rule reads it.
+    runs: BTreeMap<u64, (u64, JobKey)>,
+}
+
+fn run_of(spec: &JobSpec) -> Option<Range<u64>> {
+    spec.slurm.as_ref()?.array.as_ref()?.element_numbers()
+}
+
+impl ElementNumbers {
+    pub fn enter(&mut self, job: &JobRecord) {
+        let Some(run) = run_of(&job.spec).filter(|_| job.spec.retry_of.is_none()) else { return };
+        let overlapping = self.runs.range(..run.end).rev().take_while(|(_, (end, _))| *end > run.start);
+        let overlapping: Vec<(u64, JobKey)> =
+            overlapping.map(|(start, (_, other))| (*start, *other)).collect();
+        if overlapping.iter().all(|(_, other)| *other < job.key) {
+            for (start, _) in overlapping {
+                self.runs.remove(&start);
+            }
+            self.runs.insert(run.start, (run.end, job.key));
+        }
+    }
+
+    pub fn leave(&mut self, job: &JobRecord) {
+        if let Some(run) =
+            run_of(&job.spec).filter(|run| self.runs.get(&run.start) == Some(&(run.end, job.key)))
+        {
+            self.runs.remove(&run.start);
+        }
+    }
+}
+
+/// The first place of the counter from `from` on at which `span` numbers are free. `taken` has the ends of runs by their starts.
+fn free_place(from: u64, span: u64, taken: &BTreeMap<u64, u64>) -> Option<u64> {
+    let mut place = from;
+    while place < from + COUNT {
+        let start = ELEMENT_NUMBERS.start + place % COUNT;
+        let in_the_way =
+            taken.range(..start + span).next_back().map(|(_, end)| *end).filter(|end| *end > start);
+        match in_the_way.or((start + span > ELEMENT_NUMBERS.end).then_some(ELEMENT_NUMBERS.end)) {
+            Some(end) => place += end - start,
+            None => return Some(place),
+        }
+    }
+    None
+}
+
+impl Cluster {
+    /// Gives a new array its run. A retry keeps the run of its job, and an array that finds no room keeps the long numbers.
+    pub(super) fn give_element_numbers(&mut self, step: &mut Step, spec: &mut JobSpec) {
+        let array = spec.slurm.as_mut().and_then(|order| order.array.as_mut());
+        let Some(array) = array.filter(|_| spec.retry_of.is_none()) else { return };
+        array.first_number = 0;
+        let (counted, span) = (self.element_numbers.counted, array.span());
+        if span > ARRAY_MAX.into() {
+            return;
+        }
+        let has_started_again = counted + span > COUNT;
+        let accounts = self.accounts.values().filter(|_| has_started_again);
+        let open = accounts
+            .flat_map(|account| &account.jobs_by_end[0])
+            .filter_map(|job| run_of(&self.job(*job)?.spec));
+        let Some(place) = free_place(counted, span, &open.map(|run| (run.start, run.end)).collect()) else {
+            return;
+        };
+        array.first_number = ELEMENT_NUMBERS.start + place % COUNT;
+        self.element_numbers.counted = place + span;
+        step.put(keys::element_numbers(), &self.element_numbers.counted);
+    }
+
+    /// Tells a task from Slurm's commands the numbers of its job, which its submission could not know.
+    pub(in crate::state) fn with_slurm_numbers<'t>(
+        &self,
+        job: JobKey,
+        task: &'t TaskAdd,
+    ) -> Cow<'t, TaskAdd> {
+        let mut task = Cow::Borrowed(task);
+        if let Some(job) = self.job(job).filter(|_| task.spec.is_of_slurm()) {
+            task.to_mut()
+                .spec
+                .set_slurm_numbers(job.first_run().0.into(), run_of(&job.spec).map_or(0, |run| run.start));
+        }
+        task
+    }
+
+    /// The job that has this number, or else the array of which a task has it.
+    pub fn job_by_slurm_number(&self, number: u64) -> Option<JobKey> {
+        let job = u32::try_from(number).ok().map(JobKey).filter(|job| self.jobs.contains_key(job));
+        let run =
+            || self.element_numbers.runs.range(..=number).next_back().filter(|(_, (end, _))| number < *end);
+        job.or_else(|| run().map(|(_, (_, job))| *job))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::command::Action;
+    use crate::state::testing::*;
+    use lote_types::spec::slurm::{Array, Order};
+
+    /// Submits an array with the indexes from 1 to `max`; returns its run as offsets.
+    fn submit(w: &mut World, id: &str, max: u64) -> Option<Range<u64>> {
+        let order = Order {
+            array: Some(Array { min: 1, max, first_number: 7, ..Array::default() }),
+            ..Order::default()
+        };
+        w.ok(Action::JobAdd {
+            spec: Box::new(JobSpec { slurm: Some(Box::new(order)), ..job_spec(id, "p") }),
+        });
+        run_of(&w.job_record(id).spec)
+            .map(|run| run.start - ELEMENT_NUMBERS.start..run.end - ELEMENT_NUMBERS.start)
+    }
+
+    #[test]
+    fn the_counter_starts_again_and_passes_over_arrays_that_have_not_ended() {
+        let mut w = World::new();
+        assert_eq!(submit(&mut w, "ended", 5), Some(0..5));
+        assert_eq!(submit(&mut w, "open", 5), Some(5..10));
+        assert_eq!(submit(&mut w, "sparse", 2_000_000_000), None);
+        w.terminate("ended").unwrap();
+        w.cluster.element_numbers.counted = COUNT - 3;
+        assert_eq!(submit(&mut w, "last", 2), Some(COUNT - 3..COUNT - 1));
+        assert_eq!(submit(&mut w, "again", 3), Some(0..3));
+        assert_eq!(submit(&mut w, "behind", 3), Some(10..13));
+        let reloaded = w.reload();
+        assert_eq!(reloaded.digest(), w.cluster.digest());
+        for cluster in [&w.cluster, &reloaded] {
+            let id = |offset| {
+                Some(cluster.job(cluster.job_by_slurm_number(ELEMENT_NUMBERS.start + offset)?)?.id.as_str())
+            };
+            assert_eq!([2, 4, 9, 12, 13].map(id), [Some("again"), None, Some("open"), Some("behind"), None]);
+        }
+    }
+
+    #[test]
+    fn a_full_range_has_no_place() {
+        assert_eq!(
+            free_place(COUNT + 5, 2, &BTreeMap::from([(ELEMENT_NUMBERS.start + 1, ELEMENT_NUMBERS.end)])),
+            None
+        );
+    }
+}

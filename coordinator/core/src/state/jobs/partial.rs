@@ -1,0 +1,96 @@
+//! Jobs that wait for their tasks.
+//!
+//! A job whose tasks take several commands is *partial* until its submitter's last step. None of its tasks starts until then, and the
+//! cluster deletes the job if the steps stop. So a job runs whole or not at all, whether its submitter or a coordinator fails.
+
+use super::EMPTY_GRACE_MS;
+use crate::state::cluster::Cluster;
+use crate::state::reply::{Outcome, RefusalCode, Reply};
+use crate::state::step::Step;
+use lote_types::model::{AllTasksAction, JobKey, Timestamp};
+use lote_types::spec::JobSpec;
+
+/// A partial job waits at most this long for its next step, and at least half as long. Clients repeat a request for 30 s.
+const PARTIAL_MS: u64 = 180_000;
+
+/// Until when a new job waits for tasks; `None` if it waits for ever.
+pub(super) fn first_due(spec: &JobSpec, now: Timestamp) -> Option<Timestamp> {
+    match spec.is_partial {
+        true => Some(now.plus_ms(PARTIAL_MS)),
+        false => {
+            (spec.on_all_tasks_complete == AllTasksAction::TerminateJob).then(|| now.plus_ms(EMPTY_GRACE_MS))
+        }
+    }
+}
+
+impl Cluster {
+    /// Ends an empty job's wait for its first task, or gives a partial job more time.
+    pub(in crate::state) fn note_added_tasks(&mut self, step: &mut Step, key: JobKey) {
+        let Some((job, due)) = self.job(key).and_then(|job| Some((job, job.empty_grace_until?))) else {
+            return;
+        };
+        // Each renewal writes the job's row, so most steps make none.
+        if !job.spec.is_partial || due.since_ms(step.now) < PARTIAL_MS / 2 {
+            let due = job.spec.is_partial.then(|| step.now.plus_ms(PARTIAL_MS));
+            self.change_job(step, key, |record| record.empty_grace_until = due);
+        }
+    }
+
+    /// Ends a job's wait for tasks. Refused if that time has not passed.
+    pub(in crate::state) fn check_empty_job(&mut self, step: &mut Step, key: JobKey) -> Reply {
+        let job = self.job(key).filter(|job| job.empty_grace_until.is_some_and(|until| until <= step.now));
+        if job.ok_or(RefusalCode::Fenced)?.spec.is_partial {
+            self.begin_delete(step, key, false);
+        } else {
+            self.note_added_tasks(step, key);
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::command::{Action, Condition};
+    use crate::state::query::WaitReason;
+    use crate::state::testing::*;
+    use lote_types::spec::JobPatch;
+
+    fn partial_job(w: &mut World) -> JobKey {
+        w.pool("p", 1, 4);
+        w.ok(Action::JobAdd { spec: Box::new(JobSpec { is_partial: true, ..job_spec("j", "p") }) });
+        w.job_record("j").key
+    }
+
+    #[test]
+    fn the_tasks_of_a_partial_job_start_after_its_last_step() {
+        let mut w = World::new();
+        let job = partial_job(&mut w);
+        let first = w.task("j", "0");
+        for id in ["1", "2", "3"] {
+            w.pass_ms(PARTIAL_MS / 2 - 1);
+            assert_eq!(code(w.act(Action::JobCheckComplete { job })), RefusalCode::Fenced);
+            w.task("j", id);
+        }
+        assert_eq!(w.cluster.explain_task(first), Some(WaitReason::Submitting));
+        assert_eq!(w.reload().digest(), w.cluster.digest());
+        let patch = Box::new(JobPatch {
+            on_all_tasks_complete: Some(AllTasksAction::TerminateJob),
+            ..JobPatch::default()
+        });
+        w.ok(Action::JobPatch { job: job_id("j"), condition: Condition::default(), patch });
+        w.pass_ms(PARTIAL_MS);
+        assert_eq!(code(w.act(Action::JobCheckComplete { job })), RefusalCode::Fenced);
+        w.run(w.nodes("p")[0], first);
+    }
+
+    #[test]
+    fn a_partial_job_whose_steps_stop_is_deleted() {
+        let mut w = World::new();
+        let job = partial_job(&mut w);
+        w.task("j", "0");
+        w.pass_ms(PARTIAL_MS);
+        w.ok(Action::JobCheckComplete { job });
+        assert!(w.cluster.job(job).is_none());
+    }
+}

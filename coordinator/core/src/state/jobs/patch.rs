@@ -1,0 +1,116 @@
+//! Changes to the spec of a job that exists (`jobs-and-tasks.md` §3).
+
+use super::auto_pools::check_auto_pool_patch;
+use super::retention;
+use crate::state::cluster::Cluster;
+use crate::state::command::Condition;
+use crate::state::people;
+use crate::state::records::TaskPlace;
+use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
+use crate::state::rows::JobChange;
+use crate::state::step::Step;
+use crate::state::version::ClusterVersion;
+use lote_types::model::{AllTasksAction, JobId, JobKey, JobState, TaskKey};
+use lote_types::spec::JobPatch;
+use std::sync::Arc;
+
+/// Whether the patch is allowed on a completed job: it changes only who may read the job, or whether the job is kept.
+fn applies_after_the_end(patch: &JobPatch) -> bool {
+    let Some(others) = &patch.others else { return false };
+    let is_alone = *patch == JobPatch { others: Some(others.clone()), ..JobPatch::default() };
+    is_alone && others.members().keys().all(|name| [people::SHARE, retention::KEEP].contains(&name.as_str()))
+}
+
+impl Cluster {
+    pub(in crate::state) fn patch_job(
+        &mut self,
+        step: &mut Step,
+        id: &JobId,
+        condition: &Condition,
+        patch: &JobPatch,
+    ) -> Reply {
+        if let Some(sent) = &patch.auto_pool {
+            check_auto_pool_patch(&self.job_named(step, id)?.record.spec, sent)?;
+        }
+        let may_be_over = applies_after_the_end(patch) && self.version() >= ClusterVersion::V10;
+        let record = match self.job_named(step, id)?.record.state {
+            JobState::Completed if may_be_over => {
+                let record = &self.job_named(step, id)?.record;
+                condition.check(record.version)?;
+                record
+            }
+            _ => self.job_to_change(step, id, condition)?,
+        };
+        let moves = patch.pool.as_ref().is_some_and(|pool| *pool != record.spec.pool);
+        if moves && record.state != JobState::Disabled {
+            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
+                .because("only a disabled job can move to another pool"));
+        }
+        let automatic = record.spec.on_all_tasks_complete == AllTasksAction::TerminateJob;
+        if automatic && patch.on_all_tasks_complete == Some(AllTasksAction::NoAction) {
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
+                .because("onAllTasksComplete cannot go back from terminatejob to noaction"));
+        }
+        let key = record.key;
+        if moves && record.spec.auto_pool.is_some() {
+            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
+                "a job cannot leave the pool that was made for it; of that only keepAlive can change",
+            ));
+        }
+        // Ids are compared case-insensitively, and an unchanged pool keeps its spelling.
+        let mut spec =
+            record.spec.patched(&JobPatch { pool: patch.pool.clone().filter(|_| moves), ..patch.clone() });
+        people::keep_owner(&record.spec, &mut spec);
+        let changes_auto_pool = spec.auto_pool != record.spec.auto_pool;
+        let version = self.next_version(step);
+        let becomes_automatic = patch.on_all_tasks_complete == Some(AllTasksAction::TerminateJob);
+        // A submitter's last step lets the job end with its tasks.
+        spec.is_partial &= !becomes_automatic;
+        self.change_job(step, key, |record| {
+            record.version = version;
+            record.spec = Arc::new(spec);
+            if becomes_automatic && !automatic {
+                // Setting `terminatejob` by an update gives an empty job no time to wait for its first task.
+                record.empty_grace_until = None;
+            }
+        });
+        if patch.metadata.is_some() || patch.others.is_some() {
+            self.store_job(step, key, JobChange::Description);
+            self.renew_wishes(step, key);
+        }
+        if patch.constraints.is_some() {
+            self.end_expired(step, key);
+        }
+        if patch.max_parallel_tasks.is_some() {
+            self.recall_above_limit(step, key);
+        }
+        if changes_auto_pool {
+            self.store_job(step, key, JobChange::KeepAlive);
+        }
+        Ok(Outcome::Record(version))
+    }
+
+    pub(super) fn store_job(&mut self, step: &mut Step, key: JobKey, change: JobChange) {
+        if let Some(job) = self.jobs.get_mut(&key) {
+            job.store(step, change);
+        }
+    }
+
+    /// Recalls the job's unstarted tasks that exceed its parallel limit, as many as one command allows.
+    fn recall_above_limit(&mut self, step: &mut Step, key: JobKey) {
+        let Some(job) = self.jobs.get(&key) else { return };
+        let Ok(limit) = u64::try_from(job.record.spec.max_parallel_tasks) else { return };
+        let above = usize::try_from(job.live.saturating_sub(limit)).unwrap_or(usize::MAX).min(step.budget);
+        let waits = |task: &TaskKey| {
+            let task = self.tasks.get(*task);
+            task.is_some_and(|t| matches!(t.place, TaskPlace::Assigned { .. }) && t.ending.is_none())
+        };
+        let held: Vec<TaskKey> = job.held.iter().collect();
+        let tasks: Vec<TaskKey> = held.into_iter().rev().filter(waits).take(above).collect();
+        for task in tasks {
+            if step.spend() {
+                self.recall_task(step, task);
+            }
+        }
+    }
+}

@@ -1,0 +1,328 @@
+//! `/lote/queue/jobs`: the jobs that a filter selects, with their tasks, in pages. `/lote/queue/cancel` ends such jobs. The types are in
+//! `lote_api`.
+//!
+//! Waiting tasks of an array are returned as ranges of numbers, so that the response for a large array is short.
+
+mod cancel;
+mod search;
+
+use super::{inspect, refuse};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, Caller, For, Pages};
+use crate::auth::rights::Right;
+use crate::clock;
+use crate::engine::Engine;
+use crate::scheduling::Forecast;
+use crate::state::query::WaitReason;
+use crate::state::{Cluster, Ending, JobRecord, Obstacle, ROW_VERSION, TaskPlace, TaskRecord, keys};
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::filter::{CANCEL_PATH, Cursor, JOBS_PATH, JobQuery, TaskDetail};
+use lote_api::views::{FailureCause, JobPage, JobView, TaskView, WaitCause, WaitingTasks};
+use lote_shared::model::{AccountId, Attempt, FailureInfo, JobKey, TaskId, TaskKey, TaskState, Usage};
+use lote_shared::protocol::codec;
+use serde::Deserialize;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::OnceLock;
+
+/// Maximum number of jobs on a page.
+const JOBS_MAX: usize = 1_000;
+/// Maximum number of tasks and ranges on a page.
+const ROWS_MAX: usize = 10_000;
+/// The same if each task's usage is read from the disk.
+const USAGE_ROWS_MAX: usize = 2_000;
+const ROW_BYTES_MAX: u64 = 4_096;
+
+/// Registers the routes; call this before any catch-all service is registered.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(For::May(Right::See), Method::GET, JOBS_PATH, jobs);
+    // The handler checks the caller's right to change each job.
+    config.page(For::May(Right::See), Method::POST, CANCEL_PATH, cancel::cancel);
+}
+
+#[derive(Debug, Deserialize)]
+struct Parameters {
+    /// A [`JobQuery`] as JSON.
+    query: Option<String>,
+}
+
+async fn jobs(caller: Caller, parameters: web::Query<Parameters>, api: web::Data<BatchApi>) -> HttpResponse {
+    let text = parameters.query.as_deref().unwrap_or("{}");
+    let query: JobQuery = match serde_json::from_str(text) {
+        Ok(query) => query,
+        Err(error) => {
+            return refuse(&Error::query(Code::InvalidQueryParameterValue, "query", text, error.to_string()));
+        }
+    };
+    // The response must include a job that was submitted a moment ago.
+    if let Err(error) = api.engine.linearize().await {
+        return refuse(&error.into());
+    }
+    HttpResponse::Ok().json(page(&api.engine, &caller, &query).await)
+}
+
+/// Builds one page for a caller.
+pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> JobPage {
+    let after = query.after.as_ref();
+    let (found, has_more) = search::find(engine, caller, &query.filter, after, JOBS_MAX).await;
+    let unfinished = after.filter(|after| after.task.is_some()).cloned();
+    let mut page = JobPage { next: found.last().filter(|_| has_more).cloned(), ..JobPage::default() };
+    let mut room = if query.tasks == TaskDetail::Usage { USAGE_ROWS_MAX } else { ROWS_MAX };
+    let mut places = unfinished.into_iter().chain(found).peekable();
+    let forecast = OnceLock::new();
+    while let Some(place) = places.next() {
+        let key = JobKey(place.job);
+        let look = |cluster: &Cluster| {
+            let job = cluster.job(key).filter(|job| job.account == caller.account)?;
+            // A search finds a retry by its own end, and shows the job that it is a part of.
+            let is_named = !query.filter.numbers.is_empty() || !query.filter.ids.is_empty();
+            let job = if !is_named && cluster.is_part_of_another(job) {
+                cluster.job(job.first_run())?
+            } else {
+                job
+            };
+            let mut view = shown(cluster, caller, &cluster.with_retries(job));
+            if view.active > 0 {
+                let forecast = forecast.get_or_init(|| Forecast::of(cluster, clock::wall()));
+                let start = forecast.reservation(job.key).and_then(|reservation| reservation.start);
+                view.starts_at = start.map(|at| at.0).or(view.starts_at);
+                view.is_behind = forecast.is_behind(cluster, job);
+            }
+            Some((job.key, view))
+        };
+        let Some((key, mut job)) = engine.read(look) else { continue };
+        page.continues |= place.task.is_some();
+        let mut seen = place.task.as_deref().and_then(|id| TaskId::new(id).ok());
+        if query.tasks != TaskDetail::Counts {
+            seen = add_tasks(engine, (caller.account, key), &mut job, query.tasks, (seen, room)).await;
+        }
+        room = room.saturating_sub(job.tasks.len() + job.waiting.len());
+        page.jobs.push(job);
+        if seen.is_some() || (room == 0 && places.peek().is_some()) {
+            page.next = Some(Cursor {
+                task: seen.filter(|_| query.tasks != TaskDetail::Counts).map(|id| id.to_string()),
+                ..place
+            });
+            break;
+        }
+    }
+    JobPage { now: clock::wall().0, ..page }
+}
+
+/// A job without its tasks, as far as the caller may see it.
+fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
+    let may_read = caller.may_read(cluster, job.id.as_str());
+    let request = job.spec.request.as_deref();
+    let resources = request.map(|request| request.resources).unwrap_or_default();
+    let metadata = job.spec.metadata.iter().filter(|_| may_read);
+    let order = job.spec.slurm_order();
+    let counts = cluster.task_counts(job);
+    // All tasks of a job that one command submitted have the same time limit.
+    let limit = cluster.first_task(job.key).and_then(|task| cluster.task(task));
+    let limit = limit.and_then(|task| task.constraints.max_wall_clock.as_limit_ms());
+    JobView {
+        number: job.key.0.into(),
+        id: job.id.to_string(),
+        name: cluster.job_name(job.key).filter(|_| may_read).unwrap_or(job.id.as_str()).to_owned(),
+        owner: cluster.owner(job.key).map(str::to_owned),
+        pool: job.spec.pool.to_string(),
+        state: job.state,
+        standing: super::jobs::standing(cluster, job),
+        priority: job.spec.priority.into(),
+        created: job.created.0,
+        ended: job.ended.map(|ended| ended.0),
+        max_parallel_tasks: job.spec.max_parallel_tasks.into(),
+        cores: resources.cores,
+        memory_mib: resources.memory_mib,
+        gpus: resources.gpus,
+        time_limit_ms: limit,
+        limits: request.map(|request| request.limits.clone()).unwrap_or_default(),
+        starts_at: cluster.start_conditions(job).not_before.map(|at| at.0),
+        is_behind: false,
+        start: cluster.start_conditions(job).into_owned(),
+        hosts: job.spec.others.get("hosts"),
+        after: cluster.awaited_jobs(job).iter().map(|other| other.key.0.into()).collect(),
+        metadata: metadata.map(|item| (item.name.clone(), item.value.clone())).collect(),
+        array: order.as_ref().and_then(|order| order.array.clone()),
+        slurm: order.filter(|_| may_read).map(Cow::into_owned),
+        active: counts.active,
+        running: counts.running,
+        succeeded: counts.succeeded,
+        failed: counts.failed,
+        tasks: Vec::new(),
+        waiting: Vec::new(),
+        omitted: 0,
+    }
+}
+
+fn number_of(task: &TaskRecord) -> Option<u32> {
+    task.id.as_str().parse().ok()
+}
+
+/// Adds the tasks behind `seen` to a view, in up to `room` rows and ranges. Returns the last task that was looked at if more follow.
+async fn add_tasks(
+    engine: &Engine,
+    (account, job): (AccountId, JobKey),
+    view: &mut JobView,
+    detail: TaskDetail,
+    (mut seen, room): (Option<TaskId>, usize),
+) -> Option<TaskId> {
+    let omits_ended =
+        detail == TaskDetail::Open && view.active + view.running + view.succeeded + view.failed > 1;
+    let (mut attempts, mut waiting) = (Vec::new(), Ranges::default());
+    let looking = engine.by_turns(|cluster, turn| {
+        let after = seen.take();
+        // Cache the wait reason: it is the same for most tasks of a job, and slow to compute.
+        let mut why = None;
+        let mut tasks =
+            cluster.tasks_of(job, after.as_ref()).map(|task| cluster.latest_of(job, task)).peekable();
+        while let Some(task) = tasks.next() {
+            match (number_of(task), task.state()) {
+                (Some(number), TaskState::Active) if task.ending.is_none() => {
+                    let is_usual = task.place == TaskPlace::Ready;
+                    let of_this =
+                        || cluster.explain_task(task.key).map_or(WaitCause::Resources, |why| word(&why));
+                    waiting.add(
+                        number.into(),
+                        if is_usual { *why.get_or_insert_with(of_this) } else { of_this() },
+                    );
+                }
+                (Some(_), TaskState::Completed) if omits_ended && task.ending != Some(Ending::Closed) => {
+                    view.omitted += 1
+                }
+                _ => {
+                    attempts.push((task.key, task.attempt));
+                    view.tasks.push(of_task(cluster, task));
+                }
+            }
+            let is_full = view.tasks.len() + waiting.0.len() >= room;
+            if (is_full || turn.is_over()) && tasks.peek().is_some() {
+                seen = Some(task.id.clone());
+                return if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+            }
+        }
+        ControlFlow::Break(())
+    });
+    looking.await;
+    view.waiting = waiting.0.into_values().collect();
+    if detail == TaskDetail::Usage {
+        for (task, (key, attempt)) in view.tasks.iter_mut().zip(attempts) {
+            (task.peak_mib, task.cpu_ms) = used(engine, account, key, attempt);
+        }
+    }
+    seen
+}
+
+/// The peak memory and processor time of an attempt, as far as its host has reported them.
+fn used(engine: &Engine, account: AccountId, task: TaskKey, attempt: Attempt) -> (Option<u64>, Option<u64>) {
+    let row = |key: keys::RowKey| engine.cold(&key).ok().flatten();
+    let peak = row(keys::peak(account, task, attempt));
+    let peak = peak.and_then(|row| codec::decode::<(Attempt, u32)>(ROW_VERSION, &row, ROW_BYTES_MAX).ok());
+    let usage = row(keys::usage(account, task, attempt));
+    let usage = usage.and_then(|row| codec::decode::<Usage>(ROW_VERSION, &row, ROW_BYTES_MAX).ok());
+    let peak = peak.filter(|(of, _)| *of == attempt).map(|(_, mib)| mib);
+    (peak.map(u64::from), usage.map(|usage| usage.user_ms.saturating_add(usage.kernel_ms)))
+}
+
+/// Ranges of waiting tasks by their first numbers. Tasks arrive in the order of their names, `10` before `2`, and are merged at once, so
+/// that a million of them take the room of a few.
+#[derive(Debug, Default)]
+struct Ranges(BTreeMap<u64, WaitingTasks>);
+
+impl Ranges {
+    fn add(&mut self, number: u64, why: WaitCause) {
+        let is_continued = self.0.get(&(number + 1)).is_some_and(|next| next.why == why);
+        let next = is_continued.then(|| self.0.remove(&(number + 1))).flatten();
+        let last = next.map_or(number, |next| next.last);
+        match self.0.range_mut(..=number).next_back() {
+            Some((_, range)) if range.last + 1 == number && range.why == why => range.last = last,
+            // `7` and `007` are two tasks with one number.
+            Some((_, range)) if range.last >= number => range.last = range.last.max(last),
+            _ => {
+                self.0.insert(number, WaitingTasks { first: number, last, why });
+            }
+        }
+    }
+}
+
+fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
+    let node = task.last_node.filter(|_| task.state() != TaskState::Active);
+    let host = node.and_then(|node| {
+        let host = cluster.node(node).and_then(|node| cluster.host(node.host));
+        host.map(|host| host.name.clone()).or_else(|| Some(inspect::node_name(cluster, node)))
+    });
+    let is_over = task.state() == TaskState::Completed;
+    let failure = task.failure.as_deref();
+    TaskView {
+        task: task.id.to_string(),
+        state: task.state(),
+        is_ending: task.ending == Some(Ending::Closed),
+        result: failure.filter(|_| is_over).map(cause),
+        exit_code: task.exit_code.filter(|_| is_over),
+        host,
+        started: task.started.filter(|_| node.is_some()).map(|at| at.0),
+        ended: task.ended.filter(|_| is_over).map(|at| at.0),
+        requeues: task.requeue_count.saturating_add(task.retry_count),
+        peak_mib: None,
+        cpu_ms: None,
+    }
+}
+
+/// Why a task failed, in a word.
+fn cause(failure: &FailureInfo) -> FailureCause {
+    match failure.code.as_str() {
+        "FailureExitCode" => FailureCause::ExitCode,
+        "TaskOverMemory" => FailureCause::Memory,
+        "TaskEnded" if *failure == FailureInfo::wall_clock() => FailureCause::WallClock,
+        "TaskEnded" | FailureInfo::SKIPPED => FailureCause::Ended,
+        "MaxInternalRetryCountReached" => FailureCause::Host,
+        _ => FailureCause::Start,
+    }
+}
+
+/// Why a task waits, in a word.
+fn word(why: &WaitReason) -> WaitCause {
+    match why {
+        WaitReason::Start(Obstacle::Awaits { .. }) | WaitReason::Dependency { .. } => WaitCause::Dependency,
+        WaitReason::Start(Obstacle::Never(_)) => WaitCause::Never,
+        WaitReason::JobNotActive { .. } | WaitReason::Start(Obstacle::Held) => WaitCause::Held,
+        WaitReason::Backoff { .. } | WaitReason::Start(Obstacle::NotBefore(_)) => WaitCause::Backoff,
+        WaitReason::ParallelLimit { .. } => WaitCause::Parallel,
+        WaitReason::Limit { .. } | WaitReason::Share { .. } => WaitCause::Limit,
+        WaitReason::NoPool { .. } | WaitReason::PoolDeleting | WaitReason::NoReadyNode { .. } => {
+            WaitCause::Pool
+        }
+        _ => WaitCause::Resources,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_that_wait_for_the_same_reason_are_ranges() {
+        let mut ranges = Ranges::default();
+        for number in [1, 10, 11, 3, 7, 9, 2, 2] {
+            ranges.add(number, WaitCause::Resources);
+        }
+        ranges.add(4, WaitCause::Backoff);
+        let ends: Vec<_> = ranges.0.values().map(|range| (range.first, range.last)).collect();
+        assert_eq!(ends, [(1, 3), (4, 4), (7, 7), (9, 11)]);
+    }
+
+    #[test]
+    fn failures_have_a_word() {
+        for (failure, expected) in [
+            (FailureInfo::exit_code(3), FailureCause::ExitCode),
+            (FailureInfo::wall_clock(), FailureCause::WallClock),
+            (FailureInfo::ended_by_user(), FailureCause::Ended),
+            (FailureInfo::over_memory(2, 1), FailureCause::Memory),
+            (FailureInfo::user("CommandProgramNotFound", ""), FailureCause::Start),
+        ] {
+            assert_eq!(cause(&failure), expected);
+        }
+    }
+}

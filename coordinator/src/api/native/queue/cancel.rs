@@ -1,0 +1,119 @@
+//! Cancels the jobs that a filter selects.
+
+use super::search;
+use crate::api::batch::access::{self, AccessProperties};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, Caller, SignedJson};
+use crate::api::native::refuse;
+use crate::auth::rights::{Right, Thing};
+use crate::state::command::Condition;
+use crate::state::{Action, Cluster, JobRecord};
+use actix_web::{HttpResponse, web};
+use futures::{StreamExt, stream};
+use lote_api::filter::{Cancellation, Cancelled, JobFilter};
+use lote_shared::model::{JobKey, JobState};
+use lote_shared::spec::slurm::ELEMENT_NUMBERS;
+
+/// Maximum number of jobs for one request, so that the request ends within seconds.
+const JOBS_MAX: usize = 20_000;
+/// Commands that are proposed at once share a write of the log.
+const PROPOSALS_AT_ONCE: usize = 128;
+const REASONS_MAX: usize = 20;
+/// Tasks that are looked at to tell an array from a job with named tasks.
+const LOOKED_AT_MAX: usize = 1_000;
+
+pub(super) async fn cancel(
+    caller: Caller,
+    SignedJson(request): SignedJson<Cancellation>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    match cancel_all(&caller, request, &api).await {
+        Ok(cancelled) => HttpResponse::Ok().json(cancelled),
+        Err(error) => refuse(&error),
+    }
+}
+
+async fn cancel_all(caller: &Caller, request: Cancellation, api: &BatchApi) -> Result<Cancelled, Error> {
+    let Cancellation { filter, after } = request;
+    let filter = JobFilter { open: true, since: 0, ..filter };
+    if filter == (JobFilter { open: true, with_unowned: filter.with_unowned, ..JobFilter::default() }) {
+        let why = "The filter has no condition; name jobs, users, names, pools or states.";
+        return Err(Error::new(Code::InvalidRequestBody).because(why));
+    }
+    api.engine.linearize().await?;
+    // The number of one task selects its array, and must not end the other tasks.
+    let is_of_task = |number: &&u64| {
+        ELEMENT_NUMBERS.contains(*number)
+            && api
+                .engine
+                .read(|cluster| cluster.job_by_slurm_number(**number))
+                .is_some_and(|job| u64::from(job.0) != **number)
+    };
+    if let Some(number) = filter.numbers.iter().find(is_of_task) {
+        return Err(Error::new(Code::InvalidRequestBody)
+            .because(format!("{number} is the number of a task; name its job, or end the task.")));
+    }
+    let (found, has_more) = search::find(&api.engine, caller, &filter, after.as_ref(), JOBS_MAX).await;
+    let mut answer = Cancelled { next: found.last().filter(|_| has_more).cloned(), ..Cancelled::default() };
+    let calls = stream::iter(found).map(|place| cancel_one(caller, JobKey(place.job), api));
+    let mut outcomes = calls.buffered(PROPOSALS_AT_ONCE);
+    while let Some(outcome) = outcomes.next().await {
+        match outcome? {
+            Outcome::Cancelled => answer.cancelled += 1,
+            Outcome::WasOver => {}
+            Outcome::Refused(error) => {
+                answer.refused += 1;
+                if answer.reasons.len() < REASONS_MAX {
+                    let text = error.text();
+                    let detail = text.strip_prefix(error.code.sentence()).unwrap_or(&text).trim();
+                    let reason = if detail.is_empty() { text.as_str() } else { detail };
+                    answer.reasons.push(format!("{reason} ({})", error.code.as_str()));
+                }
+            }
+        }
+    }
+    Ok(answer)
+}
+
+enum Outcome {
+    Cancelled,
+    WasOver,
+    Refused(Error),
+}
+
+/// Fails only if the cluster cannot take commands.
+async fn cancel_one(caller: &Caller, key: JobKey, api: &BatchApi) -> Result<Outcome, Error> {
+    let judged = api.engine.read(|cluster| {
+        let job =
+            cluster.job(key).map(|job| cluster.current_run(job)).filter(|job| is_queued(cluster, job))?;
+        let subject = AccessProperties::of_job(cluster, caller.account, job.id.as_str())?;
+        let allowed =
+            access::check(&caller.who(cluster), Right::Change, Thing::Job(job.id.as_str()), &subject);
+        Some(allowed.map(|()| job.id.clone()))
+    });
+    let job = match judged {
+        Some(Ok(job)) => job,
+        Some(Err(error)) => return Ok(Outcome::Refused(error)),
+        None => return Ok(Outcome::WasOver),
+    };
+    let action = Action::JobTerminate { job, condition: Condition::default(), reason: None, force: false };
+    Ok(match api.engine.propose(caller.account, action).await? {
+        Ok(_) => Outcome::Cancelled,
+        Err(_) if !api.engine.read(|cluster| cluster.job(key).is_some_and(is_open)) => Outcome::WasOver,
+        Err(refusal) => Outcome::Refused(refusal.into()),
+    })
+}
+
+fn is_open(job: &JobRecord) -> bool {
+    !matches!(job.state, JobState::Terminating | JobState::Completed | JobState::Deleting)
+}
+
+/// Whether `squeue` has a row for the job. A job that stays open after its only task or its array has ended has none, and a filter must
+/// not end a job that its user does not see.
+fn is_queued(cluster: &Cluster, job: &JobRecord) -> bool {
+    let counts = cluster.task_counts(job);
+    let has_named_tasks =
+        || cluster.tasks_of(job.key, None).take(LOOKED_AT_MAX).any(|task| super::number_of(task).is_none());
+    let ended = counts.succeeded + counts.failed;
+    is_open(job) && (counts.active + counts.running > 0 || ended == 0 || (ended > 1 && has_named_tasks()))
+}

@@ -1,0 +1,136 @@
+//! Finds the jobs that a filter selects, a page at a time, through the state's indexes.
+//!
+//! An index lists unfinished jobs first, then ended jobs from the latest. A job that ends during a search therefore moves to a place that
+//! the search has yet to reach, and is not missed.
+
+use crate::api::batch::Caller;
+use crate::api::native::jobs::standing;
+use crate::engine::Engine;
+use crate::state::{self, Cluster, JobRecord, NOT_YET};
+use lote_api::filter::{Cursor, JobFilter};
+use lote_shared::model::{JobId, JobKey, JobState, Timestamp};
+use std::ops::ControlFlow;
+
+/// So many numbers are looked up while the state is locked.
+const NUMBERS_AT_ONCE: usize = 1_000;
+
+/// Up to `most` jobs behind `after`, each as its place in the search, and whether more jobs follow.
+pub(super) async fn find(
+    engine: &Engine,
+    caller: &Caller,
+    filter: &JobFilter,
+    after: Option<&Cursor>,
+    most: usize,
+) -> (Vec<Cursor>, bool) {
+    let mut found = match filter.numbers.is_empty() && filter.ids.is_empty() {
+        true => by_index(engine, caller, filter, after, most + 1).await,
+        false => by_list(engine, caller, filter, after, most + 1).await,
+    };
+    let has_more = found.len() > most;
+    found.truncate(most);
+    (found, has_more)
+}
+
+async fn by_list(
+    engine: &Engine,
+    caller: &Caller,
+    filter: &JobFilter,
+    after: Option<&Cursor>,
+    most: usize,
+) -> Vec<Cursor> {
+    let mut keys = Vec::new();
+    for numbers in filter.numbers.chunks(NUMBERS_AT_ONCE) {
+        engine.read(|cluster| {
+            keys.extend(numbers.iter().filter_map(|number| Some(cluster.job_by_slurm_number(*number)?.0)))
+        });
+    }
+    for id in filter.ids.iter().filter_map(|id| JobId::new(id).ok()) {
+        keys.extend(engine.read(|cluster| cluster.job_by_id(caller.account, &id).map(|job| job.key.0)));
+    }
+    keys.retain(|key| after.is_none_or(|after| *key < after.job));
+    keys.sort_unstable();
+    keys.dedup();
+    let mut found = Vec::new();
+    let looking = engine.by_turns(|cluster, turn| {
+        while let Some(key) = keys.pop().filter(|_| found.len() < most) {
+            if cluster.job(JobKey(key)).is_some_and(|job| passes(cluster, caller, filter, job)) {
+                found.push(Cursor { job: key, ..Cursor::default() });
+            }
+            if turn.is_over() {
+                return ControlFlow::Continue(());
+            }
+        }
+        ControlFlow::Break(())
+    });
+    looking.await;
+    found
+}
+
+async fn by_index(
+    engine: &Engine,
+    caller: &Caller,
+    filter: &JobFilter,
+    after: Option<&Cursor>,
+    most: usize,
+) -> Vec<Cursor> {
+    let since = if filter.open { NOT_YET } else { Timestamp(filter.since) };
+    let mut found = Vec::new();
+    for (index, group) in indexes(filter).into_iter().enumerate().skip(after.map_or(0, |after| after.index)) {
+        let mut before =
+            after.filter(|after| after.index == index).map(|after| (Timestamp(after.end), JobKey(after.job)));
+        let looking = engine.by_turns(|cluster, turn| {
+            for (end, job) in cluster.jobs_in(caller.account, group, since, before) {
+                if found.len() == most {
+                    break;
+                }
+                before = Some((end, job.key));
+                if passes(cluster, caller, filter, job) {
+                    found.push(Cursor { index, end: end.0, job: job.key.0, task: None });
+                }
+                if turn.is_over() {
+                    return ControlFlow::Continue(());
+                }
+            }
+            ControlFlow::Break(())
+        });
+        looking.await;
+    }
+    found
+}
+
+/// The indexes that together hold all jobs of a filter.
+fn indexes(filter: &JobFilter) -> Vec<state::JobFilter<'_>> {
+    fn distinct(words: &[String]) -> impl Iterator<Item = &str> {
+        words.iter().map(String::as_str).collect::<std::collections::BTreeSet<_>>().into_iter()
+    }
+    if !filter.names.is_empty() {
+        return distinct(&filter.names).map(state::JobFilter::Named).collect();
+    }
+    if filter.users.is_empty() {
+        return vec![state::JobFilter::All];
+    }
+    // Any user may have submitted a job that the account itself owns.
+    distinct(&filter.users).map(Some).chain([None]).map(state::JobFilter::Of).collect()
+}
+
+/// A filter sees only what the caller may see, so that it cannot be used to guess the name of another person's job.
+fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecord) -> bool {
+    let may_read = || caller.may_read(cluster, job.id.as_str());
+    let is_of_user = || match cluster.owner(job.key) {
+        Some(owner) => filter.users.iter().any(|user| user == owner),
+        None if filter.with_unowned => true,
+        None => may_read() && job.spec.slurm_order().is_some_and(|order| filter.users.contains(&order.user)),
+    };
+    let is_named = || {
+        let name = cluster.job_name(job.key).filter(|_| may_read()).unwrap_or(job.id.as_str());
+        filter.names.iter().any(|wanted| wanted == name)
+    };
+    let run = cluster.current_run(job);
+    let is_too_old = filter.open || run.ended.is_some_and(|ended| ended < Timestamp(filter.since));
+    job.account == caller.account
+        && !(run.state == JobState::Completed && is_too_old)
+        && (filter.pools.is_empty() || filter.pools.iter().any(|pool| pool == job.spec.pool.as_str()))
+        && (filter.users.is_empty() || is_of_user())
+        && (filter.names.is_empty() || is_named())
+        && (filter.states.is_empty() || filter.states.contains(&standing(cluster, job)))
+}

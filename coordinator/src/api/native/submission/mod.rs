@@ -1,0 +1,287 @@
+//! `/lote/submissions`: creates the job of a [`Submission`]. Signed like a Batch request.
+//!
+//! Nearly every job is one command of the log. If its tasks do not fit into one, the coordinator adds the rest in further commands, also
+//! when the client has gone. The key of each command follows from the submission's key, so a repeated request changes nothing twice, and
+//! completes a job that another coordinator has begun. Until its last command such a job is partial (`state/jobs/partial.rs`).
+
+pub mod specs;
+mod versions;
+
+use super::people::{self, VouchedRequest};
+use super::refuse;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::audit;
+use crate::auth::rights::Right;
+use crate::state::command::{FirstTasks, TaskAdd, TaskArray, WholeJob};
+use crate::state::query::WaitReason;
+use crate::state::{Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey, Outcome};
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use futures::{StreamExt, TryStreamExt, stream};
+use lote_api::submission::{PATH, Receipt, Submission};
+use lote_shared::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
+use lote_shared::spec::{JobPatch, JobSpec};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use specs::Specs;
+use std::cell::Cell;
+use std::iter::Peekable;
+use std::time::Duration;
+
+/// The bytes of specs that one command takes, which leaves room below its limit.
+pub(crate) const COMMAND_BYTES: usize = 240_000;
+pub(crate) const TASKS_PER_COMMAND: usize = batch::requests::task::COLLECTION_MAX;
+const COMMANDS_AT_ONCE: usize = 4;
+const KEY_MAX: usize = 128;
+/// How often the coordinator looks whether a job can take its next array.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Registers the route; call this before registering any catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(For::May(Right::Add), Method::POST, PATH, post);
+}
+
+async fn post(
+    caller: Caller,
+    batch::SignedJson(body): batch::SignedJson<Value>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let agent = caller.agent.clone();
+    let work = async move {
+        let invalid =
+            |error: serde_json::Error| Error::new(Code::InvalidRequestBody).because(error.to_string());
+        if body.get("voucher").is_none() {
+            return submit(&api, &caller, &Submission::deserialize(body).map_err(invalid)?, None).await;
+        }
+        let vouched = VouchedRequest::deserialize(body).map_err(invalid)?;
+        let person = vouched.person(&api, &api.engine.read(|cluster| caller.who(cluster)))?;
+        submit(&api, &caller, &serde_json::from_str(&vouched.request).map_err(invalid)?, Some(person)).await
+    };
+    // A task of its own goes on when the connection closes.
+    match actix_web::rt::spawn(audit::on_behalf(agent, work)).await {
+        Ok(Ok(receipt)) => HttpResponse::Ok().json(receipt),
+        Ok(Err(error)) => refuse(&error),
+        Err(_) => refuse(&Code::InternalError.into()),
+    }
+}
+
+/// Creates the job, or adds tasks to it. `person` is the user for whom a worker has vouched; the tasks run as that user.
+pub(crate) async fn submit(
+    api: &BatchApi,
+    caller: &Caller,
+    submission: &Submission,
+    person: Option<&Person>,
+) -> Result<Receipt, Error> {
+    if submission.key.is_empty() || submission.key.len() > KEY_MAX {
+        return Err(Error::property("key", &submission.key, format!("it must have 1 to {KEY_MAX} bytes")));
+    }
+    let who = api.engine.read(|cluster| caller.who(cluster));
+    let mut specs = Specs::of(submission, &who, person)?;
+    let version = api.engine.version();
+    let steps = Steps {
+        api,
+        account: caller.account,
+        job: specs.job.id.clone(),
+        // The key counts for one caller, and a dry run does not use it up.
+        key: format!("{:?} {who:?} {} {}", caller.account, submission.dry_run, submission.key),
+        count: Cell::new(0),
+    };
+    if submission.continues {
+        people::may_add(api, (&who, caller.account), &submission.id, person).await?;
+        if submission.dry_run {
+            return Ok(Receipt::default());
+        }
+    }
+    if version < ClusterVersion::V11 {
+        versions::submit(&steps, &mut specs, version).await?;
+    } else if submission.continues {
+        steps.add(specs.arrays(), specs.singles().peekable(), !submission.has_more).await?;
+    } else {
+        steps.create(&specs).await?;
+    }
+    if submission.dry_run {
+        return Ok(Receipt::default());
+    }
+    let job = steps.number()?;
+    Ok(api.engine.read(|cluster| Receipt {
+        number: job.0.into(),
+        tasks_to_come: cluster.array_left(job),
+        warnings: if submission.has_more { Vec::new() } else { warnings(cluster, job) },
+    }))
+}
+
+/// Tells the owner of a new job at once if no machine or limit allows what it asks for, or if the type of its GPUs does not count.
+fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
+    let Some((job, demand)) = cluster.job(key).and_then(|job| Some((job, job.spec.request.as_deref()?)))
+    else {
+        return Vec::new();
+    };
+    let pool =
+        cluster.pool_by_id(job.account, &job.spec.pool).filter(|pool| !cluster.knows_gpu_types(pool.key));
+    let any_gpu = demand.gpu_type.as_ref().zip(pool).map(|(wanted, pool)| {
+        format!("no machine of `{}` knows the type of its GPUs, so any GPU will do for `{wanted}` (`lote worker --label gpu=TYPE`)", pool.id)
+    });
+    let is_about_demand = |reason: &WaitReason| {
+        use WaitReason::{MachineTooSmall, NoGpuType, Share, TooFewNodes};
+        matches!(reason, MachineTooSmall { .. } | NoGpuType { .. } | Share { .. } | TooFewNodes { .. })
+            && reason.needs_a_change()
+    };
+    let never = cluster.waiting(key).map(|waiting| waiting.reason).find(is_about_demand);
+    any_gpu.into_iter().chain(never.map(|reason| format!("nothing runs: {reason}"))).collect()
+}
+
+/// Proposes the commands of one submission.
+pub(crate) struct Steps<'a> {
+    api: &'a BatchApi,
+    account: AccountId,
+    job: JobId,
+    key: String,
+    /// The number of commands so far.
+    count: Cell<u64>,
+}
+
+impl Steps<'_> {
+    pub(crate) fn new(api: &BatchApi, account: AccountId, job: JobId, key: String) -> Steps<'_> {
+        Steps { api, account, job, key, count: Cell::new(0) }
+    }
+
+    /// Takes the next key at once, so that commands that are proposed together get the same keys in a repeated request.
+    pub(crate) fn propose(&self, action: Action) -> impl Future<Output = Result<Outcome, Error>> + use<'_> {
+        let hash =
+            blake3::hash(format!("{} {}", self.count.replace(self.count.get() + 1), self.key).as_bytes());
+        let key =
+            IdempotencyKey(hash.as_bytes().first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes)));
+        let action = audit::signed(action, || self.api.engine.version());
+        async move { Ok(self.api.engine.propose_command(Command { account: self.account, key, action }).await??) }
+    }
+
+    pub(crate) fn number(&self) -> Result<JobKey, Error> {
+        let found = self.api.engine.read(|cluster| Some(cluster.job_by_id(self.account, &self.job)?.key));
+        found.ok_or_else(|| {
+            let why =
+                format!("The job `{}` has been deleted, or its key was used for another job.", self.job);
+            Error::new(Code::JobNotFound).because(why)
+        })
+    }
+
+    /// Creates the job with as many tasks as fit into one command, and then adds the others.
+    async fn create(&self, specs: &Specs<'_>) -> Result<(), Error> {
+        let (mut arrays, mut singles) = (specs.arrays().peekable(), specs.singles().peekable());
+        let mut room = COMMAND_BYTES.saturating_sub(weigh(&specs.job));
+        let mut notification = specs.notification.clone();
+        let together = notification.take_if(|job| weigh(job) <= room);
+        room -= together.as_ref().map_or(0, weigh);
+        let tasks = match arrays.next_if(|array| weigh(array) <= room) {
+            Some(array) => FirstTasks::Array(Box::new(array)),
+            None => FirstTasks::Few(fitting(&mut singles, room, TASKS_PER_COMMAND)),
+        };
+        let (arrays_sent, singles_sent) = match &tasks {
+            FirstTasks::Array(_) => (1, 0),
+            FirstTasks::Few(tasks) => (0, tasks.len()),
+        };
+        let is_whole = arrays.peek().is_none() && singles.peek().is_none();
+        let ends = !specs.submission.has_more;
+        let spec = match is_whole && ends {
+            true => JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..specs.job.clone() },
+            false => {
+                JobSpec { is_partial: self.api.engine.version() >= ClusterVersion::V11, ..specs.job.clone() }
+            }
+        };
+        let jobs =
+            [WholeJob { spec, after: specs.after.clone(), tasks }].into_iter().chain(together).collect();
+        if specs.submission.dry_run {
+            return self.propose(Action::JobsCheck { jobs }).await.map(drop);
+        }
+        self.propose(Action::JobsMake { jobs }).await?;
+        let rest = async {
+            if let Some(job) = notification {
+                self.propose(Action::JobsMake { jobs: vec![job] }).await?;
+            }
+            if is_whole {
+                return Ok(());
+            }
+            let singles = specs.singles().skip(singles_sent).peekable();
+            match self.add(specs.arrays().skip(arrays_sent), singles, ends).await {
+                // The job was skipped or cancelled in the meantime, so its other tasks would not run either.
+                Err(error) if [Code::JobCompleted, Code::JobBeingTerminated].contains(&error.code) => Ok(()),
+                added => added,
+            }
+        };
+        self.or_delete(rest.await, specs).await
+    }
+
+    /// Deletes the new job if the cluster has refused a part of it. After other failures the job stays for the repeated request.
+    async fn or_delete(&self, result: Result<(), Error>, specs: &Specs<'_>) -> Result<(), Error> {
+        if result.as_ref().is_err_and(|error| error.code != Code::ServerBusy) {
+            let notification = specs.notification.iter().map(|job| &job.spec.id);
+            let is_ours = |id: &&JobId| {
+                self.api.engine.read(|cluster| specs.is_notification(cluster, self.account, id))
+            };
+            for job in notification.filter(is_ours).chain([&self.job]) {
+                let delete =
+                    Action::JobDelete { job: job.clone(), condition: Condition::default(), force: false };
+                // The refusal is what the caller has to hear.
+                let _ = self.propose(delete).await;
+            }
+        }
+        result
+    }
+
+    /// Adds tasks to the job. `ends`: they are its last, so the job then ends with its tasks.
+    pub(crate) async fn add(
+        &self,
+        arrays: impl Iterator<Item = TaskArray>,
+        mut singles: Peekable<impl Iterator<Item = TaskAdd>>,
+        ends: bool,
+    ) -> Result<(), Error> {
+        let (job, key) = (&self.job, self.number()?);
+        for array in arrays {
+            // A job takes one array at a time.
+            while self.api.engine.read(|cluster| cluster.array_left(key)) > 0 {
+                tokio::time::sleep(LOOK_EVERY).await;
+                self.api.engine.linearize().await?;
+            }
+            self.propose(Action::ArrayAdd { job: job.clone(), array: Box::new(array) }).await?;
+        }
+        let commands = std::iter::from_fn(|| {
+            let first = singles.next()?;
+            let mut tasks =
+                fitting(&mut singles, COMMAND_BYTES.saturating_sub(weigh(&first)), TASKS_PER_COMMAND - 1);
+            tasks.insert(0, first);
+            Some(self.propose(Action::TasksAdd { job: job.clone(), tasks }))
+        });
+        let check = |outcome| async move {
+            let Outcome::TasksAdded(results) = outcome else { return Ok(()) };
+            let refused = results.into_iter().find_map(|(id, result)| Some((id, result.err()?)));
+            refused.map_or(Ok(()), |(id, refusal)| Err(Error::from(refusal).with("TaskId", id.as_str())))
+        };
+        stream::iter(commands).buffered(COMMANDS_AT_ONCE).try_for_each(check).await?;
+        if ends {
+            let patch =
+                JobPatch { on_all_tasks_complete: Some(AllTasksAction::TerminateJob), ..JobPatch::default() };
+            self.propose(Action::JobPatch {
+                job: job.clone(),
+                condition: Condition::default(),
+                patch: Box::new(patch),
+            })
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+/// Estimates the bytes that a spec takes in a command.
+pub(crate) fn weigh(spec: &impl Serialize) -> usize {
+    serde_json::to_vec(spec).map_or(0, |text| text.len())
+}
+
+/// Takes the next tasks, at most `most` of them, as far as they fit into `room` bytes.
+fn fitting(
+    tasks: &mut Peekable<impl Iterator<Item = TaskAdd>>,
+    mut room: usize,
+    most: usize,
+) -> Vec<TaskAdd> {
+    let mut fits = |task: &TaskAdd| room.checked_sub(weigh(task)).map(|left| room = left).is_some();
+    std::iter::from_fn(|| tasks.next_if(&mut fits)).take(most).collect()
+}

@@ -1,0 +1,294 @@
+//! Turns a [`Submission`] into the specs of its job and its tasks. Pure.
+//!
+//! The parsers of the Batch interface hold the rules for the fields that both interfaces have, so these fields pass through them, once for
+//! the job and once for the template of its tasks.
+
+use crate::api::batch::access;
+use crate::api::batch::errors::Error;
+use crate::api::batch::requests::{job, task};
+use crate::api::made;
+use crate::api::native::people;
+use crate::auth::rights::Who;
+use crate::state::Cluster;
+use crate::state::command::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJob};
+use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, Tasks};
+use lote_shared::model::{
+    AccountId, AllTasksAction, EnvironmentSetting, FILES_METADATA, JobEnd, JobId, MetadataItem,
+    NOTIFY_METADATA, Person, ResourceSource, TaskId, Terminal, WarnBefore,
+};
+use lote_shared::spec::process::Process;
+use lote_shared::spec::{JobSpec, TaskSpec};
+use lote_shared::typed::numbers::Range;
+use lote_shared::typed::shell;
+use lote_shared::versions::process::to_shell_line;
+use serde_json::{Value, json};
+
+/// The variables that hold the number of a task of a range, and the line of a task of a list.
+pub const INDEX: &str = "LOTE_ARRAY_INDEX";
+pub const ENTRY: &str = "LOTE_ENTRY";
+const PLACEHOLDER: &str = "{}";
+/// Maximum length of a task's name, in characters.
+const NAME_MAX: usize = 1_000;
+/// Maximum length of a task's id.
+const WIDTH_MAX: usize = 64;
+/// The service that a notification posts to may be away for a moment.
+const NOTIFICATION_RETRIES: i32 = 5;
+/// The version of the hosts' protocol from which on workers run Slurm's scripts, terminals and warning signals: release 8974e15.
+const SLURM_PROTOCOL: u32 = 10;
+/// The version from which on workers give a multi-node task's own command the cores and GPUs of its subtask.
+const SHARED_SEATS_PROTOCOL: u32 = 11;
+/// Joins the nodes of a job from `sbatch --nodes`.
+const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
+
+/// The specs of one submission.
+#[derive(Debug, Clone)]
+pub struct Specs<'a> {
+    pub submission: &'a Submission,
+    pub job: JobSpec,
+    /// The job's dependencies below cluster version 11.
+    pub after: Vec<(JobId, JobEnd)>,
+    /// The template of all tasks.
+    pub task: TaskAdd,
+    pub notification: Option<WholeJob>,
+    /// Gives each task the form in which the cluster's version stores it.
+    pub convert: fn(&mut TaskSpec),
+}
+
+impl<'a> Specs<'a> {
+    /// `person` is the user for whom a worker has vouched.
+    pub fn of(submission: &'a Submission, who: &Who, person: Option<&Person>) -> Result<Specs<'a>, Error> {
+        check_tasks(submission)?;
+        let (job, task) = parse(submission, who, person)?;
+        let notification = submission.notification.as_ref().map(|wanted| {
+            let Process { folder, umask, functions, checks_tmpdir, .. } = submission.process.clone();
+            let own = Submission {
+                id: Notification::id(&submission.id),
+                pool: submission.pool.clone(),
+                priority: submission.priority,
+                command: wanted.command.clone(),
+                process: Process { folder, umask, functions, checks_tmpdir, ..Process::default() },
+                environment: submission.environment.clone(),
+                retries: NOTIFICATION_RETRIES,
+                ..Submission::default()
+            };
+            let (mut spec, mut task) = parse(&own, who, person)?;
+            spec.on_all_tasks_complete = AllTasksAction::TerminateJob;
+            spec.metadata
+                .push(MetadataItem { name: NOTIFY_METADATA.to_owned(), value: submission.id.clone() });
+            task.spec.environment.extend(wanted.environment.iter().cloned());
+            let after = vec![(job.id.clone(), JobEnd::Any)];
+            Ok::<_, Error>(WholeJob { spec, after, tasks: FirstTasks::Few(vec![task]) })
+        });
+        let notification = notification.transpose()?;
+        Ok(Specs { submission, job, after: Vec::new(), task, notification, convert: |_| {} })
+    }
+
+    /// Whether the job `id` is the one that reports on this submission's job.
+    pub(super) fn is_notification(&self, cluster: &Cluster, account: AccountId, id: &JobId) -> bool {
+        let wanted = self.notification.as_ref().map(|job| &job.spec);
+        let found = cluster.job_by_id(account, id).map(|job| &job.spec);
+        wanted
+            .zip(found)
+            .is_some_and(|(wanted, found)| wanted.metadata == found.metadata && wanted.others == found.others)
+    }
+
+    fn ranges(&self) -> impl Iterator<Item = Range> + use<'a> {
+        let ranges: &[Range] = match &self.submission.tasks {
+            Tasks::Numbers { ranges, .. } => ranges,
+            Tasks::One | Tasks::List { .. } => &[],
+        };
+        ranges.iter().copied()
+    }
+
+    /// The ranges that are stored once.
+    pub fn arrays(&self) -> impl Iterator<Item = TaskArray> {
+        self.ranges().filter(|range| self.submission.is_array(*range)).map(|range| {
+            let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+            let numbers = SteppedRange {
+                first: small(range.first),
+                step: small(range.step),
+                count: small(range.count()),
+            };
+            let mut task = self.task.clone();
+            (self.convert)(&mut task.spec);
+            TaskArray { numbers, task }
+        })
+    }
+
+    /// The tasks that are stored one by one.
+    pub fn singles(&self) -> Box<dyn Iterator<Item = TaskAdd> + '_> {
+        self.singles_and(false)
+    }
+
+    /// `with_arrays`: the tasks of the arrays too.
+    pub(super) fn singles_and(&self, with_arrays: bool) -> Box<dyn Iterator<Item = TaskAdd> + '_> {
+        let command = &self.submission.command;
+        match &self.submission.tasks {
+            Tasks::One => Box::new(std::iter::once(self.one("1", command, None))),
+            Tasks::List { first, entries } => Box::new((*first..).zip(entries).map(|(number, entry)| {
+                let mut task = self.one(&number.to_string(), &entry.command, Some((ENTRY, &entry.name)));
+                task.spec.display_name = Some(entry.name.chars().take(NAME_MAX).collect());
+                task
+            })),
+            Tasks::Numbers { width, .. } => {
+                let ranges =
+                    self.ranges().filter(move |range| with_arrays || !self.submission.is_array(*range));
+                Box::new(ranges.flat_map(Range::numbers).map(move |number| {
+                    let id = format!("{number:0width$}");
+                    // A script for Slurm finds its number in a variable, and its arguments stay as they are.
+                    let words = match self.task.spec.is_of_slurm() {
+                        true => command.clone(),
+                        false => command.iter().map(|word| word.replace(PLACEHOLDER, &id)).collect(),
+                    };
+                    self.one(&id, &words, Some((INDEX, &id)))
+                }))
+            }
+        }
+    }
+
+    /// `own` is the variable that tells the task from the others.
+    fn one(&self, id: &str, command: &[String], own: Option<(&str, &str)>) -> TaskAdd {
+        let mut task = self.task.clone();
+        let spec = &mut task.spec;
+        // `check_tasks` has made sure that the id is a number of at most 64 digits.
+        spec.id = TaskId::new(id).unwrap_or_else(|_| spec.id.clone());
+        spec.command_line = shell::join(command);
+        spec.fill_outputs();
+        if let Some((name, value)) = own {
+            spec.environment.push(EnvironmentSetting { name: name.to_owned(), value: value.to_owned() });
+            for file in &mut spec.resource_files {
+                if let ResourceSource::AutoStorage { prefix, .. } = &mut file.source {
+                    *prefix = prefix.replace(PLACEHOLDER, value);
+                }
+            }
+        }
+        (self.convert)(spec);
+        task
+    }
+}
+
+fn check_tasks(submission: &Submission) -> Result<(), Error> {
+    let refuse = |why: &str| Err(Error::property("tasks", "", why));
+    let is_number = |number: u64| i32::try_from(number).is_ok();
+    let singles = match &submission.tasks {
+        Tasks::One => 1,
+        Tasks::Numbers { ranges, width } => {
+            let is_range =
+                |range: &Range| range.step > 0 && range.first <= range.last && is_number(range.last);
+            if *width > WIDTH_MAX || !ranges.iter().all(is_range) {
+                return refuse(
+                    "a range must rise in steps of at least 1 to at most 2147483647, with at most 64 digits",
+                );
+            }
+            ranges.iter().filter(|range| !submission.is_array(**range)).map(|range| range.count()).sum()
+        }
+        Tasks::List { first, entries } => {
+            let mut words = entries.iter().flat_map(|entry| entry.command.iter().chain([&entry.name]));
+            if words.any(|word| word.contains('\0')) || entries.iter().any(|entry| entry.command.is_empty()) {
+                return refuse("each entry of a list needs a command, without NUL characters");
+            }
+            if !is_number(*first) {
+                return refuse("the ids of a list must begin at 2147483647 at most");
+            }
+            entries.len() as u64
+        }
+    };
+    match submission.tasks.count() {
+        0 => refuse("a job needs at least one task"),
+        _ if singles > SINGLE_TASKS_MAX => {
+            refuse(&format!("one request takes at most {SINGLE_TASKS_MAX} tasks beside its arrays"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<(JobSpec, TaskAdd), Error> {
+    let process = &submission.process;
+    process.check().map_err(|why| Error::property("process", "", why))?;
+    if submission.terminal.is_some() && process.output.is_some() {
+        return Err(Error::property(
+            Terminal::MEMBER,
+            "",
+            "a task with files for its output cannot have a terminal",
+        ));
+    }
+    let (job, task) = bodies(submission, person.is_some());
+    let mut job = job::add(job.to_string().as_bytes())?;
+    let mut task = task::add(task.to_string().as_bytes())?;
+    access::take(who, &mut job)?;
+    job.request = submission.request.clone().map(Box::new);
+    job.slurm.clone_from(&process.slurm);
+    job.start = submission.start.clone().for_spec();
+    if process.slurm.is_some() || submission.terminal.is_some() || submission.warning.is_some() {
+        job.worker_protocol = SLURM_PROTOCOL;
+    }
+    if submission.nodes() > 1 && submission.request.is_some() {
+        job.worker_protocol = SHARED_SEATS_PROTOCOL;
+    }
+    let is_preemptible = submission.request.as_ref().is_some_and(|demand| demand.is_preemptible);
+    let process =
+        Process { warns_of_requeue: is_preemptible && submission.warning.is_some(), ..process.clone() };
+    task.spec.process = (process != Process::default()).then(|| Box::new(process));
+    person.map_or(Ok(()), |person| people::run_as(&mut task, person))?;
+    Ok((job, task))
+}
+
+/// The job and the template of its tasks as the Batch interface takes them, without the fields that only Lote has.
+fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
+    let Submission { id, process, environment, .. } = submission;
+    let metadata =
+        submission.sent.as_ref().map(|container| json!([{ "name": FILES_METADATA, "value": container }]));
+    // Others of the account could make a job of this name with their own variables, so those of a person's task are in the task. So are
+    // those of a single script: a coordinator holds the specs of all jobs in memory, and those of tasks only on disk.
+    let is_in_task = is_vouched || (process.slurm.is_some() && submission.tasks == Tasks::One);
+    let (of_job, of_task) = if is_in_task { (None, Some(environment)) } else { (Some(environment), None) };
+    let job = json!({
+        "id": id,
+        "displayName": submission.name,
+        "poolInfo": { "poolId": submission.pool },
+        "priority": submission.priority,
+        "maxParallelTasks": submission.max_parallel,
+        "commonEnvironmentSettings": of_job.filter(|all| !all.is_empty()),
+        "metadata": metadata,
+        "hosts": submission.hosts,
+        "share": submission.share.then_some(true),
+        "keep": submission.keep.then_some(true),
+    });
+    let command = match &submission.tasks {
+        Tasks::List { entries, .. } => entries.first().map_or(&submission.command, |entry| &entry.command),
+        Tasks::One | Tasks::Numbers { .. } => &submission.command,
+    };
+    let inputs: Vec<Value> = submission.inputs.iter().map(|from| made::input(from)).collect();
+    let nodes = Some(submission.nodes()).filter(|nodes| *nodes > 1);
+    let task = json!({
+        "id": "1",
+        // Nodes split the line as it is joined here, so each word stays as it is.
+        "commandLine": shell::join(command),
+        "requiredSlots": submission.slots.unwrap_or(1),
+        "constraints": {
+            "maxTaskRetryCount": submission.retries,
+            "maxWallClockTime": submission.time_limit_s.map(|seconds| format!("PT{seconds}S")),
+        },
+        "environmentSettings": of_task,
+        "resourceFiles": Some(inputs).filter(|all| !all.is_empty()),
+        "outputFiles": submission.store.as_ref().map(|store| made::stores(&store.url, id, &store.patterns)),
+        // `scontrol requeue` in the job asks with this token.
+        "authenticationTokenSettings": process.slurm.as_ref().map(|_| json!({ "access": ["job"] })),
+        "multiInstanceSettings": nodes.map(|nodes| json!({ "numberOfInstances": nodes, "coordinationCommandLine": GATHER })),
+        WarnBefore::MEMBER: submission.warning,
+        Terminal::MEMBER: submission.terminal,
+    });
+    (job, task)
+}
+
+/// The `jobSpecification` of a schedule whose jobs run the submission's command. Schedules have only the Batch interface, so a shell line
+/// stands for the process.
+pub fn for_schedule(submission: &Submission) -> Value {
+    let (job, mut task) = bodies(submission, false);
+    let plain = TaskSpec::new(TaskId::of_number(1), shell::join(&submission.command));
+    let mut spec = TaskSpec { process: Some(Box::new(submission.process.clone())), ..plain };
+    to_shell_line(&mut spec);
+    task["commandLine"] = spec.command_line.into();
+    task["environmentSettings"] = json!(Some(spec.environment).filter(|all| !all.is_empty()));
+    made::specification(&job, &task)
+}
