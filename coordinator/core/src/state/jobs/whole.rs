@@ -110,8 +110,11 @@ impl Cluster {
                 for task in tasks {
                     self.insert_task(step, key, task)?;
                 }
+                // The row is written even if it stays the same, because the hash of a version 10 log covers that write.
                 if !tasks.is_empty() {
-                    self.note_added_tasks(step, key);
+                    self.change_job(step, key, |record| {
+                        record.empty_grace_until.take_if(|_| !record.spec.is_partial);
+                    });
                 }
             }
         }
