@@ -115,7 +115,7 @@ impl Streams {
     pub fn warning(&self, has_end: bool) -> anyhow::Result<Option<&WarnBefore>> {
         ensure!(
             has_end || self.signal.is_none(),
-            "--signal warns of a time limit or a preemption; add --time-limit or --preemptible"
+            "--signal comes before the end of --time-limit, which is not given; add that or --preemptible"
         );
         Ok(self.signal.as_ref().map(|Warning(warning)| warning))
     }

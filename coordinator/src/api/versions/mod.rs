@@ -1,3 +1,4 @@
-//! Routes that only the commands of released builds call. Each is an adapter on a current route, and keeps the release's shape.
+//! Routes and answers for the commands of released builds. Each is an adapter on a current one, and keeps the release's shape.
 
+pub mod job;
 pub mod queue;

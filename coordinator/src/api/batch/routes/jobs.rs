@@ -11,6 +11,7 @@ use crate::api::batch::requests::job as requests;
 use crate::api::batch::response::Answer;
 use crate::api::batch::views::JobView;
 use crate::api::odata::{Field, Kind, Operators};
+use crate::api::versions;
 use crate::state::{Action, Cluster};
 use lote_shared::model::JobId;
 use lote_shared::spec::JobPatch;
@@ -83,7 +84,12 @@ pub(super) fn shown(call: &Call, job: &JobView) -> Option<Select> {
 }
 
 pub(super) fn write(object: &mut Object, call: &Call, job: &JobView) {
-    answers::write(object, &call.base, call.version, job);
+    let released = versions::job::as_released(&call.api.engine, &job.record).map(|spec| {
+        let mut job = job.clone();
+        job.record.spec = spec.into();
+        job
+    });
+    answers::write(object, &call.base, call.version, released.as_ref().unwrap_or(job));
     expand_stats(object, call, &format!("{}/jobs/{}", call.base, job.record.id), &job.stats);
 }
 

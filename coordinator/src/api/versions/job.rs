@@ -1,0 +1,27 @@
+//! A job from Slurm's commands as release 8974e15 shows it in the Batch interface, and so in `lote job list --output json`.
+
+use crate::engine::Engine;
+use crate::state::JobRecord;
+use lote_shared::model::UserIdentity;
+use lote_shared::spec::JobSpec;
+use lote_shared::versions::slurm::{METADATA, metadata_item};
+
+/// The spec with the job's options in its metadata, and with the variables that its only task holds. `None` if the stored spec is that.
+pub fn as_released(engine: &Engine, job: &JobRecord) -> Option<JobSpec> {
+    let order = job.spec.slurm.as_ref().and_then(|_| job.spec.slurm_order())?;
+    let mut spec = JobSpec::clone(&job.spec);
+    spec.metadata.retain(|item| item.name != METADATA);
+    spec.metadata.push(metadata_item(&order));
+    let first = engine.read(|cluster| cluster.first_task(job.key)).filter(|_| order.array.is_none());
+    match first.map_or(Ok(None), |task| engine.task_spec(job.account, task)) {
+        // The variables of a person's task were never the job's.
+        Ok(Some(task)) if !matches!(task.user_identity, UserIdentity::Person(_)) => {
+            spec.environment.splice(..0, task.environment);
+        }
+        Ok(_) => {}
+        Err(error) => {
+            tracing::warn!(job = %job.id, %error, "could not read the variables of a job; it is shown without them")
+        }
+    }
+    Some(spec)
+}
