@@ -11,7 +11,7 @@ use lote_types::model::{NodeKey, PoolKey, TaskKey};
 /// Assignments under way at once; more would only queue behind them.
 const ASSIGNMENTS_MAX: usize = 8;
 
-/// The planner reads every machine for each plan. A millisecond between plans for so many machines keeps it to a tenth of a core.
+/// Each plan reads every machine, so the next plan waits one millisecond for each so many machines.
 const MACHINES_PER_PAUSE_MS: u64 = 50;
 
 /// What is to be done.
