@@ -20,7 +20,7 @@ use crate::state::{
     version,
 };
 use crate::store::{self, Store};
-use lote_shared::model::{AccountId, TaskKey, Timestamp};
+use lote_shared::model::{AccountId, EnvironmentSetting, JobKey, TaskKey, Timestamp, UserIdentity};
 use lote_shared::spec::TaskSpec;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
@@ -213,6 +213,19 @@ impl Engine {
             return Ok(Some(spec));
         }
         read_task_spec(account, task, |key| self.cold(key))
+    }
+
+    /// Returns the variables of a single job from Slurm's commands. Its task holds them, so that they stay on disk. Empty for other jobs.
+    pub fn slurm_variables(&self, job: JobKey) -> Result<Vec<EnvironmentSetting>, store::Error> {
+        let first = self.read(|cluster| {
+            let record = cluster.job(job).filter(|record| record.spec.slurm.is_some())?;
+            record.spec.slurm_order().filter(|order| order.array.is_none())?;
+            Some((record.account, cluster.first_task(job)?))
+        });
+        let task = first.map_or(Ok(None), |(account, task)| self.task_spec(account, task))?;
+        // The variables of a person's task were never the job's.
+        let task = task.filter(|task| !matches!(task.user_identity, UserIdentity::Person(_)));
+        Ok(task.map(|task| task.environment).unwrap_or_default())
     }
 
     /// Returns the cluster version according to the entries that this member has applied.

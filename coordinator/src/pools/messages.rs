@@ -16,7 +16,7 @@ use crate::state::Cluster;
 use lote_shared::model::{
     AccountId, AttemptRef, Container, EnvironmentSetting, JobKey, NodeKey, ResourceFile, ResourceSource,
 };
-use lote_shared::protocol::host::{LeaderMessage, NodeGrant, PROTOCOL_LABEL, Part};
+use lote_shared::protocol::host::{LeaderMessage, NodeGrant, Part};
 use lote_shared::spec::process::PROCESS_PROTOCOL;
 use lote_shared::spec::{StartTask, TaskSpec};
 use lote_shared::versions::host::is_first_release;
@@ -275,8 +275,7 @@ impl MessageBuilder {
 
 /// Whether the node's worker starts a task's process itself. A worker of a release needs a shell line.
 fn reads_process(cluster: &Cluster, node: NodeKey) -> bool {
-    let host = cluster.node(node).and_then(|node| cluster.host(node.host));
-    host.is_some_and(|host| host.capacity.number(PROTOCOL_LABEL) >= PROCESS_PROTOCOL)
+    cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, PROCESS_PROTOCOL))
 }
 
 /// Estimates how many bytes a task takes in a message.
@@ -306,6 +305,10 @@ fn add_registries(cluster: &Cluster, node: NodeKey, container: &mut Container) {
 /// Loads a task's spec, and adds a job token to its environment if the task needs one.
 fn task_spec(engine: &Engine, account: AccountId, attempt: AttemptRef, job: JobKey) -> Option<TaskSpec> {
     let mut spec = engine.task_spec(account, attempt.task).ok()??;
+    // A task that a program adds to a job from `sbatch` inherits the variables that the Batch interface shows as the job's.
+    if spec.process.is_none() && engine.read(|cluster| cluster.first_task(job)) != Some(attempt.task) {
+        spec.environment.splice(..0, engine.slurm_variables(job).ok()?);
+    }
     let has_token = spec.has_token;
     let has_identity = has_token || engine.read(|cluster| !bearer::containers_of(cluster, job).is_empty());
     if has_identity {

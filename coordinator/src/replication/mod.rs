@@ -96,7 +96,7 @@ impl Config {
             keep_entries: 5_000,
             log_bytes: 96 * MIB..=1024 * MIB,
             segment_bytes: 32 * MIB,
-            store_cache_bytes: 64 * MIB,
+            store_cache_bytes: 32 * MIB,
             elsewhere: Vec::new(),
         }
     }

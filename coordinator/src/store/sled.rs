@@ -30,6 +30,8 @@ const SCAN_PAGES: usize = 16;
 /// Version, page count, checksum sum, and a CRC-32C of these.
 const TOTALS_SIZE: usize = 1 + 8 + 8 + CRC_SIZE;
 const TOTALS_VERSION: u8 = 1;
+/// A reader of many pages makes one more access to sled for every so many bytes; see [`SledStore::let_evict`].
+const BYTES_PER_ACCESS: usize = 2_048;
 
 /// How often, and how far apart, a folder whose lock is still held is tried again. sled's own background threads keep
 /// a folder that was just closed locked until their last work is done.
@@ -147,6 +149,7 @@ impl SledStore {
                 expected = Totals::decode(&stored.bytes).ok_or_else(unreadable)?;
             } else {
                 found.add(stored.open()?.crc);
+                self.let_evict(&stored)?;
             }
         }
         if found != expected {
@@ -156,6 +159,15 @@ impl SledStore {
             )));
         }
         Ok(found)
+    }
+
+    /// Keeps sled's cache near its size while many pages are read in a row. sled evicts only once a part of its cache has had 64 accesses,
+    /// and it has 256 parts. A walk makes about one access for each of its nodes, which leaves hundreds of megabytes in memory.
+    fn let_evict(&self, stored: &Stored) -> Result<(), Error> {
+        for _ in 0..stored.bytes.len().div_ceil(BYTES_PER_ACCESS) {
+            guard(|| self.db.contains_key(&stored.key))?;
+        }
+        Ok(())
     }
 
     /// The page that has this row if any has: the last one that does not begin after it.
@@ -234,6 +246,7 @@ impl Store for SledStore {
                 }
             }
             let Some(next) = next else { return Ok(()) };
+            others.iter().try_for_each(|stored| self.let_evict(stored))?;
             start = next.key[1..].to_vec();
         }
     }

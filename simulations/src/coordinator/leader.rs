@@ -454,12 +454,13 @@ impl Coordinator {
     }
 
     fn wake(&mut self, world: &mut World, pool: PoolKey) {
+        let now = self.now(world);
         let group = self.led().and_then(|(_, leader)| leader.groups.get_mut(&pool));
         if let Some(group) = group
             && group.core.wake()
         {
-            let generation = group.generation;
-            self.tree_timer(world, 0, Timer::Group { pool, generation, work: GroupWork::Plan });
+            let (generation, pause_ms) = (group.generation, group.core.pause_ms(now));
+            self.tree_timer(world, pause_ms, Timer::Group { pool, generation, work: GroupWork::Plan });
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::state::{Action, Cluster, ClusterVersion, keys};
 use lote_types::model::{AccountId, HostKey, NodeKey};
-use lote_types::protocol::host::{HostMessage, LeaderMessage, PROTOCOL_LABEL};
+use lote_types::protocol::host::{HostMessage, LeaderMessage};
 use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::versions::host::FactList;
 
@@ -59,9 +59,7 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
             jobs.retain(|job| cluster.has_job_ended(host, node, job));
             let is_of_slurm =
                 |id: &str| cluster.job_on_node(node, id).is_some_and(|job| job.spec.slurm.is_some());
-            let is_new = cluster
-                .host(host)
-                .is_some_and(|host| host.capacity.number(PROTOCOL_LABEL) >= PROCESS_PROTOCOL);
+            let is_new = cluster.host_speaks(host, PROCESS_PROTOCOL);
             let of_slurm: Vec<_> =
                 jobs.iter().filter(|_| is_new).filter(|id| is_of_slurm(id)).cloned().collect();
             return match (jobs.is_empty(), of_slurm.is_empty()) {

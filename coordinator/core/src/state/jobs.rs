@@ -197,7 +197,7 @@ impl Cluster {
         let mut job = Job::new(JobRecord { scheduling_error: failure.map(Box::new), ..record });
         job.store(step, JobChange::New);
         // Cannot fail: the caller has checked that the account exists.
-        let _ = self.enter_job(job);
+        let _ = self.enter_job(Box::new(job));
         if let Some(manager) = manager {
             self.add_manager(step, key, *manager);
         }
@@ -214,7 +214,7 @@ impl Cluster {
     }
 
     /// Enters a job into the indexes of its account.
-    pub(super) fn enter_job(&mut self, mut job: Job) -> Result<(), LoadError> {
+    pub(super) fn enter_job(&mut self, mut job: Box<Job>) -> Result<(), LoadError> {
         job.owner = people::owner_of(&job.record.spec);
         job.wishes = JobHostsAndStart::of(&job.record.spec);
         let record = &job.record;
@@ -233,7 +233,7 @@ impl Cluster {
         }
         let key = record.key;
         self.element_numbers.enter(record);
-        self.jobs.insert(key, Box::new(job));
+        self.jobs.insert(key, job);
         self.enter_follower(key);
         self.enter_retry(key);
         Ok(())

@@ -164,7 +164,7 @@ impl Cluster {
                     cluster.nodes.insert(record.key, Node::new(record));
                 }
                 keys::Table::Schedule => schedules.push(Schedule::new(row.decode_with_spec()?)),
-                keys::Table::Job => jobs.push(Job::new(row.decode_with_spec()?)),
+                keys::Table::Job => jobs.push(Box::new(Job::new(row.decode_with_spec()?))),
                 keys::Table::PoolScaling => {
                     scaling.entry(PoolKey(number(&row)?)).or_default().record = row.decode()?;
                 }
@@ -266,7 +266,7 @@ impl Cluster {
         for schedule in schedules.into_iter().chain(released.schedules()?) {
             cluster.enter_schedule(schedule)?;
         }
-        jobs.extend(released.jobs());
+        jobs.extend(released.jobs().map(Box::new));
         jobs.sort_by_key(|job| job.record.key);
         for mut job in jobs {
             job.used = job_usages.remove(&job.record.key).unwrap_or_default();

@@ -2,7 +2,6 @@
 
 use crate::engine::Engine;
 use crate::state::JobRecord;
-use lote_shared::model::UserIdentity;
 use lote_shared::spec::JobSpec;
 use lote_shared::versions::slurm::{METADATA, metadata_item};
 
@@ -12,13 +11,8 @@ pub fn as_released(engine: &Engine, job: &JobRecord) -> Option<JobSpec> {
     let mut spec = JobSpec::clone(&job.spec);
     spec.metadata.retain(|item| item.name != METADATA);
     spec.metadata.push(metadata_item(&order));
-    let first = engine.read(|cluster| cluster.first_task(job.key)).filter(|_| order.array.is_none());
-    match first.map_or(Ok(None), |task| engine.task_spec(job.account, task)) {
-        // The variables of a person's task were never the job's.
-        Ok(Some(task)) if !matches!(task.user_identity, UserIdentity::Person(_)) => {
-            spec.environment.splice(..0, task.environment);
-        }
-        Ok(_) => {}
+    match engine.slurm_variables(job.key) {
+        Ok(variables) => drop(spec.environment.splice(..0, variables)),
         Err(error) => {
             tracing::warn!(job = %job.id, %error, "could not read the variables of a job; it is shown without them")
         }

@@ -7,7 +7,6 @@ use crate::state::rows::JobChange;
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{HostChoice, JobKey, Timestamp};
-use lote_types::protocol::host::PROTOCOL_LABEL;
 use lote_types::spec::JobSpec;
 use serde_json::Value;
 
@@ -49,8 +48,7 @@ impl Cluster {
     /// Whether the node's worker is new enough to run the job's tasks as they ask.
     pub(in crate::state) fn has_worker_for(&self, job: &Job, node: &Node) -> bool {
         let needed = job.record.spec.worker_protocol;
-        let host = || self.hosts.get(&node.record.host);
-        needed == 0 || host().is_some_and(|host| host.record.capacity.number(PROTOCOL_LABEL) >= needed)
+        needed == 0 || self.host_speaks(node.record.host, needed)
     }
 
     /// Whether the node's host has the names and labels that the job asks for.

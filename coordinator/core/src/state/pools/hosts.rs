@@ -8,6 +8,7 @@ use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
 use lote_types::model::{BootId, HostCapacity, HostKey, MachineLoad, NodeKey};
+use lote_types::protocol::host::PROTOCOL_LABEL;
 
 /// What a host says of itself.
 pub(in crate::state) struct Seen<'a> {
@@ -100,6 +101,11 @@ impl Cluster {
     pub fn machine_load(&self, key: HostKey) -> Option<MachineLoad> {
         let host = self.hosts.get(&key).filter(|host| host.record.state == HostState::Joined)?;
         host.load
+    }
+
+    /// Whether the host's worker speaks this version of the protocol, or a later one.
+    pub fn host_speaks(&self, key: HostKey, protocol: u32) -> bool {
+        self.hosts.get(&key).is_some_and(|host| host.record.capacity.number(PROTOCOL_LABEL) >= protocol)
     }
 
     fn move_host(

@@ -54,6 +54,10 @@ impl TaskSet {
         if *word == 0 {
             self.words.remove(at);
         }
+        // Every ended job has several empty sets.
+        if self.words.is_empty() {
+            self.words = VecDeque::new();
+        }
     }
 
     pub fn contains(&self, task: TaskKey) -> bool {

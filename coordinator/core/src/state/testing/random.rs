@@ -549,7 +549,16 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
 }
 
 /// Applies `ops` to a new world and calls `look` after each. With `several`, the history includes multi-node tasks and a pool for them.
-pub fn history(ops: &[Op], several: bool, mut look: impl FnMut(&World)) -> World {
+pub fn history(ops: &[Op], several: bool, look: impl FnMut(&World)) -> World {
+    history_of(job_spec("j0", "p0"), ops, several, look)
+}
+
+/// As [`history`], but the first job has a preparation and a release task.
+pub fn history_with_chores(ops: &[Op], look: impl FnMut(&World)) -> World {
+    history_of(with_special_tasks(job_spec("j0", "p0"), 2), ops, false, look)
+}
+
+fn history_of(first_job: JobSpec, ops: &[Op], several: bool, mut look: impl FnMut(&World)) -> World {
     let mut world = World::new();
     let mut watch = Watch::every_step();
     let host = world.host("0", 4);
@@ -560,7 +569,7 @@ pub fn history(ops: &[Op], several: bool, mut look: impl FnMut(&World)) -> World
         let node = world.grant(pool, host, true);
         world.ready(node);
     }
-    world.job_with(JobSpec { allow_task_preemption: true, ..job_spec("j0", "p0") });
+    world.job_with(JobSpec { allow_task_preemption: true, ..first_job });
     for op in ops {
         // Time mostly advances, but a leader's clock may also be behind.
         world.now = Timestamp(world.now.0.saturating_add(u64::from(op.3)).saturating_sub(500));

@@ -2,7 +2,7 @@
 //! same rows.
 
 use crate::state::command::{Action, Command, IdempotencyKey};
-use crate::state::testing::random::{Op, history, numbers};
+use crate::state::testing::random::{Op, history, history_with_chores, numbers};
 use crate::state::testing::*;
 use crate::state::{Batch, ChoreKind, ChorePlace, Cluster, Ending, Obstacle, TaskPlace, TaskRecord};
 use lote_types::model::*;
@@ -75,7 +75,7 @@ fn random_histories_reach_the_interesting_places() {
     ];
     for round in 0..400 {
         let ops: Vec<Op> = (0..800).map(|_| (next() as u8, next(), next(), next())).collect();
-        history(&ops, false, |world| {
+        let look = |world: &World| {
             let mut note = |goal, key| {
                 reached.entry(goal).or_default().insert((round, key));
             };
@@ -136,7 +136,11 @@ fn random_histories_reach_the_interesting_places() {
                     reached.entry(goal).or_default().insert((round, task.key));
                 }
             }
-        });
+        };
+        match round % 8 {
+            0 => history_with_chores(&ops, look),
+            _ => history(&ops, false, look),
+        };
     }
     for goal in goals {
         let count = reached.get(goal).map_or(0, BTreeSet::len);
