@@ -54,6 +54,10 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
         Action::HostMaintain { peer, begins: true } | Action::HostDrain { peer, .. } => {
             ("drain machine", peer.clone())
         }
+        Action::HostDrainAt { peer, .. } => ("drain machine", peer.clone()),
+        Action::PoolRulesSet { pool, .. } => ("change pool", pool.to_string()),
+        Action::ClockSet { .. } => ("set time", String::new()),
+        Action::LeaseSet { .. } => ("change lease", String::new()),
         Action::HostMaintain { peer, begins: false } => ("resume machine", peer.clone()),
         Action::MemberRemove { peer } | Action::CoordinatorLeave { peer } => ("remove machine", peer.clone()),
         Action::HostTrust { peer, is_trusted: true } => ("trust machine", peer.clone()),

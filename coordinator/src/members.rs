@@ -17,7 +17,7 @@ use crate::state::{
 };
 use futures::future::BoxFuture;
 use lote_shared::model::MemberRole;
-use lote_shared::network::{PeerId, Role};
+use lote_shared::network::{Network, PeerId, Role};
 use lote_shared::protocol::members::Member;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -28,6 +28,8 @@ use tokio::task::JoinHandle;
 
 /// Interval at which the member list is polled. Events alone are not enough, because installing a snapshot produces none.
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
+/// How many removed workers can still learn of their removal.
+const REMOVED_MAX: usize = 256;
 /// Delay before this coordinator retries its registration.
 const ANNOUNCE_AGAIN: Duration = Duration::from_secs(1);
 /// How long the removal of a coordinator waits for the previous removal to finish.
@@ -163,8 +165,8 @@ pub async fn found(
     Ok(())
 }
 
-/// Removes all workers except `own` from the state. Used when an embedded cluster is restored or opened to other machines: its old workers
-/// cannot reconnect, and their nodes would stay in the pools for ever.
+/// Removes all workers except `own` from the state. Used when an embedded cluster is restored or opened to other machines: workers
+/// without their folders cannot reconnect, and their nodes would stay in the pools for ever.
 async fn forget_workers(engine: &Engine, own: &[Admission]) -> Result<(), Error> {
     let is_own = |peer: &str| own.iter().any(|admission| admission.peer == peer);
     let gone: Vec<String> = engine.read(|cluster| {
@@ -327,6 +329,7 @@ pub struct MemberPublisher {
     engine: Engine,
     seat: OwnMember,
     publisher: Publisher,
+    network: Network,
     replica: Weak<Replica>,
     /// Whether the state has listed this coordinator with its current addresses.
     is_found: bool,
@@ -344,10 +347,11 @@ impl MemberPublisher {
         engine: Engine,
         seat: OwnMember,
         publisher: Publisher,
+        network: Network,
         replica: Weak<Replica>,
     ) -> JoinHandle<()> {
         let mut events = engine.events();
-        let mut keeper = MemberPublisher { engine, seat, publisher, replica, is_found: false };
+        let mut keeper = MemberPublisher { engine, seat, publisher, network, replica, is_found: false };
         keeper.refresh();
         tokio::spawn(async move {
             loop {
@@ -376,8 +380,16 @@ impl MemberPublisher {
                 "another process runs as this coordinator, at {place}, from a copy of its folder; only one of them may ever run"
             ));
         }
+        self.network.set_removed(self.engine.read(removed_workers).into_iter());
         self.publisher.publish(members);
     }
+}
+
+/// The workers that were removed last. They may still run tasks that outlive a lease, and end them when they learn of their removal.
+fn removed_workers(cluster: &Cluster) -> Vec<PeerId> {
+    let mut hosts: Vec<_> = cluster.hosts().filter(|host| cluster.member(&host.peer).is_none()).collect();
+    hosts.sort_by_key(|host| std::cmp::Reverse(host.changed));
+    hosts.into_iter().take(REMOVED_MAX).filter_map(|host| host.peer.parse().ok()).collect()
 }
 
 fn look(cluster: &Cluster) -> Vec<Member> {

@@ -101,12 +101,7 @@ impl Passes {
     /// The account in which this person wants to act, if they may.
     fn admit(&self, user: &User, account: Option<&str>) -> Result<AccountId, String> {
         let User { name, id, .. } = user;
-        if *id < Person::FIRST_USER {
-            return Err(format!("user id {id} is none of a person; those begin at {}", Person::FIRST_USER));
-        }
-        if name.is_empty() || *name == id.to_string() {
-            return Err(format!("the machine has no name for user id {id} (`getent passwd {id}`)"));
-        }
+        Person::check(*id, name)?;
         self.engine.read(|cluster| {
             let version = cluster.version();
             if version < ClusterVersion::V10 {

@@ -93,7 +93,7 @@ pub struct TestOverrides {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("port {port} is taken; choose another with {flag} (0 = any free)")]
+    #[error("port {port} is taken; choose another with {flag} (port 0 is any free one)")]
     PortTaken { port: u16, flag: &'static str },
     #[error("cannot listen on {address}: {source}")]
     Listen { address: SocketAddr, source: std::io::Error },
@@ -240,7 +240,13 @@ impl Coordinator {
             farewells: Some(farewells.clone()),
         });
         let keeper = publisher.map(|publisher| {
-            members::MemberPublisher::start(engine.clone(), seat, publisher, Arc::downgrade(&replica))
+            members::MemberPublisher::start(
+                engine.clone(),
+                seat,
+                publisher,
+                network.clone(),
+                Arc::downgrade(&replica),
+            )
         });
 
         let builder = MessageBuilder::new(&endpoints.batch, &endpoints.blob, &config.front);
@@ -343,6 +349,7 @@ impl Coordinator {
             join::server::JoinPort { engine: engine.clone(), authority, address, answers }
         });
         let admin = crate::api::native::members::Admin {
+            lease_ms: config.lease_ms,
             engine: engine.clone(),
             doors: doors.clone(),
             peer: network.peer().to_string(),

@@ -1,5 +1,6 @@
 //! Which files fill a disk.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -28,25 +29,40 @@ pub fn below(folder: &Path, count: usize) -> Vec<Large> {
 
 /// As [`below`], without the folders that are left out.
 pub fn below_but(folder: &Path, count: usize, is_left_out: &dyn Fn(&Path) -> bool) -> Vec<Large> {
-    let Ok(disk) = fs::metadata(folder).map(|folder| folder.dev()) else { return Vec::new() };
-    let (mut folders, mut found, mut seen) = (vec![folder.to_owned()], Vec::<Large>::new(), 0);
+    let mut found = BTreeSet::new();
+    walk(folder, is_left_out, |file| {
+        found.insert(file);
+        if found.len() > count {
+            found.pop_first();
+        }
+    });
+    found.into_iter().rev().collect()
+}
+
+/// The largest files and the largest groups of files, the largest first. `group` returns the folder that a file counts for.
+pub fn with_folders(folder: &Path, count: usize, group: impl Fn(&Path) -> &Path) -> (Vec<Large>, Vec<Large>) {
+    let mut sums: BTreeMap<PathBuf, u64> = BTreeMap::new();
+    walk(folder, &|_| false, |file| *sums.entry(group(&file.path).to_owned()).or_default() += file.bytes);
+    let folders: BTreeSet<Large> = sums.into_iter().map(|(path, bytes)| Large { bytes, path }).collect();
+    (below(folder, count), folders.into_iter().rev().take(count).collect())
+}
+
+fn walk(folder: &Path, is_left_out: &dyn Fn(&Path) -> bool, mut each: impl FnMut(Large)) {
+    let Ok(disk) = fs::metadata(folder).map(|folder| folder.dev()) else { return };
+    let (mut folders, mut seen) = (vec![folder.to_owned()], 0);
     while let Some(folder) = folders.pop().filter(|_| seen < ENTRIES_MAX) {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             seen += 1;
-            let Ok(metadata) = entry.metadata().map_err(drop) else { continue };
-            if metadata.dev() != disk {
+            let Some(metadata) = entry.metadata().ok().filter(|metadata| metadata.dev() == disk) else {
                 continue;
-            }
+            };
             if metadata.is_dir() {
                 folders.extend(Some(entry.path()).filter(|path| !is_left_out(path)));
             } else if metadata.is_file() {
-                found.push(Large { bytes: metadata.blocks() * BLOCK, path: entry.path() });
+                each(Large { bytes: metadata.blocks() * BLOCK, path: entry.path() });
             }
         }
-        found.sort_by(|a, b| b.cmp(a));
-        found.truncate(count);
     }
-    found
 }
 
 #[cfg(test)]

@@ -23,6 +23,11 @@ fn hash_of(id: &str) -> String {
     }
 }
 
+/// Adds the machine's name to its [`hash`], since machines from one disk image have the same id.
+pub fn with_name(hash: &str) -> String {
+    hash_of(&format!("{hash} {}", std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default()))
+}
+
 /// Of the running kernel, which all containers of a machine share: for telling whether workers do where the system has no id.
 pub fn kernel() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()

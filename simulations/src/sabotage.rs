@@ -86,6 +86,10 @@ bugs! { Sabotage:
     ForgetPreempted in "priorities",
     /// The leader gives free room to any task that fits, as if nothing were reserved.
     TakeWhateverFits in "machines",
+    /// The leader does not wait for a host whose tasks outlive the lease.
+    WaitForNoHost in "outages",
+    /// The state forgets that a job must not run twice.
+    RunTwice in "outages",
 }
 
 /// An assignment of the first waiting task that fits on a node of the pool.
@@ -113,6 +117,10 @@ pub fn misread(bug: Option<Sabotage>, command: &Command) -> Command {
             let was_killed = |end: &AttemptEnd| matches!(end.outcome, AttemptOutcome::Killed { .. });
             attempts.retain(|report| !report.end.as_ref().is_some_and(was_killed));
         }
+        (Some(Sabotage::WaitForNoHost), Action::LeaseExpired { host }) => {
+            command.action = Action::HostLost { host: *host };
+        }
+        (Some(Sabotage::RunTwice), Action::JobAdd { spec }) => spec.faults.runs_once = false,
         _ => {}
     }
     command

@@ -5,7 +5,8 @@
 use crate::faults::Kind;
 use crate::world::Stream;
 use lote_coordinator::autoscale::Formula;
-use lote_shared::model::{Demand, HostCapacity, Machine, Resources};
+use lote_shared::model::{Demand, FaultRules, HostCapacity, Machine, PoolRules, Resources};
+use lote_shared::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -67,6 +68,9 @@ pub struct ClusterScenario {
     /// After which half of what people used is forgotten; 0: as in a new cluster.
     #[serde(default)]
     pub half_life_hours: u32,
+    /// When an operator changes the lease, and to what.
+    #[serde(default)]
+    pub new_leases: Vec<(u64, u64)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +109,9 @@ pub struct PoolScenario {
     /// How long a job waits until it is overdue; absent: a day.
     #[serde(default)]
     pub overdue_s: Option<u32>,
+    /// How long the leader waits for a silent host whose tasks outlive the lease; absent: five minutes.
+    #[serde(default)]
+    pub wait_s: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,9 +161,22 @@ pub struct JobScenario {
     pub exclusive: bool,
     #[serde(default)]
     pub preemptible: bool,
+    /// These two are as in [`FaultRules`].
+    #[serde(default)]
+    pub outlives_lease: bool,
+    #[serde(default)]
+    pub runs_once: bool,
 }
 
 impl JobScenario {
+    pub fn fault_rules(&self) -> FaultRules {
+        FaultRules {
+            outlives_lease: self.outlives_lease,
+            runs_once: self.runs_once,
+            tries_other_hosts: false,
+        }
+    }
+
     /// `None` if its tasks ask only for slots.
     pub fn demand(&self) -> Option<Demand> {
         let resources = Resources { cores: self.cores, memory_mib: self.memory_mib, gpus: self.gpus };
@@ -272,6 +292,14 @@ impl RunTime {
 }
 
 impl Scenario {
+    /// The shortest time without a new lease after which a task that outlives the lease may start again. The leader counts from the
+    /// last confirmation by a quorum, which may be a lease before the renewal.
+    pub fn silence_ms(&self) -> u64 {
+        let leases = self.cluster.new_leases.iter().map(|(_, lease_ms)| *lease_ms);
+        let wait_ms = PoolRules { wait_s: self.pool.wait_s, ..PoolRules::default() }.wait_ms();
+        wait_ms.saturating_sub(leases.fold(self.cluster.lease_ms, u64::max))
+    }
+
     pub fn jobs(&self) -> impl Iterator<Item = &JobScenario> {
         std::iter::once(&self.job).chain(&self.more_jobs)
     }
@@ -280,8 +308,9 @@ impl Scenario {
     pub fn capacity(&self, number: u32) -> HostCapacity {
         let has = self.hosts.machine(number);
         let is_claimed = self.pool.machines || self.jobs().any(|job| job.demand().is_some());
-        let labels =
+        let mut labels: Vec<_> =
             is_claimed.then(|| Machine { id: number.to_string(), has }.label()).into_iter().collect();
+        labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
         HostCapacity { cores: has.cores, memory_mib: has.memory_mib, disk_mib: 100_000, labels }
     }
 
@@ -419,12 +448,13 @@ fn set(table: &mut toml::Table, path: &str, value: toml::Value) -> Result<(), Er
 }
 
 /// The scenarios of the tree, by name.
-pub const BUILT_IN: [(&str, &str); 22] = [
+pub const BUILT_IN: [(&str, &str); 23] = [
     ("quiet", include_str!("../scenarios/quiet.toml")),
     ("first-light", include_str!("../scenarios/first-light.toml")),
     ("machines", include_str!("../scenarios/machines.toml")),
     ("successors", include_str!("../scenarios/successors.toml")),
     ("storm", include_str!("../scenarios/storm.toml")),
+    ("outages", include_str!("../scenarios/outages.toml")),
     ("mixed-faults", include_str!("../scenarios/mixed-faults.toml")),
     ("quorum", include_str!("../scenarios/quorum.toml")),
     ("dependencies", include_str!("../scenarios/dependencies.toml")),

@@ -475,6 +475,7 @@ impl Packet {
                 Frame::Message { message, .. } => match message {
                     HostMessage::Report { .. } => "report",
                     HostMessage::Ask { .. } => "ask",
+                    HostMessage::Failed { .. } => "failed",
                     HostMessage::Recalled { .. } => "recalled",
                     HostMessage::Coordinated { .. } => "coordinated",
                     HostMessage::Node { .. } => "node",

@@ -46,7 +46,11 @@ pub fn steps(scenario: &Scenario) -> impl Iterator<Item = Step> + use<> {
         task_slots_per_node: scenario.pool.slots_per_node,
         inter_node_communication: scenario.jobs().any(|job| job.instances > 0),
         follows_machines: scenario.pool.machines,
-        rules: PoolRules { overdue_s: scenario.pool.overdue_s, ..PoolRules::default() },
+        rules: PoolRules {
+            overdue_s: scenario.pool.overdue_s,
+            wait_s: scenario.pool.wait_s,
+            ..PoolRules::default()
+        },
         ..PoolSpec::new(pool.clone(), scenario.pool.vm_size.clone())
     };
     let at_once = |account, action| Step { from_ms: 0, account, action };
@@ -60,10 +64,14 @@ pub fn steps(scenario: &Scenario) -> impl Iterator<Item = Step> + use<> {
     let half_life_hours = scenario.cluster.half_life_hours;
     let rules = TurnRules { half_life_hours, ..TurnRules::default() };
     let rules = (half_life_hours > 0).then(|| at_once(ACCOUNT, Action::TurnsSet { rules }));
+    let set_lease =
+        |(from_ms, lease_ms)| Step { from_ms, account: keys::CLUSTER, action: Action::LeaseSet { lease_ms } };
+    let new_leases = scenario.cluster.new_leases.clone().into_iter().map(set_lease);
     first
         .into_iter()
         .chain(rules)
         .chain((0..).zip(jobs).flat_map(move |(number, job)| job_steps(job, number, &pool)))
+        .chain(new_leases)
 }
 
 fn owned_by(owner: &str) -> Others {
@@ -82,6 +90,7 @@ fn job_steps(job: JobScenario, number: u32, pool: &PoolId) -> impl Iterator<Item
         uses_task_dependencies: job.depends_on > 0,
         allow_task_preemption: job.gives_way,
         request: job.demand().map(Box::new),
+        faults: job.fault_rules(),
         others: owned_by(&job.owner),
         ..JobSpec::new(id.clone(), pool.clone())
     };

@@ -35,6 +35,11 @@ fn storms_without_a_bug_are_clean() {
 }
 
 #[test]
+fn outages_without_a_bug_are_clean() {
+    check_clean("outages", 20);
+}
+
+#[test]
 fn a_slow_log_without_a_bug_is_clean() {
     check_clean("slow-log", 30);
 }
@@ -129,6 +134,8 @@ found! {
     a_large_file_that_all_pull_from_the_leader: PullFromLeader in 1..=1
         by "everything_finishes" | "hosts_pass_files_on";
     a_large_job_that_starves: TakeWhateverFits in 1..=10 by "overdue_jobs_start";
+    a_host_that_is_not_waited_for: WaitForNoHost in 1..=10 by "outlives_lease";
+    a_job_that_runs_twice: RunTwice in 1..=10 by "runs_once";
     a_task_put_back_and_forgotten: ForgetPreempted in 1..=20
         by "everything_finishes" | "no_acknowledged_write_lost";
 }

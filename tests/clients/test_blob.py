@@ -228,6 +228,7 @@ def test_tiers_and_tags(container):
         blob.set_standard_blob_tier("Archive")
         assert blob.get_blob_properties().blob_tier_change_time
         blob.set_blob_tags({"run": "3"})
+        assert blob.get_blob_properties().etag == properties.etag
     listed = list(container.client.list_blobs(include=["tags", "metadata"]))
     assert [(blob.blob_tier, blob.tags, blob.metadata) for blob in listed] == [("Archive", {"run": "3"}, {"k": "v"})] * 2
     container.client.set_standard_blob_tier_blobs("Hot", "whole", "blocks")

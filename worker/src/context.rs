@@ -2,8 +2,10 @@
 
 use crate::attempt::transfer::{Retries, Sink, Source};
 use crate::clock::Clock;
+use crate::hooks::Hooks;
 use crate::keeper::client::{Knows, Link};
 use crate::keeper::wire::Request;
+use crate::known_folders::KnownFolders;
 use crate::layout::NodeLayout;
 use crate::machine::Machine;
 use crate::outgoing::Outgoing;
@@ -50,6 +52,8 @@ pub struct HostContext {
     pub reserved_disk_bytes: u64,
     /// Where logs go before they are deleted.
     pub kept_logs: Option<PathBuf>,
+    pub hooks: Hooks,
+    pub known_folders: KnownFolders,
 }
 
 impl HostContext {

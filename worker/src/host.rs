@@ -23,6 +23,7 @@ use crate::coordinators::Coordinators;
 use crate::files::Roots;
 use crate::keeper::client::{self, Connection};
 use crate::keeper::wire::{self, Event, Exit, Request};
+use crate::known_folders::KnownFolders;
 use crate::load;
 use crate::machine::Machine;
 use crate::node::actor::{Adopted, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
@@ -167,6 +168,8 @@ impl Supervisor {
             trust: Trust::new(&self.config.data_dir),
             reserved_disk_bytes: self.config.reserved_disk_bytes,
             kept_logs: self.config.kept_logs.clone(),
+            hooks: self.config.hooks.clone(),
+            known_folders: KnownFolders::open(&self.config.data_dir),
         });
         // Send the current lease deadline, in case the keeper has just started.
         if let Some(at_ms) = lease.lock().deadline_ms() {
@@ -195,6 +198,7 @@ impl Supervisor {
         let watch =
             load::LoadReporter { outgoing: context.outgoing.clone(), data_dir: context.data_dir.clone() };
         actix_rt::spawn(watch.run());
+        actix_rt::spawn(context.hooks.clone().check_health(context.outgoing.clone()));
         let task = SessionTask {
             network: self.network.clone(),
             coordinators: self.coordinators.clone(),
@@ -458,6 +462,11 @@ impl Host {
                     }
                 }
             }
+            FromSession::Refused => {
+                for node in self.nodes.values() {
+                    signal(&node.actor, ToNode::Session { keep: Arc::default(), restarted: false });
+                }
+            }
             FromSession::Disconnected => {}
         }
     }
@@ -628,6 +637,7 @@ impl WorkerConfig {
             reserved_disk_bytes: 0,
             cache_bytes: None,
             kept_logs: None,
+            hooks: Default::default(),
         }
     }
 

@@ -21,10 +21,12 @@ pub mod clock;
 mod context;
 pub mod coordinators;
 pub mod files;
+pub mod hooks;
 pub mod host;
 mod journal;
 pub mod keeper;
 pub mod kept_logs;
+mod known_folders;
 pub mod layout;
 mod load;
 pub mod logins;
@@ -145,6 +147,7 @@ pub struct WorkerConfig {
     pub cache_bytes: Option<u64>,
     /// The directory to which task logs are copied before their task or node is deleted; see [`kept_logs`].
     pub kept_logs: Option<PathBuf>,
+    pub hooks: hooks::Hooks,
 }
 
 /// A running worker. Dropping it without [`Worker::shutdown`] acts like a crash: tasks keep running under the keeper (task supervisor)
@@ -199,7 +202,9 @@ impl Worker {
         config.capacity.labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
         let id = match config.machine.is_empty() {
             true => lote_shared::machine::kernel(),
-            false => config.machine.clone(),
+            // No other machine joins a `lote up`.
+            false if config.serves_root => config.machine.clone(),
+            false => lote_shared::machine::with_name(&config.machine),
         };
         let machine = Machine { id, has: config.shares.has() };
         config.capacity.labels.push(machine.label());

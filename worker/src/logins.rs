@@ -127,14 +127,6 @@ impl Logins {
         let (comment, until) = (self.comment(node, terms.expires), last_day(terms));
         let mut options = vec!["--badname", "--no-log-init", "--create-home", "--shell", "/bin/sh"];
         options.extend(["--comment", &comment, "--expiredate", &until, "--password", "*"]);
-        // The pool's group, which opens the node's root; it has no name on the machine until now. Where tasks run as the worker there
-        // is none.
-        if is_own(group) {
-            run("groupadd", &["--non-unique", "--gid", &group.to_string()], &[name], None)?;
-            options.extend(["--gid", name]);
-        } else {
-            options.push("--user-group");
-        }
         if is_admin {
             let groups = fs::read_to_string("/etc/group")?;
             let is_there =
@@ -146,8 +138,19 @@ impl Logins {
             })?;
             options.extend(["--groups", administrators]);
         }
+        // The pool's group, which opens the node's root; it has no name on the machine until now. Where tasks run as the worker there
+        // is none.
+        if is_own(group) {
+            run("groupadd", &["--non-unique", "--gid", &group.to_string()], &[name], None)?;
+            options.extend(["--gid", name]);
+        } else {
+            options.push("--user-group");
+        }
         run("useradd", &options, &[name], None).inspect_err(|_| {
-            let _ = run("groupdel", &[], &[name], None);
+            // Otherwise a group of this name is the machine's own, and may be why `useradd` failed.
+            if is_own(group) {
+                let _ = run("groupdel", &[], &[name], None);
+            }
         })
     }
 

@@ -14,6 +14,12 @@ const NUMBER: &str = "LOTE_SLOT";
 /// What it has for itself, by commas.
 const CORES: &str = "LOTE_CORES";
 const GPUS: &str = "LOTE_GPUS";
+
+/// The name of a variable that is a setting, or `None` in a task, where it lists what the task has.
+pub fn unless_in_task(variable: &'static str) -> Option<&'static str> {
+    std::env::var_os(NUMBER).is_none().then_some(variable)
+}
+
 /// Where programs look which GPUs they may use. What names some for us is not ours to exceed.
 const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 /// What numbers mean there: by default 0 is the fastest, and elsewhere, as in `nvidia-smi`, the first in the machine.
@@ -37,12 +43,15 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// This one; `gpus`: so many, if they are not to be looked for.
+    /// This one; `gpus`: so many, if they are not to be looked for, but only those that `CUDA_VISIBLE_DEVICES` names.
     pub fn this(gpus: Option<u32>) -> Machine {
         let allowed = sched_getaffinity(None).unwrap_or_default();
         let cores: BTreeMap<u32, u32> =
             (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).map(|core| (core as u32, 0)).collect();
         let gpus: BTreeMap<String, u32> = match gpus {
+            Some(count) if let Ok(named) = std::env::var(VISIBLE_GPUS) => {
+                visible(&named).into_iter().take(count as usize).map(|name| (name, 0)).collect()
+            }
             Some(count) => (0..count).map(|number| (number.to_string(), 0)).collect(),
             None => gpus_here().into_iter().map(|name| (name, 0)).collect(),
         };
@@ -55,6 +64,18 @@ impl Machine {
         };
         let parts = Parts { cores, gpus, ..Parts::default() };
         Machine { has, parts: Arc::new(Mutex::new(parts)) }
+    }
+
+    /// As [`Machine::this`], but refuses more GPUs than it may use.
+    pub fn with_gpus(gpus: Option<u32>) -> Result<Machine, String> {
+        let machine = Machine::this(gpus);
+        match gpus.filter(|gpus| *gpus > machine.has.gpus) {
+            None => Ok(machine),
+            Some(gpus) => Err(format!(
+                "--gpus {gpus}: {VISIBLE_GPUS} names only {}; unset it, or offer fewer",
+                machine.has.gpus
+            )),
+        }
     }
 
     pub fn has(&self) -> Resources {
@@ -212,10 +233,13 @@ pub fn memory_mib() -> u64 {
     kib.map_or(1_024, |kib| kib / 1_024)
 }
 
-/// What the container may take that we run in, if it is one.
+/// What the control groups allow that we run in: that of a container, or that of a service with `MemoryMax=`.
 fn allowed_mib() -> u64 {
-    let limits = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
-    limits.iter().filter_map(|path| limit_mib(Path::new(path))).min().unwrap_or(u64::MAX)
+    let own = crate::keeper::control_group().unwrap_or_default();
+    let groups = Path::new(own.trim_start_matches('/')).ancestors();
+    let limits = groups.map(|group| Path::new("/sys/fs/cgroup").join(group).join("memory.max"));
+    let limits = limits.chain(["/sys/fs/cgroup/memory/memory.limit_in_bytes".into()]);
+    limits.filter_map(|path| limit_mib(&path)).min().unwrap_or(u64::MAX)
 }
 
 fn limit_mib(path: &Path) -> Option<u64> {

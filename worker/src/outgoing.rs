@@ -4,7 +4,7 @@
 //! The queue lives until the host's actors restart. It records which message carries each attempt's final report. When the leader
 //! acknowledges that message, the node is informed and lets the keeper (task supervisor) discard the exit record.
 
-use lote_shared::model::{AttemptRef, NodeKey};
+use lote_shared::model::{AttemptRef, FAULTS_PROTOCOL, NodeKey};
 use lote_shared::protocol::host::{Frame, HostMessage};
 use lote_shared::protocol::session::{Accept, Error, Limits, Resume, Resumed, Session};
 use lote_shared::versions::host as released;
@@ -28,7 +28,9 @@ pub enum LeaderBuild {
     Released {
         knows_failures: bool,
     },
-    Current,
+    Current {
+        protocol: u32,
+    },
 }
 
 #[derive(Debug)]
@@ -42,6 +44,8 @@ struct State {
     finals: BTreeMap<u64, (NodeKey, Vec<AttemptRef>)>,
     /// The leader's software version, which decides the messages that it understands.
     leader: LeaderBuild,
+    /// A failure of the machine that waits for a leader that can read it.
+    failure: Option<HostMessage>,
     /// The number of the last message sent on the current stream.
     sent: u64,
 }
@@ -60,6 +64,7 @@ impl Outgoing {
             overflow: VecDeque::new(),
             finals: BTreeMap::new(),
             leader: LeaderBuild::Unknown,
+            failure: None,
             sent: 0,
         };
         Outgoing { state: Arc::new(Mutex::new(state)), wake: Arc::default() }
@@ -67,18 +72,20 @@ impl Outgoing {
 
     /// Whether the leader understands all messages, that is, does not run an older release.
     pub fn has_current_leader(&self) -> bool {
-        self.state.lock().leader == LeaderBuild::Current
+        matches!(self.state.lock().leader, LeaderBuild::Current { .. })
     }
 
     /// Queues a message for the leader until it is acknowledged, even across reconnects. Drops content that the leader is too old to read.
     pub fn push(&self, message: HostMessage) {
         let mut state = self.state.lock();
         match state.leader {
-            LeaderBuild::Current => state.queue(message),
+            LeaderBuild::Current { protocol } if protocol >= FAULTS_PROTOCOL => state.queue(message),
+            _ if matches!(message, HostMessage::Failed { .. }) => state.failure = Some(message),
+            LeaderBuild::Current { .. } => state.queue(message.without_causes()),
             // Split the message for the older leader now: each queued message gets one number, so it must be one message on the wire.
             leader => {
                 let knows_failures = leader == LeaderBuild::Released { knows_failures: true };
-                let parts = released::HostMessage::for_leader(message, knows_failures);
+                let parts = released::HostMessage::for_leader(message.without_causes(), knows_failures);
                 parts.into_iter().for_each(|part| state.queue(part.into()));
             }
         }
@@ -89,7 +96,12 @@ impl Outgoing {
 
     /// Records the leader's software version, which applies until a new session begins.
     pub fn set_leader(&self, leader: LeaderBuild) {
-        self.state.lock().leader = leader;
+        let failure = {
+            let mut state = self.state.lock();
+            state.leader = leader;
+            state.failure.take()
+        };
+        failure.into_iter().for_each(|failure| self.push(failure));
     }
 
     /// Waits until something was pushed.
@@ -119,6 +131,8 @@ impl Outgoing {
                 state.sent = 0;
                 let waiting: Vec<HostMessage> =
                     unacknowledged.into_iter().chain(std::mem::take(&mut state.overflow)).collect();
+                let failure = waiting.iter().rfind(|m| matches!(m, HostMessage::Failed { .. }));
+                state.failure = failure.cloned().or(state.failure.take());
                 let gone = waiting.into_iter().filter(|m| matches!(m, HostMessage::NodeGone { .. }));
                 state.overflow = gone.collect();
                 state.fill();
@@ -194,8 +208,12 @@ impl State {
         }
     }
 
-    /// Finds the queued message that `new` replaces. An `Ask` states a node's total of wanted slots, so only the latest matters.
+    /// Finds the queued message that `new` replaces. An `Ask` states a node's total of wanted slots, so only the latest matters. A
+    /// health check that keeps failing must not fill the queue either.
     fn superseded(&mut self, new: &HostMessage) -> Option<&mut HostMessage> {
+        if matches!(new, HostMessage::Failed { .. }) {
+            return self.overflow.iter_mut().find(|m| matches!(m, HostMessage::Failed { .. }));
+        }
         let HostMessage::Ask { node: asking, .. } = new else { return None };
         let is_same = |m: &&mut HostMessage| matches!(m, HostMessage::Ask { node, .. } if node == asking);
         self.overflow.iter_mut().find(is_same)

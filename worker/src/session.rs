@@ -46,6 +46,8 @@ pub enum FromSession {
     },
     Message(LeaderMessage),
     Acknowledged(Acknowledged),
+    /// A coordinator has refused this host, for example because it was removed. Its tasks run elsewhere, or soon will.
+    Refused,
     Disconnected,
 }
 
@@ -110,7 +112,10 @@ impl SessionTask {
                 Error::Elsewhere(_) => {
                     tracing::debug!(%peer, %error, "coordinator does not lead; trying another")
                 }
-                Error::Refused(_) => {
+                Error::Refused(_) | Error::Open(OpenError::Removed) => {
+                    if self.events.send(FromSession::Refused).await.is_err() {
+                        return;
+                    }
                     tracing::error!(%peer, %error, "no session: the leader refused this host; retrying")
                 }
                 _ => tracing::info!(%peer, %error, "no session with the coordinator; retrying"),
@@ -194,7 +199,7 @@ impl SessionTask {
         outgoing.set_leader(if is_released {
             LeaderBuild::Released { knows_failures: false }
         } else {
-            LeaderBuild::Current
+            LeaderBuild::Current { protocol: welcome.protocol }
         });
         self.coordinators.told(peer, &std::mem::take(&mut welcome.members));
         self.home.set(peer, std::mem::take(&mut welcome.storage_endpoints));

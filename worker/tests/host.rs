@@ -4,7 +4,7 @@
 
 mod support;
 
-use lote_shared::model::{AttemptOutcome, NodeKey};
+use lote_shared::model::{AttemptOutcome, NodeKey, RestartCause};
 use lote_shared::network::{Identity, Protocol};
 use lote_shared::protocol::files::{Operation, Request, Response};
 use lote_shared::protocol::host::{HostMessage, KillReason, LeaderMessage, NodePhase, TaskDirectory};
@@ -219,7 +219,8 @@ async fn without_a_lease_tasks_are_killed() {
     rig.leader.run(vec![launch(1, "sh -c 'trap \"\" TERM; while :; do sleep 0.05; done'")]).await;
     rig.leader.started(1).await;
     rig.leader.renews = false;
-    assert_eq!(rig.leader.outcome(1).await, AttemptOutcome::Killed { exit_code: Some(137) });
+    let expired = AttemptOutcome::Interrupted { exit_code: Some(137), cause: RestartCause::LeaseExpired };
+    assert_eq!(rig.leader.outcome(1).await, expired);
     rig.leader.renews = true;
     rig.leader.run(vec![launch(2, "true")]).await;
     // Until the next ping is answered, nothing starts; so it may take two.
@@ -360,7 +361,7 @@ async fn a_stopping_worker_hands_its_tasks_back() {
     let stopping = tokio::spawn(worker.shutdown(Duration::from_secs(5)));
     for task in [1, 2] {
         let outcome = rig.leader.outcome(task).await;
-        assert!(matches!(outcome, AttemptOutcome::Killed { .. }), "{outcome:?}");
+        assert!(matches!(outcome.clone().without_causes(), AttemptOutcome::Killed { .. }), "{outcome:?}");
     }
     while rig.leader.turn().await {}
     stopping.await.unwrap();

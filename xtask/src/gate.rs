@@ -58,11 +58,12 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
 pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// The tests of `tests/cluster` that the gate runs.
-pub const CLUSTER_TESTS: [&str; 6] = [
+pub const CLUSTER_TESTS: [&str; 7] = [
     "test_disk.py::test_the_only_disk_is_full",
     "test_invariants.py",
     "test_kills.py::test_any_process_is_killed_at_random",
     "test_lost_hosts.py::test_spec_e_f3_a_host_that_is_cut_off",
+    "test_running_jobs.py::test_a_worker_is_cut_off_for_more_than_the_wait",
     "test_sharing.py",
     "test_upgrade.py::test_upgrade_from_the_last_release_under_load[8974e15]",
 ];

@@ -106,6 +106,7 @@ fn lay_out(built: &Path, tree: &Path) -> Result<()> {
     for unit in UNITS {
         copy(&root().join("deploy").join(unit), &tree.join("lib/systemd/system").join(unit), 0o644)?;
     }
+    copy(&root().join("deploy/logind-lote.conf"), &tree.join("lib/systemd/logind.conf.d/lote.conf"), 0o644)?;
     copy(&root().join("LICENSE"), &tree.join("share/doc/lote/copyright"), 0o644)?;
     let manual = tree.join("share/doc/lote");
     for page in MANUAL {

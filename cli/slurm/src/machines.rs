@@ -78,6 +78,14 @@ pub struct Host {
     pub free_gpus: u32,
     /// What operators say of it.
     pub labels: Vec<String>,
+    pub outage: Option<Outage>,
+}
+
+/// Since when and why a host takes no tasks.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Outage {
+    pub since: u64,
+    pub reason: String,
 }
 
 impl Partitions {

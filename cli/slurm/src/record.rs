@@ -204,6 +204,11 @@ impl Row {
     }
 
     /// Code and signal, as `3:0`.
+    /// Says why the task started again.
+    pub fn system_comment(&self) -> Option<String> {
+        self.task.restart_cause.map(|cause| format!("restarted because {cause}"))
+    }
+
     pub fn exit_code(&self) -> String {
         let code = self.task.exit_code.filter(|_| self.state == State::Failed).unwrap_or(0);
         match self.state {

@@ -220,7 +220,7 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
             ("Dependency", crate::squeue::value(row, "dependency", clock)),
         ],
         vec![
-            ("Requeue", "1".to_owned()),
+            ("Requeue", u8::from(!job.runs_once).to_string()),
             ("Restarts", row.task.requeues.to_string()),
             ("BatchFlag", "1".to_owned()),
             ("Reboot", "0".to_owned()),
@@ -259,6 +259,7 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
         vec![("StdIn", "/dev/null".to_owned())],
         vec![("StdOut", row.path(&order.stdout))],
     ]);
+    lines.extend(row.system_comment().map(|comment| vec![("SystemComment", comment)]));
     lines
 }
 
@@ -314,7 +315,7 @@ async fn nodes(wanted: Option<String>, is_short: bool) -> Result<String, End> {
     let blocks = hosts.map(|(host, partitions)| {
         let state =
             host.state().to_uppercase().replace("DRAINED", "IDLE+DRAIN").replace("DRAINING", "MIXED+DRAIN");
-        let lines = [
+        let mut lines = vec![
             vec![
                 ("NodeName", host.host.clone()),
                 ("Arch", std::env::consts::ARCH.to_owned()),
@@ -337,6 +338,10 @@ async fn nodes(wanted: Option<String>, is_short: bool) -> Result<String, End> {
             vec![("State", state), ("ThreadsPerCore", "1".to_owned())],
             vec![("Partitions", partitions.join(","))],
         ];
+        if let Some(outage) = &host.outage {
+            let since = times::Clock::of_environment().write(outage.since);
+            lines.push(vec![("Reason", format!("{} [root@{since}]", outage.reason))]);
+        }
         block(&lines, is_short)
     });
     let text: String = blocks.collect();

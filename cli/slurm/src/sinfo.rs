@@ -4,6 +4,7 @@ use crate::call::{self, Call, Command, End};
 use crate::columns::{self, Piece};
 use crate::hostlist;
 use crate::machines::{Host, Partition, Partitions};
+use crate::times::Clock;
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
 use std::collections::BTreeSet;
@@ -23,7 +24,7 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("hide", ' ', Nothing, "no partition is hidden"),
     refused("iterate", 'i', Value, "`watch sinfo` does it"),
     refused("json", ' ', Maybe, "`lote status --output json` has it"),
-    refused("list-reasons", 'R', Nothing, "`lote status` has the reasons"),
+    works("list-reasons", 'R', Nothing, "nodes that are drained or down, with the reason and its time"),
     ignored("local", ' ', Nothing, "there is one cluster"),
     works("long", 'l', Nothing, "more columns"),
     ignored("noconvert", ' ', Nothing, "memory is in MB"),
@@ -45,6 +46,7 @@ const OPTIONS: &[OptionSpec] = &[
 const USUAL: &str = "%9P %.5a %.10l %.6D %.6t %N";
 const OF_NODES: &str = "%N %.6D %.9P %6t";
 const SUMMARY: &str = "%9P %.5a %.10l %.16F %N";
+const REASONS: &str = "%20E %9u %19H %N";
 const LONG: &str = "%9P %.5a %.10l %.6D %.11T %.4c %.8m %.8G %N";
 
 /// Letter, names of `-O`, header.
@@ -70,6 +72,8 @@ const FIELDS: &[(char, &[&str], &str)] = &[
     ('z', &["socketcorethread"], "S:C:T"),
     ('f', &["features"], "AVAIL_FEATURES"),
     ('E', &["reason"], "REASON"),
+    ('H', &["timestamp"], "TIMESTAMP"),
+    ('u', &["user"], "USER"),
     ('d', &["disk"], "TMP_DISK"),
     ('O', &["cpusload"], "CPU_LOAD"),
     ('p', &["priorityjobfactor"], "PRIO_JOB_FACTOR"),
@@ -127,6 +131,7 @@ fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
         return columns::of_names(format, by_name).map_err(wrong);
     }
     let usual = match (call.has("long"), call.has("Node"), call.has("summarize")) {
+        _ if call.has("list-reasons") => REASONS,
         (true, ..) => LONG,
         (_, true, _) => OF_NODES,
         (.., true) => SUMMARY,
@@ -156,6 +161,7 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Strin
         let begin = groups.len();
         let is_wanted = |host: &&Host| {
             (names.is_empty() || names.contains(&host.host))
+                && (!call.has("list-reasons") || host.outage.is_some())
                 && (states.is_empty()
                     || states.iter().any(|state| {
                         let state = state.to_lowercase();
@@ -167,6 +173,7 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Strin
                 let other = group.hosts[0];
                 !is_by_host
                     && (!is_by_state || other.state() == host.state())
+                    && (!(has("reason") || has("timestamp")) || other.outage == host.outage)
                     && (!has("gres") || other.gpus == host.gpus)
                     && (!has("features") || other.labels == host.labels)
                     && (!has("cpus") || other.cores == host.cores)
@@ -177,7 +184,7 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Strin
                 None => groups.push(Group { partition, is_usual, hosts: vec![host] }),
             }
         }
-        if groups.len() == begin && names.is_empty() && states.is_empty() {
+        if groups.len() == begin && names.is_empty() && states.is_empty() && !call.has("list-reasons") {
             groups.push(Group { partition, is_usual, hosts: vec![] });
         }
     }
@@ -201,6 +208,7 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Strin
 fn value(group: &Group<'_>, name: &str) -> String {
     let hosts = || group.hosts.iter();
     let first = group.hosts.first();
+    let outage = first.and_then(|host| host.outage.as_ref());
     let count = |states: &[&str]| hosts().filter(|host| states.contains(&host.state())).count();
     let (busy, idle) = (["allocated", "mixed"], ["idle"]);
     match name {
@@ -246,7 +254,11 @@ fn value(group: &Group<'_>, name: &str) -> String {
         "priorityjobfactor" | "weight" | "sockets" | "threads" => "1".to_owned(),
         "size" => "1".to_owned(),
         "features" => first.map_or_else(|| "(null)".to_owned(), |host| host.features()),
-        "reason" => "none".to_owned(),
+        "reason" => outage.map_or("none", |outage| &outage.reason).to_owned(),
+        "timestamp" => {
+            outage.map_or_else(|| "Unknown".to_owned(), |outage| Clock::of_environment().write(outage.since))
+        }
+        "user" => outage.map_or("Unknown", |_| "root").to_owned(),
         "disk" => "0".to_owned(),
         "version" => crate::VERSION.to_owned(),
         _ => "N/A".to_owned(),

@@ -372,7 +372,7 @@ pub fn value(row: &Row, name: &str, clock: &Clock) -> String {
         "pendingtime" => {
             (row.task.started.unwrap_or(row.now).saturating_sub(job.created) / 1_000).to_string()
         }
-        "requeue" => "1".to_owned(),
+        "requeue" => u8::from(!job.runs_once).to_string(),
         "restartcnt" => row.task.requeues.to_string(),
         "allocnodes" => order.submit_host.clone(),
         "cluster" => "lote".to_owned(),

@@ -13,6 +13,7 @@ use actix_web::body::SizedStream;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use actix_web::{HttpResponse, web};
+use lote_shared::model::Timestamp;
 use maud::{Markup, html};
 use serde::Deserialize;
 use serde_json::Value;
@@ -62,6 +63,8 @@ pub(super) struct Part {
 pub struct Listed {
     pub name: String,
     pub length: u64,
+    /// When it was written, and its mode.
+    pub on_disk: Option<(Timestamp, u32)>,
 }
 
 /// Files of a task whose names begin so: `most` of them, or a few more; and whether there are others.
@@ -91,7 +94,12 @@ pub async fn list(
 
 /// Nothing for a directory.
 fn listed(file: &Value) -> Option<Listed> {
+    let modified = file["properties"]["lastModified"].as_str().and_then(Timestamp::parse);
+    let mode = file["properties"]["fileMode"]
+        .as_str()
+        .and_then(|mode| u32::from_str_radix(mode.trim_start_matches("0o"), 8).ok());
     Some(Listed {
+        on_disk: modified.zip(mode),
         name: file["name"].as_str().filter(|_| file["isDirectory"] != true)?.to_owned(),
         length: file["properties"]["contentLength"].as_str()?.parse().ok()?,
     })

@@ -59,7 +59,7 @@ pub async fn page(ask: &PageRequest) -> Page {
                     @let class = match now { "joined" => "done", "lost" => "failed", "unknown" => "unknown", _ => "waiting" };
                     tr {
                         th scope="row" { (name) }
-                        td { (state(class, now)) }
+                        td { (state(class, now)) @if host["drain"].is_object() { br; small { (text(&host["drain"]["reason"])) " (" (text(&host["drain"]["at"])) ")" } } }
                         td.number { (host["cores"]) }
                         @for part in in_use(&host["load"]) { td { (part) } }
                         td.number { (host["nodes"]) }

@@ -51,9 +51,15 @@ pub struct Made {
     /// In the task's folder, or in the container.
     pub path: String,
     pub length: u64,
+    /// When it was written and its mode, if its task's node has it.
+    pub on_disk: Option<(Timestamp, u32)>,
 }
 
 impl Made {
+    pub fn new(place: ResultLocation, path: String, length: u64) -> Made {
+        Made { place, path, length, on_disk: None }
+    }
+
     /// For people.
     pub fn name(&self) -> &str {
         self.path.strip_prefix(WORKING).unwrap_or(&self.path)
@@ -192,7 +198,12 @@ impl<'a> Finder<'a> {
                     given.get(name) == Some(&file.length)
                 };
                 let place = ResultLocation::Task { job: self.job.to_owned(), task: task.to_owned() };
-                let made = |file: Listed| Made { place: place.clone(), path: file.name, length: file.length };
+                let made = |file: Listed| Made {
+                    place: place.clone(),
+                    path: file.name,
+                    length: file.length,
+                    on_disk: file.on_disk,
+                };
                 let files = files.into_iter().filter(|file| !is_given(file)).map(made).collect();
                 Ok(TaskResults { files, has_more, shared: Shared::new() })
             }
@@ -254,7 +265,7 @@ impl<'a> Finder<'a> {
             let files = files.filter(|(name, _)| output.is_folder || *name == output.path);
             found.files.extend(files.map(|(path, length)| {
                 let place = ResultLocation::Container(output.container.clone());
-                Made { place, path, length }
+                Made::new(place, path, length)
             }));
         }
         Ok(found)

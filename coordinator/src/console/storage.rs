@@ -113,7 +113,7 @@ async fn blob(ask: &PageRequest, address: &Address, container: &str) -> Markup {
     html! {
         h1 { a href=(link(&["storage"])) { "Storage" } " › " a href=(address.with(&[("blob", "")])) { (container) } }
         @match length {
-            Some(length) => { (look::shown(ask, &Made { place, path: name.to_owned(), length }).await) }
+            Some(length) => { (look::shown(ask, &Made::new(place, name.to_owned(), length)).await) }
             None => { p { "There is no such blob." } }
         }
     }

@@ -58,7 +58,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
     let chosen = files.as_ref().ok().and_then(|(files, _)| files.iter().find(named));
     let chosen = chosen.map(|file| {
         let place = ResultLocation::Task { job: job.to_owned(), task: task.to_owned() };
-        Made { place, path: file.name.clone(), length: file.length }
+        Made::new(place, file.name.clone(), file.length)
     });
     let mut sections = vec![
         ("head", head((ask, veil), (job, task), &facts, &state(kind.name(), word))),

@@ -2,6 +2,7 @@
 
 use crate::auth::bearer::{self, Bearer};
 use crate::engine::{Engine, Unavailable};
+use crate::state::ClusterVersion;
 use crate::state::access::Rights;
 use crate::state::blobs::{BlobAction, Blobs};
 use crate::state::{Action, Reply, keys, version};
@@ -21,6 +22,8 @@ pub trait Backend: Send + Sync + 'static {
     fn account(&self, name: &str) -> Option<AccountAccess>;
 
     fn account_name(&self, id: AccountId) -> Option<String>;
+
+    fn version(&self) -> ClusterVersion;
 
     /// Whose bearer token this is, if it is good.
     fn bearer(&self, token: &str, now: Timestamp) -> Option<Bearer>;
@@ -69,6 +72,10 @@ impl Backend for Engine {
             let (id, record) = cluster.account_by_name(name)?;
             Some(AccountAccess { id, name: record.name.clone(), keys: record.keys.clone() })
         })
+    }
+
+    fn version(&self) -> ClusterVersion {
+        Engine::version(self)
     }
 
     fn account_name(&self, id: AccountId) -> Option<String> {

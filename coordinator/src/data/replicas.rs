@@ -14,6 +14,8 @@ use lote_shared::chunks::seal::Seal;
 use lote_shared::chunks::store::Elsewhere;
 use lote_shared::chunks::{ChunkId, ChunkStore, Manifest};
 use lote_shared::network::{Network, OpenError, Patient, PeerId, Protocol};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +51,12 @@ enum Trouble {
     Fetch(#[from] fetch::Error),
 }
 
+impl Trouble {
+    fn is_silence(&self) -> bool {
+        matches!(self, Trouble::Open(_) | Trouble::Fetch(fetch::Error::Stream(_)))
+    }
+}
+
 /// The way to the chunks of the other coordinators; clone freely.
 #[derive(Clone)]
 pub struct Replicas {
@@ -56,6 +64,8 @@ pub struct Replicas {
     others: Roll,
     giving: Arc<Semaphore>,
     fetching: Arc<Semaphore>,
+    /// Coordinators whose last conversation timed out or broke.
+    failing: Arc<Mutex<BTreeSet<PeerId>>>,
     runtime: Handle,
 }
 
@@ -69,7 +79,14 @@ impl Replicas {
     /// Must be made on the runtime that carries the network.
     pub fn new(network: Network, others: Roll) -> Replicas {
         let room = || Arc::new(Semaphore::new(CONVERSATIONS_MAX));
-        Replicas { network, others, giving: room(), fetching: room(), runtime: Handle::current() }
+        Replicas {
+            network,
+            others,
+            giving: room(),
+            fetching: room(),
+            failing: Arc::default(),
+            runtime: Handle::current(),
+        }
     }
 
     /// Who keeps chunks at this moment.
@@ -82,11 +99,22 @@ impl Replicas {
         (self.others)().all().contains(&peer)
     }
 
-    /// Those that are connected first: they answer at once, or fail at once.
+    /// Those that are connected first: they answer at once, or fail at once. A frozen coordinator stays connected, so those that failed
+    /// last time come after the others.
     fn in_order(&self, mut others: Vec<PeerId>) -> Vec<PeerId> {
         let connected = self.network.connected();
-        others.sort_by_key(|peer| !connected.contains(peer));
+        let failing = self.failing.lock();
+        others.sort_by_key(|peer| (!connected.contains(peer), failing.contains(peer)));
         others
+    }
+
+    fn remember<T>(&self, peer: PeerId, outcome: &Result<T, Trouble>) {
+        let mut failing = self.failing.lock();
+        if outcome.as_ref().is_err_and(Trouble::is_silence) {
+            failing.insert(peer);
+        } else {
+            failing.remove(&peer);
+        }
     }
 
     /// Returns once every chunk of the content, which is on stable storage here, is so on `copies` coordinators in all, or
@@ -102,7 +130,9 @@ impl Replicas {
         let turn = tokio::time::timeout(TURN_WITHIN, self.giving.acquire()).await;
         let Ok(Ok(_turn)) = turn else { return Err(Error::Busy) };
         for peer in &others {
-            match self.give(*peer, store, content).await {
+            let given = self.give(*peer, store, content).await;
+            self.remember(*peer, &given);
+            match given {
                 Ok(()) => missing -= 1,
                 Err(error) => tracing::warn!(%peer, %error, "could not copy content to another coordinator"),
             }
@@ -137,7 +167,9 @@ impl Replicas {
                 end(client).await;
                 Ok::<_, Trouble>(chunk)
             };
-            match asked.await {
+            let found = asked.await;
+            self.remember(peer, &found);
+            match found {
                 Ok(chunk) => return Some(chunk),
                 Err(error) => tracing::debug!(
                     chunk = %id,

@@ -73,7 +73,7 @@ impl ServerCertificate {
         let days = SERVER_DAYS * DAY_MS;
         self.authority == authority
             && self.names == names
-            && self.from.is_some_and(|from| self.until.since_ms(from) <= days)
+            && self.from.is_some_and(|from| from <= now && self.until.since_ms(from) <= days)
             && self.until.0 > now.plus_ms(RENEW_DAYS * DAY_MS).0
     }
 }

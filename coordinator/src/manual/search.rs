@@ -139,7 +139,7 @@ mod tests {
         ("why 503", "troubleshooting.md"),
         ("adding something to Lote", "development/README.md"),
         ("why does my task wait", "troubleshooting.md"),
-        ("run failed tasks again", "getting-started.md"),
+        ("run failed tasks again", "starting.md"),
         ("sbatch", "coming-from.md"),
         ("use a cluster from another machine", "remote.md"),
         ("backup and restore", "cluster.md"),

@@ -10,7 +10,7 @@ use super::pool_group::NodeLevel;
 use crate::clock;
 use crate::engine::Engine;
 use crate::leader::{Effect, HostSessionStatus, Hosts, Now, Proposal, TICK_MS, WelcomedHost};
-use crate::state::{Cluster, Event, keys};
+use crate::state::{Cluster, Event, HostState, keys};
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture};
 use lote_shared::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey};
 use lote_shared::protocol::host::LeaderMessage;
@@ -178,8 +178,23 @@ impl HostRegistry {
     }
 
     fn propose(&self, proposal: Proposal, ctx: &mut Context<Self>) {
-        if let Proposal::HostLost { host, is_again: false } = &proposal {
-            tracing::warn!(%host, "a host's lease expired; its tasks start again elsewhere");
+        // Every new leader finds the lease of a host expired that was lost or removed long ago.
+        let name = |host| {
+            self.engine.read(|cluster| {
+                cluster.host(host).filter(|host| host.state != HostState::Lost).map(|host| host.name.clone())
+            })
+        };
+        match proposal {
+            Proposal::HostLost { host, is_again: false } if let Some(worker) = name(host) => {
+                tracing::warn!(worker, "a worker is lost; its tasks start again elsewhere");
+            }
+            Proposal::LeaseExpired { host, is_again: false } if let Some(worker) = name(host) => {
+                tracing::warn!(
+                    worker,
+                    "a worker's lease expired; waiting for the tasks that keep running there"
+                );
+            }
+            _ => {}
         }
         let engine = self.engine.clone();
         let work = async move {
@@ -191,10 +206,17 @@ impl HostRegistry {
                     Err(error) => {
                         is_taken = false;
                         // Retries of `HostLost` may continue for hours, so log only its first failure.
-                        if !matches!(proposal, Proposal::HostLost { is_again: true, .. }) {
+                        if !matches!(
+                            proposal,
+                            Proposal::HostLost { is_again: true, .. }
+                                | Proposal::LeaseExpired { is_again: true, .. }
+                        ) {
                             let what = match &proposal {
                                 Proposal::HostLost { .. } => "that a host is lost",
-                                Proposal::HostUnknown { .. } => "that a host is not connected",
+                                Proposal::LeaseExpired { .. } | Proposal::HostUnknown { .. } => {
+                                    "that a host is not connected"
+                                }
+                                Proposal::LeaseSettled { .. } => "that all hosts have the new lease",
                                 Proposal::Allocate(_) => "which hosts carry the nodes of pools",
                             };
                             tracing::warn!(what, %error, "could not record a change of hosts; trying again");

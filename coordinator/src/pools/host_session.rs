@@ -211,10 +211,11 @@ async fn welcome_and_run(
     let (host, plan) = admitted?;
     let attempts = plan.attempts();
     let mut members = parts.members.clone();
+    let lease_ms = parts.engine.read(|cluster| cluster.lease_terms(parts.lease_ms).lease_ms);
     let welcome = Welcome {
         protocol: PROTOCOL,
         host,
-        lease_ms: parts.lease_ms,
+        lease_ms,
         now: clock::wall(),
         grants: plan.nodes.iter().filter_map(|node| parts.builder.grant(&parts.engine, *node)).collect(),
         keep: plan.keep,
@@ -239,7 +240,8 @@ async fn welcome_and_run(
     }
     // Wait until the registry has handled each message caused by a host; this applies back-pressure to the host. An error only means that
     // the registry has stopped, so it can be ignored.
-    let welcomed = WelcomedHost { host, session: number, boot: hello.boot, nodes: plan.nodes, attempts };
+    let welcomed =
+        WelcomedHost { lease_ms, host, session: number, boot: hello.boot, nodes: plan.nodes, attempts };
     let up = SessionUp { handle: handle.clone(), welcomed };
     let _ = parts.registry.send(up).await;
     tracing::info!(%peer, host = %host, name = %hello.name, "host connected");

@@ -50,7 +50,9 @@ fn files_in(metadata: &[MetadataItem]) -> Option<&str> {
 
 /// Deletes one batch of an account's expired jobs; returns true if there are no more.
 pub(crate) async fn sweep(engine: &Engine, account: AccountId, keep_ms: u64) -> Result<bool, Unavailable> {
-    let now = clock::wall();
+    // Only a command advances the cluster's time.
+    let _ = engine.propose(account, Action::RetryDue { tasks: Vec::new() }).await?;
+    let now = engine.read(|cluster| cluster.age_clock()).min(clock::wall());
     let old: Vec<(JobId, Option<String>)> = outdated(engine, account, keep_ms, TOGETHER_MAX)
         .await
         .into_iter()

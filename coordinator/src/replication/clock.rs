@@ -3,6 +3,8 @@
 //! Pure; the driver brings the readings of the machine's two clocks.
 
 use lote_shared::model::Timestamp;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
 /// How much faster than real time cluster time may catch up, per stamp.
@@ -84,6 +86,20 @@ impl Time for SystemTime {
     fn read(&self) -> Reading {
         let monotonic_us = u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX);
         Reading { wall: crate::clock::wall(), monotonic_us }
+    }
+}
+
+/// The clocks of a member whose stamps are ahead of the wall clock, since an operator has set the cluster's time back.
+pub struct OffsetTime {
+    pub time: Arc<dyn Time>,
+    pub offset_ms: Arc<AtomicI64>,
+}
+
+impl Time for OffsetTime {
+    fn read(&self) -> Reading {
+        let reading = self.time.read();
+        let wall = Timestamp(reading.wall.0.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed)));
+        Reading { wall, ..reading }
     }
 }
 

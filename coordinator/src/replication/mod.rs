@@ -224,6 +224,7 @@ pub async fn open_member_at(
     let store = Arc::new(SwitchStore::new(Arc::new(MemoryStore::new())));
     let (engine, queue) = Engine::new(Cluster::new(), store.clone());
     let machine = Arc::new(EngineMachine::new(&engine, store));
+    let time = Arc::new(clock::OffsetTime { time, offset_ms: machine.clock_offset_ms.clone() });
     let replica = Replica::start(config, start, network, machine, queue, time).await?;
     Ok((engine, replica))
 }

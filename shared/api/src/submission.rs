@@ -1,6 +1,6 @@
 //! A job as a user submits it. Every command fills one [`Submission`] and posts it to [`PATH`].
 
-use lote_types::model::{Demand, EnvironmentSetting, HostChoice, Terminal, WarnBefore};
+use lote_types::model::{Demand, EnvironmentSetting, HostChoice, IfCutOff, Terminal, WarnBefore};
 use lote_types::spec::StartConditions;
 use lote_types::spec::process::Process;
 use lote_types::typed::lists::Entry;
@@ -58,8 +58,14 @@ pub struct Submission {
     pub warning: Option<WarnBefore>,
     /// −1 retries a task until it succeeds.
     pub retries: i32,
+    /// `None` leaves it to the pool's rule, and to how and by whom the job is submitted.
+    pub if_cut_off: Option<IfCutOff>,
+    /// A task that may have started fails instead of starting again.
+    pub no_requeue: bool,
     pub notification: Option<Notification>,
     pub keep: bool,
+    /// How long the output and files of a task stay on its node after its end; `None` is seven days, or longer with `keep`.
+    pub output_time_s: Option<u64>,
     pub share: bool,
 }
 

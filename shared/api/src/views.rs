@@ -3,7 +3,7 @@
 //! Members may be added. A reader ignores those that it does not know, and takes the default for those that are missing.
 
 use crate::filter::Cursor;
-use lote_types::model::{HostChoice, JobState, TaskState};
+use lote_types::model::{HostChoice, JobState, RestartCause, TaskState};
 use lote_types::spec::StartConditions;
 use lote_types::spec::slurm::{Array, Order};
 use serde::{Deserialize, Serialize};
@@ -93,6 +93,9 @@ pub struct JobView {
     pub starts_at: Option<u64>,
     /// Whether another job of its pool has reserved machines, and this job has not.
     pub is_behind: bool,
+    /// Whether the job was submitted with `--no-requeue`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub runs_once: bool,
     /// The conditions that keep the job, or some of its tasks, from starting.
     pub start: StartConditions,
     pub hosts: Option<HostChoice>,
@@ -130,7 +133,11 @@ pub struct TaskView {
     pub host: Option<String>,
     pub started: Option<u64>,
     pub ended: Option<u64>,
+    /// How often the task has started again, for any reason.
     pub requeues: u32,
+    /// Why the previous run ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restart_cause: Option<RestartCause>,
     /// This and `cpu_ms` are looked up only if the query asks for them.
     #[serde(rename = "peakMiB")]
     pub peak_mib: Option<u64>,
@@ -171,7 +178,7 @@ pub enum FailureCause {
     WallClock,
     /// A user or a program ended the task.
     Ended,
-    /// The task lost its host too often.
+    /// The task lost its host too often, or once if it must not run twice.
     Host,
     /// The task's process did not start.
     Start,

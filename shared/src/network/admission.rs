@@ -19,6 +19,7 @@ pub(super) const ACCEPTED: u8 = 1;
 pub(super) const BUSY: u8 = 2;
 pub(super) const NOT_ALLOWED: u8 = 3;
 pub(super) const NOT_SERVED: u8 = 4;
+pub(super) const REMOVED: u8 = 5;
 
 /// How long the answer may take to get into the connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,7 +67,8 @@ fn admit(
     peer: &PeerId,
     protocol: Protocol,
 ) -> Result<Admitted, u8> {
-    let member = members.get(peer).ok_or(NOT_ALLOWED)?;
+    let member =
+        members.get(peer).ok_or_else(|| members.get_removed(peer).map_or(NOT_ALLOWED, |_| REMOVED))?;
     let role: Role = member.role;
     if !protocol.may_open(role) {
         tracing::warn!(%peer, %role, %protocol, "refused a stream that this peer's role may not open");

@@ -159,7 +159,8 @@ impl Streams {
     }
 
     fn handler(&mut self, peer: PeerId, id: ConnectionId) -> Result<Handler, ConnectionDenied> {
-        let member = self.shared.members.get(&peer).ok_or_else(|| ConnectionDenied::new(Stranger(peer)))?;
+        let member = self.shared.members.get(&peer).or_else(|| self.shared.members.get_removed(&peer));
+        let member = member.ok_or_else(|| ConnectionDenied::new(Stranger(peer)))?;
         let cut = member.left().child_token();
         self.admitted.insert(id, cut.clone());
         Ok(Handler::new(peer, self.shared.clone(), cut))

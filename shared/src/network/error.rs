@@ -23,6 +23,8 @@ pub enum OpenError {
     /// The peer's allow-list or rules forbid it.
     #[error("peer `{peer}` refused {protocol}: this machine's role may not open it")]
     Refused { peer: PeerId, protocol: Protocol },
+    #[error("an operator has removed this machine from the cluster")]
+    Removed,
     #[error("a machine does not open streams to itself")]
     ToSelf,
     /// Somebody else answered at every address of the peer.
@@ -55,6 +57,7 @@ impl OpenError {
         match self {
             OpenError::NotAllowed { .. }
             | OpenError::Refused { .. }
+            | OpenError::Removed
             | OpenError::ToSelf
             | OpenError::WrongPeer { .. }
             | OpenError::ShutDown => false,

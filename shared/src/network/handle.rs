@@ -1,6 +1,6 @@
 //! The handle that everybody else holds: start, accept, open.
 
-use super::admission::{ACCEPTED, BUSY, NOT_ALLOWED, NOT_SERVED};
+use super::admission::{ACCEPTED, BUSY, NOT_ALLOWED, NOT_SERVED, REMOVED};
 use super::behaviour::Behaviour;
 use super::config::Config;
 use super::crowds::Crowds;
@@ -178,6 +178,11 @@ impl Network {
         }
     }
 
+    /// Replaces the list of former workers, which get [`OpenError::Removed`] and nothing else.
+    pub fn set_removed(&self, workers: impl Iterator<Item = PeerId>) {
+        self.shared.members.replace_removed(workers);
+    }
+
     /// A random number, for delays that are to differ between machines. A network in memory has it from a seed.
     pub fn draw(&self) -> u64 {
         (self.chance)()
@@ -266,6 +271,7 @@ impl Network {
                 }
                 BUSY => Err(OpenError::Busy),
                 NOT_ALLOWED => Err(OpenError::Refused { peer, protocol }),
+                REMOVED => Err(OpenError::Removed),
                 NOT_SERVED => Err(OpenError::NotServed),
                 other => {
                     tracing::warn!(%peer, answer = other, "a peer sent an unknown answer to a new stream");

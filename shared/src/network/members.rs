@@ -19,6 +19,8 @@ const OPENING_MAX: usize = 32;
 #[derive(Default)]
 pub(super) struct Members {
     current: RwLock<BTreeMap<PeerId, Arc<Member>>>,
+    /// Former members. They may connect, and every stream that they open is answered with their removal.
+    removed: RwLock<BTreeMap<PeerId, Arc<Member>>>,
     /// Tells the swarm's task to close connections of those who left.
     pub(super) changed: Notify,
 }
@@ -60,9 +62,25 @@ impl Members {
         self.current.read().get(peer).cloned()
     }
 
+    pub(super) fn get_removed(&self, peer: &PeerId) -> Option<Arc<Member>> {
+        self.removed.read().get(peer).cloned()
+    }
+
     /// Replaces the list and returns who is no longer on it.
     pub(super) fn replace(&self, peers: BTreeMap<PeerId, Role>) -> Vec<PeerId> {
-        let mut current = self.current.write();
+        self.replace_in(&self.current, peers)
+    }
+
+    pub(super) fn replace_removed(&self, workers: impl Iterator<Item = PeerId>) {
+        self.replace_in(&self.removed, workers.map(|peer| (peer, Role::Worker)).collect());
+    }
+
+    fn replace_in(
+        &self,
+        list: &RwLock<BTreeMap<PeerId, Arc<Member>>>,
+        peers: BTreeMap<PeerId, Role>,
+    ) -> Vec<PeerId> {
+        let mut current = list.write();
         let mut before = std::mem::take(&mut *current);
         for (peer, role) in peers {
             let member = match before.remove(&peer) {

@@ -49,6 +49,7 @@ enum Stage {
     Welcomed {
         host: HostKey,
         boot: BootId,
+        lease_ms: u64,
         plan: Box<Reconciliation>,
         heard: Vec<Frame<HostMessage>>,
     },
@@ -180,10 +181,11 @@ impl Coordinator {
         let now = self.wall(world);
         let Some((cluster, leader)) = self.led() else { return };
         let Some(connection) = leader.connections.get_mut(&id) else { return };
+        let lease_ms = cluster.lease_terms(world.scenario.cluster.lease_ms).lease_ms;
         let welcome = Welcome {
             protocol: PROTOCOL,
             host,
-            lease_ms: world.scenario.cluster.lease_ms,
+            lease_ms,
             now,
             grants: plan.nodes.iter().filter_map(|node| parcel::grant(world, cluster, *node)).collect(),
             keep: plan.keep.clone(),
@@ -192,7 +194,7 @@ impl Coordinator {
         };
         // The tasks to resend are read first, from the disk that also holds the log.
         let is_read = !plan.resend.is_empty();
-        connection.stage = Stage::Welcomed { host, boot, plan, heard: Vec::new() };
+        connection.stage = Stage::Welcomed { host, boot, lease_ms, plan, heard: Vec::new() };
         world.send(id, Side::Coordinator, Packet::Welcome(Box::new(welcome)));
         let delay_ms = match is_read {
             true => world.scenario.cluster.commit_ms.draw(&mut world.chance),
@@ -205,7 +207,7 @@ impl Coordinator {
     pub(super) fn up(&mut self, world: &mut World, id: SessionId) {
         let Some(connection) = self.connection(id) else { return };
         let stage = std::mem::replace(&mut connection.stage, Stage::Greeting);
-        let Stage::Welcomed { host, boot, plan, heard } = stage else { return };
+        let Stage::Welcomed { host, boot, lease_ms, plan, heard } = stage else { return };
         connection.stage = Stage::Open { host };
         let resend = plan.resend.iter().filter(|_| !world.is_sabotaged(Sabotage::ForgetChunks));
         let chunks: Vec<LeaderMessage> =
@@ -215,7 +217,7 @@ impl Coordinator {
             self.say(world, id, message);
         }
         let (session, attempts) = (id.0, plan.attempts());
-        let welcomed = WelcomedHost { host, session, boot, nodes: plan.nodes, attempts };
+        let welcomed = WelcomedHost { host, session, boot, lease_ms, nodes: plan.nodes, attempts };
         let forgets = world.is_sabotaged(Sabotage::ReconcileTooEarly);
         self.decide(world, |core, now, cluster| {
             let mut effects = core.on_welcomed(now, cluster, welcomed);

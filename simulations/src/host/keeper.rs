@@ -1,7 +1,7 @@
 //! The keeper of a host, with the rules of the real one and with processes that only pretend.
 //!
 //! It survives its worker; it does not survive a power loss, and of the exits nobody acknowledged only some were on
-//! the disk by then. At the deadline that the worker last passed on, it kills everything, whatever the worker does.
+//! the disk by then. At the deadline that the worker last passed on, it kills what does not outlive the lease, whatever the worker does.
 
 use super::process::Lifetime;
 use litemap::LiteMap;
@@ -60,6 +60,7 @@ struct Process<C> {
     lifetime: Lifetime,
     context: C,
     ending: Option<Cause>,
+    outlives_lease: bool,
 }
 
 /// With each attempt a worker leaves a context for its successor; what is in it is nothing to the keeper.
@@ -118,8 +119,24 @@ impl<C: Clone> Keeper<C> {
             let ends = Timer::Ends { attempt, exit_code: lifetime.exit_code };
             effects.push(Effect::At(now_ms + run_ms, ends));
         }
-        self.running.insert(attempt, Process { lifetime, context, ending: None });
+        self.running.insert(attempt, Process { lifetime, context, ending: None, outlives_lease: false });
         effects
+    }
+
+    /// Lets a process that has just started outlive the lease.
+    pub fn spare(&mut self, attempt: AttemptRef) {
+        if let Some(process) = self.running.get_mut(&attempt) {
+            process.outlives_lease = true;
+        }
+    }
+
+    /// The processes that the deadline ends.
+    fn fenced(&self) -> Vec<AttemptRef> {
+        self.running
+            .iter()
+            .filter(|(_, process)| !process.outlives_lease)
+            .map(|(attempt, _)| *attempt)
+            .collect()
     }
 
     pub fn tick(&mut self, now_ms: u64, timer: Timer) -> Effects {
@@ -137,7 +154,7 @@ impl<C: Clone> Keeper<C> {
             return Effects::new();
         }
         let mut effects = Effects::new();
-        for attempt in self.attempts().collect::<Vec<_>>() {
+        for attempt in self.fenced() {
             if let Some(process) = self.running.get_mut(&attempt) {
                 process.ending = Some(Cause::Deadline);
             }
@@ -150,7 +167,7 @@ impl<C: Clone> Keeper<C> {
         if self.deadline_ms.is_none_or(|deadline| deadline > now_ms) {
             return Effects::new(); // It was moved on meanwhile.
         }
-        let attempts: Vec<AttemptRef> = self.attempts().collect();
+        let attempts = self.fenced();
         let end = |attempt| self.end_for(now_ms, attempt, Cause::Deadline, grace_ms);
         attempts.into_iter().flat_map(end).collect()
     }

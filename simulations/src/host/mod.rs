@@ -199,6 +199,7 @@ impl Host {
         world.links.end(self.number);
         for attempt in keeper.attempts().collect::<Vec<_>>() {
             world.oracle.died(attempt, None);
+            world.oracle.restarts.is_over(attempt);
         }
         self.disk.exits = keeper.power_loss(|| world.chance.coin());
         if let Some(session) = self.worker.take().and_then(|worker| worker.connection())
@@ -340,6 +341,9 @@ impl Host {
                 }
                 keeper::Effect::Exited(exit) => {
                     world.counts.deadline_kills += u64::from(exit.cause == Cause::Deadline);
+                    if exit.cause == Cause::Itself {
+                        world.oracle.restarts.is_over(exit.attempt);
+                    }
                     self.tell_worker(world, worker::Timer::Exited(exit));
                 }
                 keeper::Effect::Refused(attempt) => {
@@ -404,8 +408,27 @@ impl WorkerEnvironment<'_> {
             }
             Part::Application => self.world.oracle.gangs.gathered(attempt, job.instances),
         }
-        let keeper = self.host.keeper.as_mut();
-        let effects = keeper.map(|keeper| keeper.spawn(clock_ms, attempt, context, lifetime));
-        self.host.keeper_effects(self.world, effects.unwrap_or_default());
+        let (rules, outlives_lease) = (job.fault_rules(), work.launch.spec.outlives_lease());
+        let Some(keeper) = self.host.keeper.as_mut() else { return };
+        let effects = keeper.spawn(clock_ms, attempt, context, lifetime);
+        if outlives_lease {
+            keeper.spare(attempt);
+        }
+        if matches!(effects.first(), Some(keeper::Effect::Born(..))) {
+            let (now_ms, silence_ms) = (self.world.queue.now_ms(), self.world.scenario.silence_ms());
+            let oracle = &mut self.world.oracle;
+            if let Err((invariant, what)) =
+                oracle.restarts.born(now_ms, (self.host.number, attempt), rules, silence_ms)
+            {
+                oracle.violated(now_ms, invariant, what);
+            }
+        }
+        self.host.keeper_effects(self.world, effects);
+    }
+
+    fn set_deadline(&mut self, at_ms: u64) {
+        let (now_ms, silence_ms) = (self.world.queue.now_ms(), self.world.scenario.silence_ms());
+        self.world.oracle.restarts.renewed(now_ms, self.host.number, silence_ms);
+        self.with_keeper(|keeper, _| keeper.set_deadline(at_ms));
     }
 }

@@ -19,7 +19,7 @@ use lote_shared::protocol::host::{
 };
 use lote_shared::protocol::session::{Accept, Acks, LeaseClock, Limits, Resume, Session};
 use lote_worker::attempt::machine::{self, AttemptMachine, Input, Plan, ProcessEnd};
-use lote_worker::keeper::wire::SpawnError;
+use lote_worker::keeper::wire::{LEASE_OVER, SpawnError};
 use lote_worker::node::machine::{Effect, NodeMachine, Now, Work};
 use lote_worker::search::Search;
 use smallvec::SmallVec;
@@ -157,6 +157,7 @@ fn plan_of(launch: &TaskLaunch) -> Plan {
         grace_ms: GRACE_MS,
         warn_before_ms: None,
         warns_of_requeue: false,
+        outlives_lease: launch.spec.outlives_lease(),
     }
 }
 
@@ -404,7 +405,7 @@ impl Worker {
         if self.lease.renewed(&lease)
             && let Some(at_ms) = self.lease.deadline_ms()
         {
-            bench.with_keeper(|keeper, _| keeper.set_deadline(at_ms));
+            bench.set_deadline(at_ms);
         }
     }
 
@@ -478,7 +479,7 @@ impl Worker {
             Timer::Acknowledge(session) => self.acknowledge(bench, session),
             Timer::Exited(exit) => self.exited(bench, exit),
             Timer::Refused(attempt) => {
-                let (error, message) = (SpawnError::Refused, "the lease has run out".to_owned());
+                let (error, message) = (SpawnError::Refused, LEASE_OVER.to_owned());
                 self.attempt_input(bench, attempt, Input::Process(ProcessEnd::NotSpawned { error, message }));
             }
             Timer::NodeTime(node) => {

@@ -11,6 +11,7 @@ mod overdue_jobs_start;
 mod people_get_the_same;
 mod reads_are_linearizable;
 mod replicas_identical_at_same_index;
+mod restarts_are_allowed;
 mod results_are_true;
 mod targets_are_reached_or_explained;
 
@@ -29,6 +30,7 @@ use overdue_jobs_start::Promise;
 use people_get_the_same::Shares;
 use reads_are_linearizable::Reads;
 use replicas_identical_at_same_index::Replicas;
+use restarts_are_allowed::Restarts;
 use results_are_true::Results;
 
 /// What follows from the first ones says nothing new.
@@ -58,6 +60,7 @@ pub struct Oracle {
     reads: Reads,
     dependencies: Dependencies,
     pub gangs: Gangs,
+    pub restarts: Restarts,
     shares: Shares,
     promise: Promise,
     /// The entry up to which the state was looked at.
@@ -86,7 +89,8 @@ impl Oracle {
     }
 
     pub fn born(&mut self, at_ms: u64, host: u32, attempt: AttemptRef, slots: u16, host_slots: u32) {
-        let result = self.live.born(host, attempt, slots, host_slots);
+        let result =
+            self.live.born(host, attempt, (slots, host_slots), self.restarts.outlives_lease(attempt.task));
         self.note(at_ms, "one_live_attempt_per_task", result);
         let result = self.dependencies.born(attempt.task);
         self.note(at_ms, "dependencies_run_in_order", result);

@@ -1,7 +1,7 @@
 //! At no time do two processes of one task run, and no host runs more than its slots.
 //!
 //! A process on a machine that stands still does nothing; it counts again when the machine goes on, and by then the
-//! keeper has ended it if its deadline passed meanwhile.
+//! keeper has ended it if its deadline passed meanwhile. Tasks that outlive the lease have their own rule, `restarts_are_allowed`.
 
 use crate::numbered::of_number;
 use lote_shared::model::{Attempt, AttemptRef, TaskKey};
@@ -13,6 +13,7 @@ struct Process {
     host: u32,
     slots: u16,
     still: bool,
+    outlives_lease: bool,
 }
 
 #[derive(Debug, Default)]
@@ -29,14 +30,16 @@ impl LiveProcesses {
         &mut self,
         host: u32,
         attempt: AttemptRef,
-        slots: u16,
-        host_slots: u32,
+        (slots, host_slots): (u16, u32),
+        outlives_lease: bool,
     ) -> Result<(), String> {
-        self.alone(attempt, host)?;
+        if !outlives_lease {
+            self.alone(attempt, host)?;
+        }
         if self.find(attempt).is_some() {
             return Err(format!("{attempt} was started again on host {host} while it runs"));
         }
-        let process = Process { attempt: attempt.attempt, host, slots, still: false };
+        let process = Process { attempt: attempt.attempt, host, slots, still: false, outlives_lease };
         of_number(&mut self.of_task, attempt.task.0 as usize).push(process);
         self.count += 1;
         let used = of_number(&mut self.slots_used, host as usize);
@@ -69,7 +72,7 @@ impl LiveProcesses {
         };
         process.still = false;
         let host = process.host;
-        self.alone(attempt, host)
+        if process.outlives_lease { Ok(()) } else { self.alone(attempt, host) }
     }
 
     fn of(&self, task: TaskKey) -> &[Process] {

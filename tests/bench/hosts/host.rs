@@ -141,7 +141,7 @@ impl Running {
                     self.step(node, |machine, now| machine.on_acknowledged(now, &attempts));
                 }
             }
-            FromSession::Disconnected => {}
+            FromSession::Refused | FromSession::Disconnected => {}
         }
     }
 

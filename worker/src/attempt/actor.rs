@@ -4,14 +4,17 @@
 //! `catch_unwind`, so a panic only ends this attempt, as `Lost`. Data that must survive a restart of the worker ([`SavedAttempt`]) is
 //! stored with the keeper (task supervisor).
 
+mod ending;
 mod launching;
+mod watching;
 
 pub use super::kept::{AttemptName, SavedAttempt, key, parse_key};
 use super::machine::{AttemptMachine, Effect, Effects, Input, Plan, ProcessEnd};
 use super::upload::{Reader, UploadContext};
-use super::{container, coordination, directories, fetch, output, traces, upload};
+use super::{container, directories, fetch, output, traces, upload};
 use crate::context::{HostContext, NodeContext, guarded};
-use crate::keeper::wire::{Cause, Credentials, Request};
+use crate::hooks::Hook;
+use crate::keeper::wire::{Credentials, Request};
 use crate::layout::TaskLayout;
 use crate::machine::Seat;
 use crate::node::machine::{Now, Work};
@@ -19,13 +22,12 @@ use crate::users::rights::Owner;
 use crate::users::{TaskUsers, User, group_of};
 use actix::dev::ToEnvelope;
 use actix::{
-    Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message, Recipient,
-    SpawnHandle, WrapFuture,
+    Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle, WrapFuture,
 };
 use futures::FutureExt;
 use lote_shared::model::{
-    AttemptOutcome, AttemptRef, Container, FailureInfo, OutputFile, OutputTo, Producer, ResourceFile,
-    UserIdentity, WarnBefore, signal_number,
+    Assignment, AttemptOutcome, AttemptRef, Container, FailureInfo, OutputFile, OutputTo, Producer,
+    ResourceFile, UserIdentity, WarnBefore, signal_number,
 };
 use lote_shared::protocol::host::Part;
 use lote_shared::spec::StartTask;
@@ -36,8 +38,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often to poll for a container's id, and for the marker file that signals a coordination command's success.
-const LOOK_FOR_MARK: Duration = Duration::from_millis(50);
 /// The time limit for examining a failed attempt's files for the cause of the failure.
 const TRACES_WITHIN: Duration = Duration::from_secs(10);
 
@@ -117,6 +117,8 @@ pub struct AttemptActor {
     first: Effects,
     /// The reason of a failure, taken from the end of the attempt's output.
     said: String,
+    /// The step of its setup at which the process exited.
+    failed_step: Option<traces::SetupStep>,
     transfer: Option<SpawnHandle>,
     tick: Option<SpawnHandle>,
     done: bool,
@@ -187,6 +189,7 @@ impl AttemptActor {
             seat: None,
             first,
             said: String::new(),
+            failed_step: None,
             transfer,
             tick,
             done: false,
@@ -226,7 +229,7 @@ impl AttemptActor {
             let traces = found.ok().and_then(Result::ok).unwrap_or_default();
             let input = actor.look_for_container(input, traces.words());
             let (input, said) = traces.judge(input);
-            actor.said = said;
+            (actor.said, actor.failed_step) = (said, traces.failed_step);
             if !matches!(input, Input::NoRoom { .. }) {
                 return actor.step(input, ctx);
             }
@@ -262,34 +265,6 @@ impl AttemptActor {
         self.finish(outcome, 0, ctx);
     }
 
-    fn finish(&mut self, outcome: AttemptOutcome, survivors: u32, ctx: &mut Context<Self>) {
-        if !std::mem::replace(&mut self.done, true) {
-            if let Some(mark) = self.mark() {
-                let _ = std::fs::remove_file(mark);
-            }
-            if self.is_in_container() {
-                let _ = std::fs::remove_dir_all(self.private());
-                if self.part() != Part::Application {
-                    let _ = std::fs::remove_file(self.container_id());
-                }
-            }
-            // Release the reserved resources before the leader learns of the end and assigns them to another attempt.
-            self.seat = None;
-            let said = match outcome {
-                AttemptOutcome::Exited { exit_code: 0, .. } | AttemptOutcome::Killed { .. } => None,
-                AttemptOutcome::Exited { .. } | AttemptOutcome::NotStarted(_) => {
-                    Some(std::mem::take(&mut self.said))
-                }
-                // For these outcomes the last line of output is not the cause, so report no text.
-                AttemptOutcome::WallClock { .. }
-                | AttemptOutcome::OverMemory { .. }
-                | AttemptOutcome::Lost { .. } => Some(String::new()),
-            };
-            self.parent.done.do_send(Done { name: self.name, outcome, survivors, said });
-        }
-        ctx.stop();
-    }
-
     fn carry_out(&mut self, effects: Effects, ctx: &mut Context<Self>) {
         let mut queue: VecDeque<Effect> = effects.into_iter().collect();
         while let Some(effect) = queue.pop_front() {
@@ -311,16 +286,21 @@ impl AttemptActor {
                         if is_filled { directories::release(&directories, owner) } else { Ok(()) }
                     });
                     let output = self.output_to().map(|to| (to, self.user.clone().ok().flatten()));
-                    let opens_itself = self.process().is_some();
+                    let (opens_itself, prolog) = (self.process().is_some(), self.run_hook(Hook::Prolog));
                     let work = async move {
                         let prepared = work.await.map_err(|fault| fault.to_string())?;
-                        Ok(match (prepared, output) {
+                        if let Some(prolog) = prolog
+                            && !prolog.await
+                        {
+                            return Ok(Input::PrologFailed);
+                        }
+                        Ok(Input::Prepared(match (prepared, output) {
                             (Ok(()), Some((_, user))) if opens_itself => output::check_user(user.as_ref()),
                             (Ok(()), Some((to, user))) => output::prepare(to, user).await,
                             (prepared, _) => prepared,
-                        })
+                        }))
                     };
-                    self.spawn_step(work, Input::Prepared, ctx);
+                    self.spawn_step(work, |input| input, ctx);
                 }
                 Effect::Fetch => {
                     let (host, working) = (Arc::clone(&self.host), self.directories.working());
@@ -370,9 +350,11 @@ impl AttemptActor {
                         folder: self.process().and_then(|process| process.folder.clone()).map(PathBuf::from),
                         groups: self.terms().groups,
                     };
+                    let patience = if self.outlives_lease() { Duration::MAX } else { host.retries.patience };
+                    let retries = super::transfer::Retries { patience, ..host.retries };
                     let work = async move {
                         let files: Vec<&OutputFile> = files.iter().collect();
-                        Ok(upload::upload_all(&*host.sink, &files, &place, host.retries).await)
+                        Ok(upload::upload_all(&*host.sink, &files, &place, retries).await)
                     };
                     self.transfer = Some(self.spawn_step(work, Input::Uploaded, ctx));
                 }
@@ -440,6 +422,10 @@ impl AttemptActor {
         }
     }
 
+    fn outlives_lease(&self) -> bool {
+        matches!(&self.subject, AttemptSubject::Task(work) if work.launch.spec.outlives_lease())
+    }
+
     fn warning(&self) -> Option<WarnBefore> {
         match &self.subject {
             AttemptSubject::Task(work) => warning(work),
@@ -484,68 +470,6 @@ impl AttemptActor {
         }
     }
 
-    /// Returns the path of the marker file that signals the coordination command's success; `None` for other attempts.
-    fn mark(&self) -> Option<PathBuf> {
-        match (self.part(), self.name) {
-            (Part::Coordination { .. }, AttemptName::Task(attempt)) => {
-                Some(coordination::mark(&self.node.layout, attempt))
-            }
-            _ => None,
-        }
-    }
-
-    /// The path of the file with the container's id, which all commands of the task share.
-    fn container_id(&self) -> PathBuf {
-        let task = match &self.subject {
-            AttemptSubject::Task(work) => work.owner().to_string(),
-            AttemptSubject::Start { .. } => "start".to_owned(),
-        };
-        self.host.node_directory(&self.node.grant.node_id).join("containers").join(task)
-    }
-
-    /// Polls until the coordination command's marker file exists, then informs the state machine.
-    fn watch_mark(&self, ctx: &mut Context<Self>) {
-        let Some(mark) = self.mark() else { return };
-        ctx.run_later(LOOK_FOR_MARK, move |actor, ctx| match mark.symlink_metadata().is_ok() {
-            true => actor.step(Input::Coordinated, ctx),
-            false => actor.watch_mark(ctx),
-        });
-    }
-
-    /// Starts reading the attempt's terminal, if it has one.
-    fn watch_terminal(&self) {
-        if self.terminal().is_some() {
-            let (keeper, key) = (self.host.keeper.clone(), self.key());
-            let signal = move |signal| {
-                // If the connection to the keeper is lost, the worker's actors restart and install a new callback.
-                let _ = keeper.send(Request::Signal { key: key.clone(), signal });
-            };
-            self.host.terminals.look_after(self.key(), signal);
-        }
-    }
-
-    /// Polls until the container exists, which includes the time to pull its image.
-    fn watch_container(&self, ctx: &mut Context<Self>) {
-        if self.is_in_container() {
-            ctx.run_later(LOOK_FOR_MARK, |actor, ctx| {
-                if !actor.tell_container() {
-                    actor.watch_container(ctx);
-                }
-            });
-        }
-    }
-
-    /// Reports the container's id to the node, if the runtime has written it. Returns whether polling can stop.
-    fn tell_container(&self) -> bool {
-        let AttemptName::Task(attempt) = self.name else { return true };
-        let id = container::id(&self.container_id());
-        let is_told = id.is_some();
-        if let Some(id) = id {
-            self.parent.progress.do_send(Progress::Contained(attempt, id));
-        }
-        is_told
-    }
-
     fn producer(&self) -> Option<Producer> {
         match self.name {
             AttemptName::Task(attempt) => Some(Producer { node: self.node.grant.node, attempt }),
@@ -576,21 +500,6 @@ impl AttemptActor {
         }))
     }
 
-    /// Turns an exit into `NoContainer` if the runtime failed to create the container, because the exit code is then not the task's.
-    fn look_for_container(&self, input: Input, said: &str) -> Input {
-        match input {
-            Input::Process(ProcessEnd::Exited { exit_code, cause: Cause::Itself, .. })
-                if self.is_in_container() =>
-            {
-                // The container may have ended before a poll saw its id.
-                self.tell_container();
-                let failure = container::failure(exit_code, said, &self.container_id());
-                failure.map_or(input, |failure| Input::Process(ProcessEnd::NoContainer(failure)))
-            }
-            input => input,
-        }
-    }
-
     fn arm(&mut self, ctx: &mut Context<Self>) {
         if let Some(tick) = self.tick.take() {
             ctx.cancel_future(tick);
@@ -618,6 +527,7 @@ fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
                 .process
                 .as_ref()
                 .is_some_and(|process| process.warns_of_requeue),
+            outlives_lease: work.launch.spec.outlives_lease(),
         },
         AttemptSubject::Start { task, .. } => Plan {
             has_resource_files: !task.resource_files.is_empty(),
@@ -628,6 +538,7 @@ fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
             grace_ms: host.grace_ms,
             warn_before_ms: None,
             warns_of_requeue: false,
+            outlives_lease: false,
         },
     }
 }
@@ -654,6 +565,11 @@ impl Actor for AttemptActor {
             self.watch_mark(ctx);
             self.watch_container(ctx);
             self.watch_terminal();
+        } else if let AttemptSubject::Task(work) = &self.subject
+            && let Some(&Assignment { restarts, cause: Some(cause), .. }) =
+                work.launch.spec.assignment.as_deref()
+        {
+            tracing::info!(job = %work.job.job_id, task = %work.launch.spec.id, restarts, "a task starts again because {cause}");
         }
         match self.subject.identity() {
             UserIdentity::Person(person) if !person.is_root() && self.user.is_ok() && !first.is_empty() => {

@@ -10,8 +10,8 @@
 //! out and feeds the results back; times are milliseconds of the host's boot clock. Nothing here survives a crash of
 //! the worker; the keeper holds process and context, and [`AttemptMachine::adopt`] starts again from these.
 
-use crate::keeper::wire::{Cause, SpawnError};
-use lote_shared::model::{AttemptOutcome, FailureInfo, UploadCondition};
+use crate::keeper::wire::{Cause, LEASE_OVER, SpawnError};
+use lote_shared::model::{AttemptOutcome, FailureInfo, RestartCause, UploadCondition};
 use lote_shared::protocol::host::KillReason;
 use smallvec::{SmallVec, smallvec};
 
@@ -38,6 +38,8 @@ pub struct Plan {
     pub warn_before_ms: Option<u64>,
     /// Whether the process gets that signal before a requeue too.
     pub warns_of_requeue: bool,
+    /// Whether the attempt keeps running without a lease. Its uploads then wait for the coordinators without a limit.
+    pub outlives_lease: bool,
 }
 
 /// How the process ended, or why there was none.
@@ -62,6 +64,7 @@ pub enum ProcessEnd {
 pub enum Input {
     /// The directories are clean and there.
     Prepared(Result<(), FailureInfo>),
+    PrologFailed,
     /// All resource files are laid down.
     Fetched(Result<(), FailureInfo>),
     Process(ProcessEnd),
@@ -195,7 +198,7 @@ impl AttemptMachine {
     pub fn next_tick_ms(&self) -> Option<u64> {
         match self.step {
             Step::Done => None,
-            Step::Uploading { limit_ms, .. } => Some(limit_ms),
+            Step::Uploading { limit_ms, .. } => Some(limit_ms).filter(|_| !self.plan.outlives_lease),
             Step::Running if self.requeue_ms.is_some() => self.requeue_ms,
             _ if self.ending.is_some() || self.coordinated => None,
             _ => {
@@ -208,6 +211,10 @@ impl AttemptMachine {
     /// When its wall clock ends it.
     fn end_ms(&self) -> Option<u64> {
         Some(self.started_ms.saturating_add(self.plan.wall_clock_ms?).max(self.spared_until_ms))
+    }
+
+    fn is_over_time(&self, now_ms: u64) -> bool {
+        self.plan.wall_clock_ms.is_some_and(|limit_ms| now_ms.saturating_sub(self.started_ms) >= limit_ms)
     }
 
     /// When it is warned of that. One that has less time than that in all is not: it would have to stop as it begins.
@@ -245,6 +252,9 @@ impl AttemptMachine {
             }
             (_, Input::HostStopping { grace_ms }) => self.end(Ending::HostStopping, grace_ms),
             (Step::Preparing, Input::Prepared(Err(failure))) => self.finish_early(failure),
+            (Step::Preparing, Input::PrologFailed) => {
+                self.finish(interrupted(None, RestartCause::PrologFailed), 0)
+            }
             (Step::Preparing, Input::Prepared(Ok(()))) => match self.ending {
                 Some(ending) => self.finish(outcome_of(ending, None), 0),
                 None if self.plan.has_resource_files => {
@@ -272,6 +282,7 @@ impl AttemptMachine {
             (
                 _,
                 Input::Prepared(_)
+                | Input::PrologFailed
                 | Input::Fetched(_)
                 | Input::Process(_)
                 | Input::Coordinated
@@ -355,6 +366,9 @@ impl AttemptMachine {
             ProcessEnd::NotSpawned { error: SpawnError::Launch, message } => {
                 return self.finish_early(FailureInfo::user("CommandLaunchFailed", message));
             }
+            ProcessEnd::NotSpawned { error: SpawnError::Refused, message } if message == LEASE_OVER => {
+                return self.finish(interrupted(None, RestartCause::LeaseExpired), 0);
+            }
             ProcessEnd::NotSpawned { error: SpawnError::Refused, message } => {
                 return self.finish(lost(message), 0);
             }
@@ -365,9 +379,13 @@ impl AttemptMachine {
             (_, Some(ending @ (Ending::Killed | Ending::HostStopping))) => {
                 return self.finish(outcome_of(ending, Some(exit_code)), survivors);
             }
+            // The keeper applies the time limit of such an attempt while no worker does.
+            (Cause::Deadline, _) if self.plan.outlives_lease && self.is_over_time(now_ms) => {
+                Ended::WallClock(Some(exit_code))
+            }
             // The host was out of contact for longer than its lease: that is no fault of the node, and counts as none.
             (Cause::Deadline, _) => {
-                return self.finish(AttemptOutcome::Killed { exit_code: Some(exit_code) }, survivors);
+                return self.finish(interrupted(Some(exit_code), RestartCause::LeaseExpired), survivors);
             }
             (Cause::Asked, Some(Ending::WallClock)) => Ended::WallClock(Some(exit_code)),
             // The keeper was asked by its own operator.
@@ -416,10 +434,14 @@ fn uploaded(result: Ended, failure: Option<FailureInfo>) -> AttemptOutcome {
 
 fn outcome_of(ending: Ending, exit_code: Option<i32>) -> AttemptOutcome {
     match ending {
-        // Nobody's fault: neither the task's nor the node's.
-        Ending::Killed | Ending::HostStopping => AttemptOutcome::Killed { exit_code },
+        Ending::Killed => AttemptOutcome::Killed { exit_code },
+        Ending::HostStopping => interrupted(exit_code, RestartCause::WorkerStopped),
         Ending::WallClock => AttemptOutcome::WallClock { exit_code },
     }
+}
+
+fn interrupted(exit_code: Option<i32>, cause: RestartCause) -> AttemptOutcome {
+    AttemptOutcome::Interrupted { exit_code, cause }
 }
 
 fn lost(reason: impl Into<String>) -> AttemptOutcome {

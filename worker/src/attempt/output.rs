@@ -4,8 +4,8 @@
 //! First by us with the rights of that user, so that a task whose files cannot be opened fails with the reason.
 //! Then by a shell round the command, since the keeper makes the files of the task's directory alone.
 
+use crate::users::User;
 use crate::users::rights::acting_in;
-use crate::users::{User, is_own};
 use lote_shared::model::{FailureInfo, OutputTo};
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -17,7 +17,7 @@ const OPEN_WITHIN: Duration = Duration::from_secs(60);
 
 /// Refuses output files for a user of a pool, who has no files outside the node.
 pub fn check_user(user: Option<&User>) -> Result<(), FailureInfo> {
-    if user.is_some_and(|user| is_own(user.credentials.user)) {
+    if user.is_some_and(User::is_of_pool) {
         return Err(FailureInfo::user(
             "CommandLaunchFailed",
             "the output of a task goes to files of a user only if the task runs as that user: with --here, or on workers that run as them",
@@ -120,7 +120,8 @@ mod tests {
         assert!(failure.message.contains(&path) && failure.message.contains("No such file"), "{failure:?}");
         if rustix::process::geteuid().is_root() {
             let alice = crate::keeper::wire::Credentials { user: 1_001, group: 1_001, also: 1_001 };
-            let alice = User { name: "alice".to_owned(), credentials: alice, groups: vec![] };
+            let alice =
+                User { name: "alice".to_owned(), credentials: alice, groups: vec![], is_person: false };
             let own = folder.path().join("x.out").to_str().unwrap().to_owned();
             let refused = prepare(to(Some(&own), None, true), Some(alice)).await.unwrap_err();
             assert!(refused.message.contains("Permission denied"), "{refused:?}");

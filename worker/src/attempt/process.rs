@@ -18,6 +18,8 @@ pub struct Place<'a> {
     /// Names the user and the machine.
     pub who: String,
     pub output: Option<OutputTo>,
+    /// See [`Setup::earlier_output_suffix`].
+    pub earlier_output_suffix: Option<String>,
 }
 
 /// The options of a job from `sbatch` that starts without `lote slurm inside`, which takes longer than a short job. That command is needed to
@@ -62,6 +64,8 @@ pub fn start(process: &Process, words: Vec<String>, place: Place<'_>) -> (Vec<St
         folder: process.folder.clone(),
         input: file.filter(|_| process.start == Start::CommandWithInput),
         output: place.output,
+        earlier_output_suffix: place.earlier_output_suffix,
+        mark: Some(place.working.join(super::traces::SETUP_MARK).to_string_lossy().into_owned()),
         checks_tmpdir: process.checks_tmpdir,
         other_tmpdir: is_direct.then(|| variables::TMPDIR.to_owned()),
         id_variable: is_direct.then(|| variables::PROCESS_ID.to_owned()),

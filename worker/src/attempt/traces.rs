@@ -6,6 +6,7 @@ use super::machine::{Input, ProcessEnd};
 use super::output;
 use super::reason::{LENGTH_MAX, error, reason};
 use crate::files::open_below;
+pub use crate::keeper::setup::SetupStep;
 use crate::keeper::wire::{Cause as EndCause, SpawnError};
 use crate::layout::TaskLayout;
 use crate::room::{Cause, Disk, Room, taken};
@@ -19,6 +20,9 @@ use std::path::PathBuf;
 const TAIL_BYTES: u64 = 32 * 1_024;
 /// So much of it tells why there was no container.
 const WORDS_BYTES: usize = 2_048;
+
+/// The file in the working directory in which a process names the step of its setup that failed.
+pub const SETUP_MARK: &str = ".lote-setup";
 
 /// Where to look.
 #[derive(Debug, Clone)]
@@ -39,6 +43,7 @@ pub struct Traces {
     reason: String,
     /// A disk with little room, and what the task has of it.
     low: Option<(Disk, Room)>,
+    pub failed_step: Option<SetupStep>,
 }
 
 /// Whether this tells of a failure whose traces matter.
@@ -74,7 +79,11 @@ pub fn look(place: &TraceSources) -> Traces {
         let stdout = end(to.and_then(|to| to.stdout.as_ref()), place.directories.stdout());
         reason = error(&stdout, &place.directories);
     }
-    Traces { end: stderr, reason, low }
+    let mut letter = [0];
+    let mark = open_below(&place.node_root, &place.directories.working().join(SETUP_MARK));
+    let failed_step =
+        mark.and_then(|mut mark| mark.read_exact(&mut letter)).ok().and_then(|()| SetupStep::of(letter[0]));
+    Traces { end: stderr, reason, low, failed_step }
 }
 
 fn end_of(mut file: File) -> io::Result<String> {
@@ -176,6 +185,7 @@ mod tests {
     fn who_fails_on_a_disk_that_others_have_filled_runs_again() {
         let room = |bytes| Room { bytes, files: 0 };
         let traces = |free, own| Traces {
+            failed_step: None,
             end: String::new(),
             reason: "cannot write".to_owned(),
             low: Some((Disk { free: room(free), kept: room(1 << 30) }, room(own))),

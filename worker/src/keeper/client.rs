@@ -74,7 +74,7 @@ impl Knows {
             // If the options had no JSON form, the keeper would refuse the empty text.
             return Request::Start(spawn, serde_json::to_string(&options).unwrap_or_default());
         }
-        let Options { more, terms, is_bound, terminal, setup: _ } = options;
+        let Options { more, terms, is_bound, terminal, .. } = options;
         if let Some(TerminalSize { rows, columns }) = terminal {
             Request::SpawnInTerminal(spawn, more, Box::new(terms), Terminal { rows, columns, is_bound })
         } else if self.bounds && is_bound {

@@ -1,14 +1,14 @@
 //! The keeper: the small process that owns task processes, so that nothing the worker does or suffers ends them.
 //!
 //! ```text
-//!  worker ──Unix socket── connection threads ─┐        ┌─ spawner threads (≤ one per core)
+//!  worker ──Unix socket── connection threads ─┐        ┌─ spawner threads
 //!  (may die, be paused,   reader │ writer     ├─ State ─┤
 //!   be upgraded)                              │ 1 lock  ├─ reaper = main thread: wait(), exits, orphans
 //!                                             └─────────┴─ warden: deadline, endings, idle exit
 //! ```
 //!
 //! * **Owns** every process of every attempt of its host, their exits (a `Journal` on disk) and the deadline that fences them.
-//!   When the deadline that the worker last passed on is reached, everything is killed, whatever the worker does.
+//!   When the deadline that the worker last passed on is reached, all that do not outlive the lease are killed, whatever the worker does.
 //! * **Survives** the worker: a new connection asks for the list and finds running attempts and unacknowledged
 //!   exits, each with the context its worker left. If the keeper itself dies, its processes are killed by the next
 //!   keeper of the directory (it knows them by `mains` and by the marker variable); exits are still on disk; the boot id
@@ -29,6 +29,7 @@ mod meter;
 pub mod setup;
 mod sockets;
 pub(crate) mod spawn;
+mod spawners;
 pub mod start;
 pub(crate) mod starters;
 pub mod sys;
@@ -42,7 +43,7 @@ pub use spawn::MARKER;
 
 use crate::journal::Journal;
 use groups::Groups;
-use mains::{Main, Mains};
+use mains::Mains;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -113,6 +114,7 @@ struct State {
     unrecorded: BTreeSet<String>,
     mains: Mains,
     spawns: VecDeque<(Spawn, Conditions)>,
+    spawners: spawners::Spawners,
     /// Our ends of the terminals of attempts, until their exit is acknowledged: what was written last may still be in there.
     terminals: BTreeMap<String, Arc<OwnedFd>>,
     /// The connection being served, to cut it when a newer one comes.
@@ -208,6 +210,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
             unrecorded: BTreeSet::new(),
             mains,
             spawns: VecDeque::new(),
+            spawners: spawners::Spawners::default(),
             terminals: BTreeMap::new(),
             stream: None,
             finished: false,
@@ -224,9 +227,8 @@ pub fn run(directory: &Path) -> Result<(), Error> {
         let body = move || body(&keeper);
         thread::Builder::new().name(name.to_owned()).spawn(body).map_err(context("start a thread"))
     };
-    for _ in 0..thread::available_parallelism().map_or(1, usize::from).min(4) {
-        start("spawner", |keeper| keeper.run_spawner())?;
-    }
+    let spawners = thread::available_parallelism().map_or(1, usize::from).min(4);
+    keeper.add_spawners(&mut keeper.lock(), spawners).map_err(context("start a thread"))?;
     start("warden", warden::run)?;
     start("meter", meter::run)?;
     start("signals", |keeper| {
@@ -417,58 +419,6 @@ impl Keeper {
         state.compacted_bytes = state.records.length();
     }
 
-    fn run_spawner(self: &Arc<Self>) {
-        manners::run_behind();
-        loop {
-            let (request, conditions) = {
-                let mut state = self.lock();
-                loop {
-                    match state.spawns.pop_front() {
-                        Some(request) => break request,
-                        None => self.spawner.wait(&mut state),
-                    }
-                }
-            };
-            let marker = format!("{}/{}", self.id, request.key);
-            // Who is what we are could leave it, and starts faster without.
-            let groups = self.groups.as_ref().filter(|_| conditions.credentials.is_some());
-            let group = groups.and_then(|groups| groups.take(&request.key));
-            let from_ms = sys::boottime_ms();
-            let (keeper, key) = (Arc::clone(self), request.key.clone());
-            let started = self.starters.start(conditions, move |conditions| {
-                spawn::spawn(&request, conditions, &marker, &keeper.null, group.as_deref())
-            });
-            if let Ok(process) = &started {
-                manners::run_session_behind(*process);
-            }
-            let now_ms = sys::boottime_ms();
-            let mut state = self.lock();
-            match started {
-                Ok(process) => {
-                    if let Some(orphans) = state.table.spawned(&key, process, now_ms) {
-                        self.main_ended(&mut state, &key, orphans, now_ms);
-                    } else {
-                        state.mains.add(Main { process, from_ms, to_ms: now_ms });
-                        if state.table.entries.get(&key).is_some_and(|e| e.ending.is_some()) {
-                            self.warden.notify_one();
-                        }
-                    }
-                    self.reaper.notify_one();
-                }
-                Err((_, message)) if state.table.after_failed(&key) => {
-                    say(&format!("`{key}` could not be cleaned up after: {message}"));
-                    self.finish(&mut state, &key, 0, now_ms);
-                }
-                Err((error, message)) => {
-                    self.give_group_back(&key, true);
-                    state.terminals.remove(&key);
-                    state.table.not_spawned(&key, error, message);
-                    self.writer.notify_all();
-                }
-            }
-        }
-    }
-
     fn shut_down(&self, grace_ms: u64) {
         self.lock().table.shutdown.get_or_insert(grace_ms);
         self.warden.notify_one();
@@ -609,7 +559,7 @@ impl Keeper {
         let full = state.spawns.len() >= SPAWNS_QUEUED_MAX || spawn.key.len() > wire::KEY_LENGTH_MAX;
         let context = std::mem::take(&mut spawn.context);
         if fenced || full || !state.table.reserve(&spawn.key, context, spawn.leave_children, now_ms) {
-            let message = if fenced { "the lease has run out" } else { "refused by the keeper" };
+            let message = if fenced { wire::LEASE_OVER } else { "refused by the keeper" };
             let (key, error) = (spawn.key, SpawnError::Refused);
             state.table.outbox.push_back(Event::NotSpawned { key, error, message: message.into() });
             self.writer.notify_all();
@@ -629,10 +579,11 @@ impl Keeper {
                 ..Spawn::default()
             }));
         }
-        if conditions.terms.memory_mib.is_some()
-            && let Some(entry) = state.table.entries.get_mut(&spawn.key)
-        {
-            entry.memory_mib = conditions.terms.memory_mib;
+        if let Some(entry) = state.table.entries.get_mut(&spawn.key) {
+            (entry.memory_mib, entry.spared_until_ms) =
+                (conditions.terms.memory_mib, conditions.spared_until_ms);
+        }
+        if conditions.terms.memory_mib.is_some() {
             self.meter.notify_one();
         }
         if let Some(terminal) = &conditions.terminal {

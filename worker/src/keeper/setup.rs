@@ -32,6 +32,23 @@ static REASONS: LazyLock<Vec<String>> = LazyLock::new(|| {
     (0..=libc::EHWPOISON).map(|code| format!(": {}\n", io::Error::from_raw_os_error(code))).collect()
 });
 
+/// What a process could not reach, as the letter in its mark file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum SetupStep {
+    Folder = b'd',
+    File = b'f',
+    Program = b'p',
+}
+
+impl SetupStep {
+    pub fn of(letter: u8) -> Option<SetupStep> {
+        [SetupStep::Folder, SetupStep::File, SetupStep::Program]
+            .into_iter()
+            .find(|step| *step as u8 == letter)
+    }
+}
+
 /// A path, and the message for its failure.
 struct Place {
     path: CString,
@@ -40,6 +57,8 @@ struct Place {
 
 struct Stream {
     file: Place,
+    /// Where the file of the run before goes.
+    earlier: Option<CString>,
     /// The folders above the file, the outermost first.
     folders: Vec<CString>,
     /// The standard streams that the file becomes.
@@ -68,6 +87,7 @@ pub struct Steps {
     /// Two variables that those lists point to. The first ends in [`ID_BYTES`] zeros, which the process replaces by its id.
     own_id: Option<Box<[Cell<u8>]>>,
     _other_tmpdir: Option<CString>,
+    mark: Option<CString>,
     reasons: &'static [String],
 }
 
@@ -107,6 +127,7 @@ impl Steps {
         let variable = |name: &str| request.environment.iter().rfind(|(known, _)| known == name);
         let variable = |name: &str| variable(name).map(|(_, value)| value.as_str());
         let to = setup.output.clone().unwrap_or_default();
+        let suffix = setup.earlier_output_suffix.as_ref().filter(|_| !to.append);
         let stream = |path: &str| {
             let folders = Path::new(path).ancestors().skip(1).filter_map(Path::to_str).map(CString::new);
             let mut folders = folders.collect::<Result<Vec<_>, NulError>>()?;
@@ -115,6 +136,7 @@ impl Steps {
             let descriptors = wanted.filter(|(_, to)| to.as_deref() == Some(path)).map(|(number, _)| number);
             Ok(Stream {
                 file: place("write its output to", path)?,
+                earlier: suffix.map(|suffix| CString::new(format!("{path}{suffix}"))).transpose()?,
                 folders,
                 descriptors: descriptors.collect(),
             })
@@ -161,6 +183,7 @@ impl Steps {
             without_tmpdir,
             own_id,
             _other_tmpdir: other_tmpdir,
+            mark: setup.mark.as_deref().map(CString::new).transpose()?,
             reasons: &REASONS,
         })
     }
@@ -180,7 +203,7 @@ impl Steps {
                 let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC;
                 let descriptor = self.open(file, flags, 0o700);
                 if !write_all(descriptor, text) || libc::close(descriptor) == -1 {
-                    self.fail(&file.failure, errno(), CANNOT_RUN);
+                    self.fail(SetupStep::File, &file.failure, errno(), CANNOT_RUN);
                 }
             }
             if let Some(umask) = self.umask {
@@ -189,12 +212,15 @@ impl Steps {
             if let Some(folder) =
                 self.folder.as_ref().filter(|folder| libc::chdir(folder.path.as_ptr()) == -1)
             {
-                self.fail(&folder.failure, errno(), CANNOT_RUN);
+                self.fail(SetupStep::Folder, &folder.failure, errno(), CANNOT_RUN);
             }
             if let Some(input) = &self.input {
                 replace(self.open(input, libc::O_RDONLY, 0), &[0]);
             }
-            for Stream { file, folders, descriptors } in &self.streams {
+            for Stream { file, earlier, folders, descriptors } in &self.streams {
+                if let Some(earlier) = earlier.as_ref().filter(|_| is_plain_file(&file.path)) {
+                    libc::rename(file.path.as_ptr(), earlier.as_ptr());
+                }
                 let mut descriptor =
                     libc::open(file.path.as_ptr(), self.output_flags | libc::O_NOCTTY, 0o666);
                 if descriptor == -1 {
@@ -204,7 +230,7 @@ impl Steps {
                             && libc::mkdir(folder.as_ptr(), 0o777) == -1
                             && errno() != libc::EEXIST
                         {
-                            self.fail(&file.failure, errno(), CANNOT_RUN);
+                            self.fail(SetupStep::File, &file.failure, errno(), CANNOT_RUN);
                         }
                     }
                     descriptor = self.open(file, self.output_flags, 0o666);
@@ -244,9 +270,9 @@ impl Steps {
                     libc::ENOEXEC => {
                         self.arguments[1].set(program.as_ptr());
                         libc::execve(SHELL.as_ptr(), with_shell, environment);
-                        self.fail(&self.program_failure, errno(), CANNOT_RUN);
+                        self.fail(SetupStep::Program, &self.program_failure, errno(), CANNOT_RUN);
                     }
-                    other => self.fail(&self.program_failure, other, CANNOT_RUN),
+                    other => self.fail(SetupStep::Program, &self.program_failure, other, CANNOT_RUN),
                 }
             }
             if self.or_sh {
@@ -254,23 +280,36 @@ impl Steps {
                 libc::execve(SHELL.as_ptr(), own, environment);
             }
         }
-        self.fail(&self.program_failure, reason, if reason == libc::ENOENT { NOT_FOUND } else { CANNOT_RUN })
+        self.fail(
+            SetupStep::Program,
+            &self.program_failure,
+            reason,
+            if reason == libc::ENOENT { NOT_FOUND } else { CANNOT_RUN },
+        )
     }
 
     fn open(&self, file: &Place, flags: i32, mode: libc::c_uint) -> i32 {
         // SAFETY: a plain system call on a string.
         match unsafe { libc::open(file.path.as_ptr(), flags | libc::O_NOCTTY, mode) } {
-            -1 => self.fail(&file.failure, errno(), CANNOT_RUN),
+            -1 => self.fail(SetupStep::File, &file.failure, errno(), CANNOT_RUN),
             descriptor => descriptor,
         }
     }
 
-    fn fail(&self, what: &str, errno: i32, exit_code: i32) -> ! {
+    fn fail(&self, step: SetupStep, what: &str, errno: i32, exit_code: i32) -> ! {
         let reason = usize::try_from(errno).ok().and_then(|errno| self.reasons.get(errno));
         write_all(2, what.as_bytes());
         write_all(2, reason.map_or("\n", String::as_str).as_bytes());
-        // SAFETY: nothing of the keeper may run on in this copy.
-        unsafe { libc::_exit(exit_code) }
+        // SAFETY: a plain system call on a string. Nothing of the keeper may run on in this copy.
+        unsafe {
+            if let Some(mark) = &self.mark {
+                write_all(
+                    libc::open(mark.as_ptr(), libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL, 0o644),
+                    &[step as u8],
+                );
+            }
+            libc::_exit(exit_code)
+        }
     }
 }
 
@@ -281,6 +320,12 @@ fn errno() -> i32 {
 fn is_folder(path: &CStr) -> bool {
     use rustix::fs::{FileType, stat};
     stat(path).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Directory)
+}
+
+/// Neither a link nor a device such as `/dev/null`.
+fn is_plain_file(path: &CStr) -> bool {
+    use rustix::fs::{FileType, lstat};
+    lstat(path).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::RegularFile)
 }
 
 fn write_all(descriptor: i32, mut bytes: &[u8]) -> bool {

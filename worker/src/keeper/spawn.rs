@@ -5,12 +5,12 @@ use super::start::Setup;
 use super::sys;
 use super::terminals::Ends;
 use super::wire::{Credentials, Spawn, SpawnError, Terms};
-use crate::users::is_own;
-use rustix::fs::{Access, access};
+use crate::users::rights::acting_in;
+use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{OpenOptionsExt, fchown};
@@ -30,12 +30,15 @@ pub struct Conditions {
     /// `None` = as we do.
     pub credentials: Option<Credentials>,
     pub terms: Terms,
-    /// No program gives it more rights than its user has. For pools' own users that is always so.
+    /// No program gives it more rights than its user has.
     pub is_bound: bool,
     /// What it reads from and writes to, in place of files.
     pub terminal: Option<Ends>,
     /// With a setup, the process looks for its program itself.
     pub setup: Option<Box<Setup>>,
+    /// These two are as in [`Options`](super::start::Options).
+    pub wrapped: Option<String>,
+    pub spared_until_ms: Option<u64>,
     /// See [`sys::Image::born`].
     pub born: Option<Arc<AtomicU32>>,
 }
@@ -49,7 +52,7 @@ pub fn spawn(
     null: &File,
     group: Option<&File>,
 ) -> Result<u32, Failure> {
-    let Conditions { credentials, terms, is_bound, terminal, setup, born } = conditions;
+    let Conditions { credentials, terms, is_bound, terminal, setup, wrapped, born, .. } = conditions;
     let terminal = terminal.as_ref().map(|terminal| &terminal.theirs);
     let launch = |what: &str, error: io::Error| (SpawnError::Launch, format!("{what}: {error}"));
     let create = |path: &str| {
@@ -68,8 +71,15 @@ pub fn spawn(
             .map_err(|e| launch("the terminal cannot be given to its user", e))?;
     }
     // The streams are there, whatever becomes of the command.
+    // A file server may grant the user what it denies to root.
+    let find = |name: Option<&String>| match credentials {
+        None => find_program(request, name),
+        Some(credentials) => acting_in(*credentials, &terms.groups, || find_program(request, name))
+            .map_err(|error| launch("the program cannot be looked up as its user", error))?,
+    };
+    wrapped.as_ref().map(|name| find(Some(name))).transpose()?;
     let program = match setup {
-        None => find_program(request)?,
+        None => find(request.arguments.first())?,
         Some(_) => request.arguments.first().map(PathBuf::from).unwrap_or_default(),
     };
     let has_nul =
@@ -104,15 +114,21 @@ pub fn spawn(
     let start = || match credentials {
         None => sys::spawn(&image),
         Some(credentials) => {
-            let is_bound = *is_bound || is_own(credentials.user);
-            sys::spawn_as(&image, (*credentials, &terms.groups, is_bound), group.map(AsFd::as_fd))
+            sys::spawn_as(&image, (*credentials, &terms.groups, *is_bound), group.map(AsFd::as_fd))
         }
     };
     let started = on_cores(&terms.cores, start);
+    let is_from_windows = || match credentials {
+        None => has_windows_line_end(&program),
+        Some(user) => acting_in(*user, &terms.groups, || has_windows_line_end(&program)).unwrap_or(false),
+    };
     started.map_err(|error| {
         let reason = match error.raw_os_error() {
             Some(libc::ENOEXEC) => {
                 "it is neither a program for this machine nor a script with a `#!` line".into()
+            }
+            Some(libc::ENOENT) if is_from_windows() => {
+                "its `#!` line has a Windows line end; `dos2unix` converts the script".into()
             }
             Some(libc::ENOENT) => "its interpreter does not exist".into(),
             Some(libc::E2BIG) => "the command line and environment are too long".into(),
@@ -120,6 +136,15 @@ pub fn spawn(
         };
         (SpawnError::Launch, format!("`{}` cannot be executed: {reason}", program.display()))
     })
+}
+
+fn has_windows_line_end(script: &Path) -> bool {
+    let mut start = Vec::new();
+    let _ = File::open(script).and_then(|file| file.take(256).read_to_end(&mut start));
+    start
+        .split(|byte| *byte == b'\n')
+        .next()
+        .is_some_and(|line| line.starts_with(b"#!") && line.ends_with(b"\r"))
 }
 
 /// A process runs where the thread does that starts it.
@@ -162,8 +187,8 @@ fn create(path: &str) -> io::Result<File> {
 
 /// The program's path by the rules of `task-execution.md` §5: absolute, relative to the working directory, else
 /// along `PATH`.
-pub fn find_program(request: &Spawn) -> Result<PathBuf, Failure> {
-    let Some(name) = request.arguments.first().filter(|name| !name.is_empty()) else {
+fn find_program(request: &Spawn, name: Option<&String>) -> Result<PathBuf, Failure> {
+    let Some(name) = name.filter(|name| !name.is_empty()) else {
         return Err((SpawnError::NotFound, "the command line names no program".to_owned()));
     };
     if name.contains('/') {
@@ -173,6 +198,9 @@ pub fn find_program(request: &Spawn) -> Result<PathBuf, Failure> {
                 Err((SpawnError::Launch, format!("`{name}` is a directory")))
             }
             Ok(_) => Ok(path),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                Err((SpawnError::Launch, format!("`{}` cannot be executed: {error}", path.display())))
+            }
             Err(_) => Err((SpawnError::NotFound, format!("there is no program `{name}`"))),
         };
     }
@@ -183,7 +211,7 @@ pub fn find_program(request: &Spawn) -> Result<PathBuf, Failure> {
         if directory.is_empty() || !path.is_file() {
             continue;
         }
-        if access(&path, Access::EXEC_OK).is_ok() {
+        if accessat(CWD, &path, Access::EXEC_OK, AtFlags::EACCESS).is_ok() {
             return Ok(path);
         }
         denied = Some(path);

@@ -6,6 +6,7 @@
 use super::spawn::{Conditions, Failure};
 use super::terminals::Ends;
 use super::wire::{More, Request, Spawn, SpawnError, Terminal, Terms};
+use crate::users::is_own;
 use lote_shared::model::{OutputTo, TerminalSize};
 use lote_shared::spec::process::Limit;
 use serde::{Deserialize, Serialize};
@@ -22,9 +23,15 @@ pub struct Options {
     pub terms: Terms,
     /// No program gives the attempt's processes more rights than they have.
     pub is_bound: bool,
+    /// The user is a person, whatever the id. The processes of pools' users are always bound.
+    pub is_person: bool,
     /// The process reads from a terminal of this size and writes to it.
     pub terminal: Option<TerminalSize>,
     pub setup: Option<Box<Setup>>,
+    /// The program that the command, a shell, starts. The keeper looks for it first, as the shell would report its absence less clearly.
+    pub wrapped: Option<String>,
+    /// The attempt outlives the lease. After this time of the boot clock, its time limit, it does so only while a worker is connected.
+    pub spared_until_ms: Option<u64>,
 }
 
 /// What the new process does itself, as its user, before it becomes the program. The steps run in the order of the fields. If a step
@@ -43,6 +50,10 @@ pub struct Setup {
     pub input: Option<String>,
     /// The output files; missing folders are created.
     pub output: Option<OutputTo>,
+    /// Output files that exist and would be emptied are first renamed, by appending this.
+    pub earlier_output_suffix: Option<String>,
+    /// The path of a file to which a process that fails writes the letter of its [`SetupStep`](super::setup::SetupStep).
+    pub mark: Option<String>,
     /// Unsets `TMPDIR` unless it names a folder.
     pub checks_tmpdir: bool,
     /// The value that `TMPDIR` gets then instead.
@@ -87,11 +98,28 @@ impl Asked {
         let failed = |why: String| (SpawnError::Launch, why);
         let options =
             self.options.map_err(|error| failed(format!("the keeper cannot read the request: {error}")));
-        let opened = options.and_then(|Options { more, terms, is_bound, terminal, setup }| {
-            let terminal = terminal.map(|size| Ends::open(size.rows, size.columns)).transpose();
-            let terminal = terminal.map_err(|error| failed(format!("no terminal can be made: {error}")))?;
-            Ok((more, Conditions { credentials: None, terms, is_bound, terminal, setup, born: None }))
-        });
+        let opened = options.and_then(
+            |Options { more, terms, is_bound, is_person, terminal, setup, wrapped, spared_until_ms }| {
+                let is_bound =
+                    is_bound || (!is_person && more.credentials.is_some_and(|other| is_own(other.user)));
+                let terminal = terminal.map(|size| Ends::open(size.rows, size.columns)).transpose();
+                let terminal =
+                    terminal.map_err(|error| failed(format!("no terminal can be made: {error}")))?;
+                Ok((
+                    more,
+                    Conditions {
+                        credentials: None,
+                        terms,
+                        is_bound,
+                        terminal,
+                        setup,
+                        wrapped,
+                        spared_until_ms,
+                        born: None,
+                    },
+                ))
+            },
+        );
         (self.spawn, opened)
     }
 }

@@ -44,6 +44,8 @@ pub struct Entry {
     pub memory_mib: Option<u64>,
     /// The exit was handed out; only processes that were to stay are left.
     pub lingering: bool,
+    /// See [`Options::spared_until_ms`](super::start::Options::spared_until_ms).
+    pub spared_until_ms: Option<u64>,
 }
 
 /// How a child of the keeper ended.
@@ -115,6 +117,7 @@ impl Table {
             leave_children,
             memory_mib: None,
             lingering: false,
+            spared_until_ms: None,
         };
         self.entries.insert(key.to_owned(), entry);
         self.starting += 1;
@@ -252,6 +255,7 @@ impl Table {
             leave_children: true,
             memory_mib: None,
             lingering: true,
+            spared_until_ms: None,
         };
         self.entries.insert(key.to_owned(), entry);
         exit

@@ -9,7 +9,7 @@ use rustix::net::{
     SendFlags, recvmsg, sendmsg,
 };
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
-use rustix::termios::{Winsize, tcsetwinsize};
+use rustix::termios::{InputModes, OptionalActions, Winsize, tcgetattr, tcsetattr, tcsetwinsize};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
@@ -38,6 +38,10 @@ impl Ends {
         unlockpt(&ours)?;
         let theirs = ioctl_tiocgptpeer(&ours, flags)?;
         resize(&ours, rows, columns)?;
+        // Or erasing a letter of several bytes would leave a part of it.
+        let mut modes = tcgetattr(&ours)?;
+        modes.input_modes |= InputModes::IUTF8;
+        tcsetattr(&ours, OptionalActions::Now, &modes)?;
         Ok(Ends { ours: Arc::new(ours), theirs })
     }
 }

@@ -43,6 +43,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
         }
         begin_endings(&mut state, now_ms);
         keeper.record_again(&mut state);
+        keeper.replace_stuck_spawners(&mut state, now_ms);
         let dying: BTreeMap<String, bool> = state
             .table
             .entries
@@ -93,7 +94,11 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
 fn begin_endings(state: &mut State, now_ms: u64) {
     let end_all = |table: &mut Table, cause, grace_ms| {
         // A deadline fences attempts; what a start task left running is none.
-        let ends = |entry: &super::table::Entry| cause != Cause::Deadline || !entry.lingering;
+        let is_spared = |entry: &super::table::Entry| {
+            entry.lingering
+                || entry.spared_until_ms.is_some_and(|until_ms| table.connected || now_ms < until_ms)
+        };
+        let ends = |entry: &super::table::Entry| cause != Cause::Deadline || !is_spared(entry);
         let all = table.entries.iter().filter(|(_, entry)| ends(entry));
         let keys: Vec<String> = all.map(|(key, _)| key.clone()).collect();
         for key in keys {

@@ -20,6 +20,8 @@ pub const FRAME_LIMIT_BYTES: u32 = 16 * 1024 * 1024;
 
 /// Largest key; keys stand in the environment of every process of an attempt.
 pub const KEY_LENGTH_MAX: usize = 120;
+/// The message of [`SpawnError::Refused`] after the deadline, in every release.
+pub const LEASE_OVER: &str = "the lease has run out";
 
 /// A process to start.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

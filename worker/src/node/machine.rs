@@ -431,7 +431,7 @@ impl NodeMachine {
         }
         // Leave killed and lost attempts out of the estimate of task duration. Otherwise a host with an expired lease, whose attempts end
         // at once, would request hundreds of tasks.
-        if !matches!(outcome, AttemptOutcome::Killed { .. } | AttemptOutcome::Lost { .. }) {
+        if !outcome.is_cut_short() {
             self.prefetch.observe(now.ms.saturating_sub(running.started.ms));
         }
         let mut effects = Vec::new();
@@ -447,8 +447,9 @@ impl NodeMachine {
             self.notes.push(Note::Kept(running.place, kept));
         }
         // Do not report a job preparation or release task that a shutdown or reboot killed, so that it runs again when the node returns.
-        let is_cut_off =
-            self.is_ending() && running.is_chore && matches!(outcome, AttemptOutcome::Killed { .. });
+        let is_cut_off = self.is_ending()
+            && running.is_chore
+            && matches!(outcome, AttemptOutcome::Killed { .. } | AttemptOutcome::Interrupted { .. });
         if running.fenced || is_cut_off {
             effects.push(Effect::Forget(vec![attempt]));
         } else {

@@ -1,7 +1,7 @@
 //! Whose task directories lie on the node, and until when (`task-execution.md` §16, `files-and-storage.md` §6). Pure;
 //! what it knows survives a restart of the worker through `memory`.
 
-use lote_shared::model::{TaskKey, Timestamp, beginning_of};
+use lote_shared::model::{TaskConstraints, TaskKey, Timestamp, beginning_of};
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use std::cmp::Ordering;
@@ -92,6 +92,18 @@ impl Retention {
             self.kept.remove(&key(place.clone()));
             found.push(place);
         }
+        found
+    }
+
+    /// Takes out at most `max` directories of kept jobs that are older than the default retention, the oldest first.
+    pub fn give_up_kept(&mut self, now: Timestamp, max: usize) -> Vec<DirectoryName> {
+        let [kept_ms, default_ms] = [TaskConstraints::KEPT_RETENTION, TaskConstraints::DEFAULT_RETENTION]
+            .map(|span| span.as_limit_ms().unwrap_or(0));
+        let ends = now.plus_ms(kept_ms / 2)..=now.plus_ms(kept_ms - default_ms);
+        let first = (*ends.start(), DirectoryName { job_id: "".into(), task_id: "".into() });
+        let old = self.expiring.range(first..).take_while(|(expires, _)| ends.contains(expires));
+        let found: Vec<DirectoryName> = old.take(max).map(|(_, place)| place.clone()).collect();
+        found.iter().for_each(|place| _ = self.forget(place));
         found
     }
 

@@ -76,7 +76,10 @@ impl StartTaskProgress {
             AttemptOutcome::NotStarted(failure) => (None, Some(*failure)),
             // Not the task's fault: run it again without counting a retry.
             AttemptOutcome::Lost { .. } => return Some(Verdict::Again { delay_ms: BACK_OFF_FIRST_MS }),
-            AttemptOutcome::Killed { .. }
+            // A start task has no setup.
+            AttemptOutcome::SetupFailed(_)
+            | AttemptOutcome::Killed { .. }
+            | AttemptOutcome::Interrupted { .. }
             | AttemptOutcome::WallClock { .. }
             | AttemptOutcome::OverMemory { .. } => return None,
         };

@@ -22,7 +22,7 @@ use std::str::FromStr;
 const FIRST: u32 = 0x7000_0000;
 const WITHIN: u32 = 0x0fff_ffff;
 
-/// Whether this user or group is one of ours, who cannot become root.
+/// Whether this id lies in the range of pools' users and groups. Active Directory and FreeIPA give such ids to people, too.
 pub fn is_own(id: u32) -> bool {
     id & !WITHIN == FIRST
 }
@@ -134,7 +134,7 @@ impl TaskUsers {
             }
         };
         let credentials = Credentials { user, group, also: of_pool };
-        Ok(Some(User { name: name.to_owned(), credentials, groups: Vec::new() }))
+        Ok(Some(User { name: name.to_owned(), credentials, groups: Vec::new(), is_person: false }))
     }
 }
 
@@ -157,13 +157,20 @@ pub struct User {
     pub credentials: Credentials,
     /// Further groups.
     pub groups: Vec<u32>,
+    /// Whether a worker has vouched for this user of the machines.
+    pub is_person: bool,
 }
 
 impl User {
     /// In the group of the pool as well, which opens the node's root.
     pub fn person(person: &Person, of_pool: u32) -> User {
         let credentials = Credentials { user: person.user, group: person.group, also: of_pool };
-        User { name: person.name.clone(), credentials, groups: person.groups.clone() }
+        User { name: person.name.clone(), credentials, groups: person.groups.clone(), is_person: true }
+    }
+
+    /// Whether the user exists only for a pool, and so has no files outside the node.
+    pub fn is_of_pool(&self) -> bool {
+        !self.is_person && is_own(self.credentials.user)
     }
 }
 

@@ -26,6 +26,10 @@ use tokio::time::timeout;
 /// Those who are talked to at the same time, and for how long at most.
 const AT_ONCE: usize = 64;
 const TALK_MAX: Duration = Duration::from_secs(5);
+/// A directory service may be slow.
+const VOUCH_WITHIN: Duration = Duration::from_secs(25);
+/// `UID_MAX` of `useradd`. Higher ids are those of a directory service, or of systemd.
+const LAST_LOCAL_USER: u32 = 60_000;
 const GROUPS_MAX: usize = 65_536;
 /// A coordinator may wait for others.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -99,7 +103,7 @@ async fn serve(listener: UnixListener, service: Service) {
             let _place = place;
             let served = match &service {
                 Service::Vouchers(identity) => {
-                    timeout(TALK_MAX, vouch(stream, identity)).await.unwrap_or(Ok(()))
+                    timeout(VOUCH_WITHIN, vouch(stream, identity)).await.unwrap_or(Ok(()))
                 }
                 Service::Passes(network, coordinators) => let_in(stream, network, coordinators).await,
             };
@@ -114,13 +118,30 @@ async fn serve(listener: UnixListener, service: Service) {
 }
 
 async fn vouch(mut stream: UnixStream, identity: &Identity) -> io::Result<()> {
-    let person = person(&stream).await?;
     let mut request = [0; 32];
-    stream.read_exact(&mut request).await?;
-    let now = Clock::new().now().time;
-    let voucher = Voucher::sign(identity, person, now, &request).map_err(io::Error::other)?;
-    stream.write_all(&serde_json::to_vec(&voucher)?).await?;
+    timeout(TALK_MAX, stream.read_exact(&mut request))
+        .await
+        .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+    let person = person(&stream).await?;
+    let answer = match refusal(&person).await {
+        Some(why) => json!({ "refused": why }),
+        None => json!(
+            Voucher::sign(identity, person, Clock::new().now().time, &request).map_err(io::Error::other)?
+        ),
+    };
+    stream.write_all(&serde_json::to_vec(&answer)?).await?;
     stream.shutdown().await
+}
+
+/// A user without a name may submit, unless the name is probably missing because the directory service is away: the job would then fail
+/// on a machine that knows it.
+async fn refusal(person: &Person) -> Option<String> {
+    let why = Person::check(person.user, &person.name).err().filter(|_| person.user >= Person::FIRST_USER)?;
+    let sources = tokio::fs::read_to_string("/etc/nsswitch.conf").await.unwrap_or_default();
+    let sources = sources.lines().find_map(|line| line.strip_prefix("passwd:")).unwrap_or_default();
+    let has_directory =
+        sources.split_whitespace().any(|source| ["sss", "ldap", "winbind", "nis"].contains(&source));
+    (has_directory || person.user > LAST_LOCAL_USER).then_some(why)
 }
 
 async fn let_in(mut stream: UnixStream, network: &Network, coordinators: &Coordinators) -> io::Result<()> {

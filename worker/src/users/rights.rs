@@ -133,6 +133,12 @@ pub fn acting_in<T>(credentials: Credentials, groups: &[u32], work: impl FnOnce(
     Ok(work())
 }
 
+/// Whether set-user-ID programs in this folder have no effect.
+pub fn is_nosuid(folder: &Path) -> bool {
+    rustix::fs::statvfs(folder)
+        .is_ok_and(|mount| mount.f_flag.contains(rustix::fs::StatVfsMountFlags::NOSUID))
+}
+
 /// Makes the thread root again.
 struct Back {
     group: Gid,

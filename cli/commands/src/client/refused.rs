@@ -120,6 +120,9 @@ impl Refused {
             name => shell_words::quote(&name).into_owned(),
         };
         Some(match code {
+            "InvalidUri" if self.path.starts_with("/lote/") => {
+                "the cluster may be older than this command; `lote upgrade status` shows its builds".to_owned()
+            }
             "JobNotFound" => "`lote job list` shows the jobs".to_owned(),
             "JobScheduleNotFound" => "`lote schedule list` shows the schedules".to_owned(),
             "JobScheduleExists" => "choose another name, or change it with --replace".to_owned(),

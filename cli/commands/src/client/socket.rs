@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
+use lote_coordinator::fragments::Fragments;
 use lote_shared::pass::Interfaces;
 use reqwest::{Method, Upgraded};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub type Sender = SplitSink<Framed<Upgraded, ws::Codec>, Message>;
 #[derive(Debug)]
 pub struct Receiver {
     frames: SplitStream<Framed<Upgraded, ws::Codec>>,
+    fragments: Fragments,
     from: Interfaces,
     coordinators: Arc<Coordinators>,
 }
@@ -67,7 +69,15 @@ impl Client {
         );
         let connection = response.upgrade().await.context("opening a WebSocket")?;
         let (sender, frames) = Framed::new(connection, ws::Codec::new().client_mode()).split();
-        Ok((sender, Receiver { frames, from: there.clone(), coordinators: Arc::clone(&self.coordinators) }))
+        Ok((
+            sender,
+            Receiver {
+                frames,
+                fragments: Fragments::default(),
+                from: there.clone(),
+                coordinators: Arc::clone(&self.coordinators),
+            },
+        ))
     }
 }
 
@@ -83,7 +93,10 @@ impl Receiver {
     pub async fn next(&mut self) -> anyhow::Result<Received> {
         loop {
             let frame = timeout(SILENT_MAX, self.frames.next()).await.context("the cluster says nothing")?;
-            match frame.context("the connection was closed")?? {
+            let Some(frame) = self.fragments.join(frame.context("the connection was closed")??) else {
+                continue;
+            };
+            match frame {
                 Frame::Binary(bytes) => return Ok(Received::Bytes(bytes)),
                 Frame::Text(text) => return Ok(Received::Text(text)),
                 Frame::Ping(_) | Frame::Pong(_) => {}

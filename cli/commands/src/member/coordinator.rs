@@ -10,10 +10,12 @@ use crate::secrets;
 use anyhow::{Context, bail, ensure};
 
 use lote_coordinator::join::client::Newcomer;
+use lote_coordinator::join::message::Member;
 use lote_coordinator::join::message::check_name;
 use lote_coordinator::join::token::Token;
 use lote_coordinator::join::{Front, Https, Joinable, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
+use lote_coordinator::state::Admission;
 use lote_shared::model::MemberRole;
 use lote_shared::network::{Identity, multiaddr};
 use std::convert::Infallible;
@@ -49,6 +51,13 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
                     folder.path().display()
                 );
             }
+            // The option may stay in a unit file, so it is no error.
+            if let Some(old) = &settings.replace {
+                eprintln!(
+                    "lote: --replace counts only when a coordinator joins, and this one has joined before; if {old} is still a member, \
+                     `lote host remove {old}` removes it"
+                );
+            }
             facts
         }
         (None, Some(token)) => {
@@ -63,6 +72,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     };
     let account = folder.account()?;
     let joinable = joinable(&settings, &folder, &facts)?;
+    let inherited = super::up::workers_without_cluster(folder.path())?;
     let coordinator = Coordinator::start(CoordinatorConfig {
         data_dir: folder.path().join("coordinator"),
         account_name: account.name.clone(),
@@ -71,7 +81,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         blob_bind: settings.blob_bind,
         p2p_bind: settings.p2p_bind,
         discover: settings.discover,
-        admit: Vec::new(),
+        admit: inherited.iter().map(|(_, admission)| admission.clone()).collect(),
         front: Front {
             https: settings
                 .https
@@ -87,6 +97,24 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         faults: Default::default(),
     })
     .await?;
+    for (home, Admission { name, .. }) in inherited {
+        let own = Member {
+            peer: coordinator.peer().to_string(),
+            role: MemberRole::Coordinator,
+            name: facts.name.clone(),
+            addresses: coordinator.p2p_addresses().iter().map(ToString::to_string).collect(),
+            member: None,
+        };
+        let worker = cluster::SavedWorker {
+            name,
+            cluster_id: facts.cluster_id.clone(),
+            coordinators: vec![own],
+            token: String::new(),
+            earlier_tokens: Vec::new(),
+            authority: Some(facts.authority.fingerprint()?),
+        };
+        worker.write(&Folder::open(&home)?)?;
+    }
     let endpoints = Endpoints {
         batch: base_url(Some(&joinable), settings.https, coordinator.batch_address()),
         blob: match &settings.domain {

@@ -17,7 +17,7 @@ pub struct Arguments {
     /// Where the coordinator is to keep everything.
     #[arg(long, env = "LOTE_DATA_DIR")]
     data_dir: PathBuf,
-    /// How long a worker may be silent before its tasks run elsewhere; fixed for the whole cluster.
+    /// How long a worker runs tasks without reaching a coordinator; `lote host lease` changes it later.
     #[arg(long, default_value = "60s")]
     lease: Seconds,
     /// Name of this coordinator [default: the machine's]
@@ -76,6 +76,15 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
                 "Start its first coordinator with:  lote coordinator --data-dir {}",
                 folder.path().display()
             );
+            let workers = super::up::workers_without_cluster(folder.path())?;
+            if !workers.is_empty() {
+                println!(
+                    "Then start its workers, which have the output of its tasks, or remove them (`lote host remove`):"
+                );
+            }
+            for (home, _) in workers {
+                println!("  lote worker --data-dir {}", home.display());
+            }
         }
     }
     Ok(ExitCode::SUCCESS)

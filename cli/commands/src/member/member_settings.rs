@@ -4,6 +4,7 @@ use crate::member::settings::{self, read_file};
 use anyhow::{Context, bail, ensure};
 use lote_coordinator::data::upkeep;
 use lote_shared::network::{Multiaddr, multiaddr};
+use lote_worker::hooks::Hooks;
 use lote_worker::users::TaskUsers;
 use serde::Deserialize;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -87,13 +88,13 @@ pub struct WorkerArguments {
     #[arg(long, env = "LOTE_NAME")]
     pub name: Option<String>,
     /// Cores to offer [default: all]
-    #[arg(long, env = "LOTE_CORES")]
+    #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
     pub cores: Option<u32>,
     /// Memory to offer, in MiB [default: all]
     #[arg(long, env = "LOTE_MEMORY")]
     pub memory: Option<u64>,
     /// GPUs to offer [default: all NVIDIA GPUs found]
-    #[arg(long, env = "LOTE_GPUS")]
+    #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
     pub gpus: Option<u32>,
     /// Word by which jobs can choose this host: fast, or gpu=a100; may be repeated
     #[arg(long, env = "LOTE_LABEL", value_delimiter = ',')]
@@ -128,6 +129,16 @@ pub struct WorkerArguments {
     /// port 22 if none is given]
     #[arg(long, env = "LOTE_NODE_USERS", value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "22")]
     pub node_users: Option<u16>,
+    /// Shell command that checks this machine every minute; if it fails, the machine is drained
+    #[arg(long, env = "LOTE_HEALTH_CHECK", value_name = "COMMAND")]
+    pub health_check: Option<String>,
+    /// Shell command that runs before each task, with LOTE_JOB_NUMBER and LOTE_JOB_OWNER; if it fails, the machine is drained and the
+    /// task starts elsewhere
+    #[arg(long, env = "LOTE_PROLOG", value_name = "COMMAND")]
+    pub prolog: Option<String>,
+    /// Shell command that runs after each task, with the same variables; if it fails, the machine is drained
+    #[arg(long, env = "LOTE_EPILOG", value_name = "COMMAND")]
+    pub epilog: Option<String>,
 }
 
 /// One file may serve both.
@@ -159,6 +170,9 @@ struct File {
     download_mbit: Option<u64>,
     task_users: Option<TaskUsers>,
     node_users: Option<u16>,
+    health_check: Option<String>,
+    prolog: Option<String>,
+    epilog: Option<String>,
 }
 
 /// What a coordinator is started with.
@@ -209,6 +223,7 @@ pub struct WorkerSettings {
     pub task_users: Option<TaskUsers>,
     /// The port of the SSH server by which people may log in to nodes.
     pub node_users: Option<u16>,
+    pub hooks: Hooks,
 }
 
 impl CoordinatorSettings {
@@ -311,6 +326,11 @@ impl WorkerArguments {
             download_mbit: self.download_mbit.or(file.download_mbit),
             task_users: self.task_users.or(file.task_users),
             node_users: self.node_users.or(file.node_users),
+            hooks: Hooks {
+                health_check: self.health_check.or(file.health_check),
+                prolog: self.prolog.or(file.prolog),
+                epilog: self.epilog.or(file.epilog),
+            },
         };
         let cores = settings.cores.unwrap_or(1);
         ensure!((1..=65_536).contains(&cores), "--cores {cores} must be 1 to 65536");

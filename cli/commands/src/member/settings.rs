@@ -28,10 +28,10 @@ pub struct UpArguments {
     #[arg(long, env = "LOTE_WORKERS")]
     pub workers: Option<u32>,
     /// Cores that all workers offer to pools together; they need not exist, so that any size of a cloud fits [default: 64]
-    #[arg(long, env = "LOTE_CORES")]
+    #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
     pub cores: Option<u32>,
     /// GPUs to offer [default: all NVIDIA GPUs found]
-    #[arg(long, env = "LOTE_GPUS")]
+    #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
     pub gpus: Option<u32>,
     /// Port of the Batch interface, 0 = any free [default: 11000]
     #[arg(long, env = "LOTE_BATCH_PORT")]
@@ -210,7 +210,7 @@ impl UpSettings {
             self.workers
         );
         anyhow::ensure!(
-            (2_000..=3_600_000).contains(&self.lease_ms),
+            lote_coordinator::state::LEASE_MS.contains(&self.lease_ms),
             "--lease-seconds {} must be 2 to 3600",
             self.lease_ms / 1000
         );

@@ -99,21 +99,15 @@ impl Cluster {
         );
         // A package that was being unpacked may have filled the disk, on which the coordinator could not start.
         lote_worker::reclaim::clear_unfinished(folder.path());
+        // What tasks ask for beyond slots is this machine's, whatever pools are offered.
+        let machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
         let mut admit = Vec::new();
         let mut homes = Vec::new();
         for number in 0..settings.workers {
             let home = worker_home(folder.path(), number);
             std::fs::create_dir_all(&home).with_context(|| format!("making {}", home.display()))?;
             let identity = Identity::load_or_create(&home.join("identity"))?;
-            admit.push(Admission {
-                peer: identity.peer().to_string(),
-                role: MemberRole::Worker,
-                name: format!("worker-{number}"),
-                addresses: Vec::new(),
-                machine: lote_shared::machine::hash(),
-                endpoints: None,
-                replaces: None,
-            });
+            admit.push(admission(number, &identity));
             homes.push((home, identity));
         }
         let domain = settings.domain.as_deref().unwrap_or(https::DOMAIN);
@@ -164,8 +158,7 @@ impl Cluster {
             account,
         };
         let task_users = whom(settings, &cluster.folder)?;
-        // What tasks ask for beyond slots is this machine's, whatever pools are offered.
-        let machine = Machine::this(settings.gpus);
+
         for (number, (home, identity)) in homes.into_iter().enumerate() {
             let share =
                 |cores: u32| cores / settings.workers + u32::from((number as u32) < cores % settings.workers);
@@ -280,6 +273,30 @@ async fn leads_here(name: &str) -> anyhow::Result<()> {
 /// The folder of an embedded worker.
 pub fn worker_home(data_dir: &Path, number: u32) -> PathBuf {
     data_dir.join("workers").join(number.to_string())
+}
+
+fn admission(number: u32, identity: &Identity) -> Admission {
+    Admission {
+        peer: identity.peer().to_string(),
+        role: MemberRole::Worker,
+        name: format!("worker-{number}"),
+        addresses: Vec::new(),
+        machine: lote_shared::machine::hash(),
+        endpoints: None,
+        replaces: None,
+    }
+}
+
+/// The folders of the workers of a former `lote up` that do not know yet of the cluster that `lote init` has made of it.
+pub fn workers_without_cluster(data_dir: &Path) -> anyhow::Result<Vec<(PathBuf, Admission)>> {
+    let homes = (0..).map(|number| (number, worker_home(data_dir, number)));
+    let homes = homes.take_while(|(_, home)| home.join("identity").exists());
+    let homes = homes.filter(|(_, home)| !crate::member::cluster::exists(home));
+    homes
+        .map(|(number, home)| {
+            Ok((home.clone(), admission(number, &Identity::load_or_create(&home.join("identity"))?)))
+        })
+        .collect()
 }
 
 /// Whom tasks run as. A cluster on one machine works wherever its folder is; it says so if that makes tasks root.

@@ -48,6 +48,7 @@ async fn run(settings: WorkerSettings) -> anyhow::Result<ExitCode> {
         None => anyhow!("tasks would run as root, since {why}; if they may be root, add --task-users worker"),
         Some(_) => anyhow!(why),
     })?;
+    let machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
     let identity = Identity::load_or_create(&folder.path().join("identity"))?;
     let known = cluster::facts::<SavedWorker>(folder.path())?;
     let facts = match (known, token) {
@@ -61,7 +62,7 @@ async fn run(settings: WorkerSettings) -> anyhow::Result<ExitCode> {
     };
     let coordinators = facts.coordinators.iter().map(coordinator).collect::<anyhow::Result<Vec<_>>>()?;
     let capacity = capacity(&settings, folder.path())?;
-    let machine = Machine::this(settings.gpus).offering(capacity.cores, capacity.memory_mib);
+    let machine = machine.offering(capacity.cores, capacity.memory_mib);
     let mut config = WorkerConfig::new(
         folder.path().to_owned(),
         settings.name.clone().unwrap_or_else(|| facts.name.clone()),
@@ -77,6 +78,7 @@ async fn run(settings: WorkerSettings) -> anyhow::Result<ExitCode> {
     config.discover = settings.discover;
     config.task_users = Some(task_users);
     config.login_port = settings.node_users;
+    config.hooks = settings.hooks.clone();
     config.shares = machine;
     config.cache_bytes = settings.cache_mib.map(|mib| mib.saturating_mul(1 << 20));
     config.rates = Rates::of_mbit(settings.upload_mbit, settings.download_mbit);

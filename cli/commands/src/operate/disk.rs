@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const SHOWN: usize = 20;
+/// Deep enough for `workers/0/chunks`.
+const DEPTH: usize = 3;
 const MIB: u64 = 1 << 20;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Disk {
-    /// List the largest files of the data folder, and the free space of its disk.
+    /// List the largest files and folders of the data folder, and the free space of its disk.
     Show {
         #[command(flatten)]
         folder: Folder,
@@ -58,17 +60,33 @@ fn show_largest(folder: &Path, output: Output) -> anyhow::Result<()> {
         folder.canonicalize().with_context(|| format!("there is no data folder {}", folder.display()))?;
     let disk = rustix::fs::statvfs(&folder)?;
     let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-    let largest = large_files::below(&folder, SHOWN);
+    let (largest, folders) = large_files::with_folders(&folder, SHOWN, |file| group_of(&folder, file));
     if output == Output::Json {
-        let files = largest.iter().map(|Large { bytes, path }| json!({ "bytes": bytes, "path": path }));
+        let listed = |all: &[Large]| {
+            Vec::from_iter(all.iter().map(|Large { bytes, path }| json!({ "bytes": bytes, "path": path })))
+        };
         return show(
-            &json!({ "freeBytes": free, "totalBytes": total, "largest": files.collect::<Vec<_>>() }),
+            &json!({ "freeBytes": free, "totalBytes": total, "largest": listed(&largest), "folders": listed(&folders) }),
         );
     }
     println!("{} MiB of {} MiB are free on the disk of {}\n", free / MIB, total / MIB, folder.display());
-    let rows = largest
-        .iter()
-        .map(|Large { bytes, path }| vec![bytes.div_ceil(MIB).to_string(), path.display().to_string()]);
-    println!("{}", table(&[Column::Number("MIB"), Column::Whole("FILE")], &rows.collect::<Vec<_>>()));
+    let listed = |kind, all: &[Large]| {
+        let rows = all
+            .iter()
+            .map(|Large { bytes, path }| vec![bytes.div_ceil(MIB).to_string(), path.display().to_string()]);
+        table(&[Column::Number("MIB"), Column::Whole(kind)], &rows.collect::<Vec<_>>())
+    };
+    println!("{}\n\n{}", listed("FILE", &largest), listed("FOLDER", &folders));
     Ok(())
+}
+
+/// The folder for which a file counts: that of its job on a node, or else one near the top of the data folder.
+fn group_of<'a>(data_dir: &Path, file: &'a Path) -> &'a Path {
+    let mut above = file.ancestors().skip(1).take_while(|folder| folder.starts_with(data_dir));
+    let of_job = above
+        .clone()
+        .filter(|folder| folder.parent().is_some_and(|parent| parent.ends_with("workitems")))
+        .last();
+    let is_near_top = |folder: &&Path| folder.components().count() <= data_dir.components().count() + DEPTH;
+    of_job.or_else(|| above.find(is_near_top)).unwrap_or(file)
 }

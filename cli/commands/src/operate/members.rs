@@ -81,7 +81,7 @@ pub enum Host {
         /// Begin at this time, e.g. 2026-12-24T08:00Z or 8h from now. Until then only tasks start there whose time limit ends before it
         #[arg(long, value_name = "TIME")]
         at: Option<crate::times::Coming>,
-        /// Why, for `lote host list`
+        /// Why, for `lote status`, `lote host list` and `sinfo -R`
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
         /// Wait until no task runs there.
@@ -94,6 +94,21 @@ pub enum Host {
     Resume {
         /// Name or peer id of the host.
         host: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Compare the cluster's time with the coordinator's clock.
+    Clock {
+        /// Set the cluster's time back to that clock, after a start with a clock that was ahead
+        #[arg(long)]
+        set: bool,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Show or change the lease: how long a worker runs tasks without reaching a coordinator.
+    Lease {
+        /// The new lease, 2s to 1h
+        time: Option<crate::duration::Seconds>,
         #[command(flatten)]
         common: Common,
     },
@@ -212,6 +227,10 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                 let (.., answer) = maintain(&common, &host, &json!({ "begins": false })).await?;
                 output::say(common.output, &answer, &format!("{host} gets tasks again"))?;
             }
+            Host::Clock { set, common } => clock(&common, set).await?,
+            Host::Lease { time, common } => {
+                lease(&common, time.map(|time| time.0.saturating_mul(1_000))).await?
+            }
             Host::Trust { host, common } => trust(&common, &host, true).await?,
             Host::Distrust { host, common } => trust(&common, &host, false).await?,
             Host::Remove { host, force, common } => {
@@ -260,6 +279,40 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
         }
         Ok(ExitCode::SUCCESS)
     })?
+}
+
+async fn clock(common: &Common, sets: bool) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let answer = match sets {
+        true => serde_json::from_slice(&client.post("/lote/clock", &json!({})).await?)?,
+        false => client.get("/lote/clock").await?,
+    };
+    let how = match answer["aheadMs"].as_u64().filter(|ms| *ms >= 1_000) {
+        Some(ms) => format!("{} ahead of", lote_shared::words::age(ms)),
+        None => "not ahead of".to_owned(),
+    };
+    output::say(
+        common.output,
+        &answer,
+        &format!("the cluster's time is {how} the coordinator's clock, {}", cell(&answer["clock"])),
+    )
+}
+
+async fn lease(common: &Common, lease_ms: Option<u64>) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let answer = match lease_ms {
+        Some(lease_ms) => {
+            serde_json::from_slice(&client.post("/lote/lease", &json!({ "leaseMs": lease_ms })).await?)?
+        }
+        None => client.get("/lote/lease").await?,
+    };
+    let [lease, longest] =
+        ["leaseMs", "longestMs"].map(|name| lote_shared::words::duration(answer[name].as_u64().unwrap_or(0)));
+    let text = match lease == longest {
+        true => format!("the lease is {lease}"),
+        false => format!("the lease is {lease}; a worker may still hold one of {longest}"),
+    };
+    output::say(common.output, &answer, &text)
 }
 
 async fn trust(common: &Common, host: &str, is_trusted: bool) -> anyhow::Result<()> {

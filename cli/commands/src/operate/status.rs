@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use lote_coordinator::replication::CLOCK_OFF_MS;
 use lote_shared::words;
 use serde_json::{Value, json};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -35,8 +35,7 @@ pub struct Arguments {
 pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let Arguments { data_dir, output, check, wait, time_limit } = arguments;
     let status = crate::block_on(async move {
-        let client = Client::of_one(&data_dir)?;
-        if wait { until_safe(&client, time_limit).await } else { gather(&client).await }
+        if wait { until_safe(&data_dir, time_limit).await } else { gather(&data_dir).await }
     })?;
     let status = match status {
         Err(error) if check => {
@@ -63,13 +62,17 @@ fn health(status: &Value) -> String {
 }
 
 /// Looks again and again, and says what it waits for whenever that changes.
-async fn until_safe(client: &Client, limit: Option<Seconds>) -> anyhow::Result<Value> {
+async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<Value> {
+    // A coordinator that is starting has its folder, and no addresses in it yet.
+    if !data_dir.exists() || crate::member::folder::is_none(data_dir) {
+        Client::of_one(data_dir)?;
+    }
     let mut said = String::new();
     let waiting = async {
         loop {
-            let waits_for = match gather(client).await {
-                Ok(status) => match waits_for(&status) {
-                    None => return status,
+            let waits_for = match gather(data_dir).await {
+                Ok(status) => match waits_for(&status)? {
+                    None => return Ok(status),
                     Some(what) => what,
                 },
                 // It may be the one that is being exchanged.
@@ -82,27 +85,28 @@ async fn until_safe(client: &Client, limit: Option<Seconds>) -> anyhow::Result<V
             tokio::time::sleep(LOOK_EVERY).await;
         }
     };
-    let Some(Seconds(seconds)) = limit else { return Ok(waiting.await) };
+    let Some(Seconds(seconds)) = limit else { return waiting.await };
     match tokio::time::timeout(Duration::from_secs(seconds), waiting).await {
-        Ok(status) => Ok(status),
+        Ok(status) => status,
         Err(_) => bail!("after {seconds} s it is not safe yet to stop or replace a coordinator: {said}"),
     }
 }
 
 /// What the next step of maintenance has to wait for, if it has to.
-fn waits_for(status: &Value) -> Option<String> {
+fn waits_for(status: &Value) -> anyhow::Result<Option<String>> {
     let Some(waits_for) = status["health"]["waitsFor"].as_array() else {
-        return Some(
-            "the coordinator that answers is of an older build, which does not know whether files have their copies"
-                .to_owned(),
+        bail!(
+            "the coordinator that answers is of an older build, which does not know whether files have their copies; \
+             run this on a coordinator that is upgraded, or use `lote storage status`"
         );
     };
     let all: Vec<&str> = waits_for.iter().filter_map(Value::as_str).collect();
-    (!all.is_empty()).then(|| all.join("; "))
+    Ok((!all.is_empty()).then(|| all.join("; ")))
 }
 
 /// Everything the text and the JSON form show.
-async fn gather(client: &Client) -> anyhow::Result<Value> {
+async fn gather(data_dir: &Path) -> anyhow::Result<Value> {
+    let client = Client::of_one(data_dir)?;
     let mut status = client.get("/lote/status").await.context("asking the coordinator")?;
     status["endpoints"] = json!({ "batch": client.batch_endpoint, "blob": client.blob_endpoint });
     status["account"] = json!(client.account);
@@ -138,6 +142,10 @@ fn print(status: &Value) {
         println!("\n{line}");
     }
     println!("\n{}", workers(status));
+    for host in items(status, "hosts").filter(|host| host["drain"].is_object()) {
+        let drain = &host["drain"];
+        println!("drain of {} at {}: {}", cell(&host["name"]), cell(&drain["at"]), cell(&drain["reason"]));
+    }
     println!("\n{}", pools(status));
     let jobs: Vec<Value> = items(status, "jobs").cloned().collect();
     println!("\n{}", if jobs.is_empty() { "no jobs".to_owned() } else { job::list::table(&jobs) });
@@ -184,6 +192,9 @@ fn coordinators(status: &Value) -> String {
 fn workers(status: &Value) -> String {
     let row = |host: &Value| {
         let state = match [&host["silentMs"], &host["lostInMs"]].map(Value::as_u64) {
+            [Some(silent), Some(0)] if host["state"] == "unknown" => {
+                format!("silent for {}", words::age(silent))
+            }
             [Some(silent), Some(left)] if host["state"] == "unknown" => {
                 format!("silent for {}, lost in {}", words::age(silent), words::age(left))
             }
@@ -244,13 +255,14 @@ mod tests {
 
     #[test]
     fn only_what_a_coordinator_has_said_to_be_safe_is_safe() {
-        let said = |health: Value| waits_for(&json!({ "health": health }));
+        let said = |health: Value| waits_for(&json!({ "health": health })).unwrap();
         assert_eq!(said(json!({ "isGood": false, "problems": ["a worker is lost"], "waitsFor": [] })), None);
         assert_eq!(
             said(json!({ "waitsFor": ["c3 is silent", "a disk is full"] })).unwrap(),
             "c3 is silent; a disk is full"
         );
-        assert!(said(json!({ "isGood": true, "problems": [] })).unwrap().contains("an older build"));
+        let older = waits_for(&json!({ "health": { "isGood": true, "problems": [] } }));
+        assert!(older.unwrap_err().to_string().contains("an older build"));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::common::{Common, client};
 use crate::duration::Seconds;
 use crate::output::say;
 use lote_api::pools::{PATH, PoolView};
-use lote_shared::model::{Mib, PoolRules};
+use lote_shared::model::{IfCutOff, Mib, PoolRules};
 use lote_shared::spec::PoolRulesPatch;
 use lote_shared::typed::Memory;
 use lote_shared::words::duration;
@@ -31,6 +31,10 @@ fn memory(text: &str) -> Result<Rule<u64>, String> {
     }
 }
 
+fn if_cut_off(text: &str) -> Result<Rule<IfCutOff>, String> {
+    Some(text).filter(|text| *text != "none").map(str::parse).transpose().map(Rule)
+}
+
 #[derive(Debug, clap::Args)]
 pub struct Set {
     /// Id of the pool
@@ -50,6 +54,13 @@ pub struct Set {
     /// How long a job waits until it comes before the fair-share order; `none` is a day
     #[arg(long, value_name = "TIME", value_parser = time)]
     overdue: Option<Rule<u32>>,
+    /// What tasks of new jobs do while their worker reaches no coordinator. With `none`, those of people and of Slurm's commands `run`
+    /// and the others `stop`
+    #[arg(long, value_name = "run|stop|none", value_parser = if_cut_off)]
+    if_cut_off: Option<Rule<IfCutOff>>,
+    /// How long a silent machine keeps the tasks that `run` until they start elsewhere; `none` is five minutes
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    wait_for_machine: Option<Rule<u32>>,
     #[command(flatten)]
     common: Common,
 }
@@ -61,6 +72,8 @@ pub async fn main(set: Set) -> anyhow::Result<()> {
         max_time_s: set.max_time.map(|rule| rule.0),
         memory_per_core_mib: set.memory_per_core.map(|rule| rule.0),
         overdue_s: set.overdue.map(|rule| rule.0),
+        if_cut_off: set.if_cut_off.map(|rule| rule.0),
+        wait_s: set.wait_for_machine.map(|rule| rule.0),
     };
     let client = client(&set.common)?;
     let view: PoolView = if patch == PoolRulesPatch::default() {
@@ -81,11 +94,17 @@ fn text(PoolView { pool, is_default, rules }: &PoolView) -> String {
         seconds.map_or_else(|| "none".to_owned(), |seconds| duration(u64::from(seconds) * 1_000))
     };
     let memory = rules.memory_per_core_mib.map_or_else(|| "none".to_owned(), |mib| Mib(mib).to_string());
+    let cut_off = match rules.if_cut_off {
+        Some(IfCutOff::Run) => "run",
+        Some(IfCutOff::Stop) => "stop",
+        None => "run for people and Slurm's commands, stop for others",
+    };
     format!(
-        "pool {pool}{}\n  default time limit: {}\n  longest time limit: {}\n  memory for a core:  {memory}\n  overdue after:      {}",
+        "pool {pool}{}\n  default time limit: {}\n  longest time limit: {}\n  memory for a core:  {memory}\n  overdue after:      {}\n  if cut off:         {cut_off}\n  wait for a machine: {}",
         if *is_default { ", the default" } else { "" },
         time(rules.default_time_s),
         time(rules.max_time_s),
-        time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S)))
+        time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S))),
+        time(rules.wait_s.or(Some(PoolRules::WAIT_S)))
     )
 }

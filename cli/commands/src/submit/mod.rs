@@ -96,12 +96,21 @@ pub struct Submit {
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
     priority: i16,
+    /// What a running task does while its worker reaches no coordinator: `run` on, or `stop` and start again [default: the pool's rule]
+    #[arg(long, value_name = "run|stop")]
+    if_cut_off: Option<lote_shared::model::IfCutOff>,
+    /// Never start a task twice: it fails if its machine does
+    #[arg(long, conflicts_with_all = ["retries", "retry_memory"])]
+    no_requeue: bool,
     /// Let others see the command, the output and the files of the job
     #[arg(long)]
     share: bool,
-    /// Keep the job for ever, also where older ones are deleted (`lote job retention`)
+    /// Keep the job for ever, also where older ones are deleted (`lote job retention`), and its output as long as its machines have room
     #[arg(long)]
     keep: bool,
+    /// How long the output and files of a task stay on its machine after its end, e.g. 30d [default: 7d]
+    #[arg(long, value_name = "TIME")]
+    keep_output: Option<Seconds>,
     #[command(flatten)]
     pub wants: Wants,
     #[command(flatten)]

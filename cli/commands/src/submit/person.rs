@@ -1,7 +1,7 @@
 //! Tasks that run as who submits them, by the word of a worker of this machine.
 
 use crate::client::Client;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use lote_shared::model::Person as Known;
 use lote_shared::voucher::{SOCKETS, Voucher, socket_of_root};
 use serde_json::{Value, json};
@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// The worker asks the directory service for our name.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const VOUCHER_MAX: u64 = 1024 * 1024;
 
 /// Who we are to the cluster's workers.
@@ -93,7 +94,15 @@ impl Person {
         stream.write_all(blake3::hash(request).as_bytes()).await.with_context(at)?;
         let mut answer = Vec::new();
         stream.take(VOUCHER_MAX).read_to_end(&mut answer).await.with_context(at)?;
-        serde_json::from_slice(&answer).with_context(at)
+        ensure!(
+            !answer.is_empty(),
+            "the worker of this machine did not get your name from the directory service in time"
+        );
+        let answer: Value = serde_json::from_slice(&answer).with_context(at)?;
+        if let Some(why) = answer["refused"].as_str() {
+            bail!("the worker of this machine does not vouch for you: {why}");
+        }
+        serde_json::from_value(answer).with_context(at)
     }
 }
 

@@ -26,6 +26,11 @@ impl Submit {
                 "--after",
                 "a schedule starts its jobs by the time alone",
             ),
+            (
+                self.if_cut_off.is_some() || self.no_requeue,
+                "--if-cut-off and --no-requeue",
+                "its jobs are those of the Batch interface",
+            ),
             (self.when.hold, "--hold", "a schedule starts its jobs by the time alone"),
             (self.when.begin.is_some(), "--begin", "the schedule's own times start its jobs"),
             (

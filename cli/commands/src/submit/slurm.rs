@@ -65,7 +65,7 @@ impl Lines {
         self.take(option).map(|line| line.parsed(&line.value)).transpose()
     }
 
-    /// Takes out the numbers of tasks, the time limit and what the tasks ask of their machines, and has a job submitted with them as far
+    /// Takes out the numbers of tasks, the time limit, `--no-requeue` and what the tasks ask of their machines, and has a job submitted with them as far
     /// as that was not typed. The job has `nodes` machines.
     pub fn fill(&mut self, submit: &mut Submit, nodes: u32) -> anyhow::Result<ScriptRequest> {
         let mut asked = ScriptRequest { is_batch: true, ..ScriptRequest::default() };
@@ -85,6 +85,10 @@ impl Lines {
                 .with_context(|| format!("{} has no time that sbatch knows", line.at()))?;
             submit.time_limit = submit.time_limit.or(Some(Seconds(limit)).filter(|_| limit > 0));
         }
+        let is_about_requeue = |line: &Directive| ["requeue", "no-requeue"].contains(&line.option.as_str());
+        submit.no_requeue |=
+            self.0.iter().rfind(|line| is_about_requeue(line)).is_some_and(|line| line.option != "requeue");
+        self.0.retain(|line| !is_about_requeue(line));
         of_machine(self, submit, &mut asked, nodes)?;
         Ok(asked)
     }

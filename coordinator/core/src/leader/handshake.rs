@@ -2,13 +2,13 @@
 //!
 //! 1. If the host is known, check that no other machine uses its identity.
 //! 2. Propose `HostJoined`. If the host has restarted, this requeues its old attempts, which may take further commands.
-//! 3. Compare the host's inventory with the state ([`Reconciliation`]).
+//! 3. Resume the attempts that have outlived the wait for the host, and compare the host's inventory with the state ([`Reconciliation`]).
 //! 4. End the attempts that the host no longer has.
 //!
 //! Before 2 and 4 the handshake checks that the host has not said hello again: a later inventory makes this one worthless.
 //! [`super::Hosts::on_welcomed`] then sends what was decided between the comparison and the opening of the session.
 
-use super::returning::{Reconciliation, taken_back};
+use super::returning::{Reconciliation, resumed, taken_back};
 use crate::state::{Action, Cluster, Outcome, Refusal, Reply, keys};
 use lote_types::model::{AccountId, BootId, HostKey, Timestamp};
 use lote_types::protocol::host::Hello;
@@ -62,6 +62,8 @@ enum Stage {
     Joining,
     /// Awaits a command that requeues attempts from before the host's restart.
     TakingBack(HostKey),
+    /// Awaits a command that resumes attempts, and holds the rest.
+    Resuming(HostKey, VecDeque<(AccountId, Action)>),
     /// Awaits the check before the plan is carried out.
     Compared(HostKey, Box<Reconciliation>),
     /// Awaits one of the plan's commands, and holds the rest.
@@ -104,7 +106,10 @@ impl Handshake {
             (Stage::Joining, Response::Reply(Err(refusal))) => Request::Reject(Rejection::Refused(refusal)),
             // A later command is refused only if its change is made already, or no longer needed.
             (Stage::Joining, Response::Reply(Ok(Outcome::HostJoined(host))))
-            | (Stage::TakingBack(host), Response::Reply(_)) => self.take_back_or_compare(cluster, host),
+            | (Stage::TakingBack(host), Response::Reply(_)) => self.take_back_or_resume(cluster, host),
+            (Stage::Resuming(host, commands), Response::Reply(_)) => {
+                self.resume_or_compare(cluster, host, commands)
+            }
             (Stage::Compared(host, plan), Response::IsNewest(true)) => {
                 let commands = plan.settle(now, cluster).into();
                 self.settle(host, plan, commands)
@@ -133,9 +138,21 @@ impl Handshake {
         self.enter(Stage::Joining, Request::Propose { account: keys::CLUSTER, action })
     }
 
-    fn take_back_or_compare(&mut self, cluster: &Cluster, host: HostKey) -> Request {
+    fn take_back_or_resume(&mut self, cluster: &Cluster, host: HostKey) -> Request {
         if let Some(action) = taken_back(cluster, host) {
             return self.enter(Stage::TakingBack(host), Request::Propose { account: keys::CLUSTER, action });
+        }
+        self.resume_or_compare(cluster, host, resumed(cluster, host, &self.hello).into())
+    }
+
+    fn resume_or_compare(
+        &mut self,
+        cluster: &Cluster,
+        host: HostKey,
+        mut commands: VecDeque<(AccountId, Action)>,
+    ) -> Request {
+        if let Some((account, action)) = commands.pop_front() {
+            return self.enter(Stage::Resuming(host, commands), Request::Propose { account, action });
         }
         let plan = Box::new(Reconciliation::of(cluster, host, &self.hello.attempts));
         self.enter(Stage::Compared(host, plan), Request::CheckNewest { host })

@@ -6,16 +6,18 @@
 use super::Now;
 use super::returning::unheard;
 use crate::scheduling::{Allocation, Allocator, is_any_without_nodes};
-use crate::state::{Action, Cluster, Event, HostState, NodeOrder};
+use crate::state::{Action, Cluster, Event, HostState, LeaseTerms, NodeOrder};
 use lote_types::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey, Timestamp};
 use lote_types::protocol::host::{LeaderMessage, TaskDirectory};
-use lote_types::protocol::session::LeaseBook;
+use lote_types::protocol::session::{LeaseBook, lost_after_ms};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Interval between checks for hosts that are permanently gone.
 const LOOK_FOR_GONE_MS: u64 = 60_000;
 /// Interval between checks for idle nodes while some pool has no nodes.
 const LOOK_FOR_IDLE_MS: u64 = 1_000;
+/// The most that one tick adds to the wait for a silent host.
+const TICK_MAX_MS: u64 = 4 * super::TICK_MS;
 /// Most directories in one `Clean` message. With one message per directory, deleting a large job would overflow the session's queue.
 const CLEANED_MAX: usize = 256;
 
@@ -64,8 +66,16 @@ pub enum Proposal {
         host: HostKey,
         is_again: bool,
     },
+    /// The same, but the leader still waits for the tasks that outlive the lease.
+    LeaseExpired {
+        host: HostKey,
+        is_again: bool,
+    },
     HostUnknown {
         host: HostKey,
+    },
+    LeaseSettled {
+        revision: u32,
     },
     Allocate(Vec<Allocation>),
 }
@@ -75,6 +85,8 @@ impl Proposal {
     pub fn actions(&self) -> Vec<Action> {
         match self {
             Proposal::HostLost { host, .. } => vec![Action::HostLost { host: *host }],
+            Proposal::LeaseExpired { host, .. } => vec![Action::LeaseExpired { host: *host }],
+            Proposal::LeaseSettled { revision } => vec![Action::LeaseSettled { revision: *revision }],
             Proposal::HostUnknown { host } => vec![Action::HostUnknown { host: *host }],
             Proposal::Allocate(allocations) => allocations.iter().map(Allocation::action).collect(),
         }
@@ -88,6 +100,8 @@ pub struct WelcomedHost {
     /// The session number. It is greater than the numbers of the host's earlier, abandoned sessions.
     pub session: u64,
     pub boot: BootId,
+    /// The length of the lease in the welcome.
+    pub lease_ms: u64,
     pub nodes: Vec<NodeKey>,
     /// Attempts the host has or was just sent.
     pub attempts: BTreeSet<AttemptRef>,
@@ -129,14 +143,23 @@ pub struct Hosts {
     unknown: BTreeSet<HostKey>,
     /// Lost hosts whose `HostLost` is not applied yet; the value is true while that proposal is in flight.
     losing: BTreeMap<HostKey, bool>,
+    /// Hosts whose `LeaseExpired` is applied, and how long this leader has waited for each since. That command proves that a quorum works.
+    waited_ms: BTreeMap<HostKey, u64>,
+    ticked_ms: u64,
+    /// The lease in the coordinator's settings.
+    configured_ms: u64,
+    /// The change of the lease that this leader has seen last.
+    revision: u32,
+    /// When all leases from before that change have run out.
+    settled_ms: Option<u64>,
 }
 
 impl Hosts {
     /// Creates the tracker at the start of a term. The caller must call [`Hosts::on_tick`] at once.
     pub fn new(now: Now, lease_ms: u64, cluster: &Cluster) -> Hosts {
-        let mut leases = LeaseBook::new(now.ms, lease_ms);
+        let mut leases = LeaseBook::new(now.ms, 0);
         cluster.hosts().for_each(|host| leases.watch(host.key, now.ms));
-        Hosts {
+        let mut hosts = Hosts {
             leases,
             allocator: Allocator::default(),
             is_allocating: false,
@@ -146,7 +169,35 @@ impl Hosts {
             levels: BTreeMap::new(),
             unknown: BTreeSet::new(),
             losing: BTreeMap::new(),
+            waited_ms: BTreeMap::new(),
+            ticked_ms: now.ms,
+            configured_ms: lease_ms,
+            revision: 0,
+            settled_ms: None,
+        };
+        hosts.adopt_lease(now, cluster.lease_terms(lease_ms));
+        hosts
+    }
+
+    fn adopt_lease(&mut self, now: Now, terms: LeaseTerms) {
+        self.leases.set_lease_ms(terms.lease_ms);
+        self.leases.allow_for(now.ms, terms.longest_ms);
+        self.revision = terms.revision;
+        self.settled_ms =
+            (terms.longest_ms > terms.lease_ms).then(|| now.ms + lost_after_ms(terms.longest_ms));
+    }
+
+    /// Follows a change of the lease. A host learns the length from its welcome, so all sessions end.
+    fn follow_lease(&mut self, now: Now, cluster: &Cluster) -> Vec<Effect> {
+        let terms = cluster.lease_terms(self.configured_ms);
+        if terms.revision != self.revision {
+            self.adopt_lease(now, terms);
+            return self.sessions.values().map(|open| Effect::End { session: open.number }).collect();
         }
+        let is_settled = self.settled_ms.take_if(|settled_ms| *settled_ms <= now.ms).is_some();
+        Vec::from_iter(
+            is_settled.then_some(Effect::Propose(Proposal::LeaseSettled { revision: self.revision })),
+        )
     }
 
     // ---- hosts connecting and disconnecting ----
@@ -156,6 +207,7 @@ impl Hosts {
     /// session still responds, two machines share one identity, and the caller must reject the new one.
     pub fn on_hello(&mut self, now: Now, host: HostKey, session: u64, boot: BootId) -> Option<u64> {
         self.leases.renew(host, now.ms, now.ms);
+        self.waited_ms.remove(&host);
         self.is_newest(host, session);
         self.sessions.get(&host).filter(|open| open.boot != boot).map(|open| open.number)
     }
@@ -171,11 +223,14 @@ impl Hosts {
 
     /// Makes the welcomed session the host's current one, and sends the host everything that it has missed since its `Hello`.
     pub fn on_welcomed(&mut self, now: Now, cluster: &Cluster, welcomed: WelcomedHost) -> Vec<Effect> {
-        let WelcomedHost { host, session, boot, nodes, attempts: mut known } = welcomed;
-        if self.sessions.get(&host).is_some_and(|newer| newer.number > session) {
-            return vec![Effect::End { session }];
+        let WelcomedHost { host, session, boot, lease_ms, nodes, attempts: mut known } = welcomed;
+        let mut effects = self.follow_lease(now, cluster);
+        if lease_ms != self.leases.lease_ms()
+            || self.sessions.get(&host).is_some_and(|newer| newer.number > session)
+        {
+            effects.push(Effect::End { session });
+            return effects;
         }
-        let mut effects = Vec::new();
         self.unknown.remove(&host);
         self.leases.renew(host, now.ms, now.ms);
         let unheard = unheard(cluster, host, &known);
@@ -231,7 +286,10 @@ impl Hosts {
 
     /// Periodic check: proposes silent hosts as unknown and expired ones as lost, and runs the allocator when it is due.
     pub fn on_tick(&mut self, now: Now, cluster: &Cluster) -> Vec<Effect> {
-        let mut effects = Vec::new();
+        let mut effects = self.follow_lease(now, cluster);
+        // A leader that stood still has not listened meanwhile.
+        let passed_ms =
+            now.ms.saturating_sub(std::mem::replace(&mut self.ticked_ms, now.ms)).min(TICK_MAX_MS);
         // Hosts that had a session with the previous leader and have not connected to this one.
         for host in self.leases.silent(now.ms) {
             if is_joined(cluster, host) && !self.sessions.contains_key(&host) && self.unknown.insert(host) {
@@ -240,15 +298,27 @@ impl Hosts {
         }
         let lost = self.leases.lost(now.ms);
         self.losing.retain(|host, is_under_way| *is_under_way || lost.contains(host));
+        self.waited_ms.retain(|host, _| lost.contains(host));
+        self.waited_ms.values_mut().for_each(|waited_ms| *waited_ms += passed_ms);
         for host in lost {
             effects.extend(self.sessions.get(&host).map(|open| Effect::End { session: open.number }));
             effects.extend(self.forget(cluster, host));
+            let waited_ms = self.waited_ms.get(&host);
+            let left_ms =
+                cluster.wait_for_host_ms(host).map(|wait_ms| wait_ms.saturating_sub(self.leases.lease_ms()));
+            if waited_ms.zip(left_ms).is_some_and(|(waited_ms, left_ms)| *waited_ms < left_ms) {
+                continue;
+            }
+            let is_to_wait = waited_ms.is_none() && left_ms.is_some();
             // Keep the expired lease until `HostLost` is applied, so that a failed proposal (full disk, lost quorum) is retried. Otherwise
             // the host's tasks would count as running for ever.
             let before = self.losing.insert(host, true);
             if before != Some(true) {
                 let is_again = before.is_some();
-                effects.push(Effect::Propose(Proposal::HostLost { host, is_again }));
+                effects.push(Effect::Propose(match is_to_wait {
+                    true => Proposal::LeaseExpired { host, is_again },
+                    false => Proposal::HostLost { host, is_again },
+                }));
             }
         }
         let is_due = |every_ms: u64| self.looked_ms.is_none_or(|looked_ms| now.ms >= looked_ms + every_ms);
@@ -268,10 +338,17 @@ impl Hosts {
         is_taken: bool,
     ) -> Vec<Effect> {
         match proposal {
-            Proposal::HostLost { host, .. } if !is_taken => {
+            Proposal::HostLost { host, .. } | Proposal::LeaseExpired { host, .. } if !is_taken => {
                 self.losing.insert(*host, false);
                 Vec::new()
             }
+            Proposal::LeaseExpired { host, .. } => {
+                self.losing.remove(host);
+                self.waited_ms.insert(*host, 0);
+                self.end_unless_joined(cluster, *host).into_iter().collect()
+            }
+            // If the proposal failed, the next leader only waits longer than it has to.
+            Proposal::LeaseSettled { .. } => Vec::new(),
             Proposal::HostLost { host, .. } => {
                 self.losing.remove(host);
                 // The host may have reconnected meanwhile and have a new lease.

@@ -30,7 +30,16 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
     fn parts<T: Clone>(of: &[T], action: impl Fn(Vec<T>) -> Action) -> Vec<Action> {
         of.chunks(ATTEMPTS_PER_COMMAND).map(|part| action(part.to_vec())).collect()
     }
-    let (node, actions) = match message {
+    let knows_faults = cluster.version() >= ClusterVersion::V11;
+    let (node, actions) = match if knows_faults { message } else { message.without_causes() } {
+        HostMessage::Failed { .. } if !knows_faults || cluster.is_draining(host) => {
+            return MessageHandling::Nothing;
+        }
+        HostMessage::Failed { reason } => {
+            let actions =
+                vec![Action::HostFailed { host, reason: reason.chars().take(RESULT_BYTES_MAX).collect() }];
+            return MessageHandling::Propose { account: keys::CLUSTER, actions };
+        }
         HostMessage::Ask { node, slots } => return MessageHandling::Asks { node, slots },
         HostMessage::Load(load) => {
             let is_news = cluster.machine_load(host).is_none_or(|known| load.differs(&known));

@@ -16,7 +16,7 @@ use super::reports::ATTEMPTS_PER_COMMAND;
 use crate::state::command::CursorKey;
 use crate::state::{Action, Cluster, Ending, TaskRecord, keys};
 use lote_types::model::{AccountId, AttemptOutcome, AttemptRef, HostKey, NodeKey, Timestamp};
-use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, LeaderMessage};
+use lote_types::protocol::host::{AttemptEnd, AttemptReport, Hello, KillReason, LeaderMessage};
 use std::collections::BTreeSet;
 
 /// Returns the next `Continue` command that takes back attempts from the host's nodes, or `None` when all are taken back. Propose these
@@ -25,6 +25,25 @@ pub(super) fn taken_back(cluster: &Cluster, host: HostKey) -> Option<Action> {
     let mut nodes = cluster.nodes_on_host(host).map(|node| CursorKey::Node(node.key));
     let cursor = nodes.find(|cursor| cluster.has_cursor(*cursor))?;
     Some(Action::Continue { cursor })
+}
+
+/// Returns the commands that resume attempts of the inventory that the state had given up.
+pub(super) fn resumed(cluster: &Cluster, host: HostKey, hello: &Hello) -> Vec<(AccountId, Action)> {
+    let mut commands = Vec::new();
+    for node in cluster.nodes_on_host(host) {
+        let held = hello
+            .attempts
+            .iter()
+            .filter(|(at, attempt)| *at == node.key && cluster.may_resume(*at, *attempt));
+        let attempts: Vec<AttemptRef> = held.map(|(_, attempt)| *attempt).collect();
+        let resume = |part: &[AttemptRef]| Action::Resume {
+            node: node.key,
+            boot: hello.boot,
+            attempts: part.to_vec(),
+        };
+        commands.extend(attempts.chunks(ATTEMPTS_PER_COMMAND).map(|part| (node.account, resume(part))));
+    }
+    commands
 }
 
 /// What to propose for an attempt that the host no longer has.

@@ -2,9 +2,10 @@
 //! the task specs from the store.
 
 use super::GangMember;
-use crate::state::{ChoreKind, Cluster, JobRecord, Run, RunKind, TaskPlace, TaskRecord};
+use crate::state::{ChoreKind, Cluster, ClusterVersion, JobRecord, Run, RunKind, TaskPlace, TaskRecord};
 use lote_types::model::{
-    AccountId, AttemptRef, EnvironmentSetting, Grant, JobKey, NodeKey, Span, task_directory,
+    AccountId, Assignment, AttemptRef, EnvironmentSetting, FAULTS_PROTOCOL, Grant, JobKey, NodeKey, Span,
+    task_directory,
 };
 use lote_types::protocol::host::{LeaderMessage, Part, SharedJobData, TaskChunk, TaskLaunch};
 use lote_types::spec::TaskSpec;
@@ -33,6 +34,8 @@ pub struct AttemptLaunch {
     grant: Grant,
     /// How often the task has started before.
     restarts: u32,
+    /// `None` for a preparation or release task, and for a worker of a release.
+    assignment: Option<Box<Assignment>>,
     /// The spec of a job preparation or release task; `None` for an ordinary task, whose spec the caller reads from the store.
     pub spec: Option<TaskSpec>,
     /// For a multi-node task: the attempt of the whole task, and the data for this node.
@@ -94,6 +97,7 @@ impl LaunchBatch {
                 spec.environment.retain(|setting| setting.name != name);
                 spec.environment.push(EnvironmentSetting { name, value });
             }
+            spec.assignment = one.assignment;
             let key = (one.job, one.is_preparation);
             let Some((_, place)) = self.parts.iter_mut().find(|(known, _)| *known == key) else { continue };
             let job = match place {
@@ -158,6 +162,7 @@ fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Opt
         (Some(_), Some(started)) => cluster.clock().since_ms(started),
         _ => 0,
     };
+    let restarts = restarts(cluster, task);
     Some(AttemptLaunch {
         launch: attempt,
         account: task.account,
@@ -169,18 +174,29 @@ fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Opt
         retention_ms: task.constraints.retention.as_limit_ms(),
         last_try: task.constraints.is_last_try(task.retry_count),
         grant: cluster.grant_of(task.key, task.last_node),
-        restarts: restarts(task),
+        restarts,
+        assignment: task.last_node.and_then(|node| assignment(cluster, task, node, restarts)),
         spec: None,
         member: member.map(|member| (attempt, member)),
     })
 }
 
-/// Returns how often the task has started before. The record does not count restarts after a lost host, so they count as one at most.
-fn restarts(task: &TaskRecord) -> u32 {
-    let counted = task.requeue_count.saturating_add(task.retry_count);
+/// Returns how often the task has started before. Below cluster version 11, restarts after a lost host count as one at most.
+fn restarts(cluster: &Cluster, task: &TaskRecord) -> u32 {
     // The main command of a multi-node task follows its coordination command, which has already set `started`.
     let has_run = task.started.is_some() && !matches!(task.place, TaskPlace::Coordinating { .. });
-    counted.max(has_run.into())
+    cluster.restart_count(task).max((has_run && cluster.version() < ClusterVersion::V11).into())
+}
+
+fn assignment(cluster: &Cluster, task: &TaskRecord, node: NodeKey, restarts: u32) -> Option<Box<Assignment>> {
+    cluster.node(node).filter(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL))?;
+    Some(Box::new(Assignment {
+        job: task.job.0,
+        owner: cluster.owner(task.job).map(str::to_owned),
+        outlives_lease: cluster.outlives_lease(task.key, node),
+        restarts,
+        cause: cluster.restart_cause(task.key),
+    }))
 }
 
 fn subtask_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch> {
@@ -197,6 +213,7 @@ fn subtask_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunc
         last_try: true,
         grant: cluster.grant_of(task.key, Some(subtask.node)),
         restarts: 0,
+        assignment: assignment(cluster, task, subtask.node, 0),
         spec: None,
         member: Some((task.attempt_ref(), GangMember::of(cluster, task, Some(subtask.number))?)),
     })
@@ -227,6 +244,7 @@ fn chore_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch>
         last_try: true,
         grant: Grant::default(),
         restarts: 0,
+        assignment: None,
         spec: Some(spec),
         member: None,
     })

@@ -15,7 +15,9 @@ use super::index::{Account, Deadline, Host, Job, Node, Pool, Schedule, ShownStat
 use super::jobs::element_numbers::ElementNumbers;
 use super::jobs::failures::Failures;
 use super::jobs::following::Followers;
+use super::jobs::unfit_hosts::UnfitHosts;
 use super::members::Membership;
+use super::members::lease::LeaseSetting;
 use super::people::Person;
 use super::people::ledger::TaskRunTimes;
 use super::people::recent::TurnRules;
@@ -24,6 +26,7 @@ use super::records::{ChoreRecord, SubtaskRecord, TaskPlace, TaskRecord};
 use super::reply::{Refusal, RefusalCode, Version};
 use super::runs::containers::ContainerRecord;
 use super::runs::gangs::Gang;
+use super::runs::restarts::Restarts;
 use super::step::Step;
 use super::table::Numbered;
 use super::tasks::all_tasks::Tasks;
@@ -189,6 +192,12 @@ pub struct Cluster {
     /// Users whose usage rows must be written at the end of the command.
     pub(super) people_changed: Vec<(AccountId, Person)>,
     pub(super) failures: Failures,
+    /// Only tasks that have started again are here.
+    pub(super) restarts: BTreeMap<TaskKey, Restarts>,
+    pub(super) unfit_hosts: BTreeMap<JobKey, UnfitHosts>,
+    /// `None` until an operator changes the lease with which the cluster was founded.
+    pub(super) lease: Option<LeaseSetting>,
+    pub(super) correction: super::clock::ClockCorrection,
     pub(super) membership: Membership,
     pub(super) upgrade: Upgrade,
     pub(super) audit: AuditLog,
@@ -212,13 +221,15 @@ impl Cluster {
     /// command must not refer to another account's records: names are looked up inside the command's account, and keys come only from the
     /// coordinator's own code.
     pub fn apply(&mut self, stamp: Stamp, command: &Command, batch: &mut Batch) -> Reply {
-        self.meta.clock = self.meta.clock.max(stamp.now);
-        let now = self.meta.clock;
+        let (before, has_leapt) = (self.meta.clock, self.advance_clock(stamp.now));
+        let mut step = Step::new(self.meta.clock, stamp.index, self.version(), command.account, batch);
+        if has_leapt {
+            self.note_leap(&mut step, before);
+        }
         if let Some(reply) = self.answers.find(command, self.version()) {
             batch.put_counters(&self.meta);
             return reply;
         }
-        let mut step = Step::new(now, stamp.index, self.version(), command.account, batch);
         let reply = self.act(&mut step, &command.action);
         self.settle(&mut step);
         self.tasks.tidy(self.meta.last_task);
@@ -252,7 +263,7 @@ impl Cluster {
             Action::LimitEach { name, each } => self.set_share(step, name, *each),
             Action::TurnsSet { rules } => self.set_turn_rules(step, *rules),
             Action::RetentionSet { keep_ms } => self.set_retention(step, *keep_ms),
-            Action::HostMaintain { peer, begins } => self.maintain_host(step, peer, *begins),
+            Action::HostMaintain { peer, begins } => self.maintain_on_request(step, peer, *begins),
             Action::HostLoad { host, load } => self.load_host(step, *host, *load),
             Action::HostTrust { peer, is_trusted } => self.trust_host(step, peer, *is_trusted),
             Action::PoolAdd { spec } => self.add_pool(step, spec),
@@ -366,6 +377,12 @@ impl Cluster {
             Action::PoolRulesSet { pool, patch } => self.set_pool_rules(step, pool, patch),
             Action::HostDrainAt { peer, at, reason } => self.plan_drain(step, peer, *at, reason),
             Action::HostDrainDue { host } => self.begin_planned_drain(step, *host),
+            Action::LeaseExpired { host } => self.lease_expired(step, *host),
+            Action::Resume { node, boot, attempts } => self.resume(step, *node, *boot, attempts),
+            Action::ClockSet { to } => self.set_clock(step, *to),
+            Action::LeaseSet { lease_ms } => self.set_lease(step, *lease_ms),
+            Action::LeaseSettled { revision } => self.settle_lease(step, *revision),
+            Action::HostFailed { host, reason } => self.drain_failed_host(step, *host, reason),
             Action::PoolMachines { pool } => self.follow_machines(step, *pool),
             #[cfg(debug_assertions)]
             Action::Rehearse { software } => self.rehearse(step, software),

@@ -626,6 +626,32 @@ pub enum Action {
     JobsCheck {
         jobs: Vec<WholeJob>,
     },
+    /// A host's lease has expired, and the leader still waits for the tasks that outlive it. The others start again.
+    LeaseExpired {
+        host: HostKey,
+    },
+    /// A host has returned with attempts that were given up. Those whose tasks still wait count as running again.
+    Resume {
+        node: NodeKey,
+        boot: BootId,
+        attempts: Vec<AttemptRef>,
+    },
+    LeaseSet {
+        lease_ms: u64,
+    },
+    /// Every lease that was granted before this change has run out.
+    LeaseSettled {
+        revision: u32,
+    },
+    /// Drains a host whose health check, prolog or epilog has failed.
+    HostFailed {
+        host: HostKey,
+        reason: String,
+    },
+    /// Sets the cluster's time back; no-op if it is not ahead of `to`.
+    ClockSet {
+        to: Timestamp,
+    },
     /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]
     Rehearse {

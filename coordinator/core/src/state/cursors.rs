@@ -34,6 +34,8 @@ pub(super) enum NodeWork {
     Gone,
     /// A user disabled scheduling on the node.
     Unscheduled(DeallocationOption),
+    /// Like `Lost`, but tasks that outlive the lease stay. Since cluster version 11.
+    Expired,
 }
 
 impl NodeWork {
@@ -43,9 +45,10 @@ impl NodeWork {
             NodeWork::Unscheduled(_) => 0,
             NodeWork::Leaving => 1,
             NodeWork::Unusable => 2,
-            NodeWork::Lost => 3,
-            NodeWork::Rebooted => 4,
-            NodeWork::Gone => 5,
+            NodeWork::Expired => 3,
+            NodeWork::Lost => 4,
+            NodeWork::Rebooted => 5,
+            NodeWork::Gone => 6,
         }
     }
 }

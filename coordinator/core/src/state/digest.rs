@@ -164,6 +164,12 @@ impl Cluster {
         if let Some(stored) = self.failures.stored() {
             sink.add(stored);
         }
+        if !self.restarts.is_empty() || !self.unfit_hosts.is_empty() || self.lease.is_some() {
+            sink.add((&self.restarts, &self.unfit_hosts, &self.lease));
+        }
+        if self.correction != Default::default() {
+            sink.add(self.correction);
+        }
         sink.add(self.last_schedule);
         if self.element_numbers.counted > 0 {
             sink.add(self.element_numbers.counted);

@@ -32,6 +32,9 @@ impl Action {
             Action::AccountAdd { .. }
                 | Action::HostUnknown { .. }
                 | Action::HostLost { .. }
+                | Action::LeaseExpired { .. }
+                | Action::LeaseSettled { .. }
+                | Action::Resume { .. }
                 | Action::NodeGone { .. }
                 | Action::NodeRebooted { .. }
                 | Action::NodeReport { .. }

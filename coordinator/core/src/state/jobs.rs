@@ -20,6 +20,7 @@ pub(super) mod search;
 pub(super) mod start;
 pub(super) mod times;
 pub(super) mod timetable;
+pub(super) mod unfit_hosts;
 mod whole;
 pub(super) mod wishes;
 
@@ -562,6 +563,7 @@ impl Cluster {
         self.set_awaited(step, key, Vec::new());
         self.leave_follower(key);
         self.leave_retries(step, key);
+        self.change_unfit_hosts(step, key, |unfit| *unfit = Default::default());
         let Some(job) = self.jobs.remove(&key) else { return };
         for deadline in deadlines(&job).into_iter().flatten() {
             self.deadlines.remove(&deadline);

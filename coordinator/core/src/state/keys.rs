@@ -100,6 +100,14 @@ pub enum Table {
     OverdueStart = 61,
     /// The time and reason of a host's drain.
     PlannedDrain = 62,
+    /// How often a task has started again, and why.
+    Restarts = 63,
+    /// The hosts on which a job's tasks could not start.
+    UnfitHosts = 64,
+    /// The lease that an operator has set.
+    Lease = 65,
+    /// The latest leap of the cluster's time, and by how much an operator has set it back.
+    Clock = 66,
     // The next seven tables are the row format of older releases. Newer builds write them only below cluster version 10: see `versions`.
     PoolCold = 4,
     JobCold = 7,
@@ -113,7 +121,7 @@ pub enum Table {
 }
 
 impl Table {
-    pub const ALL: [Table; 56] = [
+    pub const ALL: [Table; 60] = [
         Table::Meta,
         Table::Account,
         Table::Host,
@@ -169,6 +177,10 @@ impl Table {
         Table::ReadySince,
         Table::OverdueStart,
         Table::PlannedDrain,
+        Table::Restarts,
+        Table::UnfitHosts,
+        Table::Lease,
+        Table::Clock,
         Table::Applied,
     ];
 
@@ -343,6 +355,22 @@ pub fn host_load(host: HostKey) -> RowKey {
 
 pub fn planned_drain(host: HostKey) -> RowKey {
     key(CLUSTER, Table::PlannedDrain, &host.0.to_be_bytes())
+}
+
+pub fn restarts(account: AccountId, task: TaskKey) -> RowKey {
+    key(account, Table::Restarts, &task.0.to_be_bytes())
+}
+
+pub fn unfit_hosts(account: AccountId, job: JobKey) -> RowKey {
+    key(account, Table::UnfitHosts, &job.0.to_be_bytes())
+}
+
+pub fn clock() -> RowKey {
+    key(CLUSTER, Table::Clock, &[])
+}
+
+pub fn lease() -> RowKey {
+    key(CLUSTER, Table::Lease, &[])
 }
 
 pub fn ready_since(account: AccountId, job: JobKey) -> RowKey {

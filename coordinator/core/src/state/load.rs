@@ -150,6 +150,12 @@ impl Cluster {
                 keys::Table::PlannedDrain => {
                     cluster.load_planned_drain(HostKey(number(&row)?), row.decode()?)?
                 }
+                keys::Table::Restarts => _ = cluster.restarts.insert(task(&row)?, row.decode()?),
+                keys::Table::UnfitHosts => {
+                    _ = cluster.unfit_hosts.insert(JobKey(number(&row)?), row.decode()?)
+                }
+                keys::Table::Clock => cluster.correction = row.decode()?,
+                keys::Table::Lease => cluster.lease = Some(row.decode()?),
                 keys::Table::ReadySince => {
                     ready_since.insert(JobKey(number(&row)?), row.decode()?);
                 }

@@ -6,6 +6,7 @@
 
 pub(super) mod admission;
 pub(super) mod draining;
+pub(super) mod lease;
 pub(super) mod leaving;
 pub(super) mod planned_drain;
 mod trust;
@@ -25,6 +26,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of members, coordinators and workers together.
 pub const MEMBERS_MAX: usize = 10_000;
+/// After a restore or a recovery, job numbers continue at a multiple of this, at least this far ahead.
+const JOBS_SKIPPED: u32 = 100_000;
+/// Job numbers must stay below those of the tasks of arrays.
+const JOBS_SKIPPED_UP_TO: u32 = 500_000_000;
 /// Maximum number of voting coordinators. At the limit, a new coordinator can join only by replacing another.
 pub const COORDINATORS_MAX: usize = 5;
 /// Maximum number of stored tokens, valid or not.
@@ -337,6 +342,12 @@ impl Cluster {
         }
         if self.membership.leaving.remove(peer).is_some() {
             step.delete(keys::leaving(peer));
+        }
+        // The lost state may have given out further numbers, which name files such as `slurm-20.out`.
+        if !keeps && self.meta.last_job.0 > 0 && self.version() >= super::ClusterVersion::V11 {
+            let skipped =
+                (self.meta.last_job.0 / JOBS_SKIPPED).saturating_add(2).saturating_mul(JOBS_SKIPPED);
+            self.meta.last_job.0 = skipped.min(JOBS_SKIPPED_UP_TO).max(self.meta.last_job.0);
         }
         if number > last {
             self.membership.last_member = number;

@@ -229,7 +229,10 @@ impl Cluster {
             owner: &job.owner,
             is_preemptible: job.is_preemptible(),
             has_grown: self.has_grown(task),
-            is_typical: !is_manager && !self.has_grown(task) && job.record.spec.preparation.is_none(),
+            is_typical: !is_manager
+                && !self.has_grown(task)
+                && job.record.spec.preparation.is_none()
+                && !self.has_unfit_hosts(job.record.key),
             job,
         })
     }

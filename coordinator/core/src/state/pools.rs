@@ -23,8 +23,8 @@ use super::step::Step;
 use super::version::ClusterVersion;
 use crate::autoscale::Targets;
 use lote_types::model::{
-    AccountId, AllocationState, DeallocationOption, NodeKey, Others, PoolId, PoolKey, PoolState, ResizeError,
-    Span,
+    AccountId, AllocationState, DeallocationOption, IfCutOff, NodeKey, Others, PoolId, PoolKey, PoolState,
+    ResizeError, Span,
 };
 use lote_types::spec::{PoolPatch, PoolSpec};
 use serde_json::Value;
@@ -56,6 +56,9 @@ impl Cluster {
         let version = self.next_version(step);
         if spec.follows_machines {
             spec.target_dedicated = self.machines_for(self.meta.last_pool);
+            if self.version() >= crate::state::ClusterVersion::V11 {
+                spec.rules.if_cut_off.get_or_insert(IfCutOff::Run);
+            }
         }
         spec.task_slots_per_node = spec.task_slots_per_node.max(1);
         let scaling = Scaling::new(spec.auto_scale.take(), version);

@@ -8,14 +8,15 @@ use super::command::CursorKey;
 use super::index::{Deadline, Job, Needs, NodeCounts, NodeLoad, OfferedTasks};
 use super::jobs::dependencies::Dependency;
 use super::records::{
-    AccountRecord, HostRecord, JobRecord, NodeRecord, PoolRecord, ScheduleRecord, TaskPlace, TaskRecord,
+    AccountRecord, HostRecord, HostState, JobRecord, NodeRecord, PoolRecord, ScheduleRecord, TaskPlace,
+    TaskRecord,
 };
 use super::runs::chores::PreparationStatus;
 use super::tasks::task_set::TaskSet;
 pub use super::tasks::wait_reason::WaitReason;
 use lote_types::model::{
-    AccountId, AllocationState, HostKey, JobId, JobKey, JobState, NodeKey, NodeState, PoolId, PoolKey,
-    PoolState, ScheduleId, ScheduleKey, SchedulingState, TaskId, TaskKey, TaskTies, Timestamp,
+    AccountId, AllocationState, HostKey, JobId, JobKey, JobState, NodeError, NodeKey, NodeState, PoolId,
+    PoolKey, PoolState, ScheduleId, ScheduleKey, SchedulingState, TaskId, TaskKey, TaskTies, Timestamp,
 };
 use std::ops::Bound;
 use std::sync::Arc;
@@ -96,6 +97,13 @@ impl Cluster {
         let counts = self.node_counts(pool);
         let failed = [NodeState::StartTaskFailed, NodeState::Unusable];
         failed.map(|state| (counts.of(true, state) + counts.of(false, state)) as usize).iter().sum()
+    }
+
+    /// Since when a host that answers has had too little disk space to take tasks.
+    pub fn full_since(&self, host: &HostRecord) -> Option<Timestamp> {
+        let is_full = |node: &&NodeRecord| node.errors.iter().any(|error| error.code == NodeError::DISK_FULL);
+        let since = self.nodes_on_host(host.key).filter(is_full).map(|node| node.state_changed).min();
+        since.filter(|_| host.state == HostState::Joined)
     }
 
     pub fn node(&self, key: NodeKey) -> Option<&NodeRecord> {
@@ -459,6 +467,9 @@ impl Cluster {
         }
         if !is_chosen {
             let mut nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
+            if nodes.clone().any(|node| self.start_failure(task.job, node.record.host).is_some()) {
+                return WaitReason::CannotStart;
+            }
             let is_too_old = nodes.any(|node| self.accepts(node) && self.is_chosen(job, node));
             return if is_too_old { WaitReason::OldWorkers } else { WaitReason::NoChosenHost };
         }
@@ -609,6 +620,7 @@ impl<'a> ReadyPool<'a> {
     pub fn chooses_nodes(&self, job: JobKey) -> bool {
         let Some(job) = self.cluster.jobs.get(&job) else { return false };
         job.wishes.chooses_hosts()
+            || self.cluster.has_unfit_hosts(job.record.key)
             || job.record.spec.worker_protocol > 0
             || job.record.spec.preparation.is_some()
     }

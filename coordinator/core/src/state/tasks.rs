@@ -21,8 +21,8 @@ use super::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
 use super::runs::exits::FinalEnd;
 use super::step::Step;
 use lote_types::model::{
-    ExitOptions, JobId, JobKey, JobState, NodeKey, Span, TaskConstraints, TaskFailureAction, TaskId, TaskKey,
-    TaskResult, TaskTies,
+    ExitOptions, JobId, JobKey, JobState, NodeKey, RestartCause, Span, TaskConstraints, TaskFailureAction,
+    TaskId, TaskKey, TaskResult, TaskTies,
 };
 use lote_types::protocol::host::{KillReason, TaskDirectory};
 
@@ -242,8 +242,16 @@ impl Cluster {
         self.job_takes_tasks(step, job)?;
         let found = self.task_to_change(step, job, task, condition)?;
         let key = found.key;
-        if matches!(found.place, TaskPlace::Completed { .. }) {
+        let is_completed = matches!(found.place, TaskPlace::Completed { .. });
+        if self.tasks.get(key).is_some_and(|task| self.runs_once(task)) {
+            let why = format!(
+                "The job `{job}` was submitted with --no-requeue; submit it again, or use `lote job retry`."
+            );
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        }
+        if is_completed {
             let done = self.reactivate_task(step, job, task, condition)?;
+            self.count_restart(step, key, RestartCause::Requeued);
             let now = step.now;
             self.change_task(step, key, |task| {
                 task.requeue_count = task.requeue_count.saturating_add(1);
@@ -304,6 +312,7 @@ impl Cluster {
         }
         super::runs::past::forget(step, task.account, key, task.attempt.0);
         self.forget_past_time(step, &task);
+        self.forget_restarts(step, task.account, key);
         self.forget_usage(step, task.account, key, task.attempt.0);
         self.forget_container(step, task.account, key);
         self.forget_grown(step, task.account, key);

@@ -16,7 +16,7 @@ use super::keys;
 use super::reply::{MembershipCode as Code, Outcome, Refusal, RefusalCode, Reply};
 use super::step::{ROW_VERSION, Step};
 use super::versions;
-use lote_types::model::Timestamp;
+use lote_types::model::{FaultRules, Timestamp};
 use lote_types::protocol::build::Build;
 use lote_types::protocol::codec;
 use lote_types::software;
@@ -241,6 +241,7 @@ impl Action {
                 || job.worker_protocol > 0
                 || job.slurm.is_some()
                 || job.is_partial
+                || job.faults != FaultRules::default()
         };
         let has_process = |tasks: &[TaskAdd]| tasks.iter().any(|task| task.spec.process.is_some());
         match self {
@@ -265,6 +266,12 @@ impl Action {
             Action::MakeRoom { .. }
             | Action::PoolRulesSet { .. }
             | Action::HostDrainAt { .. }
+            | Action::LeaseExpired { .. }
+            | Action::Resume { .. }
+            | Action::LeaseSet { .. }
+            | Action::ClockSet { .. }
+            | Action::LeaseSettled { .. }
+            | Action::HostFailed { .. }
             | Action::HostDrainDue { .. } => ClusterVersion::V11,
             Action::JobAdd { spec } if has_new_demand(spec) => ClusterVersion::V11,
             Action::ScheduleAdd { spec } if has_new_demand(&spec.job) => ClusterVersion::V11,

@@ -122,7 +122,7 @@ async fn answer(
 ) -> Result<Answer, Error> {
     let now = (api.clock)();
     let raw_path = request.uri().path();
-    let caller = authenticate(request, api, now)?;
+    let caller = caller(request, api).await?;
     let query = Query::parse(request.uri().query().unwrap_or(""));
     let version = query.version()?;
     let wait = Duration::from_secs(query.time_out(ANSWER_WAIT_S)?);
@@ -173,9 +173,16 @@ pub(crate) struct Caller {
     pub agent: Agent,
 }
 
-/// Authenticates a request to a non-Batch interface in the same way as a Batch request.
-pub(crate) fn caller(request: &HttpRequest, api: &BatchApi) -> Result<Caller, Error> {
-    authenticate(request, api, (api.clock)())
+/// Authenticates a request. Catches up with the leader before it refuses a token: a coordinator that lags, e.g. on a new disk, does not
+/// know every valid token yet.
+pub(crate) async fn caller(request: &HttpRequest, api: &BatchApi) -> Result<Caller, Error> {
+    match authenticate(request, api, (api.clock)()) {
+        Err(_) if auth::bearer(&signed_parts(request)).is_some() => {
+            api.engine.linearize().await?;
+            authenticate(request, api, (api.clock)())
+        }
+        judged => judged,
+    }
 }
 
 /// Runs a Batch operation on behalf of another API, such as the management API, which has already made its own checks.

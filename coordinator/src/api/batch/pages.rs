@@ -86,7 +86,7 @@ async fn guard_page(
 /// Authenticates and authorizes a request. If the job in the path is unknown here, first catches up with the leader: another coordinator
 /// may have just created the job, and the access check needs it.
 async fn admit(request: &HttpRequest, api: &BatchApi, rule: For) -> Result<Caller, Error> {
-    let caller = authenticate(request, api, (api.clock)())?;
+    let caller = super::caller(request, api).await?;
     let is_unknown = |id: String| {
         api.engine.read(|cluster| AccessProperties::of_job(cluster, caller.account, &id)).is_none()
     };

@@ -33,7 +33,10 @@ pub async fn check_target(call: &Call<'_>, condition: Option<&Condition>) -> Res
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
         blobs.container(call.account.id, &call.container)?;
-        Ok::<_, Error>(blobs.blob(call.account.id, &call.container, &call.blob).ok().map(|b| b.version))
+        let blob = blobs.blob(call.account.id, &call.container, &call.blob).ok();
+        // A lease is checked before a condition.
+        condition.map(|_| call.check_lease_of_write(blob.and_then(|blob| blob.lease()))).transpose()?;
+        Ok::<_, Error>(blob.map(|blob| blob.version))
     });
     let version = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
     condition.map_or(Ok(()), |condition| call.check_write(condition, version))

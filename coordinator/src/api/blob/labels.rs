@@ -10,7 +10,7 @@ use super::error::{Code, Error};
 use super::{respond, xml};
 use crate::auth::percent_decode;
 use crate::state::blobs::{BlobAction, Metadata};
-use crate::state::{Condition, Outcome};
+use crate::state::{ClusterVersion, Condition, Outcome};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use lote_shared::model::Timestamp;
@@ -89,11 +89,11 @@ fn known(tier: &str) -> Option<&'static str> {
     TIERS.into_iter().find(|known| known.eq_ignore_ascii_case(tier))
 }
 
-/// Tags as `x-ms-tags` has them.
+/// Tags as `x-ms-tags` has them. The SDKs for .NET and Go send a blank as `+`.
 fn read(text: &str) -> Tags {
     let pairs = text.split('&').filter(|pair| !pair.is_empty());
     let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    pairs.map(|(key, value)| (percent_decode(key, false), percent_decode(value, false))).collect()
+    pairs.map(|(key, value)| (percent_decode(key, true), percent_decode(value, true))).collect()
 }
 
 fn checked(mut tags: Tags, code: Code) -> Result<Tags, Error> {
@@ -123,7 +123,7 @@ fn checked(mut tags: Tags, code: Code) -> Result<Tags, Error> {
 /// Set Blob Metadata: tier and tags stay.
 pub async fn set_metadata(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let metadata = call.metadata()?;
-    let outcome = change(call, |_, labels| labels.join(metadata.clone())).await?;
+    let outcome = change(call, false, |_, labels| labels.join(metadata.clone())).await?;
     Ok(respond::written(StatusCode::OK, super::blobs::version_of(&outcome)))
 }
 
@@ -135,13 +135,13 @@ pub async fn set_tier(call: &Call<'_>) -> Result<HttpResponse, Error> {
     };
     let (tier, tier_changed) = (Some(tier.to_owned()), Some((call.api.storage.clock)()));
     let make = |metadata, labels| Labels { tier: tier.clone(), tier_changed, ..labels }.join(metadata);
-    change(call, make).await?;
+    change(call, true, make).await?;
     Ok(respond::written(StatusCode::OK, None))
 }
 
 pub async fn set_tags(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
     let tags = checked(xml::parse_tags(&body.read(BODY_MAX).await?)?, Code::InvalidXmlDocument)?;
-    change(call, |metadata, labels| Labels { tags: tags.clone(), ..labels }.join(metadata)).await?;
+    change(call, true, |metadata, labels| Labels { tags: tags.clone(), ..labels }.join(metadata)).await?;
     Ok(respond::written(StatusCode::NO_CONTENT, None))
 }
 
@@ -151,21 +151,27 @@ pub async fn tags(call: &Call<'_>) -> Result<HttpResponse, Error> {
 }
 
 /// Stores what is made of a blob's metadata and labels as they are.
-async fn change(call: &Call<'_>, make: impl Fn(Metadata, Labels) -> Metadata) -> Result<Outcome, Error> {
+async fn change(
+    call: &Call<'_>,
+    keeps_etag: bool,
+    make: impl Fn(Metadata, Labels) -> Metadata,
+) -> Result<Outcome, Error> {
     let condition = call.condition()?;
     for _ in 0..ATTEMPTS_MAX {
         call.api.storage.backend.linearize().await?;
         let found = call.api.storage.backend.read(|blobs| {
             let blob = blobs.blob(call.account.id, &call.container, &call.blob)?;
-            Ok::<_, Error>((blob.version, Labels::split(&blob.metadata)))
+            Ok::<_, Error>((blob.version, blob.metadata.to_vec()))
         });
-        let (version, (metadata, labels)) = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
+        let (version, before) = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
         call.check_write(&condition, Some(version))?;
-        let action = BlobAction::SetMetadata {
-            container: call.container.clone(),
-            blob: call.blob.clone(),
-            condition: Condition { if_match: Some(vec![version.etag_text()]), ..Condition::default() },
-            metadata: make(metadata, labels),
+        let (metadata, labels) = Labels::split(&before);
+        let (container, blob, metadata) = (call.container.clone(), call.blob.clone(), make(metadata, labels));
+        let action = if call.api.storage.backend.version() >= ClusterVersion::V11 {
+            BlobAction::SwapMetadata { container, blob, base: version.etag, before, metadata, keeps_etag }
+        } else {
+            let condition = Condition { if_match: Some(vec![version.etag_text()]), ..Condition::default() };
+            BlobAction::SetMetadata { container, blob, condition, metadata }
         };
         match call.propose(action).await {
             Err(error) if error.code == Code::ConditionNotMet => {}

@@ -6,7 +6,7 @@ use super::respond;
 use crate::clock;
 use crate::state::blobs::leases::{self, Lease, LeaseChange, LeaseState, Leased};
 use crate::state::blobs::{Blob, BlobAction};
-use crate::state::{Outcome, RefusalCode};
+use crate::state::{Outcome, Refusal, RefusalCode};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
@@ -96,6 +96,13 @@ impl Call<'_> {
             Some(lease) => BlobAction::Holding { lease, action: Box::new(action) },
             None => action,
         })
+    }
+
+    /// Refuses a write that the state would refuse for the blob's lease.
+    pub fn check_lease_of_write(&self, lease: Option<&Lease>) -> Result<(), Error> {
+        let checked =
+            leases::check(lease, id(self, NAMED)?, (Leased::Blob, true), (self.api.storage.clock)());
+        checked.map_err(|code| Refusal::new(RefusalCode::Lease(code)).into())
     }
 
     /// A read may name a lease as well, to fail once that is lost.

@@ -35,7 +35,13 @@ pub enum Unnamed {
 impl Named {
     pub async fn of(head: Head<'_>, api: &BlobApi) -> Result<Named, Unnamed> {
         let now = (api.storage.clock)();
-        let by_token = auth::bearer(head.headers).map(|token| api.storage.backend.bearer(token, now));
+        let check = || auth::bearer(head.headers).map(|token| api.storage.backend.bearer(token, now));
+        let mut by_token = check();
+        // A coordinator that lags does not know every valid token yet.
+        if matches!(by_token, Some(None)) {
+            api.storage.backend.linearize().await?;
+            by_token = check();
+        }
         let bearer = by_token.as_ref().and_then(Option::as_ref);
         let claimed =
             bearer.map(|bearer| bearer.name.as_str()).or_else(|| auth::claimed_account(head.headers));

@@ -135,7 +135,7 @@ async fn answer(
     payload: &mut actix_web::dev::Payload,
     api: &BatchApi,
 ) -> Result<Said, Error> {
-    let caller = batch::caller(request, api)?;
+    let caller = batch::caller(request, api).await?;
     let body = batch::read_body(request, payload).await?;
     let body = match body.is_empty() {
         true => Value::Null,

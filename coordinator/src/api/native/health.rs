@@ -18,6 +18,10 @@ use std::time::Duration;
 
 /// Timeout for confirming with the leader that the local state is current.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
+/// A shorter silence of a worker comes with every change of the leader.
+const SILENT_AFTER_MS: u64 = 10_000;
+/// The cluster's time makes up for less than this within minutes.
+const AHEAD_MAX_MS: u64 = 60_000;
 
 /// Kinds of problems. `/metrics` uses them as labels, and `docs/monitoring.md` explains them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,10 +37,11 @@ pub enum Kind {
     LostFiles,
     LostWorker,
     UnusableNodes,
+    UnfitWorker,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 11] = [
+    pub const ALL: [Kind; 12] = [
         Kind::SilentCoordinator,
         Kind::FullDisk,
         Kind::FewVoters,
@@ -48,6 +53,7 @@ impl Kind {
         Kind::LostFiles,
         Kind::LostWorker,
         Kind::UnusableNodes,
+        Kind::UnfitWorker,
     ];
 
     pub fn label(self) -> &'static str {
@@ -63,6 +69,7 @@ impl Kind {
             Kind::LostFiles => "lost_files",
             Kind::LostWorker => "lost_worker",
             Kind::UnusableNodes => "unusable_nodes",
+            Kind::UnfitWorker => "unfit_worker",
         }
     }
 
@@ -105,6 +112,8 @@ struct Facts {
     coordinators: Vec<Coordinator>,
     /// Whether this coordinator has the newest state.
     is_current: bool,
+    /// How far the cluster's time is ahead of this coordinator's clock, if that clock agrees with the others.
+    ahead_ms: u64,
     /// Replication status of files, combined from all coordinators.
     copies: Copies,
     /// Number of coordinators that should store each file: the highest among the accounts that the viewer may see.
@@ -118,6 +127,14 @@ struct Facts {
     /// The viewer's pools with unusable nodes, and the node counts. Nodes of other accounts are only summed, in `unusable_elsewhere`.
     unusable: Vec<(String, usize)>,
     unusable_elsewhere: usize,
+    /// Names of the workers whose nodes take no tasks for lack of disk space.
+    full: Vec<String>,
+    /// Names of the workers that do not answer, and are not lost yet.
+    awaited: Vec<String>,
+    /// Names of the workers that were drained because they failed, with the reasons.
+    failed: Vec<(String, String)>,
+    /// Names of the workers on which tasks cannot start that start elsewhere, each with one such job and, for operators, the reason.
+    unfit: BTreeMap<String, (u32, Option<String>)>,
     /// Whether the viewer is an operator and so may see file system paths.
     is_operator: bool,
 }
@@ -188,6 +205,13 @@ fn judge(facts: &Facts) -> Vec<Problem> {
             tell(Kind::WrongClock, refuses, text);
         }
     }
+    if facts.ahead_ms > AHEAD_MAX_MS {
+        let text = format!(
+            "the cluster's time is {} ahead of the clock; if the clock is right, `lote host clock --set` sets it back",
+            lote_shared::words::age(facts.ahead_ms)
+        );
+        tell(Kind::WrongClock, false, text);
+    }
     // Without a majority all writes fail, so refused uploads are not a separate problem.
     if spare.is_some() {
         let takes = |one: &&Coordinator| {
@@ -234,6 +258,27 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         let text =
             format!("worker {names} {verb} lost (`lote host remove {first}` forgets {which} for good)");
         tell(Kind::LostWorker, false, text);
+    }
+    if !facts.awaited.is_empty() {
+        let (names, verb) = (facts.awaited.join(", "), if facts.awaited.len() == 1 { "does" } else { "do" });
+        tell(Kind::LostWorker, false, format!("worker {names} {verb} not answer; tasks may still run there"));
+    }
+    for (name, reason) in &facts.failed {
+        let text =
+            format!("worker {name} is drained, as {reason} (`lote host resume {name}` after the repair)");
+        tell(Kind::UnfitWorker, false, text);
+    }
+    for (name, (job, reason)) in &facts.unfit {
+        let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let text = format!(
+            "tasks of job {job} start elsewhere, but not on worker {name}{reason} (`lote host resume {name}` after the repair)"
+        );
+        tell(Kind::UnfitWorker, false, text);
+    }
+    for name in &facts.full {
+        let text =
+            format!("worker {name} takes no tasks, as its disk is full (`lote disk show` on that machine)");
+        tell(Kind::UnusableNodes, false, text);
     }
     for (pool, nodes) in &facts.unusable {
         let text = format!("{nodes} node(s) of pool {pool} cannot be used (`lote node list {pool}`)");
@@ -288,10 +333,31 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
         let coordinators = heard.coordinators(cluster);
         let known = coordinators.iter().filter_map(|one| Some(one.condition.as_ref()?.copies));
         let copies = copies::together(known, keepers(cluster));
-        let is_lost =
-            |host: &&HostRecord| host.state == HostState::Lost && cluster.member(&host.peer).is_some();
-        let lost: Vec<&HostRecord> = cluster.hosts().filter(is_lost).collect();
-        let failed = |pool: &PoolRecord| cluster.nodes_failed(pool.key);
+        let now = crate::clock::wall();
+        let members = || cluster.hosts().filter(|host| cluster.member(&host.peer).is_some());
+        // A drained machine may be switched off.
+        let (off, lost): (Vec<&HostRecord>, Vec<&HostRecord>) = members()
+            .filter(|host| host.state == HostState::Lost)
+            .partition(|host| cluster.is_in_maintenance(host.key));
+        let failed = |pool: &PoolRecord| {
+            let nodes = off.iter().flat_map(|host| cluster.nodes_on_host(host.key));
+            cluster.nodes_failed(pool.key).saturating_sub(nodes.filter(|node| node.pool == pool.key).count())
+        };
+        let is_awaited = |host: &&HostRecord| {
+            host.state == HostState::Unknown
+                && now.since_ms(host.changed) >= SILENT_AFTER_MS
+                && !cluster.is_in_maintenance(host.key)
+        };
+        let drained = members().filter(|host| host.state == HostState::Joined).filter_map(|host| {
+            let drain = cluster.planned_drain(host.key).filter(|drain| drain.is_fault)?;
+            Some((host.name.clone(), drain.reason.clone()))
+        });
+        let unfit = cluster.proven_start_failures(now).filter_map(|(host, job, failure)| {
+            let host = cluster
+                .host(host)
+                .filter(|host| host.state == HostState::Joined && !cluster.is_draining(host.key))?;
+            Some((host.name.clone(), (job.0, viewer.is_operator.then(|| failure.reason.clone()))))
+        });
         let (own, others): (Vec<_>, Vec<_>) = cluster
             .all_pools()
             .filter(|pool| failed(pool) > 0)
@@ -303,6 +369,11 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
         Facts {
             coordinators,
             is_current: true,
+            ahead_ms: if heard.own.clock_off_ms.unsigned_abs() > CLOCK_OFF_MS {
+                0
+            } else {
+                cluster.clock().since_ms(now)
+            },
             copies,
             copies_wanted: accounts().map(|(id, _)| blobs.copies(id)).max().unwrap_or(COPIES_DEFAULT),
             with_one_copy: with_one_copy.map(|(_, account)| account.name.clone()).collect(),
@@ -310,6 +381,13 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
             lost: lost.iter().map(|host| host.name.clone()).collect(),
             unusable: own.into_iter().map(|pool| (pool.id.to_string(), failed(pool))).collect(),
             unusable_elsewhere: others.into_iter().map(failed).sum(),
+            awaited: members().filter(is_awaited).map(|host| host.name.clone()).collect(),
+            full: members()
+                .filter(|host| cluster.full_since(host).is_some())
+                .map(|host| host.name.clone())
+                .collect(),
+            failed: drained.collect(),
+            unfit: unfit.collect(),
             is_operator: viewer.is_operator,
         }
     })

@@ -184,6 +184,8 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> Value {
         "endConfirmed": matches!(task.place, TaskPlace::Completed { .. }) && task.held_by().is_none(),
         "retries": task.retry_count,
         "requeues": task.requeue_count,
+        "restarts": cluster.restart_count(task),
+        "restartedBecause": cluster.restart_cause(task.key).map(|cause| cause.to_string()),
         "failure": task.failure.as_ref().map(|failure| format!("{}: {}", failure.code, failure.message)),
     })
 }
@@ -289,6 +291,8 @@ fn of_past(past: &PastAttempt) -> Value {
         PastOutcome::OverMemory { used_mib, limit_mib } => {
             (format!("over its {} of memory: {}", Mib(*limit_mib), Mib(*used_mib)), None)
         }
+        PastOutcome::Interrupted(cause) => (format!("ended because {cause}"), None),
+        PastOutcome::CannotStart { reason } => (format!("could not start there: {reason}"), None),
         PastOutcome::HostLost => ("its host was lost or restarted".to_owned(), None),
     };
     json!({

@@ -37,6 +37,8 @@ pub struct Admin {
     pub peer: String,
     /// The number of chunks for which each leaving coordinator is still needed.
     pub farewells: Farewells,
+    /// The lease in this coordinator's settings.
+    pub lease_ms: u64,
 }
 
 /// Registers the pages. Call it before registering a catch-all route.
@@ -51,7 +53,11 @@ pub fn service(config: &mut web::ServiceConfig, admin: Admin) {
         .page(For::May(Right::See), Method::GET, "/lote/machines", list_machines)
         .page(For::Operator, Method::DELETE, "/lote/members/{peer}", remove_member)
         .page(For::Operator, Method::POST, "/lote/members/{peer}/maintenance", maintain)
-        .page(For::Operator, Method::POST, "/lote/members/{peer}/trust", trust);
+        .page(For::Operator, Method::POST, "/lote/members/{peer}/trust", trust)
+        .page(For::Operator, Method::GET, "/lote/lease", lease)
+        .page(For::Operator, Method::POST, "/lote/lease", set_lease)
+        .page(For::Operator, Method::GET, "/lote/clock", time)
+        .page(For::Operator, Method::POST, "/lote/clock", set_time);
 }
 
 #[derive(Debug, Deserialize)]
@@ -350,6 +356,46 @@ async fn maintain(
         json!({ "peer": peer, "inMaintenance": wanted.begins && at <= clock::wall(), "busyNodes": nodes })
     })
     .await
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct NewLease {
+    lease_ms: u64,
+}
+
+fn shown_lease(admin: &Admin) -> Value {
+    let terms = admin.engine.read(|cluster| cluster.lease_terms(admin.lease_ms));
+    json!({ "leaseMs": terms.lease_ms, "longestMs": terms.longest_ms })
+}
+
+async fn lease(_: batch::Caller, admin: web::Data<Admin>) -> HttpResponse {
+    HttpResponse::Ok().json(shown_lease(&admin))
+}
+
+async fn set_lease(
+    batch::SignedJson(NewLease { lease_ms }): batch::SignedJson<NewLease>,
+    admin: web::Data<Admin>,
+) -> HttpResponse {
+    if admin.doors.is_none() {
+        let message = "The lease of `lote up` is a setting: start it with --lease-seconds.";
+        return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
+    }
+    change(&admin, Action::LeaseSet { lease_ms }, || shown_lease(&admin)).await
+}
+
+fn shown_time(admin: &Admin) -> Value {
+    let (now, latest) = (clock::wall(), admin.engine.read(Cluster::clock));
+    json!({ "clock": now.to_string(), "aheadMs": latest.since_ms(now) })
+}
+
+async fn time(_: batch::Caller, admin: web::Data<Admin>) -> HttpResponse {
+    HttpResponse::Ok().json(shown_time(&admin))
+}
+
+/// Sets the cluster's time back to this coordinator's clock.
+async fn set_time(_: batch::SignedJson<Value>, admin: web::Data<Admin>) -> HttpResponse {
+    change(&admin, Action::ClockSet { to: clock::wall() }, || shown_time(&admin)).await
 }
 
 #[derive(Debug, Deserialize)]

@@ -7,8 +7,10 @@ use crate::auth::rights::Right;
 use crate::engine::{Engine, Turn};
 use crate::state::people::shares::{CORES, GPUS, MEMORY};
 use crate::state::{Cluster, NodeRecord};
+use crate::state::{HostRecord, HostState};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_shared::model::Timestamp;
 use lote_shared::model::{HostKey, PoolKey};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -108,5 +110,14 @@ fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Value> {
         "freeMemoryMiB": free.memory_mib,
         "freeGpus": free.gpus,
         "labels": host.capacity.said().collect::<Vec<_>>(),
+        "outage": outage(cluster, host).map(|(since, reason)| json!({ "since": since.0, "reason": reason })),
     }))
+}
+
+/// Since when and why the host takes no tasks.
+fn outage<'a>(cluster: &'a Cluster, host: &HostRecord) -> Option<(Timestamp, &'a str)> {
+    let drain = cluster.planned_drain(host.key).filter(|drain| drain.has_begun);
+    let silence = (host.state != HostState::Joined).then_some((host.changed, "Not responding"));
+    let full = || Some((cluster.full_since(host)?, "The disk is full"));
+    drain.map(|drain| (drain.at, drain.reason.as_str())).or(silence).or_else(full)
 }

@@ -141,6 +141,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
         limits: request.map(|request| request.limits.clone()).unwrap_or_default(),
         starts_at: cluster.start_conditions(job).not_before.map(|at| at.0),
         is_behind: false,
+        runs_once: job.spec.faults.runs_once,
         start: cluster.start_conditions(job).into_owned(),
         hosts: job.spec.others.get("hosts"),
         after: cluster.awaited_jobs(job).iter().map(|other| other.key.0.into()).collect(),
@@ -264,7 +265,8 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
         host,
         started: task.started.filter(|_| node.is_some()).map(|at| at.0),
         ended: task.ended.filter(|_| is_over).map(|at| at.0),
-        requeues: task.requeue_count.saturating_add(task.retry_count),
+        requeues: cluster.restart_count(task),
+        restart_cause: cluster.restart_cause(task.key),
         peak_mib: None,
         cpu_ms: None,
     }
@@ -277,7 +279,7 @@ fn cause(failure: &FailureInfo) -> FailureCause {
         "TaskOverMemory" => FailureCause::Memory,
         "TaskEnded" if *failure == FailureInfo::wall_clock() => FailureCause::WallClock,
         "TaskEnded" | FailureInfo::SKIPPED => FailureCause::Ended,
-        "MaxInternalRetryCountReached" => FailureCause::Host,
+        "MaxInternalRetryCountReached" | FailureInfo::INTERRUPTED => FailureCause::Host,
         _ => FailureCause::Start,
     }
 }

@@ -194,6 +194,9 @@ fn of_host(cluster: &Cluster, host: &HostRecord, facts: Option<&HostSessionStatu
     if let Some(load) = cluster.machine_load(host.key) {
         shown["load"] = of_load(load);
     }
+    if let Some(drain) = cluster.planned_drain(host.key) {
+        shown["drain"] = json!({ "at": drain.at.to_string(), "reason": drain.reason });
+    }
     shown
 }
 

@@ -206,7 +206,9 @@ async fn carry(payload: web::Payload, mut client: mpsc::Sender<Bytes>, from: u64
         let _ = client.send(encoded(Message::Close(Some(code.into())))).await;
     };
     let reads = async {
+        let mut fragments = crate::fragments::Fragments::default();
         while let Ok(Some(Ok(message))) = timeout(SILENT_MAX, messages.next()).await {
+            let Some(message) = fragments.join(message) else { continue };
             let frame = match message {
                 ws::Frame::Binary(bytes) if bytes.is_empty() => Frame::End,
                 ws::Frame::Binary(bytes) => Frame::Bytes(bytes.to_vec()),

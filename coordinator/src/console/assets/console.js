@@ -306,7 +306,8 @@ document.addEventListener("submit", async (event) => {
 document.addEventListener("click", (event) => {
   const { close, copy, news } = event.target.dataset;
   if (close !== undefined) say("");
-  if (copy !== undefined) navigator.clipboard.writeText(copy).then(() => say("Copied."), () => say("Copy it by hand: this page is not served over HTTPS."));
+  // Browsers have no clipboard object on a page of plain HTTP.
+  if (copy !== undefined) (navigator.clipboard?.writeText(copy) ?? Promise.reject()).then(() => say("Copied."), () => say("Copy it by hand: this page is not served over HTTPS."));
   if (news !== undefined) {
     for (const row of document.querySelectorAll("tbody tr[hidden]")) row.hidden = false;
     event.target.remove();

@@ -288,8 +288,7 @@ async fn together(ask: &PageRequest, sheets: &[(&Seen, Option<&Sheet>)]) -> Vec<
     let mut together = Vec::new();
     for ((container, prefix), span) in places {
         let files = stored(ask, container, prefix, Some(span)).into_iter();
-        let made =
-            |(path, length)| Made { place: ResultLocation::Container(container.clone()), path, length };
+        let made = |(path, length)| Made::new(ResultLocation::Container(container.clone()), path, length);
         let found = TaskResults { files: files.map(made).collect(), ..TaskResults::default() };
         if !found.files.is_empty() {
             together.push((container.clone(), Sheet::of(ask, found, SHARED).await));

@@ -10,6 +10,7 @@ use actix_web::http::header;
 use actix_web::{HttpResponse, error, rt, web};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use lote_shared::model::Timestamp;
 use lote_shared::model::{JobId, TaskKey};
 use lote_shared::words::size;
 use maud::html;
@@ -115,7 +116,7 @@ async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
     }
     for (container, prefix) in shared {
         for (path, length) in stored(ask, &container, &prefix, ran_in_all) {
-            let made = Made { place: ResultLocation::Container(container.clone()), path, length };
+            let made = Made::new(ResultLocation::Container(container.clone()), path, length);
             plan.files.insert(inside(&format!("{container}/{}", made.path)), made);
         }
     }
@@ -192,6 +193,21 @@ impl Write for Written {
 
 type Sender = mpsc::Sender<Result<Bytes, actix_web::Error>>;
 
+/// When a stored file was written.
+fn written_at(ask: &PageRequest, made: &Made) -> Timestamp {
+    let ResultLocation::Container(container) = &made.place else { return crate::clock::wall() };
+    ask.console.api.engine.read(|cluster| {
+        let blob = cluster.blobs().blob(ask.visitor.caller.account, container, &made.path);
+        blob.map_or(cluster.clock(), |blob| blob.version.modified)
+    })
+}
+
+/// In UTC, as a zip names no time zone.
+fn zip_time(at: Timestamp) -> zip::DateTime {
+    let (year, [month, day, hour, minute, second]) = at.to_parts();
+    zip::DateTime::from_date_and_time(year, month, day, hour, minute, second).unwrap_or_default()
+}
+
 async fn write(ask: &PageRequest, files: BTreeMap<String, Made>, sender: &Sender) -> io::Result<()> {
     let written = Written::default();
     let send = async || {
@@ -203,14 +219,17 @@ async fn write(ask: &PageRequest, files: BTreeMap<String, Made>, sender: &Sender
     let opened = stream::iter(files).map(|(name, made)| async move {
         let pieces = open(ask, &made.place, &made.path, None).await;
         let (_, pieces) = pieces.map_err(|error| io::Error::other(format!("{name}: {}", error.text())))?;
-        Ok::<_, io::Error>((name, made.length, pieces))
+        Ok::<_, io::Error>((name, made, pieces))
     });
     let mut opened = opened.buffered(AHEAD);
-    while let Some((name, length, mut pieces)) = opened.try_next().await? {
+    while let Some((name, made, mut pieces)) = opened.try_next().await? {
+        let (modified, mode) = made.on_disk.unwrap_or_else(|| (written_at(ask, &made), 0o644));
         let options = SimpleFileOptions::default()
             .compression_method(CompressionMethod::Deflated)
             .compression_level(Some(1))
-            .large_file(length >= LARGE);
+            .last_modified_time(zip_time(modified))
+            .unix_permissions(mode)
+            .large_file(made.length >= LARGE);
         zip.start_file(&name, options)?;
         while let Some(piece) = pieces.try_next().await? {
             zip.write_all(&piece)?;

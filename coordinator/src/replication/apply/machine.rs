@@ -6,6 +6,7 @@ use crate::state::{Batch, Cluster, ClusterVersion, Command, LoadError, Reply, St
 use crate::store::{self, Store, SwitchStore, Write};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 /// A state that is brought forward by commands and kept in a store. The coordinator's is [`EngineMachine`]; tests
 /// and the simulator bring smaller ones.
@@ -43,12 +44,18 @@ pub struct EngineMachine {
     engine: Engine,
     /// The store that the engine was made with.
     store: Arc<SwitchStore>,
+    /// A copy of [`Cluster::clock_offset_ms`], which the driver reads without the lock of the state.
+    pub clock_offset_ms: Arc<AtomicI64>,
 }
 
 impl EngineMachine {
     /// `engine` must hold `store`.
     pub fn new(engine: &Engine, store: Arc<SwitchStore>) -> EngineMachine {
-        EngineMachine { engine: engine.for_driver(), store }
+        EngineMachine { engine: engine.for_driver(), store, clock_offset_ms: Arc::default() }
+    }
+
+    fn copy_clock_offset(&self) {
+        self.clock_offset_ms.store(self.engine.read(Cluster::clock_offset_ms), Ordering::Relaxed);
     }
 }
 
@@ -59,7 +66,9 @@ impl Machine for EngineMachine {
         commands: &[Command],
         position: &mut dyn FnMut(&Batch) -> Vec<Write>,
     ) -> Result<Vec<Reply>, store::Error> {
-        self.engine.apply(stamp, commands, position)
+        let replies = self.engine.apply(stamp, commands, position);
+        self.copy_clock_offset();
+        replies
     }
 
     fn set_voters(&self, voters: &[BTreeSet<MemberId>]) {
@@ -78,6 +87,7 @@ impl Machine for EngineMachine {
         let cluster = load_cluster(&*store)?;
         self.store.set(store);
         self.engine.replace(cluster);
+        self.copy_clock_offset();
         Ok(())
     }
 }

@@ -10,6 +10,7 @@ pub mod demand;
 mod dependency;
 pub mod duration;
 mod facts;
+mod faults;
 pub mod file;
 pub mod ids;
 pub mod job;
@@ -41,6 +42,7 @@ pub use dependency::{
 };
 pub use duration::Span;
 pub use facts::AttemptFacts;
+pub use faults::{Assignment, FAULTS_PROTOCOL, FaultRules, IfCutOff, RestartCause, SetupFailure, SetupLack};
 pub use file::{ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition};
 pub use ids::*;
 pub use job::{

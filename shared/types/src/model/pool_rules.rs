@@ -1,10 +1,11 @@
 //! The rules that an operator sets for a pool with `lote pool set`.
 
 use super::duration::Span;
+use super::faults::IfCutOff;
 use crate::spec::is_default;
 use serde::{Deserialize, Serialize};
 
-/// A pool's scheduling rules. A pool has none of them until an operator sets them.
+/// A pool's scheduling rules. An operator sets them; a new pool of machines begins with `if_cut_off`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PoolRules {
@@ -23,11 +24,24 @@ pub struct PoolRules {
     /// How long a job waits until it is overdue, in seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub overdue_s: Option<u32>,
+    /// What the tasks of new jobs do without a lease, unless the job has its own option.
+    #[serde(skip_serializing_if = "is_default")]
+    pub if_cut_off: Option<IfCutOff>,
+    /// How long the leader waits for a silent machine whose tasks outlive the lease, in seconds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub wait_s: Option<u32>,
 }
 
 impl PoolRules {
     /// A job is overdue after a day unless its pool says otherwise.
     pub const OVERDUE_S: u32 = 86_400;
+
+    /// The wait for a silent machine, as Slurm's `SlurmdTimeout`.
+    pub const WAIT_S: u32 = 300;
+
+    pub fn wait_ms(&self) -> u64 {
+        u64::from(self.wait_s.unwrap_or(PoolRules::WAIT_S)) * 1_000
+    }
 
     pub fn overdue_ms(&self) -> u64 {
         u64::from(self.overdue_s.unwrap_or(PoolRules::OVERDUE_S)) * 1_000

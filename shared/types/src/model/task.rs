@@ -1,6 +1,7 @@
 //! Tasks: their limits and states, and how an attempt can end (`jobs-and-tasks.md` §5, `task-execution.md`).
 
 use super::duration::Span;
+use super::faults::{RestartCause, SetupFailure};
 use super::ids::{JobId, TaskId};
 use super::resources::Mib;
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,8 @@ pub struct TaskConstraints {
 impl TaskConstraints {
     /// How long a task directory is kept by default: seven days (`files-and-storage.md` §6).
     pub const DEFAULT_RETENTION: Span = Span::from_secs(7 * 86_400);
+    /// The retention of a kept job: a hundred years, which stands for as long as the node's disk has room.
+    pub const KEPT_RETENTION: Span = Span::from_secs(36_500 * 86_400);
 
     /// Whether no retry is left after `retry_count` retries; the negation of [`may_retry`].
     pub fn is_last_try(&self, retry_count: u32) -> bool {
@@ -110,6 +113,8 @@ pub struct FailureInfo {
 }
 
 impl FailureInfo {
+    /// The code of a task that lost its machine and must not run twice.
+    pub const INTERRUPTED: &str = "TaskInterrupted";
     pub fn user(code: &str, message: impl Into<String>) -> FailureInfo {
         Self::new(FailureCategory::UserError, code, message)
     }
@@ -181,4 +186,30 @@ pub enum AttemptOutcome {
     Lost { reason: String },
     /// The attempt used more memory than it had requested, and was ended.
     OverMemory { exit_code: i32, used_mib: u64, limit_mib: u64 },
+    /// The worker ended the attempt for a reason of its own; without an exit code no process had started. Since protocol 11.
+    Interrupted { exit_code: Option<i32>, cause: RestartCause },
+    /// Since protocol 11.
+    SetupFailed(Box<SetupFailure>),
+}
+
+impl AttemptOutcome {
+    /// Whether the attempt ended without a result of its own.
+    pub fn is_cut_short(&self) -> bool {
+        matches!(
+            self,
+            AttemptOutcome::Killed { .. } | AttemptOutcome::Lost { .. } | AttemptOutcome::Interrupted { .. }
+        )
+    }
+
+    /// The outcome as the releases know it.
+    #[must_use]
+    pub fn without_causes(self) -> AttemptOutcome {
+        match self {
+            AttemptOutcome::Interrupted { exit_code, .. } => AttemptOutcome::Killed { exit_code },
+            AttemptOutcome::SetupFailed(failure) => {
+                AttemptOutcome::Exited { exit_code: failure.exit_code, upload: failure.upload }
+            }
+            other => other,
+        }
+    }
 }

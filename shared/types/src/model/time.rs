@@ -27,6 +27,15 @@ impl Timestamp {
         jiff::Timestamp::from_millisecond(ms).unwrap_or(jiff::Timestamp::MAX)
     }
 
+    /// The year, then month, day, hour, minute and second, in UTC.
+    pub fn to_parts(self) -> (u16, [u8; 5]) {
+        let at = jiff::tz::Offset::UTC.to_datetime(self.to_jiff());
+        (
+            at.year().unsigned_abs(),
+            [at.month(), at.day(), at.hour(), at.minute(), at.second()].map(i8::unsigned_abs),
+        )
+    }
+
     /// RFC 1123 form for HTTP headers, second precision: `Thu, 07 Sep 2023 06:26:58 GMT`.
     pub fn to_http_date(self) -> String {
         self.to_jiff().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()

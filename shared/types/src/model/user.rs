@@ -59,6 +59,22 @@ impl Person {
     /// The lowest user id of a regular user; lower ids are system accounts.
     pub const FIRST_USER: u32 = 1_000;
 
+    /// Refuses a user who is no person, or whom the machine's directory does not know now.
+    pub fn check(id: u32, name: &str) -> Result<(), String> {
+        if id < Person::FIRST_USER {
+            return Err(format!("user id {id} is none of a person; those begin at {}", Person::FIRST_USER));
+        }
+        if (61_184..=65_519).contains(&id) {
+            return Err(format!(
+                "user id {id} is none of a person; systemd gives 61184 to 65519 to services"
+            ));
+        }
+        if name.is_empty() || name == id.to_string() {
+            return Err(format!("the machine has no name for user id {id} (`getent passwd {id}`)"));
+        }
+        Ok(())
+    }
+
     pub fn is_root(&self) -> bool {
         self.user == 0
     }

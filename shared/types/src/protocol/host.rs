@@ -253,6 +253,14 @@ pub struct AttemptEnd {
     pub outcome: AttemptOutcome,
 }
 
+impl AttemptEnd {
+    /// See [`AttemptOutcome::without_causes`].
+    #[must_use]
+    pub fn without_causes(self) -> AttemptEnd {
+        AttemptEnd { at: self.at, outcome: self.outcome.without_causes() }
+    }
+}
+
 /// A message from a host to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostMessage {
@@ -281,6 +289,21 @@ pub enum HostMessage {
     Load(MachineLoad),
     /// Asks which of these jobs have ended, so that the node can pack their directories.
     HaveJobsEnded { node: NodeKey, jobs: Vec<SmolStr> },
+    /// The machine's health check, prolog or epilog has failed, so it is to be drained. Since protocol 11.
+    Failed { reason: String },
+}
+
+impl HostMessage {
+    /// Replaces the outcomes that the releases do not know; see [`AttemptOutcome::without_causes`].
+    #[must_use]
+    pub fn without_causes(mut self) -> HostMessage {
+        if let HostMessage::Report { attempts, .. } = &mut self {
+            for report in attempts {
+                report.end = report.end.take().map(AttemptEnd::without_causes);
+            }
+        }
+        self
+    }
 }
 
 /// A node's readiness as its host sees it; the node state that the API shows is derived from this and from the cluster state.

@@ -3,8 +3,8 @@
 use super::slurm::Order;
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
-    AllTasksAction, Demand, EnvironmentSetting, JobConstraints, JobId, JobKey, MetadataItem, Others, PoolId,
-    Span, TaskConstraints, TaskFailureAction,
+    AllTasksAction, Demand, EnvironmentSetting, FaultRules, JobConstraints, JobId, JobKey, MetadataItem,
+    Others, PoolId, Span, TaskConstraints, TaskFailureAction,
 };
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +61,8 @@ pub struct JobSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_partial: bool,
     #[serde(default, skip_serializing_if = "is_default")]
+    pub faults: FaultRules,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub others: Others,
 }
 stored_as_text!(JobSpec);
@@ -91,6 +93,7 @@ impl JobSpec {
             retry_of: None,
             slurm: None,
             is_partial: false,
+            faults: FaultRules::default(),
             others: Others::default(),
         }
     }

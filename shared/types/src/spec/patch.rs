@@ -3,8 +3,8 @@
 use super::slurm::Order;
 use super::{AutoPool, JobSpec, PoolSpec, ScheduleSpec, StartTask, is_default};
 use crate::model::{
-    AllTasksAction, FillType, JobConstraints, JobOrder, MetadataItem, Others, PackageReference, PoolId,
-    PoolRules, Recurrence,
+    AllTasksAction, FillType, IfCutOff, JobConstraints, JobOrder, MetadataItem, Others, PackageReference,
+    PoolId, PoolRules, Recurrence,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -53,6 +53,10 @@ pub struct PoolRulesPatch {
     pub memory_per_core_mib: Option<Option<u64>>,
     #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
     pub overdue_s: Option<Option<u32>>,
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    pub if_cut_off: Option<Option<IfCutOff>>,
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    pub wait_s: Option<Option<u32>>,
 }
 stored_as_text!(PoolRulesPatch);
 

@@ -3,8 +3,8 @@
 use super::is_default;
 use super::process::Process;
 use crate::model::{
-    Container, EnvironmentSetting, Others, OutputFile, OutputTo, PackageReference, ResourceFile, TaskId,
-    UserIdentity,
+    Assignment, Container, EnvironmentSetting, Others, OutputFile, OutputTo, PackageReference, ResourceFile,
+    TaskId, UserIdentity,
 };
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,9 @@ pub struct TaskSpec {
     /// Where and how the command starts; `None` for a task from the Batch interface, which starts in its working directory.
     #[serde(default, skip_serializing_if = "is_default")]
     pub process: Option<Box<Process>>,
+    /// The leader adds this when it sends the task to a worker; it is never stored.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub assignment: Option<Box<Assignment>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub container: Option<Box<Container>>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -53,6 +56,7 @@ impl TaskSpec {
             display_name: None,
             command_line,
             process: None,
+            assignment: None,
             container: None,
             multi_instance: None,
             packages: Vec::new(),
@@ -91,6 +95,17 @@ impl TaskSpec {
         if let Some(process) = self.process.as_mut().filter(|process| process.slurm.is_none()) {
             process.output = process.output.take().map(|to| to.map(fill));
         }
+    }
+
+    /// Whether the attempt keeps running when its worker's lease expires.
+    pub fn outlives_lease(&self) -> bool {
+        self.assignment.as_ref().is_some_and(|assignment| assignment.outlives_lease)
+    }
+
+    /// What is appended to the names of the output files of the run before, to keep them. `None` in a task's first run.
+    pub fn earlier_output_suffix(&self) -> Option<String> {
+        let restarts = self.assignment.as_ref()?.restarts;
+        (restarts > 0).then(|| format!(".run{restarts}"))
     }
 
     /// Whether `sbatch`, `srun` or `salloc` submitted the task.

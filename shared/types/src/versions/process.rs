@@ -18,6 +18,7 @@ pub const TEXT_VARIABLE: &str = "LOTE_TEXT";
 const FUNCTIONS: &str = "LOTE_FUNCTIONS";
 /// The property of `others` that holds the process in a worker's record of a running attempt.
 const SAVED: &str = "process";
+const SAVED_ASSIGNMENT: &str = "assignment";
 /// Workers before release 8974e15 do not set `LOTE_HOST`.
 const HOST: &str = "\"${LOTE_HOST:-$(uname -n)}\"";
 const ENTER: &str = "cd -- \"$LOTE_SUBMIT_DIR\" || { echo \"lote: this task runs as $(id -un 2>/dev/null || id -u), who cannot \
@@ -42,11 +43,11 @@ pub fn to_shell_line(task: &mut TaskSpec) {
     }
     // The name of a script becomes the shell's `$0`, so that only the arguments are in `$@`.
     let name = if process.start.is_script() { "" } else { " lote" };
-    let line = shell::join(&["/bin/sh".to_owned(), "-c".to_owned(), script(&process, task.id.as_str())]);
+    let line = shell::join(&["/bin/sh".to_owned(), "-c".to_owned(), script(&process, task)]);
     task.command_line = format!("{line}{name} {}", task.command_line);
 }
 
-fn script(process: &Process, id: &str) -> String {
+fn script(process: &Process, task: &TaskSpec) -> String {
     let file = |name: &str| format!("\"$AZ_BATCH_TASK_WORKING_DIR/{name}\"");
     let mut line = process.sums.as_ref().map(compare).unwrap_or_default();
     if let Some(name) = process.start.file().filter(|_| process.text.is_some()) {
@@ -57,7 +58,9 @@ fn script(process: &Process, id: &str) -> String {
     }
     line.extend(process.umask.map(|umask| format!("umask {umask:03o}; ")));
     line.extend(process.folder.as_ref().map(|_| ENTER));
-    line.extend(process.output_of(id).as_ref().map(redirect));
+    line.extend(
+        process.output_of(task.id.as_str()).map(|to| redirect(&to, task.earlier_output_suffix().as_deref())),
+    );
     if process.checks_tmpdir {
         line += "[ -d \"$TMPDIR\" ] || unset TMPDIR; ";
     }
@@ -92,12 +95,16 @@ fn compare(FileSums { hash, count }: &FileSums) -> String {
 }
 
 /// The shell opens the files itself: a worker of 8974e15 would open them without the umask, and older workers not at all.
-fn redirect(to: &OutputTo) -> String {
+fn redirect(to: &OutputTo, suffix: Option<&str>) -> String {
     let word = |path: &str| path.split("%N").map(quote).collect::<Vec<_>>().join(HOST);
     let mut line = String::new();
     for path in to.paths() {
         let folder = path.rsplit_once('/').map(|(folder, _)| folder).filter(|folder| !folder.is_empty());
         line.extend(folder.map(word).map(|folder| format!("[ -d {folder} ] || mkdir -p {folder}; ")));
+        if let Some(suffix) = suffix.filter(|_| !to.append) {
+            let path = word(path);
+            line += &format!("[ -f {path} ] && [ ! -L {path} ] && mv -f {path} {path}{suffix}; ");
+        }
         line += &format!("true {} {} || exit 126; ", if to.append { ">>" } else { ">" }, word(path));
     }
     line.extend(to.stdout.as_deref().map(|path| format!("exec >> {}; ", word(path))));
@@ -127,8 +134,11 @@ fn ulimit(limit: Limit, value: Option<u64>) -> String {
     format!("{{ ulimit -S -{option} {value} || ulimit -S {otherwise}; }} 2>/dev/null; ")
 }
 
-/// Moves the process into `others`, for a worker's record of a running attempt, which has the format of the releases.
+/// Moves the process and the assignment into `others`, for a worker's record of a running attempt, which has the format of the releases.
 pub(super) fn save(task: &mut TaskSpec) {
+    if let Some(assignment) = task.assignment.take() {
+        task.others.set(SAVED_ASSIGNMENT, serde_json::to_value(assignment).unwrap_or_default());
+    }
     let Some(process) = task.process.take() else { return };
     // The process has started, so the record needs only the places of its results, and when to warn it.
     let Process { folder, output, slurm, warns_of_requeue, .. } = *process;
@@ -138,6 +148,10 @@ pub(super) fn save(task: &mut TaskSpec) {
 
 /// Reverses [`save`].
 pub(super) fn restore(task: &mut TaskSpec) {
+    if let Some(assignment) = task.others.get(SAVED_ASSIGNMENT) {
+        task.assignment = Some(assignment);
+        task.others.set(SAVED_ASSIGNMENT, Value::Null);
+    }
     if let Some(process) = task.others.get(SAVED) {
         task.process = Some(process);
         task.others.set(SAVED, Value::Null);
@@ -164,7 +178,9 @@ mod tests {
     #[test]
     fn a_record_of_an_attempt_keeps_the_places_of_its_results() {
         let folder = Some("/a".to_owned());
-        let before = task("x", Process { folder, ..Process::default() });
+        let assignment =
+            Some(Box::new(crate::model::Assignment { job: 3, outlives_lease: true, ..Default::default() }));
+        let before = TaskSpec { assignment, ..task("x", Process { folder, ..Process::default() }) };
         let mut saved = before.clone();
         save(&mut saved);
         assert_eq!(saved.process, None);

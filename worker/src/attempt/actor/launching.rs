@@ -6,11 +6,10 @@ use crate::attempt::environment::{Sources, environment};
 use crate::attempt::kept::{KEPT_VERSION, SavedAttempt};
 use crate::attempt::words::words;
 use crate::attempt::{coordination, output, process};
-use crate::keeper::spawn::find_program;
 use crate::keeper::start::Options;
 use crate::keeper::wire::{More, Spawn, SpawnError, Terms};
 use crate::machine::{Machine, Seat};
-use crate::users::rights::acting_as;
+use crate::users::rights::{acting_as, is_nosuid};
 use crate::users::{TaskUsers, group_of};
 use lote_shared::model::{AFTER_VARIABLE, EnvironmentSetting, Terminal, UserIdentity};
 use lote_shared::protocol::codec;
@@ -185,6 +184,7 @@ impl AttemptActor {
                     program: &self.host.program,
                     who: format!("{} on {}", self.user_name(), self.host.name),
                     output: self.output_to(),
+                    earlier_output_suffix: spec.as_ref().and_then(|spec| spec.earlier_output_suffix()),
                 };
                 let (arguments, setup) = process::start(wanted, arguments, place);
                 (arguments, Some(Box::new(setup)))
@@ -244,21 +244,45 @@ impl AttemptActor {
             context: codec::encode(KEPT_VERSION, &kept).map_err(|error| failed(&error.to_string()))?,
             leave_children,
         };
+        let (program, mut wrapped) = (spawn.arguments.first().cloned().unwrap_or_default(), None);
         if let Some(mark) = mark.filter(|_| container.is_none()) {
-            // Check for a missing program here: the wrapping shell would report it less clearly.
-            find_program(&spawn)?;
+            wrapped = Some(program.clone());
             spawn.arguments = coordination::wrap(spawn.arguments, text(mark)?);
         }
         if let Some(to) = self.output_to().filter(|_| container.is_none() && self.process().is_none()) {
-            find_program(&spawn)?;
+            wrapped = Some(program);
             spawn.arguments = output::wrap(&to, spawn.arguments);
         }
-        // Forbid tasks that run as the submitting user to gain privileges: such users are in their pool's group, and root in a container
-        // may write to the pool's directories.
-        let is_root = matches!(self.subject.identity(), UserIdentity::Person(person) if person.is_root());
-        let is_bound = self.host.task_users == TaskUsers::People && !is_root;
+        // People are in their pool's group, and root in a container may leave set-user-ID programs in the pool's directories. Those
+        // have no effect on a `nosuid` mount. There a person's job may use the machine's own, as rootless podman and Apptainer do.
+        let person =
+            if let UserIdentity::Person(person) = self.subject.identity() { Some(person) } else { None };
+        let is_in_own_folder =
+            self.process().is_some_and(|process| process.folder.is_some() && process.sums.is_none());
+        let is_free = person
+            .is_some_and(|person| person.is_root() || (is_in_own_folder && is_nosuid(&self.host.data_dir)));
+        let (is_bound, is_person) = (self.host.task_users == TaskUsers::People && !is_free, person.is_some());
         let terminal = self.terminal().map(|terminal| terminal.size);
-        Ok((spawn, Options { more, terms: self.terms(), is_bound, terminal, setup }))
+        Ok((
+            spawn,
+            Options {
+                more,
+                terms: self.terms(),
+                is_bound,
+                is_person,
+                terminal,
+                setup,
+                wrapped,
+                spared_until_ms: self.spared_until_ms(),
+            },
+        ))
+    }
+
+    /// See [`Options::spared_until_ms`].
+    fn spared_until_ms(&self) -> Option<u64> {
+        let AttemptSubject::Task(work) = &self.subject else { return None };
+        let limit_ms = work.launch.wall_clock_ms.unwrap_or(u64::MAX);
+        self.outlives_lease().then(|| self.started.ms.saturating_add(limit_ms))
     }
 
     /// Creates empty stdout and stderr files, so that users can fetch them even though the command never started.

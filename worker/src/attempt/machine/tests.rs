@@ -16,6 +16,7 @@ fn plan() -> Plan {
         grace_ms: 5000,
         warn_before_ms: None,
         warns_of_requeue: false,
+        outlives_lease: false,
     }
 }
 
@@ -29,6 +30,7 @@ fn simple() -> Plan {
         grace_ms: 5000,
         warn_before_ms: None,
         warns_of_requeue: false,
+        outlives_lease: false,
     }
 }
 
@@ -298,10 +300,10 @@ fn trouble_of_the_host_is_not_the_tasks_fault() {
         plan(),
         &[
             (200, Input::HostStopping { grace_ms: 70 }, vec![Effect::EndProcess { grace_ms: 70 }]),
-            (201, exited(143, Cause::Asked), finish(AttemptOutcome::Killed { exit_code: Some(143) })),
+            (201, exited(143, Cause::Asked), finish(interrupted(Some(143), RestartCause::WorkerStopped))),
         ],
     );
-    let deadline = finish(AttemptOutcome::Killed { exit_code: Some(137) });
+    let deadline = finish(interrupted(Some(137), RestartCause::LeaseExpired));
     check_running(plan(), &[(200, exited(137, Cause::Deadline), deadline)]);
     let stopped = finish(lost("the keeper of the host was stopped"));
     check_running(plan(), &[(200, exited(137, Cause::Asked), stopped)]);

@@ -23,7 +23,13 @@ fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
     let (mut variables, mut setup) = (task.environment.clone(), None);
     if let Some(process) = &task.process {
         let output = process.output_of(task.id.as_str()).map(|to| to.on("n1"));
-        let place = Place { working: &root.join("wd"), program: "", who: "ann on n1".to_owned(), output };
+        let place = Place {
+            working: &root.join("wd"),
+            program: "",
+            who: "ann on n1".to_owned(),
+            output,
+            earlier_output_suffix: None,
+        };
         let started = start(process, arguments, place);
         (arguments, setup) = (started.0, Some(Box::new(started.1)));
         variables.extend(process.variables().chain(process.functions.clone()));

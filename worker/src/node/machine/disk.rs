@@ -1,6 +1,6 @@
 //! A node whose disk is nearly full.
 
-use super::{Effect, Leaving, NodeMachine, Now};
+use super::{Effect, Leaving, NodeMachine, Note, Now, SWEEP_EVERY_MS, SWEEP_MAX};
 use lote_shared::model::{AttemptOutcome, NodeError};
 use lote_shared::protocol::host::NodePhase;
 
@@ -34,6 +34,17 @@ impl NodeMachine {
                 if self.errors.is_empty() {
                     self.phase = NodePhase::Ready;
                 }
+            }
+            // While tasks run, they may be what fills the disk.
+            Some(_) if self.running.is_empty() && now.ms >= self.swept_ms + SWEEP_EVERY_MS => {
+                self.swept_ms = now.ms;
+                let mut old = self.retention.expired(now.time, SWEEP_MAX);
+                if old.is_empty() {
+                    old = self.retention.give_up_kept(now.time, SWEEP_MAX);
+                }
+                self.notes.extend(old.iter().cloned().map(Note::Removed));
+                let effects = Vec::from_iter((!old.is_empty()).then_some(Effect::RemoveDirectories(old)));
+                return self.out(now, effects);
             }
             _ => return Vec::new(),
         }

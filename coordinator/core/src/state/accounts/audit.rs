@@ -87,7 +87,7 @@ impl Action {
 
 impl Cluster {
     pub(in crate::state) fn note_deed(&mut self, step: &mut Step, deed: &AuditedChange) {
-        let (account, now) = (step.account, step.now);
+        let (account, now, aged) = (step.account, step.now, self.age_clock());
         let log = &mut self.audit;
         if let (Some(latest), Some((number, last))) = (&mut log.latest, log.rows.back_mut())
             && latest.account == account
@@ -99,7 +99,7 @@ impl Cluster {
         }
         for _ in 0..FORGET_MAX {
             let Some(&(number, last)) = log.rows.front() else { break };
-            if log.rows.len() < KEPT_MAX && now.since_ms(last) <= KEPT_MS {
+            if log.rows.len() < KEPT_MAX && aged.since_ms(last) <= KEPT_MS {
                 break;
             }
             log.rows.pop_front();
@@ -122,7 +122,7 @@ impl Cluster {
 
     /// The numbers of the log's rows, the newest first.
     pub fn audit_rows(&self) -> impl Iterator<Item = u64> {
-        let oldest = self.clock();
+        let oldest = self.age_clock();
         let is_kept = move |(_, last): &&(u64, Timestamp)| oldest.since_ms(*last) <= KEPT_MS;
         self.audit.rows.iter().rev().take_while(is_kept).map(|(number, _)| *number)
     }

@@ -104,6 +104,20 @@ impl Space {
                     blob.metadata = metadata.clone().into();
                 })
             }
+            BlobAction::SwapMetadata { container, blob: name, base, before, metadata, keeps_etag } => {
+                let (key, holder) = self.container_mut(container)?;
+                let found = holder.blobs.get(name.as_str()).ok_or(RefusalCode::BlobNotFound)?;
+                if found.version.etag != *base || found.metadata[..] != before[..] {
+                    return Err(RefusalCode::ConditionNotMet.into());
+                }
+                let edit = |blob: &mut Blob| blob.metadata = metadata.clone().into();
+                if !keeps_etag {
+                    return self.change(now, container, name, &Condition::default(), rows, edit);
+                }
+                let blob = holder.blobs.change(name, edit).ok_or(RefusalCode::BlobNotFound)?;
+                rows.put(Table::Blob, &[blob.key], &blob.row(key, name));
+                Ok(Outcome::Blob(blob.version))
+            }
             BlobAction::SetHeaders { container, blob, condition, headers } => {
                 self.change(now, container, blob, condition, rows, |blob| blob.set_headers(headers))
             }
@@ -156,6 +170,7 @@ impl Space {
             | BlobAction::Append { container, blob, .. }
             | BlobAction::Delete { container, blob, .. }
             | BlobAction::SetMetadata { container, blob, .. }
+            | BlobAction::SwapMetadata { container, blob, .. }
             | BlobAction::SetHeaders { container, blob, .. } => (container, Some(blob), true),
             BlobAction::ContainerDelete { name, .. } => (name, None, true),
             BlobAction::ContainerMetadata { name, .. } | BlobAction::ContainerPolicies { name, .. } => {

@@ -157,6 +157,17 @@ pub enum BlobAction {
     Service {
         parts: Vec<(String, String)>,
     },
+    /// Replaces a blob's stored metadata, which also holds its tier and tags. Refused as a failed condition unless the blob still has
+    /// the ETag `base` and the metadata `before`.
+    SwapMetadata {
+        container: String,
+        blob: String,
+        base: u64,
+        before: Metadata,
+        metadata: Metadata,
+        /// Set if only the tier or the tags change.
+        keeps_etag: bool,
+    },
 }
 
 impl BlobAction {
@@ -176,6 +187,10 @@ impl BlobAction {
             | BlobAction::PutWith { .. }
             | BlobAction::Append { .. }
             | BlobAction::Copies { .. } => ClusterVersion::V8,
+            BlobAction::SwapMetadata { .. } => ClusterVersion::V11,
+            BlobAction::Holding { action, .. } if matches!(**action, BlobAction::SwapMetadata { .. }) => {
+                ClusterVersion::V11
+            }
             BlobAction::Lease { .. } | BlobAction::Holding { .. } | BlobAction::Service { .. } => {
                 ClusterVersion::V10
             }
@@ -202,6 +217,7 @@ impl BlobAction {
             | BlobAction::ContainerPolicies { .. }
             | BlobAction::Lease { .. }
             | BlobAction::Service { .. }
+            | BlobAction::SwapMetadata { .. }
             | BlobAction::Copies { .. } => Vec::new(),
         }
     }

@@ -166,6 +166,25 @@ fn conditions_are_judged_on_apply() {
 }
 
 #[test]
+fn a_change_of_tags_keeps_the_etag_and_is_not_overwritten() {
+    let mut rig = Rig::default();
+    rig.apply(create("c")).unwrap();
+    let Ok(Outcome::Blob(first)) = rig.apply(put_if("c", "b", 1, Condition::default())) else { panic!() };
+    let before = rig.blobs.blob(ACCOUNT, "c", "b").unwrap().metadata.to_vec();
+    let swap = |keeps_etag| BlobAction::SwapMetadata {
+        container: "c".into(),
+        blob: "b".into(),
+        base: first.etag,
+        before: before.clone(),
+        metadata: vec![("Tags".into(), "a=b".into())],
+        keeps_etag,
+    };
+    assert_eq!(rig.apply(swap(true)), Ok(Outcome::Blob(first)));
+    assert_eq!(rig.code(swap(false)), Err(RefusalCode::ConditionNotMet));
+    assert_eq!(rig.reloaded(), rig.blobs);
+}
+
+#[test]
 fn a_commit_takes_exactly_what_it_was_composed_from() {
     let mut rig = Rig::default();
     rig.apply(create("c")).unwrap();

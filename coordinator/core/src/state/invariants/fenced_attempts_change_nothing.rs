@@ -1,7 +1,8 @@
 //! Attempt numbers only rise, one attempt belongs to one node, and an attempt that came back to the queue never runs
 //! again under its number (`task-execution.md` §15.1, §15.3).
 //!
-//! Not a violation: an attempt whose lease ran out may still *complete* its task before the next one is given out.
+//! Not a violation: an attempt whose lease ran out may still *complete* its task before the next one is given out, and one
+//! that outlives the lease may be resumed until then.
 
 use super::super::cluster::Cluster;
 use super::super::records::TaskPlace;
@@ -9,7 +10,7 @@ use super::{PreviousState, TaskRecord, TaskSummary, ensure};
 
 pub(super) fn check(
     _: &PreviousState,
-    _: &Cluster,
+    cluster: &Cluster,
     seen: Option<&TaskSummary>,
     task: &TaskRecord,
 ) -> Result<(), String> {
@@ -33,7 +34,9 @@ pub(super) fn check(
                 | TaskPlace::Running { .. }
         )
     };
-    ensure(is_given(seen.place) || !is_given(task.place), || {
+    let is_resumed =
+        seen.is_given_up && cluster.job(task.job).is_some_and(|job| job.spec.faults.outlives_lease);
+    ensure(is_given(seen.place) || !is_given(task.place) || is_resumed, || {
         format!("attempt {attempt} of task {key} came back from {:?} to {:?}", seen.place, task.place)
     })
 }

@@ -51,6 +51,7 @@ struct TaskSummary {
     attempt: Attempt,
     last_node: Option<NodeKey>,
     held_by: Option<NodeKey>,
+    is_given_up: bool,
     version: Version,
     state_changed: Timestamp,
     slots: u16,
@@ -67,6 +68,7 @@ impl TaskSummary {
         TaskSummary {
             key: task.key,
             job: task.job,
+            is_given_up: task.ending == Some(super::Ending::Lost),
             place: task.place,
             attempt: task.attempt,
             last_node: task.last_node,

@@ -1,10 +1,13 @@
 //! The clock of the state never goes back, no record is younger than it, a task's `stateTransitionTime` only rises
-//! (`jobs-and-tasks.md` §11), and nothing ends before it starts.
+//! (`jobs-and-tasks.md` §11), and nothing ends before it starts. None of this holds once an operator has set the time back.
 
 use super::super::cluster::Cluster;
 use super::{PreviousState, TaskRecord, TaskSummary, ensure};
 
 pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), String> {
+    if cluster.clock_offset_ms() != 0 {
+        return Ok(());
+    }
     let now = cluster.clock();
     ensure(now >= before.clock, || format!("the clock went back from {} to {now}", before.clock))?;
     for job in cluster.all_jobs() {
@@ -23,6 +26,9 @@ pub(super) fn check_task(
     seen: Option<&TaskSummary>,
     task: &TaskRecord,
 ) -> Result<(), String> {
+    if cluster.clock_offset_ms() != 0 {
+        return Ok(());
+    }
     let (now, key) = (cluster.clock(), task.key);
     let known = [Some(task.created), Some(task.state_changed), task.started, task.ended, task.last_requeue];
     for time in known.into_iter().flatten() {

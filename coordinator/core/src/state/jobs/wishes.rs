@@ -42,7 +42,9 @@ impl Job {
 impl Cluster {
     /// Whether the node is on a host that the job may use.
     pub(in crate::state) fn may_use(&self, job: &Job, node: &Node) -> bool {
-        self.is_chosen(job, node) && self.has_worker_for(job, node)
+        self.is_chosen(job, node)
+            && self.has_worker_for(job, node)
+            && self.start_failure(job.record.key, node.record.host).is_none()
     }
 
     /// Whether the node's worker is new enough to run the job's tasks as they ask.

@@ -1,15 +1,17 @@
-//! Drains at a time (`lote host drain --at`). Until then the planner starts only tasks there whose time limits end in time.
+//! The time and reason of each drain. Until a drain begins, the planner starts only tasks there whose time limits end in time.
 
 use crate::state::cluster::{Cluster, Event, LoadError};
 use crate::state::index::Deadline;
 use crate::state::keys;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
+use crate::state::version::ClusterVersion;
 use lote_types::model::{HostKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of a drain's reason, in characters.
 const REASON_MAX: usize = 200;
+const NO_REASON: &str = "drained by an operator";
 
 /// When and why a host is drained. It stays until the host is resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +19,8 @@ pub struct PlannedDrain {
     pub at: Timestamp,
     pub reason: String,
     pub has_begun: bool,
+    /// The host was drained because it failed, and not by an operator.
+    pub is_fault: bool,
 }
 
 impl Cluster {
@@ -36,6 +40,7 @@ impl Cluster {
             let why = format!("The reason of a drain is one line of at most {REASON_MAX} characters.");
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
+        let reason = if reason.is_empty() { NO_REASON } else { reason };
         // A host that is drained for later takes tasks until then.
         let has_begun = at <= step.now;
         self.maintain_host(step, peer, has_begun)?;
@@ -43,7 +48,51 @@ impl Cluster {
         self.set_drain(
             step,
             host,
-            Some(PlannedDrain { at: at.max(step.now), reason: reason.to_owned(), has_begun }),
+            Some(PlannedDrain {
+                at: at.max(step.now),
+                reason: reason.to_owned(),
+                has_begun,
+                is_fault: false,
+            }),
+        );
+        Ok(Outcome::Done)
+    }
+
+    /// Begins or ends a drain for which an operator has given neither a time nor a reason.
+    pub(in crate::state) fn maintain_on_request(
+        &mut self,
+        step: &mut Step,
+        peer: &str,
+        begins: bool,
+    ) -> Reply {
+        let host = self.peers.get(peer).copied();
+        let drain = host.and_then(|host| self.planned_drain(host));
+        if begins && self.version() >= ClusterVersion::V11 && !drain.is_some_and(|drain| drain.has_begun) {
+            let reason = drain.map(|drain| drain.reason.clone()).unwrap_or_default();
+            return self.plan_drain(step, peer, step.now, &reason);
+        }
+        let done = self.maintain_host(step, peer, begins)?;
+        if let Some(host) = host.filter(|_| !begins) {
+            self.forget_unfit_host(step, host);
+        }
+        Ok(done)
+    }
+
+    /// Drains a host that has failed. A drain that has begun keeps its reason.
+    pub(in crate::state) fn drain_failed_host(
+        &mut self,
+        step: &mut Step,
+        host: HostKey,
+        reason: &str,
+    ) -> Reply {
+        let peer =
+            self.host(host).filter(|_| !self.is_draining(host)).ok_or(RefusalCode::Fenced)?.peer.clone();
+        self.maintain_host(step, &peer, true)?;
+        let reason = reason.chars().filter(|letter| !letter.is_control()).take(REASON_MAX).collect();
+        self.set_drain(
+            step,
+            host,
+            Some(PlannedDrain { at: step.now, reason, has_begun: true, is_fault: true }),
         );
         Ok(Outcome::Done)
     }

@@ -116,7 +116,7 @@ impl UsageLedger {
     }
 
     /// Moves the oldest entries into a page if one is due, and drops expired pages.
-    fn tidy(&mut self, step: &mut Step, account: AccountId, today: Day) {
+    fn tidy(&mut self, step: &mut Step, account: AccountId, today: Day, first_kept: Day) {
         if self.is_page_due(today) {
             let entries = std::iter::from_fn(|| self.open.pop_first());
             let page = Page(entries.take(PAGE_ENTRIES).map(|(_, entry)| entry).collect());
@@ -130,7 +130,7 @@ impl UsageLedger {
             self.pages.insert(number, last);
         }
         while let Some((number, last)) = self.pages.first_key_value().map(|(number, last)| (*number, *last))
-            && last < today.first_kept()
+            && last < first_kept
             && step.spend()
         {
             self.pages.remove(&number);
@@ -186,11 +186,11 @@ impl Cluster {
         }
         let Some(job) = self.jobs.get(&job) else { return };
         let (account_key, today) = (job.record.account, Day::of(step.now));
-        let key = (today, job.record.key);
+        let (key, first_kept) = ((today, job.record.key), Day::of(self.age_clock()).first_kept());
         let Some(account) = self.accounts.get_mut(&account_key) else { return };
         let is_known = account.ledger.open.contains_key(&key);
         if !is_known {
-            account.ledger.tidy(step, account_key, today);
+            account.ledger.tidy(step, account_key, today, first_kept);
             let entry = Entry {
                 day: today,
                 key: job.record.key,
@@ -250,6 +250,7 @@ impl Cluster {
             && let Some(job) = self.jobs.get(&run.job)
             && let Some(work) = self.work_of(run.task, job, node, before.slots)
         {
+            let from = from.max(self.charged_until(run.task));
             let ms = run.ended.filter(|_| spent.tasks > 0).unwrap_or(step.now).since_ms(from);
             spent.core_us = work.amount.millicores.saturating_mul(ms);
             spent.gpu_ms = work.amount.gpus.saturating_mul(ms);
@@ -388,6 +389,9 @@ mod tests {
         assert_eq!(sum(&w, Day(today.0 + 1)).tasks, 1);
         assert_eq!(w.reload().digest(), w.cluster.digest());
         w.pass_ms(u64::from(KEPT_DAYS) * DAY_MS);
+        spend(&mut w, "after-a-leap");
+        assert_eq!(pages(&w), 1);
+        w.pass_ms(crate::state::LEAP_MS);
         spend(&mut w, "much-later");
         assert_eq!(pages(&w), 0);
         let of_pages = |key: &&Vec<u8>| matches!(keys::split(key), Some((_, keys::Table::SpentEntries, _)));

@@ -54,6 +54,9 @@ impl Cluster {
                 self.hosts.insert(key, Host::new(record));
             }
         }
+        if rebooted {
+            self.forget_unfit_host(step, key);
+        }
         for node in self.nodes_of_host(key) {
             if rebooted {
                 if let Some(node) = self.nodes.get_mut(node) {

@@ -21,7 +21,7 @@ fn invalid(why: String) -> Refusal {
 }
 
 fn check_rules(rules: &PoolRules) -> Result<(), Refusal> {
-    let times = [rules.default_time_s, rules.max_time_s, rules.overdue_s];
+    let times = [rules.default_time_s, rules.max_time_s, rules.overdue_s, rules.wait_s];
     if times.contains(&Some(0)) || rules.memory_per_core_mib == Some(0) {
         return Err(invalid("A rule of a pool cannot be 0; `none` removes the rule.".to_owned()));
     }

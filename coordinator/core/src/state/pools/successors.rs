@@ -18,6 +18,8 @@ impl Cluster {
         let Some(claim) = self.claimed_on(job, task.key, needs, node) else { return false };
         let is_plain = self.has_new_claims(job)
             && job.limits().is_empty()
+            // A task on a lost host may have started, so a successor that must not run twice would fail with that host.
+            && !job.record.spec.faults.runs_once
             && job.manager.is_none()
             && job.record.spec.preparation.is_none()
             && !job.request().is_some_and(|demand| demand.is_exclusive)

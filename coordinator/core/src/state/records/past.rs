@@ -1,6 +1,6 @@
 //! The record of an attempt that was not its task's last. It stays on disk, for `lote inspect task`.
 
-use lote_types::model::{Attempt, Timestamp};
+use lote_types::model::{Attempt, RestartCause, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// Most earlier attempts stored per task; a newer one overwrites the oldest.
@@ -19,6 +19,10 @@ pub enum PastOutcome {
     HostLost,
     /// The attempt exceeded its memory limit.
     OverMemory { used_mib: u64, limit_mib: u64 },
+    /// Replaces `Killed` and `HostLost` from cluster version 11 on.
+    Interrupted(RestartCause),
+    /// The task could not start on the node, and went to another.
+    CannotStart { reason: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

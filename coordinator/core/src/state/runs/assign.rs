@@ -98,7 +98,7 @@ impl Cluster {
     /// Whether a task is too old to start. If so, the task keeps its state but leaves the queue (spec §1.2).
     pub(in crate::state) fn is_too_old(&mut self, step: &mut Step, key: TaskKey) -> bool {
         let created = self.tasks.get(key).map(|task| task.created);
-        let is_too_old = created.is_some_and(|created| step.now.since_ms(created) > TASK_LIFETIME_MS);
+        let is_too_old = created.is_some_and(|created| self.age_clock().since_ms(created) > TASK_LIFETIME_MS);
         if is_too_old {
             self.change_task(step, key, |task| task.place = TaskPlace::Waiting { until: Timestamp::MAX });
         }

@@ -204,6 +204,7 @@ impl Cluster {
             AttemptOutcome::Exited { exit_code, .. } | AttemptOutcome::OverMemory { exit_code, .. } => {
                 self.chore_failed(step, key, *exit_code)
             }
+            AttemptOutcome::SetupFailed(failure) => self.chore_failed(step, key, failure.exit_code),
             AttemptOutcome::NotStarted(failure) => {
                 self.complete_chore(step, key, None, Some(*failure.clone()));
             }
@@ -211,8 +212,13 @@ impl Cluster {
                 self.complete_chore(step, key, *exit_code, Some(FailureInfo::wall_clock()));
             }
             // The release task is launched again after the node has rebooted.
-            AttemptOutcome::Killed { .. } | AttemptOutcome::Lost { .. } if self.waits_for_reboot(key) => {}
-            AttemptOutcome::Killed { .. } | AttemptOutcome::Lost { .. } => self.chore_gone(step, key),
+            AttemptOutcome::Killed { .. }
+            | AttemptOutcome::Lost { .. }
+            | AttemptOutcome::Interrupted { .. } => {
+                if !self.waits_for_reboot(key) {
+                    self.chore_gone(step, key);
+                }
+            }
         }
     }
 

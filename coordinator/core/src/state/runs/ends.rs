@@ -6,8 +6,10 @@ use crate::state::records::{Ending, PastOutcome, TaskPlace, TaskRecord};
 use crate::state::reply::{Outcome, Reply};
 use crate::state::step::Step;
 use crate::state::tasks::task_events::TaskEventKind;
+use crate::state::version::ClusterVersion;
 use lote_types::model::{
-    AttemptOutcome, DependencyAction, ExitJobAction, FailureInfo, NodeKey, TaskKey, TaskResult, Timestamp,
+    AttemptOutcome, DependencyAction, ExitJobAction, FailureInfo, NodeKey, RestartCause, TaskKey, TaskResult,
+    Timestamp,
 };
 use lote_types::protocol::host::AttemptEnd;
 
@@ -86,7 +88,10 @@ fn judge(task: &TaskRecord, end: &AttemptEnd, started: bool) -> Verdict {
         AttemptOutcome::WallClock { exit_code } => {
             Verdict::Complete { exit_code: *exit_code, failure: Some(FailureInfo::wall_clock()) }
         }
-        AttemptOutcome::Killed { .. } => Verdict::Again { requeued, fault: false },
+        AttemptOutcome::SetupFailed(_) => judge(task, &end.clone().without_causes(), started),
+        AttemptOutcome::Killed { .. } | AttemptOutcome::Interrupted { .. } => {
+            Verdict::Again { requeued, fault: false }
+        }
         AttemptOutcome::Lost { reason } => {
             let fault = task.ending.is_none();
             if fault && task.internal_faults.saturating_add(1) >= INTERNAL_FAULTS_MAX {
@@ -110,12 +115,26 @@ impl Cluster {
         began: Option<Timestamp>,
         end: &AttemptEnd,
     ) {
+        if let Some(reason) = self.note_start_failure(step, key, node_key, &end.outcome) {
+            self.note_past(
+                step,
+                key,
+                node_key,
+                began,
+                end.at.min(step.now),
+                PastOutcome::CannotStart { reason },
+            );
+            return self.give_back(step, key, None, false, |_| ());
+        }
         let Some(task) = self.tasks.get(key) else { return };
+        // The worker reports the start of an attempt before it has a process.
+        let began =
+            began.filter(|_| !matches!(end.outcome, AttemptOutcome::Interrupted { exit_code: None, .. }));
         let started = began.is_some()
             || matches!(task.place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
         // A lost attempt that reports a late result was already counted when it started.
         let newly = began.is_some() && task.ending != Some(Ending::Lost);
-        let grows_to = self.grows_to(key, &end.outcome);
+        let grows_to = self.grows_to(key, &end.outcome).filter(|_| !self.runs_once(task));
         let verdict = match self.judge_gang(task, &end.outcome) {
             Some(verdict) => verdict,
             None if grows_to.is_some() => Verdict::Again { requeued: false, fault: false },
@@ -136,6 +155,7 @@ impl Cluster {
         if let Some(memory_mib) = grows_to {
             self.grow(step, key, memory_mib);
         }
+        self.drain_unfit_hosts_of(step, key);
     }
 
     /// Ends the attempt of a multi-node task because subtask `number` ended before the task's own command was launched.
@@ -166,10 +186,26 @@ impl Cluster {
         verdict: Verdict,
     ) {
         if !matches!(verdict, Verdict::Complete { .. })
-            && let Some(outcome) = PastOutcome::of(&end.outcome)
+            && let Some((task, outcome)) = self.tasks.get(key).zip(PastOutcome::of(&end.outcome))
         {
-            let ended = end.at.min(step.now);
-            self.note_past(step, key, node_key, began, ended, outcome);
+            let cause = self.cause_of(task, node_key, &end.outcome);
+            let was_launched = matches!(
+                task.place,
+                TaskPlace::Running { .. } | TaskPlace::Coordinating { launched: true, .. }
+            );
+            let had_no_process = matches!(end.outcome, AttemptOutcome::Interrupted { exit_code: None, .. });
+            let may_have_run = (was_launched || began.is_some()) && !had_no_process;
+            if may_have_run && matches!(verdict, Verdict::Again { .. }) && self.runs_once(task) {
+                return self.fail_interrupted(step, key, began, end.at, cause);
+            }
+            // A task may exit by itself when it is asked to end, or when another of its nodes is lost.
+            let is_interrupted = outcome == PastOutcome::Killed
+                || matches!(outcome, PastOutcome::Exited { .. }) && cause != RestartCause::Failed;
+            let outcome = match is_interrupted && self.version() >= ClusterVersion::V11 {
+                true => PastOutcome::Interrupted(cause),
+                false => outcome,
+            };
+            self.note_past(step, key, node_key, began, end.at.min(step.now), outcome);
         }
         match verdict {
             Verdict::Complete { exit_code, failure } => {

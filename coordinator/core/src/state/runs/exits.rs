@@ -24,9 +24,13 @@ impl From<&AttemptOutcome> for FinalEnd {
             AttemptOutcome::OverMemory { exit_code, .. } => {
                 FinalEnd::Exited { code: *exit_code, upload_failed: false }
             }
+            AttemptOutcome::SetupFailed(failure) => {
+                FinalEnd::Exited { code: failure.exit_code, upload_failed: failure.upload.is_some() }
+            }
             AttemptOutcome::NotStarted(_) => FinalEnd::NotStarted,
             AttemptOutcome::WallClock { .. }
             | AttemptOutcome::Killed { .. }
+            | AttemptOutcome::Interrupted { .. }
             | AttemptOutcome::Lost { .. } => FinalEnd::Stopped,
         }
     }

@@ -421,7 +421,7 @@ impl Cluster {
         let (task, number, was_coordinated) =
             (subtask.task, subtask.number, subtask.place == SubtaskPlace::Coordinated);
         self.close_subtask(step, key, SubtaskPlace::Ended, Some(&end.outcome));
-        let is_lost = matches!(end.outcome, AttemptOutcome::Lost { .. } | AttemptOutcome::Killed { .. });
+        let is_lost = end.outcome.is_cut_short();
         match was_coordinated {
             // The coordination command's background processes have exited; the primary decides the task's result.
             true if !is_lost => {}

@@ -4,7 +4,8 @@ use crate::state::cluster::Cluster;
 use crate::state::cursors::NodeWork;
 use crate::state::records::{ChoreKind, Ending, PastOutcome, SubtaskPlace, TaskPlace};
 use crate::state::step::Step;
-use lote_types::model::{DeallocationOption, NodeKey, TaskKey};
+use crate::state::version::ClusterVersion;
+use lote_types::model::{DeallocationOption, NodeKey, RestartCause, TaskKey};
 
 /// What a change of a node means for the runs that it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +17,7 @@ enum Fate {
     /// The node cannot work. It must end the runs, and their tasks run elsewhere.
     Recover,
     /// The runs have certainly stopped. `asked`: a user's action stopped them. `late`: a result may still arrive.
-    Dead { asked: bool, late: bool },
+    Dead { asked: bool, late: bool, cause: RestartCause },
 }
 
 impl Fate {
@@ -26,9 +27,17 @@ impl Fate {
             NodeWork::Leaving => leaving.map_or(Fate::Unchanged, Fate::Chosen),
             NodeWork::Unscheduled(option) => Fate::Chosen(option),
             NodeWork::Unusable => Fate::Recover,
-            NodeWork::Lost => Fate::Dead { asked: false, late: true },
-            NodeWork::Rebooted => Fate::Dead { asked: false, late: false },
-            NodeWork::Gone => Fate::Dead { asked: leaving == Some(DeallocationOption::Requeue), late: false },
+            NodeWork::Lost | NodeWork::Expired => {
+                Fate::Dead { asked: false, late: true, cause: RestartCause::HostLost }
+            }
+            NodeWork::Rebooted => {
+                Fate::Dead { asked: false, late: false, cause: RestartCause::HostRestarted }
+            }
+            NodeWork::Gone => Fate::Dead {
+                asked: leaving == Some(DeallocationOption::Requeue),
+                late: false,
+                cause: RestartCause::NodeTakenOut,
+            },
         }
     }
 
@@ -60,17 +69,18 @@ impl Cluster {
         if ends_chores && !self.end_chores_of(step, key, work) {
             return false;
         }
-        self.end_subtasks_of(step, key, fate);
+        self.end_subtasks_of(step, key, work, fate);
         let Some(node) = self.nodes.get(key) else { return true };
         for task in Self::next_of(&node.held, *position, step.budget) {
             if !step.spend() {
                 return false;
             }
             match fate {
+                _ if work == NodeWork::Expired && self.outlives_lease(task, key) => {}
                 Fate::Unchanged => return true,
                 Fate::Chosen(option) => self.end_by_option(step, task, option),
                 Fate::Recover => self.want_back(step, task, Ending::Recover),
-                Fate::Dead { asked, late } => self.attempt_is_dead(step, task, asked, late),
+                Fate::Dead { asked, late, cause } => self.attempt_is_dead(step, task, asked, late, cause),
             }
             *position = task.0;
         }
@@ -101,11 +111,14 @@ impl Cluster {
 
     /// Ends the subtasks on a node, and takes their multi-node tasks back from the other nodes. Skips a task whose primary is this node:
     /// the node holds that task itself.
-    fn end_subtasks_of(&mut self, step: &mut Step, node: NodeKey, fate: Fate) {
+    fn end_subtasks_of(&mut self, step: &mut Step, node: NodeKey, work: NodeWork, fate: Fate) {
         let Some(subtasks) = self.nodes.get(node).map(|node| node.subtasks.clone()) else { return };
         for key in subtasks {
             let Some(subtask) = self.subtasks.get(&key) else { continue };
             let (task, is_primary) = (subtask.task, subtask.number == 0);
+            if work == NodeWork::Expired && self.outlives_lease(task, node) {
+                continue;
+            }
             let is_live = !matches!(subtask.place, SubtaskPlace::Ending | SubtaskPlace::Ended);
             if matches!(fate, Fate::Dead { .. }) {
                 self.close_subtask(step, key, SubtaskPlace::Ended, None);
@@ -126,7 +139,14 @@ impl Cluster {
 
     /// Handles an attempt that has certainly stopped: requeues the task or, if it was terminated, treats its end as confirmed.
     /// [`Fate::Dead`] explains `asked` and `late`.
-    fn attempt_is_dead(&mut self, step: &mut Step, key: TaskKey, asked: bool, late: bool) {
+    fn attempt_is_dead(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        asked: bool,
+        late: bool,
+        cause: RestartCause,
+    ) {
         let Some(task) = self.tasks.get(key) else { return };
         if task.ending == Some(Ending::Closed) {
             self.change_task(step, key, |task| task.ending = None);
@@ -137,7 +157,15 @@ impl Cluster {
         let late = late && !self.gangs.contains_key(&key);
         let requeued = running && (asked || matches!(task.ending, Some(Ending::Requeue | Ending::Again)));
         if let Some(node) = task.held_by() {
-            let outcome = if asked { PastOutcome::Killed } else { PastOutcome::HostLost };
+            // The report of a start may have been lost with the host.
+            if self.runs_once(task) {
+                return self.fail_interrupted(step, key, None, step.now, cause);
+            }
+            let outcome = match asked {
+                _ if self.version() >= ClusterVersion::V11 => PastOutcome::Interrupted(cause),
+                true => PastOutcome::Killed,
+                false => PastOutcome::HostLost,
+            };
             self.note_past(step, key, node, None, step.now, outcome);
         }
         self.give_back(step, key, None, requeued, |task| task.ending = late.then_some(Ending::Lost));

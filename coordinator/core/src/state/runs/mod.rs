@@ -5,7 +5,7 @@
 //!
 //! A message about an attempt counts only if it names the latest attempt and comes from that attempt's node ([`Cluster::run_on`]); all
 //! other messages are outdated and are dropped silently. A record gets its next attempt only when the previous one is known to have ended:
-//! the node reported its end or returned it unstarted, or the host's lease expired.
+//! the node reported its end or returned it unstarted, or the host's lease expired. The one exception is in `cut_off`.
 //!
 //! | module | decides |
 //! | --- | --- |
@@ -14,12 +14,15 @@
 //! | `ends`, `exits` | whether a task is retried, and what its final end means for its job and its dependents |
 //! | `recall`, `preemption` | how the state takes attempts back |
 //! | `loss` | what happens to the runs of a node that leaves, fails or is lost |
+//! | `cut_off` | what happens to the runs that outlive their host's lease |
+//! | `restarts` | why a task starts again, and whether it may |
 //! | `chores`, `gangs` | the rules that only preparations and releases, or multi-node tasks, have |
 //! | `facts`, `containers`, `past` | nothing: they store details of attempts for people to read |
 
 pub(super) mod assign;
 pub(super) mod chores;
 pub(super) mod containers;
+mod cut_off;
 pub(super) mod ends;
 pub(super) mod exits;
 mod facts;
@@ -29,6 +32,7 @@ pub(super) mod past;
 pub mod preemption;
 mod recall;
 mod reports;
+pub(super) mod restarts;
 #[cfg(test)]
 mod tests;
 

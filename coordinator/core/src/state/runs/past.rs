@@ -4,7 +4,7 @@ use crate::state::cluster::Cluster;
 use crate::state::keys;
 use crate::state::records::{PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome, TaskPlace};
 use crate::state::step::Step;
-use lote_types::model::{AttemptOutcome, NodeKey, TaskKey, Timestamp};
+use lote_types::model::{AttemptOutcome, NodeKey, RestartCause, TaskKey, Timestamp};
 
 impl PastOutcome {
     /// `None` for an outcome that always completes the task.
@@ -16,7 +16,24 @@ impl PastOutcome {
             }
             AttemptOutcome::Killed { .. } => Some(PastOutcome::Killed),
             AttemptOutcome::Lost { reason } => Some(PastOutcome::Lost { reason: reason.clone() }),
+            AttemptOutcome::Interrupted { cause, .. } => Some(PastOutcome::Interrupted(*cause)),
+            AttemptOutcome::SetupFailed(failure) => {
+                Some(PastOutcome::Exited { exit_code: failure.exit_code })
+            }
             AttemptOutcome::NotStarted(_) | AttemptOutcome::WallClock { .. } => None,
+        }
+    }
+
+    /// `None` if the attempt's command never ran.
+    fn cause(&self) -> Option<RestartCause> {
+        match self {
+            PastOutcome::Exited { .. } => Some(RestartCause::Failed),
+            PastOutcome::Killed => Some(RestartCause::Unknown),
+            PastOutcome::Lost { .. } => Some(RestartCause::NodeFault),
+            PastOutcome::HostLost => Some(RestartCause::HostLost),
+            PastOutcome::OverMemory { .. } => Some(RestartCause::OverMemory),
+            PastOutcome::Interrupted(RestartCause::PrologFailed) | PastOutcome::CannotStart { .. } => None,
+            PastOutcome::Interrupted(cause) => Some(*cause),
         }
     }
 }
@@ -49,6 +66,9 @@ impl Cluster {
         step.put(keys::past_attempt(task.account, key, task.attempt), &past);
         let took_ms = past.started.map_or(0, |started| past.ended.since_ms(started));
         self.note_past_time(step, key, took_ms);
+        if let Some(cause) = started.and(past.outcome.cause()) {
+            self.count_restart(step, key, cause);
+        }
     }
 }
 

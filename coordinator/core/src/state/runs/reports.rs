@@ -111,14 +111,14 @@ impl Cluster {
                 self.attempt_ended(step, key, node, from, end);
             }
             (TaskPlace::Running { .. }, _, Some(end)) => self.attempt_ended(step, key, node, None, end),
-            (TaskPlace::Ready | TaskPlace::Waiting { .. }, Some(Ending::Lost), Some(end)) => {
-                let own = !matches!(end.outcome, AttemptOutcome::Killed { .. } | AttemptOutcome::Lost { .. });
-                if own {
-                    let from = task.started.filter(|_| began.is_none());
-                    let from = from.unwrap_or(began.unwrap_or(end.at).min(step.now)).max(task.created);
-                    self.take_back_past_time(step, key);
-                    self.attempt_ended(step, key, node, Some(from), end);
-                }
+            (TaskPlace::Ready | TaskPlace::Waiting { .. }, Some(Ending::Lost), Some(end))
+                if !end.outcome.is_cut_short() =>
+            {
+                let from = task.started.filter(|_| began.is_none());
+                let from = from.unwrap_or(began.unwrap_or(end.at).min(step.now)).max(task.created);
+                self.take_back_past_time(step, key);
+                self.take_back_restart(step, key);
+                self.attempt_ended(step, key, node, Some(from), end);
             }
             _ => {}
         }

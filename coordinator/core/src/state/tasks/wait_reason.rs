@@ -125,6 +125,8 @@ pub enum WaitReason {
     NoChosenHost,
     /// The workers that it could use are too old to run it as it asks.
     OldWorkers,
+    /// Its job could not start on the hosts that take tasks now.
+    CannotStart,
     /// It will be given out next.
     Dispatching,
 }
@@ -213,6 +215,9 @@ impl fmt::Display for WaitReason {
             }
             WaitReason::NoChosenHost => f.write_str(
                 "its job names hosts or labels, and no such host of its pool takes tasks (`lote host list`)",
+            ),
+            WaitReason::CannotStart => f.write_str(
+                "its job could not start on the machines that take tasks now; `lote inspect task` has the reasons",
             ),
             WaitReason::OldWorkers => f.write_str(
                 "the workers of its pool are too old for Slurm's scripts, terminals and warning signals; upgrade one (`lote host list`)",

@@ -8,6 +8,7 @@ mod chores;
 mod corners;
 mod dependencies;
 mod draining;
+mod faults;
 mod gangs;
 mod jobs;
 mod members;

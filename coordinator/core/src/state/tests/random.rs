@@ -137,7 +137,7 @@ fn random_histories_reach_the_interesting_places() {
                 }
             }
         };
-        match round % 8 {
+        match round % 3 {
             0 => history_with_chores(&ops, look),
             _ => history(&ops, false, look),
         };

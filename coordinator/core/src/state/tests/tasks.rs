@@ -292,7 +292,9 @@ fn every_reason_to_wait_is_told() {
 fn a_task_older_than_half_a_year_leaves_the_queue() {
     let (mut w, node) = one_node(1);
     let a = w.task("j", "a");
-    w.pass_ms(crate::state::TASK_LIFETIME_MS + 1);
+    w.pass_ms(crate::state::TASK_LIFETIME_MS);
+    w.job("after-the-leap", "p");
+    w.pass_ms(crate::state::LEAP_MS);
     assert!(w.assign(node, &[a]).is_empty());
     assert_eq!(w.cluster.explain_task(a).unwrap().to_string(), "it was added more than 180 days ago");
     assert!(w.cluster.pool_ready(w.pool_key("p")).unwrap().is_empty());

@@ -101,6 +101,7 @@ fn build(mut task: Members) -> Result<TaskAdd, Error> {
             display_name: display_name(&mut task)?,
             command_line: command_line(&mut task, may_be_empty)?,
             process: None,
+            assignment: None,
             container,
             multi_instance: multi_instance.map(Box::new),
             packages,

@@ -98,17 +98,26 @@ pub(crate) async fn submit(
     } else if submission.continues {
         steps.add(specs.arrays(), specs.singles().peekable(), !submission.has_more).await?;
     } else {
+        let pool =
+            |cluster: &Cluster| cluster.pool_by_id(caller.account, &specs.job.pool)?.spec.rules.if_cut_off;
+        specs.set_fault_rules(api.engine.read(pool));
         steps.create(&specs).await?;
     }
     if submission.dry_run {
         return Ok(Receipt::default());
     }
     let job = steps.number()?;
-    Ok(api.engine.read(|cluster| Receipt {
+    let mut receipt = api.engine.read(|cluster| Receipt {
         number: job.0.into(),
         tasks_to_come: cluster.array_left(job),
         warnings: if submission.has_more { Vec::new() } else { warnings(cluster, job) },
-    }))
+    });
+    // The releases accepted scripts with this option, so it is not refused.
+    if submission.no_requeue && !submission.has_more && version < ClusterVersion::V11 {
+        let why = "--no-requeue is not followed until the cluster is upgraded (`lote upgrade status`)";
+        receipt.warnings.push(why.to_owned());
+    }
+    Ok(receipt)
 }
 
 /// Tells the owner of a new job at once if no machine or limit allows what it asks for, or if the type of its GPUs does not count.

@@ -11,10 +11,11 @@ use crate::api::native::people;
 use crate::auth::rights::Who;
 use crate::state::Cluster;
 use crate::state::command::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJob};
+use crate::state::people::OWNER;
 use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, Tasks};
 use lote_shared::model::{
-    AccountId, AllTasksAction, EnvironmentSetting, FILES_METADATA, JobEnd, JobId, MetadataItem,
-    NOTIFY_METADATA, Person, ResourceSource, TaskId, Terminal, WarnBefore,
+    AccountId, AllTasksAction, EnvironmentSetting, FILES_METADATA, FaultRules, IfCutOff, JobEnd, JobId,
+    MetadataItem, NOTIFY_METADATA, Person, ResourceSource, TaskConstraints, TaskId, Terminal, WarnBefore,
 };
 use lote_shared::spec::process::Process;
 use lote_shared::spec::{JobSpec, TaskSpec};
@@ -81,6 +82,17 @@ impl<'a> Specs<'a> {
         });
         let notification = notification.transpose()?;
         Ok(Specs { submission, job, after: Vec::new(), task, notification, convert: |_| {} })
+    }
+
+    /// Sets what the job does when a machine fails. `rule` is that of its pool.
+    pub fn set_fault_rules(&mut self, rule: Option<IfCutOff>) {
+        let is_personal = self.job.slurm.is_some() || self.job.others.get::<String>(OWNER).is_some();
+        let chosen = self.submission.if_cut_off.or(rule);
+        self.job.faults = FaultRules {
+            outlives_lease: chosen.map_or(is_personal, |chosen| chosen == IfCutOff::Run),
+            runs_once: self.submission.no_requeue,
+            tries_other_hosts: true,
+        };
     }
 
     /// Whether the job `id` is the one that reports on this submission's job.
@@ -212,6 +224,14 @@ fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<
             "a task with files for its output cannot have a terminal",
         ));
     }
+    let grows = submission.request.as_ref().is_some_and(|demand| demand.memory_growth > 0);
+    if submission.no_requeue && (submission.retries != 0 || grows) {
+        return Err(Error::property(
+            "noRequeue",
+            "true",
+            "a job that must not run twice cannot have retries",
+        ));
+    }
     let (job, task) = bodies(submission, person.is_some());
     let mut job = job::add(job.to_string().as_bytes())?;
     let mut task = task::add(task.to_string().as_bytes())?;
@@ -260,6 +280,8 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
     };
     let inputs: Vec<Value> = submission.inputs.iter().map(|from| made::input(from)).collect();
     let nodes = Some(submission.nodes()).filter(|nodes| *nodes > 1);
+    let kept_s =
+        TaskConstraints::KEPT_RETENTION.as_limit_ms().filter(|_| submission.keep).map(|ms| ms / 1_000);
     let task = json!({
         "id": "1",
         // Nodes split the line as it is joined here, so each word stays as it is.
@@ -267,6 +289,7 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
         "requiredSlots": submission.slots.unwrap_or(1),
         "constraints": {
             "maxTaskRetryCount": submission.retries,
+            "retentionTime": submission.output_time_s.or(kept_s).map(|seconds| format!("PT{seconds}S")),
             "maxWallClockTime": submission.time_limit_s.map(|seconds| format!("PT{seconds}S")),
         },
         "environmentSettings": of_task,

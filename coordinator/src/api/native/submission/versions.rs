@@ -5,7 +5,7 @@ use super::specs::Specs;
 use crate::api::batch::errors::{Code, Error};
 use crate::state::command::{FirstTasks, WholeJob};
 use crate::state::{Action, ClusterVersion, Condition};
-use lote_shared::model::{AllTasksAction, DisableTasks, JobEnd, JobId, UserIdentity};
+use lote_shared::model::{AllTasksAction, DisableTasks, IfCutOff, JobEnd, JobId, UserIdentity};
 use lote_shared::spec::{IfNever, JobDependency, JobSpec, OtherJob, StartConditions, Until};
 use lote_shared::versions::process::to_shell_line;
 
@@ -37,6 +37,9 @@ pub(super) async fn submit(
     }
     if submission.request.as_ref().is_some_and(|demand| !demand.is_released()) {
         return Err(not_yet("A GPU type, a whole machine or a preemptible job", version));
+    }
+    if submission.if_cut_off == Some(IfCutOff::Run) {
+        return Err(not_yet("A job that keeps running when its worker is cut off", version));
     }
     let is_of_person = matches!(specs.task.spec.user_identity, UserIdentity::Person(_));
     if version < ClusterVersion::V9 && (is_of_person || submission.request.is_some() || !after.is_empty()) {

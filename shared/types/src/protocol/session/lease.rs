@@ -30,7 +30,7 @@ const GRACE_MS: u64 = 1_000;
 const PATIENCE_MIN_MS: u64 = 3_000;
 
 /// How long after its last confirmed renewal a host may not be counted as lost.
-fn lost_after_ms(lease_ms: u64) -> u64 {
+pub fn lost_after_ms(lease_ms: u64) -> u64 {
     lease_ms.saturating_add(lease_ms.div_ceil(10)).saturating_add(GRACE_MS)
 }
 
@@ -115,6 +115,16 @@ impl LeaseBook {
     /// The lease for renewals from now on. Leases that are granted already keep their length.
     pub fn set_lease_ms(&mut self, lease_ms: u64) {
         self.lease_ms = lease_ms;
+    }
+
+    /// Allows for a lease of this length that any host may have been granted up to now.
+    pub fn allow_for(&mut self, now_ms: u64, lease_ms: u64) {
+        let lost_ms = now_ms.saturating_add(lost_after_ms(lease_ms));
+        self.hosts.values_mut().for_each(|entry| entry.lost_ms = entry.lost_ms.max(lost_ms));
+    }
+
+    pub fn lease_ms(&self) -> u64 {
+        self.lease_ms
     }
 
     /// Watches a host that the state knows, say right after the election. Another leader may have renewed its lease

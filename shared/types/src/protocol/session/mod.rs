@@ -36,7 +36,7 @@ mod tests;
 
 pub use acks::Acks;
 pub use inbox::{Accept, Inbox};
-pub use lease::{LeaseBook, LeaseClock};
+pub use lease::{LeaseBook, LeaseClock, lost_after_ms};
 pub use outbox::{Full, Outbox};
 
 use serde::{Deserialize, Serialize};

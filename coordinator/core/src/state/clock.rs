@@ -1,0 +1,92 @@
+//! The cluster's time after a coordinator has run with a wrong clock. From cluster version 11 on.
+//!
+//! A coordinator that starts trusts its clock, and cannot tell a clock that is ahead from a long stop. So a leap of the time deletes
+//! nothing for a day, which leaves an operator the time to set it back. The stamps of the log never run backwards: from then on they are
+//! ahead of the cluster's time by an offset.
+
+use super::cluster::{Cluster, Event};
+use super::keys;
+use super::reply::{Outcome, Reply};
+use super::step::Step;
+use super::version::ClusterVersion;
+use lote_types::model::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// A longer time between two commands is a leap, and it counts for deletions once this much more has passed.
+pub const LEAP_MS: u64 = 86_400_000;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ClockCorrection {
+    /// How far the log's stamps are ahead of the cluster's time.
+    offset_ms: i64,
+    /// The times before and after the latest leap.
+    leap: Option<(Timestamp, Timestamp)>,
+}
+
+impl Cluster {
+    /// What a leader adds to its wall clock for the stamp of an entry.
+    pub fn clock_offset_ms(&self) -> i64 {
+        self.correction.offset_ms
+    }
+
+    /// The time by which the age of jobs, tasks and logs is judged: the cluster's time without a recent leap.
+    pub fn age_clock(&self) -> Timestamp {
+        let now = self.meta.clock;
+        let recent = self.correction.leap.filter(|(_, after)| now.since_ms(*after) < LEAP_MS);
+        recent.map_or(now, |(before, after)| before.plus_ms(now.since_ms(after)))
+    }
+
+    /// Moves the cluster's time to that of an entry's stamp. Returns whether it has leapt; the caller then stores the correction.
+    pub(super) fn advance_clock(&mut self, stamp: Timestamp) -> bool {
+        let before = self.meta.clock;
+        self.meta.clock = before.max(Timestamp(stamp.0.saturating_add_signed(-self.correction.offset_ms)));
+        self.meta.clock.since_ms(before) > LEAP_MS && self.version() >= ClusterVersion::V11
+    }
+
+    pub(super) fn note_leap(&mut self, step: &mut Step, before: Timestamp) {
+        self.correction.leap = Some((before, step.now));
+        step.put(keys::clock(), &self.correction);
+    }
+
+    /// Sets the time back. Records that were written meanwhile keep their times.
+    pub(super) fn set_clock(&mut self, step: &mut Step, to: Timestamp) -> Reply {
+        let ahead_ms = i64::try_from(step.now.since_ms(to)).unwrap_or(i64::MAX);
+        if ahead_ms > 0 {
+            let offset_ms = self.correction.offset_ms.saturating_add(ahead_ms);
+            self.correction = ClockCorrection { offset_ms, leap: None };
+            (self.meta.clock, step.now) = (to, to);
+            step.put(keys::clock(), &self.correction);
+            step.event(Event::HostsChanged);
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::Action;
+    use crate::state::testing::World;
+
+    #[test]
+    fn a_leap_ages_nothing_for_a_day_and_can_be_taken_back() {
+        let mut w = World::new();
+        w.pool("p", 1, 1);
+        w.job("j", "p");
+        let (task, before) = (w.task("j", "t"), w.cluster.clock());
+        w.pass_ms(500 * LEAP_MS);
+        assert_eq!(w.assign(w.nodes("p")[0], &[task]).len(), 1, "the task is not too old");
+        assert_eq!(w.cluster.age_clock(), before);
+        assert_eq!(w.reload().digest(), w.cluster.digest());
+
+        let mut uncorrected = w.reload();
+        uncorrected.advance_clock(w.now.plus_ms(LEAP_MS));
+        assert_eq!(uncorrected.age_clock(), w.now.plus_ms(LEAP_MS));
+
+        w.ok(Action::ClockSet { to: before });
+        w.pass_ms(8_000);
+        w.job("later", "p");
+        assert_eq!(w.job_record("later").created, before.plus_ms(8_000));
+        assert_eq!(w.reload().digest(), w.cluster.digest());
+    }
+}

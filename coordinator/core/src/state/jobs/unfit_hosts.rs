@@ -1,0 +1,204 @@
+//! Keeps a job away from the hosts on which its tasks cannot start, such as one without its home directories. From cluster version 11 on.
+//!
+//! Such a task goes to another host without using a retry. If it cannot start on any, the fault is the task's: it fails, and the job gets
+//! all hosts back. If it does start elsewhere, the fault is the host's, and `lote status` names that host.
+
+use crate::state::cluster::Cluster;
+use crate::state::index::{Job, Node};
+use crate::state::keys;
+use crate::state::records::{TaskPlace, TaskRecord};
+use crate::state::step::Step;
+use lote_types::model::{AttemptOutcome, HostKey, JobKey, NodeKey, SetupLack, TaskKey, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Most hosts that a job tries before any of its tasks has succeeded.
+const TRIED_MAX: usize = 16;
+/// A task that has run this long is past its setup.
+const STARTED_AFTER_MS: u64 = 10_000;
+/// How long a failure counts against a host after the job has ended.
+const REMEMBERED_MS: u64 = 3_600_000;
+/// Maximum length of a reason, in characters.
+const REASON_MAX: usize = 200;
+
+/// The first failure of a job on one host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartFailure {
+    task: TaskKey,
+    at: Timestamp,
+    lack: SetupLack,
+    /// May name paths of the job's owner.
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::state) struct UnfitHosts {
+    hosts: BTreeMap<HostKey, StartFailure>,
+    /// A task could start nowhere. Until one succeeds, the others fail where they are.
+    has_failed_everywhere: bool,
+}
+
+/// What kept an attempt from starting, if another machine may have it.
+fn lack_of(outcome: &AttemptOutcome) -> Option<(SetupLack, &str)> {
+    match outcome {
+        AttemptOutcome::SetupFailed(failure) => Some((failure.lack, &failure.reason)),
+        AttemptOutcome::NotStarted(failure) => {
+            let is_local = ["CommandProgramNotFound", "CommandLaunchFailed"].contains(&failure.code.as_str());
+            is_local.then_some((SetupLack::Program, &failure.message))
+        }
+        _ => None,
+    }
+}
+
+impl Cluster {
+    pub(in crate::state) fn has_unfit_hosts(&self, job: JobKey) -> bool {
+        self.unfit_hosts.get(&job).is_some_and(|unfit| !unfit.hosts.is_empty())
+    }
+
+    /// Why the job's tasks do not go to this host.
+    pub(in crate::state) fn start_failure(&self, job: JobKey, host: HostKey) -> Option<&StartFailure> {
+        self.unfit_hosts.get(&job)?.hosts.get(&host)
+    }
+
+    /// The hosts on which tasks have lately failed to start that then started elsewhere, each with the task's job.
+    pub fn proven_start_failures(
+        &self,
+        now: Timestamp,
+    ) -> impl Iterator<Item = (HostKey, JobKey, &StartFailure)> {
+        self.unfit_hosts.iter().flat_map(move |(job, unfit)| {
+            let ended = self.job(*job).and_then(|job| job.ended);
+            let is_recent = ended.is_none_or(|ended| now.since_ms(ended) < REMEMBERED_MS);
+            let has_started = move |task: &TaskRecord| match task.place {
+                TaskPlace::Running { .. } => {
+                    task.started.is_some_and(|at| now.since_ms(at) >= STARTED_AFTER_MS)
+                }
+                TaskPlace::Completed { .. } => task.exit_code.is_some(),
+                _ => false,
+            };
+            let proven = unfit
+                .hosts
+                .iter()
+                .filter(move |(_, failure)| is_recent && self.task(failure.task).is_some_and(has_started));
+            proven.map(|(host, failure)| (*host, *job, failure))
+        })
+    }
+
+    /// Looks at the end of a task's attempt. Returns the reason if the task could not start and is to try another host.
+    pub(in crate::state) fn note_start_failure(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        node: NodeKey,
+        outcome: &AttemptOutcome,
+    ) -> Option<String> {
+        let (lack, reason) = lack_of(outcome)?;
+        let task = self.tasks.get(key).filter(|_| !self.gangs.contains_key(&key))?;
+        let job = self.jobs.get(&task.job).filter(|job| job.record.spec.faults.tries_other_hosts)?;
+        let (job_key, host) = (task.job, self.node(node)?.host);
+        if !self.is_worth_another_host(job, task, host, lack) {
+            self.change_unfit_hosts(step, job_key, |unfit| {
+                let has_tried = !std::mem::take(&mut unfit.hosts).is_empty();
+                unfit.has_failed_everywhere |= has_tried;
+            });
+            return None;
+        }
+        let reason: String = reason.chars().filter(|letter| !letter.is_control()).take(REASON_MAX).collect();
+        let failure = StartFailure { task: key, at: step.now, lack, reason: reason.clone() };
+        self.change_unfit_hosts(step, job_key, |unfit| _ = unfit.hosts.entry(host).or_insert(failure));
+        self.drain_if_unfit_for_all(step, host);
+        Some(reason)
+    }
+
+    fn is_worth_another_host(&self, job: &Job, task: &TaskRecord, host: HostKey, lack: SetupLack) -> bool {
+        let has_succeeded = job.record.counts.succeeded > 0;
+        let unfit = self.unfit_hosts.get(&job.record.key);
+        if !has_succeeded
+            && unfit.is_some_and(|unfit| unfit.has_failed_everywhere || unfit.hosts.len() >= TRIED_MAX)
+        {
+            return false;
+        }
+        let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
+        let nodes = pool.and_then(|pool| self.pools.get(&pool.key)).into_iter().flat_map(|pool| &pool.nodes);
+        let fits = |node: &&Node| {
+            let claim = self.claimed_on(job, task.key, job.needs(task), node).unwrap_or_default();
+            node.record.host != host
+                && self.accepts(node)
+                && self.may_use(job, node)
+                && self.has_gpu_type(job, node)
+                && task.slots <= node.record.slots
+                && claim.fit_in(&self.supplies.has(node.record.host))
+        };
+        // A missing program is mostly a typing error, and its message must not wait for a busy machine.
+        let is_promising = |node: &Node| {
+            lack != SetupLack::Program
+                || has_succeeded
+                || node.held.iter().any(|held| job.held.contains(held))
+                || node.held.is_empty()
+        };
+        nodes.filter_map(|node| self.nodes.get(*node)).filter(fits).any(is_promising)
+    }
+
+    /// The end of this task may prove that hosts are unfit.
+    pub(in crate::state) fn drain_unfit_hosts_of(&mut self, step: &mut Step, key: TaskKey) {
+        if self.unfit_hosts.is_empty() {
+            return;
+        }
+        let unfit = self.tasks.get(key).and_then(|task| self.unfit_hosts.get(&task.job));
+        let hosts =
+            unfit.into_iter().flat_map(|unfit| &unfit.hosts).filter(|(_, failure)| failure.task == key);
+        for host in hosts.map(|(host, _)| *host).collect::<Vec<_>>() {
+            self.drain_if_unfit_for_all(step, host);
+        }
+    }
+
+    /// Drains a host on which several people cannot enter folders that worked there, unless more than half of a pool would be drained.
+    fn drain_if_unfit_for_all(&mut self, step: &mut Step, host: HostKey) {
+        let failures = self.proven_start_failures(step.now).filter(|(at, _, failure)| {
+            *at == host
+                && failure.lack == SetupLack::KnownFolder
+                && step.now.since_ms(failure.at) < REMEMBERED_MS
+        });
+        let people = failures.map(|(_, job, _)| self.owner(job)).collect::<BTreeSet<_>>().len();
+        let keeps_half = |pool| {
+            let hosts: BTreeSet<HostKey> = self.nodes_of(pool, None).map(|node| node.host).collect();
+            let drained = hosts.iter().filter(|other| **other == host || self.is_draining(**other));
+            drained.count() * 2 <= hosts.len()
+        };
+        if people > 1 && self.nodes_on_host(host).all(|node| keeps_half(node.pool)) {
+            let reason = format!("the tasks of {people} people cannot enter folders that worked here before");
+            // The only refusal is that the host is drained or removed already.
+            let _ = self.drain_failed_host(step, host, &reason);
+        }
+    }
+
+    /// Gives a host back to all jobs, after it has restarted or an operator has resumed it.
+    pub(in crate::state) fn forget_unfit_host(&mut self, step: &mut Step, host: HostKey) {
+        let jobs = self.unfit_hosts.iter().filter(|(_, unfit)| unfit.hosts.contains_key(&host));
+        for job in jobs.map(|(job, _)| *job).collect::<Vec<_>>() {
+            self.change_unfit_hosts(step, job, |unfit| _ = unfit.hosts.remove(&host));
+        }
+    }
+
+    pub(super) fn change_unfit_hosts(
+        &mut self,
+        step: &mut Step,
+        key: JobKey,
+        change: impl FnOnce(&mut UnfitHosts),
+    ) {
+        let Some(job) = self.jobs.get(&key).map(|job| &job.record) else { return };
+        let before = self.unfit_hosts.get(&key).cloned().unwrap_or_default();
+        let mut unfit = before.clone();
+        change(&mut unfit);
+        if unfit == before {
+            return;
+        }
+        step.dispatch.extend(self.pool_by_id(job.account, &job.spec.pool).map(|pool| pool.key));
+        if unfit == UnfitHosts::default() {
+            step.delete(keys::unfit_hosts(job.account, key));
+            self.unfit_hosts.remove(&key);
+        } else {
+            step.put(keys::unfit_hosts(job.account, key), &unfit);
+            self.unfit_hosts.insert(key, unfit);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The length of the hosts' lease, once an operator has changed it (`lote host lease`).
+//!
+//! A worker that is cut off may still hold a lease of the old length. So every new leader allows for the longest earlier length, until one
+//! leader has seen that much time pass.
+
+use crate::state::cluster::Cluster;
+use crate::state::keys;
+use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
+use crate::state::step::Step;
+use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+
+/// The lengths that a lease may have.
+pub const LEASE_MS: RangeInclusive<u64> = 2_000..=3_600_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::state) struct LeaseSetting {
+    lease_ms: u64,
+    /// The longest earlier setting, while leases from before the change may be in force.
+    earlier_ms: Option<u64>,
+    revision: u32,
+}
+
+/// The lease as the leader has to see it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaseTerms {
+    /// The length of new leases.
+    pub lease_ms: u64,
+    /// The longest lease that a host may hold.
+    pub longest_ms: u64,
+    /// Counts the changes.
+    pub revision: u32,
+}
+
+impl Cluster {
+    /// `configured_ms` is the lease in the coordinator's own settings.
+    pub fn lease_terms(&self, configured_ms: u64) -> LeaseTerms {
+        let Some(LeaseSetting { lease_ms, earlier_ms, revision }) = self.lease else {
+            return LeaseTerms { lease_ms: configured_ms, longest_ms: configured_ms, revision: 0 };
+        };
+        let earlier_ms = earlier_ms.map_or(0, |earlier_ms| earlier_ms.max(configured_ms));
+        LeaseTerms { lease_ms, longest_ms: lease_ms.max(earlier_ms), revision }
+    }
+
+    pub(in crate::state) fn set_lease(&mut self, step: &mut Step, lease_ms: u64) -> Reply {
+        if !LEASE_MS.contains(&lease_ms) {
+            let why = format!("A lease of {} s is not possible; choose 2 s to 1 h.", lease_ms / 1_000);
+            return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        }
+        let before = self.lease_terms(0);
+        let revision = before.revision.wrapping_add(1);
+        self.store_lease(step, LeaseSetting { lease_ms, earlier_ms: Some(before.longest_ms), revision })
+    }
+
+    pub(in crate::state) fn settle_lease(&mut self, step: &mut Step, revision: u32) -> Reply {
+        let setting = self.lease.filter(|setting| setting.revision == revision).ok_or(RefusalCode::Fenced)?;
+        self.store_lease(step, LeaseSetting { earlier_ms: None, ..setting })
+    }
+
+    fn store_lease(&mut self, step: &mut Step, setting: LeaseSetting) -> Reply {
+        step.put(keys::lease(), &setting);
+        self.lease = Some(setting);
+        Ok(Outcome::Done)
+    }
+}

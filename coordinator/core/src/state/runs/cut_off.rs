@@ -1,0 +1,98 @@
+//! Tasks that keep running when their worker is cut off from the coordinators (`task-execution.md` §15).
+//!
+//! When the lease expires, the state gives up only the other tasks. It gives these up after the pool's wait, although they may still run.
+//! If the host then returns before such a task is assigned again, the old attempt continues; otherwise the host ends it.
+
+use crate::state::cluster::Cluster;
+use crate::state::cursors::NodeWork;
+use crate::state::pools::resources::TakenResources;
+use crate::state::records::{Ending, HostState, TaskPlace};
+use crate::state::reply::{Outcome, RefusalCode, Reply};
+use crate::state::step::Step;
+use crate::state::tasks::task_events::TaskEventKind;
+use lote_types::model::{AttemptRef, BootId, FAULTS_PROTOCOL, HostKey, JobState, NodeKey, TaskKey};
+
+impl Cluster {
+    /// Whether the latest attempt of this task or subtask keeps running on `node` without a lease. A worker of a release ends it.
+    pub fn outlives_lease(&self, key: TaskKey, node: NodeKey) -> bool {
+        let run = self.latest_run(key).filter(|run| run.kind != super::RunKind::Chore);
+        run.and_then(|run| self.job(run.job)).is_some_and(|job| job.spec.faults.outlives_lease)
+            && self.node(node).is_some_and(|node| self.host_speaks(node.host, FAULTS_PROTOCOL))
+    }
+
+    /// How long the leader waits for a silent host. `None` if it waits only for the lease: no task there outlives it, or an operator
+    /// has removed the host by force.
+    pub fn wait_for_host_ms(&self, host: HostKey) -> Option<u64> {
+        self.member(&self.host(host)?.peer)?;
+        let nodes = self.nodes_on_host(host);
+        let nodes = nodes.filter(|node| {
+            self.attempts_on(node.key).any(|run| self.outlives_lease(run.attempt.task, node.key))
+        });
+        nodes.filter_map(|node| Some(self.pool(node.pool)?.spec.rules.wait_ms())).max()
+    }
+
+    pub(in crate::state) fn lease_expired(&mut self, step: &mut Step, host: HostKey) -> Reply {
+        match self.host(host).map(|host| host.state) {
+            None | Some(HostState::Lost) => return Err(RefusalCode::Fenced.into()),
+            Some(HostState::Joined) => _ = self.host_unknown(step, host)?,
+            Some(HostState::Unknown) => {}
+        }
+        for node in self.nodes_on_host(host).map(|node| node.key).collect::<Vec<_>>() {
+            self.end_attempts_of(step, node, NodeWork::Expired);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Whether the attempt was given up, may still run on `node`, and has no successor yet.
+    pub fn may_resume(&self, node: NodeKey, attempt: AttemptRef) -> bool {
+        self.run_on(node, attempt).is_some_and(|run| run.ending == Some(Ending::Lost))
+            && self.task(attempt.task).is_some_and(|task| task.place == TaskPlace::Ready)
+            && self.outlives_lease(attempt.task, node)
+    }
+
+    pub(in crate::state) fn resume(
+        &mut self,
+        step: &mut Step,
+        node: NodeKey,
+        boot: BootId,
+        attempts: &[AttemptRef],
+    ) -> Reply {
+        step.spend_all(attempts.len())?;
+        let host =
+            self.node(node).filter(|node| node.leaving.is_none()).and_then(|node| self.host(node.host));
+        host.filter(|host| host.boot == boot && host.state == HostState::Joined)
+            .ok_or(RefusalCode::Fenced)?;
+        for attempt in attempts {
+            if !self.may_resume(node, *attempt) || !self.has_room_again(attempt.task, node) {
+                continue;
+            }
+            let (now, has_started) = (step.now, self.take_back_restart(step, attempt.task));
+            if has_started {
+                self.take_back_past_time(step, attempt.task);
+            }
+            // The host reports the start of an attempt that the state had not seen running.
+            let place =
+                if has_started { TaskPlace::Running { node } } else { TaskPlace::Assigned { node, at: now } };
+            self.change_task(step, attempt.task, |task| {
+                task.ending = None;
+                task.move_to(place, now);
+            });
+            if has_started {
+                self.tell_task(step, attempt.task, TaskEventKind::Start);
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Whether the task's job still wants it, and no other task has taken its resources or its share of a limit meanwhile.
+    fn has_room_again(&self, key: TaskKey, node: NodeKey) -> bool {
+        let (Some(task), Some(node)) = (self.tasks.get(key), self.nodes.get(node)) else { return false };
+        self.jobs.get(&task.job).is_some_and(|job| {
+            job.record.state == JobState::Active
+                && job.below_parallel_limit(0)
+                && node.load.slots() + u32::from(task.slots) <= u32::from(node.record.slots)
+                && self.lack(job, task, node, &TakenResources::default()).is_none()
+                && self.owner_lacks_share(job, node, task.slots, 1).is_none()
+        })
+    }
+}

@@ -1,0 +1,138 @@
+//! Counts every new start of a task with its cause, and fails a task that must not run twice. From cluster version 11 on.
+//!
+//! The task's own counters are those of the Batch interface, which leave out the faults of machines.
+
+use super::ends::Completion;
+use super::exits::FinalEnd;
+use crate::state::cluster::Cluster;
+use crate::state::keys;
+use crate::state::records::{Ending, TaskRecord};
+use crate::state::step::Step;
+use crate::state::version::ClusterVersion;
+use lote_types::model::{
+    AccountId, Attempt, AttemptOutcome, JobState, NodeKey, RestartCause, SchedulingState, TaskKey, Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+/// The earlier runs of one task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::state) struct Restarts {
+    count: u32,
+    /// The attempt that was counted last, with its cause and end.
+    attempt: Attempt,
+    cause: RestartCause,
+    ended: Timestamp,
+    /// The cause before that one, which counts again if that attempt is resumed.
+    cause_before: RestartCause,
+    /// The ledger has a resumed attempt up to this time already.
+    charged_until: Timestamp,
+}
+
+impl Cluster {
+    /// How often the task has started again, or is about to.
+    pub fn restart_count(&self, task: &TaskRecord) -> u32 {
+        let counted = task.requeue_count.saturating_add(task.retry_count);
+        self.restarts.get(&task.key).map_or(counted, |restarts| restarts.count.max(counted))
+    }
+
+    /// Why the task's previous run ended.
+    pub fn restart_cause(&self, task: TaskKey) -> Option<RestartCause> {
+        self.restarts.get(&task).filter(|restarts| restarts.count > 0).map(|restarts| restarts.cause)
+    }
+
+    pub(in crate::state) fn charged_until(&self, task: TaskKey) -> Timestamp {
+        self.restarts.get(&task).map(|restarts| restarts.charged_until).unwrap_or_default()
+    }
+
+    /// Counts the task's latest attempt, which has run and is followed by another.
+    pub(in crate::state) fn count_restart(&mut self, step: &mut Step, key: TaskKey, cause: RestartCause) {
+        let Some(task) = self.tasks.get(key).filter(|_| self.version() >= ClusterVersion::V11) else {
+            return;
+        };
+        let restarts = Restarts {
+            count: self.restart_count(task).saturating_add(1),
+            attempt: task.attempt,
+            cause,
+            ended: step.now,
+            cause_before: self.restart_cause(key).unwrap_or(RestartCause::Unknown),
+            charged_until: self.charged_until(key),
+        };
+        step.put(keys::restarts(task.account, key), &restarts);
+        self.restarts.insert(key, restarts);
+    }
+
+    /// Takes back the count of the task's latest attempt, which has continued after all. Returns whether it had been counted.
+    pub(super) fn take_back_restart(&mut self, step: &mut Step, key: TaskKey) -> bool {
+        let Some(task) = self.tasks.get(key) else { return false };
+        let counted = self.restarts.get_mut(&key).filter(|restarts| restarts.attempt == task.attempt);
+        let Some(restarts) = counted else { return false };
+        *restarts = Restarts {
+            count: restarts.count.saturating_sub(1),
+            attempt: Attempt(0),
+            cause: restarts.cause_before,
+            charged_until: restarts.ended,
+            ..*restarts
+        };
+        step.put(keys::restarts(task.account, key), &*restarts);
+        true
+    }
+
+    pub(in crate::state) fn forget_restarts(&mut self, step: &mut Step, account: AccountId, key: TaskKey) {
+        if self.restarts.remove(&key).is_some() {
+            step.delete(keys::restarts(account, key));
+        }
+    }
+
+    /// Why the task's attempt on `node` ended with `outcome`, if another attempt is to follow.
+    pub(super) fn cause_of(
+        &self,
+        task: &TaskRecord,
+        node: NodeKey,
+        outcome: &AttemptOutcome,
+    ) -> RestartCause {
+        let is_disabled = || self.job(task.job).is_some_and(|job| job.state != JobState::Active);
+        let is_taken_out = || {
+            self.nodes.get(node).is_none_or(|node| {
+                node.record.leaving.is_some()
+                    || node.renewal.is_some()
+                    || node.record.scheduling == SchedulingState::Disabled
+            })
+        };
+        match (task.ending, outcome) {
+            (Some(Ending::Again), _) => RestartCause::Requeued,
+            (_, AttemptOutcome::Interrupted { cause, .. }) => *cause,
+            (Some(Ending::Recover), _) | (_, AttemptOutcome::Lost { .. }) => RestartCause::NodeFault,
+            (_, AttemptOutcome::OverMemory { .. }) => RestartCause::OverMemory,
+            (_, AttemptOutcome::Exited { .. }) => RestartCause::Failed,
+            (Some(Ending::Requeue), _) if is_disabled() => RestartCause::JobDisabled,
+            _ if is_taken_out() => RestartCause::NodeTakenOut,
+            (Some(Ending::Requeue), _) => RestartCause::Preempted,
+            _ => RestartCause::Unknown,
+        }
+    }
+
+    pub(in crate::state) fn runs_once(&self, task: &TaskRecord) -> bool {
+        self.job(task.job).is_some_and(|job| job.spec.faults.runs_once)
+    }
+
+    /// Completes a task that would start again, and must not.
+    pub(super) fn fail_interrupted(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        began: Option<Timestamp>,
+        at: Timestamp,
+        cause: RestartCause,
+    ) {
+        let failure = Some(cause.as_failure());
+        self.complete(
+            step,
+            key,
+            began,
+            Completion { at, exit_code: None, failure, ending: None, end: FinalEnd::Stopped },
+        );
+        if let Some(attempt) = self.tasks.get(key).map(TaskRecord::attempt_ref) {
+            self.note_failure(step, attempt, "");
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! What a job does when a machine fails, and why a task started again.
+
+use super::task::FailureInfo;
+use crate::spec::is_default;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// The first version of the hosts' protocol whose workers let tasks outlive a lease, and say why they ended an attempt.
+pub const FAULTS_PROTOCOL: u32 = 11;
+
+/// What a running task does when its worker's lease expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum IfCutOff {
+    /// It is ended, so two runs of it never live at once.
+    Stop,
+    /// It keeps running, and reports later.
+    Run,
+}
+
+impl FromStr for IfCutOff {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<IfCutOff, String> {
+        match text {
+            "stop" => Ok(IfCutOff::Stop),
+            "run" => Ok(IfCutOff::Run),
+            _ => Err(format!("`{text}` must be `run` or `stop`")),
+        }
+    }
+}
+
+/// How a job differs from one of the Batch interface when a machine fails. Since cluster version 11.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FaultRules {
+    /// See [`IfCutOff::Run`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub outlives_lease: bool,
+    /// A task that may have started fails instead of starting again.
+    #[serde(skip_serializing_if = "is_default")]
+    pub runs_once: bool,
+    /// A task that cannot start on one machine goes to another.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tries_other_hosts: bool,
+}
+
+/// Why a run of a task ended and was not its last. Stored and sent by position: add variants only at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum RestartCause {
+    Failed,
+    OverMemory,
+    Requeued,
+    Preempted,
+    JobDisabled,
+    NodeTakenOut,
+    NodeFault,
+    HostLost,
+    HostRestarted,
+    LeaseExpired,
+    WorkerStopped,
+    PrologFailed,
+    /// Also stands for a word of a later build.
+    #[serde(other)]
+    Unknown,
+}
+
+impl RestartCause {
+    /// The failure of a task that this cause has ended, and that must not run twice.
+    pub fn as_failure(self) -> FailureInfo {
+        let message = format!("The task ended because {self}, and its job must not run twice");
+        match self {
+            RestartCause::Requeued | RestartCause::Preempted | RestartCause::JobDisabled => {
+                FailureInfo::user("TaskEnded", message)
+            }
+            _ => FailureInfo::server(FailureInfo::INTERRUPTED, message),
+        }
+    }
+}
+
+impl fmt::Display for RestartCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            RestartCause::Failed => "it failed",
+            RestartCause::OverMemory => "it ran out of memory",
+            RestartCause::Requeued => "a user requeued it",
+            RestartCause::Preempted => "it made room for another job",
+            RestartCause::JobDisabled => "its job was disabled",
+            RestartCause::NodeTakenOut => "its node was removed, rebooted or taken out of service",
+            RestartCause::NodeFault => "one of its nodes failed",
+            RestartCause::HostLost => "its machine stopped answering",
+            RestartCause::HostRestarted => "its machine restarted",
+            RestartCause::LeaseExpired => "its worker reached no coordinator for a whole lease",
+            RestartCause::WorkerStopped => "its worker was stopped",
+            RestartCause::PrologFailed => "the prolog of its machine failed",
+            RestartCause::Unknown => "its worker ended it",
+        })
+    }
+}
+
+/// What the leader tells a worker about an attempt, in addition to what the user submitted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Assignment {
+    /// The job's number.
+    pub job: u32,
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub outlives_lease: bool,
+    /// How often the task has started before.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restarts: u32,
+    /// Why the run before ended.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cause: Option<RestartCause>,
+}
+
+/// A process that exited before it became the task's program, as it could not reach a file or folder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetupFailure {
+    pub exit_code: i32,
+    /// The failure to upload the output files, if any.
+    pub upload: Option<Box<FailureInfo>>,
+    /// The line that the process wrote.
+    pub reason: String,
+    pub lack: SetupLack,
+}
+
+/// What a process could not reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SetupLack {
+    Program,
+    /// Its folder, input or output.
+    Path,
+    /// Its folder, in which a task has run on this machine before.
+    KnownFolder,
+}

@@ -1,0 +1,101 @@
+"""One of two machines is broken: its tasks go to the other, and the operator learns why. Also a coordinator with a wrong clock."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+
+import pytest
+from lote_cluster import binary, free_ports, wait_for
+
+pytestmark = pytest.mark.once
+
+
+@pytest.fixture
+def lote(members, monkeypatch):
+    """Runs a command as the operator."""
+    monkeypatch.setenv("LOTE_DATA_DIR", str(members.data("c1")))
+    members.found(**{name: f"127.0.0.1:{port}" for name, port in free_ports().items()})
+    return members.ok
+
+
+def pool_on(members, *workers: str) -> None:
+    wait_for("the workers", lambda: all(members.members().get(name, {}).get("state") for name in workers))
+    members.ok("pool", "create", "main", "--nodes", str(len(workers)), "--size", "standard_d4s_v3", "--wait")
+
+
+def problems(members) -> str:
+    return members.run("status", "--check")[1]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="hides a folder by a mount")
+def test_tasks_avoid_the_machine_that_lacks_their_folder(members, lote):
+    folder, token = members.home / "home/anna", members.token("--uses", "2")
+    folder.mkdir(parents=True)
+    members.worker("good", "--join", token)
+    hide = ["unshare", "--mount", "sh", "-c", 'mount -t tmpfs none "$0" && exec "$@"', folder.parent]
+    worker = [binary(), "worker", "--data-dir", members.data("bad"), "--name", "bad", "--cores", "4", "--join", token]
+    members.running["bad"] = subprocess.Popen([*hide, *worker], env=members.environment(), stdout=subprocess.DEVNULL)
+    pool_on(members, "good", "bad")
+
+    job = lote("slurm", "sbatch", "--parsable", "-W", "-D", str(folder), "-a", "1-100", "--wrap", "true").split()[0]
+    rows = lote("slurm", "sacct", "-XnP", "-j", job, "-o", "State,NodeList,Restarts").split()
+    assert rows == ["COMPLETED|good|0"] * 100
+    assert f"tasks of job {job} start elsewhere, but not on worker bad: " in problems(members)
+    assert f"cannot enter {folder}" in problems(members)
+    lote("host", "resume", "bad")
+    assert problems(members) == "OK\n"
+
+    code, said = members.run("job", "submit", "--wait", "--array", "1-6", "--", "no-such-program")
+    assert code != 0 and "6 failed" in said, said
+    assert problems(members) == "OK\n", "a task that starts nowhere says nothing about a machine"
+
+
+def test_a_failed_prolog_drains_its_machine_and_the_task_runs_elsewhere(members, lote):
+    token, calls = members.token("--uses", "2"), members.home / "calls"
+    members.worker("bad", "--join", token, "--prolog", "echo no scratch disk; exit 3")
+    note = 'echo "{} $LOTE_JOB_NUMBER [$SECRET]" >> ' + str(calls)
+    members.worker("good", "--join", token, "--prolog", note.format("before"), "--epilog", note.format("after"))
+    pool_on(members, "good", "bad")
+    lote("host", "drain", "good")
+    job = lote("slurm", "sbatch", "--parsable", "--no-requeue", "--export=SECRET=1", "--wrap", "true").split()[0]
+    reason = "its prolog exited with 3: no scratch disk"
+    wait_for("the drain", lambda: f"worker bad is drained, as {reason}" in problems(members))
+    listed = lote("slurm", "sinfo", "-R", "-h", "-o", "%N|%E").splitlines()
+    assert sorted(listed) == [f"bad|{reason}", "good|drained by an operator"]
+    lote("host", "resume", "good")
+    wait_for("the job", lambda: lote("slurm", "sacct", "-XnP", "-o", "State,Restarts") == "COMPLETED|0\n")
+    assert calls.read_text() == f"before {job} []\nafter {job} []\n"
+
+
+def test_a_failed_health_check_drains_its_machine_which_may_then_be_switched_off(members, lote):
+    worker = members.worker("bad", "--join", members.token(), "--health-check", "echo GPU 1 is gone >&2; false")
+    wait_for("the drain", lambda: "its health check exited with 1: GPU 1 is gone" in problems(members))
+    assert "drain of bad at " in lote("status")
+    worker.send_signal(signal.SIGINT)
+    wait_for("the machine to be lost", lambda: members.members()["bad"]["state"] == "lost", 60)
+    assert problems(members) == "OK\n"
+
+
+def test_one_start_with_a_clock_that_is_ahead_spoils_nothing(members, lote, monkeypatch):
+    members.worker("w", "--join", members.token())
+    pool_on(members, "w")
+    lote("job", "submit", "--id", "old", "--wait", "--", "true")
+    lote("job", "retention", "90d")
+    members.kill("c1")
+    monkeypatch.setenv("LOTE_TEST_WALL_CLOCK_OFFSET_MS", str(500 * 86_400_000))
+    members.coordinator("c1")
+    wait_for("the wrong time in the state", lambda: members.log("c1").count("is up") == 2)
+    members.kill("c1")
+    monkeypatch.delenv("LOTE_TEST_WALL_CLOCK_OFFSET_MS")
+    members.coordinator("c1")
+    assert "ahead of the clock" in problems(members)
+    assert "is not ahead" in lote("host", "clock", "--set")
+    members.kill("c1")
+    members.coordinator("c1")
+    lote("job", "submit", "--id", "new", "--wait", "--", "true")
+    assert problems(members) == "OK\n"
+    created = {job["id"]: job["creationTime"] for job in json.loads(lote("job", "list", "--output", "json"))["jobs"]}
+    assert created["old"] < created["new"] <= members.operate("host", "clock")["clock"]

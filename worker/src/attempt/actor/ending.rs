@@ -1,0 +1,87 @@
+//! Ends an attempt: removes its traces on the machine, runs the epilog, and reports the outcome to the node.
+
+use super::{AttemptActor, AttemptSubject, Done};
+use crate::attempt::traces::SetupStep;
+use crate::hooks::Hook;
+use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
+use lote_shared::model::{AttemptOutcome, SetupFailure, SetupLack};
+use lote_shared::protocol::host::Part;
+use std::sync::Arc;
+
+impl AttemptActor {
+    /// Runs the prolog or the epilog, and says whether it passed. On each machine they surround a task once.
+    pub(super) fn run_hook(&self, hook: Hook) -> Option<impl Future<Output = bool> + use<>> {
+        self.host.hooks.command(hook)?;
+        let AttemptSubject::Task(work) = &self.subject else { return None };
+        let (host, task) = (Arc::clone(&self.host), work.launch.spec.assignment.clone());
+        (work.launch.slots > 0)
+            .then_some(async move { host.hooks.passes(hook, task.as_deref(), &host.outgoing).await })
+    }
+
+    pub(super) fn finish(&mut self, outcome: AttemptOutcome, survivors: u32, ctx: &mut Context<Self>) {
+        if std::mem::replace(&mut self.done, true) {
+            return;
+        }
+        if let Some(mark) = self.mark() {
+            let _ = std::fs::remove_file(mark);
+        }
+        if self.is_in_container() {
+            let _ = std::fs::remove_dir_all(self.private());
+            if self.part() != Part::Application {
+                let _ = std::fs::remove_file(self.container_id());
+            }
+        }
+        let outcome = self.look_at_setup(outcome);
+        match self.run_hook(Hook::Epilog) {
+            None => self.report(outcome, survivors, ctx),
+            Some(epilog) => {
+                ctx.spawn(
+                    epilog.into_actor(self).map(move |_, actor, ctx| actor.report(outcome, survivors, ctx)),
+                );
+            }
+        }
+    }
+
+    /// Tells an exit in the setup from an exit of the task's program, and remembers the folder in which a program ran.
+    fn look_at_setup(&self, outcome: AttemptOutcome) -> AttemptOutcome {
+        let AttemptOutcome::Exited { exit_code, upload } = outcome else { return outcome };
+        let (known, folder) =
+            (&self.host.known_folders, self.process().and_then(|process| process.folder.as_deref()));
+        let lack = match self.failed_step {
+            None => {
+                folder.into_iter().for_each(|folder| known.add(folder));
+                return AttemptOutcome::Exited { exit_code, upload };
+            }
+            Some(SetupStep::Folder) if folder.is_some_and(|folder| known.contains(folder)) => {
+                SetupLack::KnownFolder
+            }
+            Some(SetupStep::Folder | SetupStep::File) => SetupLack::Path,
+            Some(SetupStep::Program) => SetupLack::Program,
+        };
+        let reason = self.said.strip_prefix("lote: ").unwrap_or(&self.said).to_owned();
+        AttemptOutcome::SetupFailed(Box::new(SetupFailure { exit_code, upload, reason, lack }))
+    }
+
+    fn report(&mut self, outcome: AttemptOutcome, survivors: u32, ctx: &mut Context<Self>) {
+        // Release the reserved resources before the leader learns of the end and assigns them to another attempt.
+        self.seat = None;
+        let said = match outcome {
+            AttemptOutcome::Exited { exit_code: 0, .. } | AttemptOutcome::Killed { .. } => None,
+            AttemptOutcome::Interrupted { exit_code, cause } => {
+                if let (Some(_), AttemptSubject::Task(work)) = (exit_code, &self.subject) {
+                    tracing::warn!(job = %work.job.job_id, task = %work.launch.spec.id, "ended a task because {cause}");
+                }
+                None
+            }
+            AttemptOutcome::Exited { .. }
+            | AttemptOutcome::SetupFailed(_)
+            | AttemptOutcome::NotStarted(_) => Some(std::mem::take(&mut self.said)),
+            // For these outcomes the last line of output is not the cause, so report no text.
+            AttemptOutcome::WallClock { .. }
+            | AttemptOutcome::OverMemory { .. }
+            | AttemptOutcome::Lost { .. } => Some(String::new()),
+        };
+        self.parent.done.do_send(Done { name: self.name, outcome, survivors, said });
+        ctx.stop();
+    }
+}

@@ -1,0 +1,100 @@
+//! The threads that start processes. One stands still while the file server of a program does, so stuck threads get successors.
+
+use super::mains::Main;
+use super::{Keeper, State, manners, say, spawn, sys};
+use std::io;
+use std::sync::Arc;
+use std::thread;
+
+/// Starts that wait this long behind busy spawners get more of them.
+const STUCK_AFTER_MS: u64 = 500;
+const SPAWNERS_MAX: usize = 1_024;
+
+/// None of the threads ever ends, because its children would then look like orphans.
+#[derive(Debug, Default)]
+pub(super) struct Spawners {
+    count: usize,
+    idle: usize,
+    /// When one last took a request.
+    taken_ms: u64,
+}
+
+impl Keeper {
+    pub(super) fn add_spawners(self: &Arc<Self>, state: &mut State, count: usize) -> io::Result<()> {
+        for _ in 0..count.min(SPAWNERS_MAX - state.spawners.count) {
+            let keeper = Arc::clone(self);
+            thread::Builder::new().name("spawner".into()).spawn(move || keeper.run_spawner())?;
+            state.spawners.count += 1;
+        }
+        Ok(())
+    }
+
+    pub(super) fn replace_stuck_spawners(self: &Arc<Self>, state: &mut State, now_ms: u64) {
+        let Spawners { count, idle, taken_ms } = state.spawners;
+        if idle == 0
+            && now_ms > taken_ms + STUCK_AFTER_MS
+            && let Err(error) = self.add_spawners(state, state.spawns.len().min(count))
+        {
+            say(&format!("starts wait behind others that hang, as no thread can be added: {error}"));
+        }
+    }
+
+    fn run_spawner(self: &Arc<Self>) {
+        manners::run_behind();
+        loop {
+            let (request, conditions) = {
+                let mut state = self.lock();
+                loop {
+                    match state.spawns.pop_front() {
+                        Some(request) => {
+                            state.spawners.taken_ms = sys::boottime_ms();
+                            break request;
+                        }
+                        None => {
+                            state.spawners.idle += 1;
+                            self.spawner.wait(&mut state);
+                            state.spawners.idle -= 1;
+                        }
+                    }
+                }
+            };
+            let marker = format!("{}/{}", self.id, request.key);
+            // Who is what we are could leave it, and starts faster without.
+            let groups = self.groups.as_ref().filter(|_| conditions.credentials.is_some());
+            let group = groups.and_then(|groups| groups.take(&request.key));
+            let from_ms = sys::boottime_ms();
+            let (keeper, key) = (Arc::clone(self), request.key.clone());
+            let started = self.starters.start(conditions, move |conditions| {
+                spawn::spawn(&request, conditions, &marker, &keeper.null, group.as_deref())
+            });
+            if let Ok(process) = &started {
+                manners::run_session_behind(*process);
+            }
+            let now_ms = sys::boottime_ms();
+            let mut state = self.lock();
+            match started {
+                Ok(process) => {
+                    if let Some(orphans) = state.table.spawned(&key, process, now_ms) {
+                        self.main_ended(&mut state, &key, orphans, now_ms);
+                    } else {
+                        state.mains.add(Main { process, from_ms, to_ms: now_ms });
+                        if state.table.entries.get(&key).is_some_and(|e| e.ending.is_some()) {
+                            self.warden.notify_one();
+                        }
+                    }
+                    self.reaper.notify_one();
+                }
+                Err((_, message)) if state.table.after_failed(&key) => {
+                    say(&format!("`{key}` could not be cleaned up after: {message}"));
+                    self.finish(&mut state, &key, 0, now_ms);
+                }
+                Err((error, message)) => {
+                    self.give_group_back(&key, true);
+                    state.terminals.remove(&key);
+                    state.table.not_spawned(&key, error, message);
+                    self.writer.notify_all();
+                }
+            }
+        }
+    }
+}
