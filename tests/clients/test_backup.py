@@ -1,13 +1,15 @@
 """`lote backup`, `lote restore`, `lote recover` and `lote inspect`, as somebody types them."""
 
 import json
+import os
+import subprocess
 import threading
 
 import pytest
 
 from blobs import Blobs
 from harness.promises import NOTHING_IS_LOST, promise
-from lote_cluster import Cluster, wait_for
+from lote_cluster import Cluster, binary, wait_for
 from raw import RawBatch
 from test_up import run
 
@@ -93,6 +95,10 @@ def test_backup_under_load_and_restore(own, tmp_path):
             for name in added[:before]:
                 batch.send("GET", f"/jobs/j/tasks/{name}").expect(200)
             batch.send("GET", "/pools/p").expect(200)
+        # The lost cluster may have given out more job numbers, and written `slurm-N.out` for them.
+        sbatch = ["slurm", "sbatch", "--parsable", "--hold", "--wrap", "true"]
+        variables = {**os.environ, "LOTE_DATA_DIR": str(other.data_dir)}
+        assert int(subprocess.check_output([binary(), *sbatch], cwd=tmp_path, env=variables)) > 100_000
         other.stop()
     finally:
         other.remove()

@@ -46,11 +46,6 @@ TABLE = {
     "time limit": ("", *["--time-limit 5m"] * 3, "-t5", "-t5", "time_limit=5m"),
     "store": ("", "--store result", "--store result", Refused("--store x", NOT_SCHEDULED), NONE, NONE, "store=result"),
 }  # fmt: skip
-#: The cells that differ for a person.
-OF_PEOPLE = {
-    ("store", "run"): Refused("--store x", "needs the account's key"),
-    ("store", "job submit"): Refused("--store x", "needs the account's key"),
-}
 
 PROBE = """#!/bin/sh
 echo "folder $(pwd)"; echo "umask $(umask)"; echo "files $(ulimit -n)"; echo "variable $A"
@@ -75,7 +70,9 @@ class User:
     """Types commands in a shell with a umask and a limit of its own."""
 
     def __init__(self, own, folder: Path, name: str | None):
-        self.home = Person(own, folder, name, new_user_id()).folder if name else folder
+        user = new_user_id()
+        self.home = Person(own, folder, name, user).folder if name else folder
+        self.results = f"lote-results-{user}" if name else "results"
         config = {"HOME": str(self.home), "XDG_CONFIG_HOME": str(self.home / "config")}
         self.variables = config if name else {"LOTE_DATA_DIR": str(own.data_dir)}
         (self.home / "sent").write_text("sent along\n")
@@ -114,7 +111,6 @@ class User:
 def test_each_part_works_or_is_refused_with_its_reason(own, tmp_path, unique, way, person):
     user, name, batch = User(own, tmp_path, person), unique("cell"), RawBatch(own.endpoints)
     cells = {part: row[1 + WAYS.index(way)] for part, row in TABLE.items()}
-    cells |= {part: cell for (part, of), cell in OF_PEOPLE.items() if person and of == way}
     for part, cell in cells.items():
         if isinstance(cell, Refused):
             assert cell.reason in user.submit(way, name, [cell.words]), part
@@ -138,7 +134,7 @@ def test_each_part_works_or_is_refused_with_its_reason(own, tmp_path, unique, wa
         assert expected <= set(said.splitlines()), said
         assert batch.send("GET", path).expect(200).json()["constraints"]["maxWallClockTime"] == "PT5M"
         if "store" in works:
-            container = name if way == "console" else "results"
+            container = name if way == "console" else user.results
             own.lote("storage", "cp", f"{container}/{first}/{task}/result", str(tmp_path / "stored"))
             assert (tmp_path / "stored").read_text() == f"job {job}\n"
 

@@ -103,6 +103,27 @@ def test_who_submits_is_who_runs(cluster, folder, ann):
     assert {path.stat().st_uid for path in folder.glob("[0-9]*")} == {ann}
 
 
+def test_set_user_id_programs_work_in_her_folder_on_a_worker_with_nosuid(folder, ann):
+    """Rootless podman needs `newuidmap`."""
+    cluster = Cluster("nosuid", workers=1, variables={"LOTE_TASK_USERS": "people"})
+    cluster.home.chmod(0o755)
+    if subprocess.run(["mount", "--bind", "-o", "nosuid", cluster.home, cluster.home], check=False).returncode:
+        cluster.remove()
+        pytest.skip("this machine allows no mounts")
+    try:
+        cluster.start()
+        cluster.lote("pool", "create", "mine", "--nodes", "1", "--wait")
+        show = ["--", "grep", "NoNewPrivs", "/proc/self/status"]
+        assert lote(cluster, folder, ann, "run", "--here", *show).stdout.split() == ["NoNewPrivs:", "0"]
+        with promise(RIGHTS_ARE_KEPT):
+            sent = lote(cluster, folder, ann, "run", "--here", "--file", "data.txt", *show)
+            assert sent.stdout.split() == ["NoNewPrivs:", "1"]
+        cluster.stop()
+    finally:
+        subprocess.run(["umount", "--lazy", cluster.home], check=True)
+        cluster.remove()
+
+
 def test_files_go_along_and_nobody_changes_them_on_the_way(cluster, folder, ann):
     (folder / "sent.txt").write_text("mine\n")
     show = ["--", "sh", "-c", 'id -u; cat "$AZ_BATCH_TASK_WORKING_DIR/sent.txt"']

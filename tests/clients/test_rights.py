@@ -305,16 +305,17 @@ def test_each_cell_by_command(shared):
     cluster.lote("job", "delete", "fit")
 
 
+def visit(person):
+    path = person.send("POST", "/lote/console", {}).expect(200).json()["link"].partition("/lote/ui")[2]
+    connection = http.client.HTTPConnection(person.raw.address.netloc, timeout=30)
+    connection.request("GET", f"/lote/ui{path}")
+    cookie = {"Cookie": connection.getresponse().getheader("set-cookie").partition(";")[0]}
+    return lambda page: person.raw.send_bytes("GET", f"/lote/ui{page}", None, cookie).body.decode()
+
+
 def test_the_console_offers_what_each_may_do(shared):
     _, anna, ben = shared
     job(anna, "seen")
-
-    def visit(person):
-        path = person.send("POST", "/lote/console", {}).expect(200).json()["link"].partition("/lote/ui")[2]
-        connection = http.client.HTTPConnection(person.raw.address.netloc, timeout=30)
-        connection.request("GET", f"/lote/ui{path}")
-        cookie = {"Cookie": connection.getresponse().getheader("set-cookie").partition(";")[0]}
-        return lambda page: person.raw.send_bytes("GET", f"/lote/ui{page}", None, cookie).body.decode()
 
     hers, his = visit(anna), visit(ben)
     assert "anna" in hers("") and "seen" in his(""), "everyone sees all jobs, with their owners"
@@ -347,3 +348,70 @@ def test_the_audit_log_has_who_did_what(shared):
     with promise(RIGHTS_ARE_KEPT):
         assert "noted" not in ben("events", "--audit")[1], "others see what they did, and what was done to their jobs"
     assert "delete job noted" in anna("events", "--audit")[1]
+
+
+def test_nodes_and_forms_keep_secrets(shared):
+    cluster, anna, ben = shared
+    operator = RawBatch(cluster.endpoints)
+    start = {"commandLine": "true", "environmentSettings": [{"name": "KEY", "value": "secret"}]}
+    operator.send("PATCH", "/pools/p", body={"startTask": start}).expect(200)
+    anna.send("POST", "/jobs", {"id": "fails", "poolInfo": {"poolId": "p"}}).expect(201)
+    anna.send("POST", "/jobs/fails/tasks", {"id": "t", "commandLine": "/no/private-program"}).expect(201)
+    nodes = lambda person: person.send("GET", "/pools/p/nodes").expect(200).body.decode()
+    wait_for("the failure", lambda: "private-program" in nodes(anna))
+    assert "secret" in nodes(operator)
+    assert anna("job", "submit", "--id", "sweep", "--hold", "--array", "1-200", "--", "echo", "secret")[0] == 0
+    with promise(RIGHTS_ARE_KEPT):
+        assert "secret" not in nodes(anna) and "private-program" not in nodes(ben)
+        assert "secret" in visit(anna)("/new/job?like=sweep") and "secret" not in visit(ben)("/new/job?like=sweep")
+
+
+def test_a_mistyped_job_does_not_exist(shared):
+    _, anna, _ = shared
+    anna.send("POST", "/jobs/nosuch/terminate").expect(404, "JobNotFound")
+    anna.send("DELETE", "/jobschedules/nosuch").expect(404, "JobScheduleNotFound")
+    for words in (["cat", "nosuch", "1"], ["cancel", "nosuch"], ["retry", "nosuch"]):
+        code, _, complaint = anna("job", *words)
+        assert code == 1 and "belongs to" not in complaint, complaint
+
+
+def test_each_person_has_a_place_for_results(shared):
+    _, anna, ben = shared
+    store = ["job", "submit", "--wait", "--store", "out"]
+    code, _, complaint = anna(*store, "--id", "stores", "--", "sh", "-c", "echo secret > out")
+    assert code == 0 and f"lote:lote-results-{anna.user}" in complaint, complaint
+    stored = f"/lote-results-{anna.user}/stores/1/out"
+    assert anna.store("GET", stored).body == b"secret\n"
+    with promise(RIGHTS_ARE_KEPT):
+        assert ben.store("GET", stored).status == 403
+        assert "belongs to `anna`" in ben(*store, "--store-in", f"lote-results-{anna.user}", "--", "true")[2]
+        assert "people cannot create it" in ben(*store, "--store-in", "results", "--", "true")[2]
+        for name in ("results", "lote-applications", f"lote-applications-{anna.user}"):
+            refused = ben.store("PUT", f"/{name}?restype=container")
+            assert refused.status == 403 and b"people cannot create it" in refused.body, name
+
+
+def test_people_run_no_containers_in_a_pool_that_asks_for_none(shared):
+    _, anna, _ = shared
+    task = {"commandLine": "true", "containerSettings": {"imageName": "NO-IMAGE"}}
+    for name, members in (("contained", {}), ("prepared", {"jobPreparationTask": task})):
+        anna.send("POST", "/jobs", {"id": name, "poolInfo": {"poolId": "p"}, **members}).expect(201)
+        anna.send("POST", f"/jobs/{name}/tasks", {"id": "t", **task}).expect(201)
+    with promise(RIGHTS_ARE_KEPT):
+        for path in ("/jobs/contained/tasks/t", "/jobs/prepared/jobpreparationandreleasetaskstatus"):
+            wait_for("the refusal", lambda path=path: b"only in pools that have" in anna.send("GET", path).body)
+    anna.send("DELETE", "/jobs/prepared").expect(202)
+
+
+def test_names_are_text_in_the_commands_of_slurm(shared):
+    _, anna, _ = shared
+    name = "fit\x1b[2J\nx"
+    code, number, complaint = anna("slurm", "sbatch", "--parsable", "--hold", "-J", name, "--wrap", "true")
+    assert code == 0, complaint
+    for command in (
+        ["squeue", "-ho", "%j", "-j"],
+        ["sacct", "-XnP", "-o", "JobName", "-j"],
+        ["scontrol", "-o", "show", "job"],
+    ):
+        (line,) = anna("slurm", *command, number.strip())[1].splitlines()
+        assert "fit\\u{1b}[2J x" in line

@@ -98,6 +98,19 @@ def test_an_exclusive_job_has_all_cores_and_gpus_of_its_machine(lote, slurm, gat
     assert lote("run", "--exclusive", "--", "sh", "-c", "echo $CUDA_VISIBLE_DEVICES")[1] == "0,1\n"
 
 
+def test_a_task_is_not_offered_the_gpus_of_others(lote, slurm, gate):
+    show = 'echo "[${CUDA_VISIBLE_DEVICES-unset}]"'
+    job = slurm.submit("--export=ALL,CUDA_VISIBLE_DEVICES=1", "-o", "none.out", "--wrap", show)
+    assert slurm.ended(job) == {str(job): "COMPLETED"}
+    assert slurm.read("none.out") == "[]\n"
+    assert lote("run", "--", "sh", "-c", show)[1] == "[0,1]\n"
+    submit(lote, "holds-a-gpu", "--gpus 1", "sh", "-c", gate.wait)
+    wait_for("the job", gate.waiting)
+    assert lote("run", "--", "sh", "-c", show)[1] == "[1]\n"
+    gate.open()
+    assert lote("job", "wait", "holds-a-gpu")[0] == 0
+
+
 def test_a_preemptible_task_is_warned_and_runs_again_also_in_a_retry(lote, gate):
     marks = gate.folder / "marks"
     marks.touch()

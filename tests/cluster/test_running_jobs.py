@@ -32,7 +32,13 @@ class Lab:
         variables = {**os.environ, "LOTE_DATA_DIR": str(self.first.data_dir)}
         with self.first.host.entered():
             done = subprocess.run(
-                [binary(), *words], cwd=self.folder, env=variables, capture_output=True, text=True, timeout=90, check=False
+                [binary(), *words],
+                cwd=self.folder,
+                env=variables,
+                capture_output=True,
+                text=True,
+                timeout=90,
+                check=False,
             )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout

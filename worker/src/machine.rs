@@ -2,7 +2,7 @@
 //!
 //! The leader sees to it that there is enough; here is decided which. Workers of one process share it.
 
-use lote_shared::model::{EnvironmentSetting, NodeKey, Resources, TaskKey};
+use lote_shared::model::{EnvironmentSetting, NodeKey, Resources, TaskKey, VisibleGpus};
 use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ pub fn unless_in_task(variable: &'static str) -> Option<&'static str> {
 }
 
 /// Where programs look which GPUs they may use. What names some for us is not ours to exceed.
-const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
+pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 /// What numbers mean there: by default 0 is the fastest, and elsewhere, as in `nvidia-smi`, the first in the machine.
 const ORDER_OF_GPUS: &str = "CUDA_DEVICE_ORDER";
 const BY_PLACE: &str = "PCI_BUS_ID";
@@ -100,6 +100,20 @@ impl Machine {
         Seat { machine: self.clone(), number, cores, gpus }
     }
 
+    /// The variables that tell a task without GPUs of its own which it may use; none on a machine without GPUs.
+    pub fn offer(&self, visible: VisibleGpus) -> Vec<(&'static str, String)> {
+        let parts = self.parts.lock();
+        let free = parts.gpus.iter().filter(|(_, uses)| **uses == 0).map(|(name, _)| name.as_str());
+        match visible {
+            _ if parts.gpus.is_empty() => Vec::new(),
+            VisibleGpus::All => Vec::new(),
+            VisibleGpus::Free => {
+                vec![(VISIBLE_GPUS, free.collect::<Vec<_>>().join(",")), (ORDER_OF_GPUS, order_of_gpus())]
+            }
+            VisibleGpus::Nothing => vec![(VISIBLE_GPUS, String::new())],
+        }
+    }
+
     /// Keeps the seat of a subtask for the command of its multi-node task on the same node.
     pub fn share(&self, node: NodeKey, task: TaskKey, seat: &Arc<Seat>) {
         let mut parts = self.parts.lock();
@@ -126,6 +140,10 @@ impl Machine {
         gpus.iter().for_each(|gpu| *parts.gpus.entry(gpu.clone()).or_default() += 1);
         Some(Seat { machine: self.clone(), number, cores, gpus })
     }
+}
+
+fn order_of_gpus() -> String {
+    std::env::var(ORDER_OF_GPUS).unwrap_or_else(|_| BY_PLACE.to_owned())
 }
 
 fn least_used<K: Ord + Clone>(parts: &mut BTreeMap<K, u32>, count: u32) -> Vec<K> {
@@ -159,8 +177,7 @@ impl Seat {
         }
         if !self.gpus.is_empty() {
             let gpus = self.gpus.join(",");
-            let order = std::env::var(ORDER_OF_GPUS).unwrap_or_else(|_| BY_PLACE.to_owned());
-            settings.extend([(VISIBLE_GPUS, gpus.clone()), (GPUS, gpus), (ORDER_OF_GPUS, order)]);
+            settings.extend([(VISIBLE_GPUS, gpus.clone()), (GPUS, gpus), (ORDER_OF_GPUS, order_of_gpus())]);
         }
         settings
     }

@@ -4,7 +4,8 @@ use crate::client::{Client, code_of};
 use crate::common::{Common, client, show};
 use crate::output::{Output, table};
 use anyhow::{Context, ensure};
-use lote_coordinator::api::native::applications::{CONTAINER, blob_name};
+use lote_coordinator::api::blob::reserved::APPLICATIONS;
+use lote_coordinator::api::native::applications::blob_name;
 use lote_shared::model::{ApplicationId, PackageReference, PackageVersion};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -164,7 +165,7 @@ async fn upload(
     lote_worker::attempt::packages::check(zip)
         .with_context(|| format!("no node could unpack {}; make it with `zip -r`", zip.display()))?;
     let known = client.get("/lote/applications").await?;
-    let container = known["container"].as_str().unwrap_or(CONTAINER);
+    let container = known["container"].as_str().unwrap_or(APPLICATIONS);
     client.ensure_container(container).await?;
     client.put_blob_file(container, &blob_name(name, version), zip, length).await
 }
@@ -180,7 +181,7 @@ async fn container_of(
     let application = all.find(|known| known["id"] == name.as_str()).unwrap_or(&Value::Null);
     let mut packages = application["packages"].as_array().into_iter().flatten();
     let package = packages.find(|known| known["version"] == version.as_str());
-    Ok(package.and_then(|package| package["container"].as_str()).unwrap_or(CONTAINER).to_owned())
+    Ok(package.and_then(|package| package["container"].as_str()).unwrap_or(APPLICATIONS).to_owned())
 }
 
 fn say(common: &Common, value: Value, text: &str) -> anyhow::Result<()> {

@@ -1,5 +1,7 @@
 //! Text in columns, as the formats of `squeue`, `sinfo` and `sacct` ask for it. Pure.
 
+use lote_terminal::output::one_line;
+
 /// A field between texts: its name or letter, how wide it is, and on which side.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Piece<T> {
@@ -82,7 +84,9 @@ pub fn line<T>(pieces: &[Piece<T>], value: impl Fn(&T) -> String) -> String {
     for piece in pieces {
         match piece {
             Piece::Text(between) => text += between,
-            Piece::Field { field, width, is_right } => text += &fit(&value(field), *width, *is_right),
+            Piece::Field { field, width, is_right } => {
+                text += &fit(&one_line(&value(field)), *width, *is_right)
+            }
         }
     }
     text

@@ -4,6 +4,8 @@ const HOSTS_MAX: usize = 100_000;
 /// Limits for one name: each pair of brackets is a level of recursion, and leading zeros are repeated for every host.
 const BRACKETS_MAX: usize = 16;
 const DIGITS_MAX: usize = 64;
+/// The longest name that DNS allows.
+const NAME_MAX: usize = 253;
 
 /// All names; `None`: it cannot be read, or names too many.
 pub fn expand(list: &str) -> Option<Vec<String>> {
@@ -32,7 +34,7 @@ pub fn expand(list: &str) -> Option<Vec<String>> {
 fn of_one(name: &str, hosts: &mut Vec<String>) -> Option<()> {
     let Some((before, rest)) = name.split_once('[') else {
         hosts.push(name.to_owned());
-        return (hosts.len() <= HOSTS_MAX).then_some(());
+        return (hosts.len() <= HOSTS_MAX && name.len() <= NAME_MAX).then_some(());
     };
     let (ranges, behind) = rest.split_once(']')?;
     for range in ranges.split(',') {

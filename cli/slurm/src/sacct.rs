@@ -11,6 +11,7 @@ use lote_api::filter::{JobFilter, TaskDetail};
 use lote_cli::clock;
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, same, works};
+use lote_terminal::output::one_line;
 use std::process::ExitCode;
 
 pub const COMMAND: Command = Command { name: "sacct", options: OPTIONS, operands: "" };
@@ -303,7 +304,7 @@ fn table(rows: &[Row], columns: &[Column], style: Style<'_>, shows: Shows, clock
 
 fn line(style: Style<'_>, columns: &[Column], value: impl Fn(&Column) -> String) -> String {
     let cells = columns.iter().map(|column| {
-        let cell = value(column);
+        let cell = one_line(&value(column));
         let is_cut = style == Style::Table && cell.chars().count() > column.width;
         match (style, is_cut) {
             (Style::Parsable { .. }, _) => cell,

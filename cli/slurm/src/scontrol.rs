@@ -19,6 +19,7 @@ use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_shared::model::HostChoice;
 use lote_shared::spec::StartChange;
+use lote_terminal::output::one_line;
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -152,7 +153,7 @@ fn expanded(list: &str) -> Result<Vec<String>, End> {
 /// Blocks of `Name=Value`, some on a line.
 fn block(lines: &[Vec<(&str, String)>], is_short: bool) -> String {
     let lines = lines.iter().map(|pairs| {
-        pairs.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
+        pairs.iter().map(|(name, value)| format!("{name}={}", one_line(value))).collect::<Vec<_>>().join(" ")
     });
     let lines: Vec<String> = lines.collect();
     if is_short { lines.join(" ") + "\n" } else { lines.join("\n   ") + "\n\n" }

@@ -15,10 +15,18 @@ pub enum Output {
 /// A value as a cell shows it.
 pub fn cell(value: &Value) -> String {
     match value {
-        Value::String(text) => plain(text).replace(['\n', '\t'], " "),
+        Value::String(text) => one_line(text),
         Value::Null => "-".to_owned(),
         other => other.to_string(),
     }
+}
+
+/// As [`plain`], on one line.
+pub fn one_line(text: &str) -> String {
+    if text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
+        return text.to_owned();
+    }
+    plain(text).replace(['\n', '\t'], " ")
 }
 
 /// A text of others, without what a terminal would take for more than text.

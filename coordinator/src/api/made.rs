@@ -58,14 +58,14 @@ pub fn input_of(files: &Value) -> Option<String> {
     (input(&from) == *files).then_some(from)
 }
 
-/// Where results are stored by default.
+/// Where the account's results are stored by default.
 pub const RESULTS: &str = "results";
 
-/// The container in which tasks store files, as an address that lets them write there and do nothing else.
-pub fn store_url(endpoint: &str, (account, key): (&str, &[u8]), container: &str, now: Timestamp) -> String {
+/// The query of a URL that lets tasks write into a container, and do nothing else.
+pub fn store_query((account, key): (&str, &[u8]), container: &str, now: Timestamp) -> String {
     let expiry = now.plus_ms(STORE_MS);
     let sas = ContainerSas { account, key, container, permissions: "cw", expiry, protocol: None };
-    format!("{endpoint}/{container}?{}", sign_container(&sas))
+    sign_container(&sas)
 }
 
 /// The files of a task that match these patterns, stored there when it ends, each below its job and task.
@@ -126,7 +126,7 @@ mod tests {
             assert_eq!(input_of(&input(from)).as_deref(), Some(from));
         }
         assert_eq!(input_of(&json!({ "httpUrl": "https://h/x", "filePath": "x" })), None);
-        let url = store_url("http://h/a", ("a", b"key"), "frames", Timestamp(0));
+        let url = format!("http://h/a/frames?{}", store_query(("a", b"key"), "frames", Timestamp(0)));
         let task = json!({ "outputFiles": stores(&url, "job", &["out/*.png".to_owned()]) });
         let stored = Some(("frames".to_owned(), "out/*.png".to_owned()));
         assert_eq!(store_of(&task["outputFiles"][0], "job", PLACEHOLDER), stored);

@@ -4,8 +4,8 @@ use super::batch::{self, BatchApi};
 use super::management;
 use super::native::{
     self, Ops, account, applications, arrays, audit, backup, events, failures, following, identity, inspect,
-    jobs, labels, links, logins, members, nodes, partitions, people, pool_rules, queue, resources, retention,
-    retry, start, status, storage, submission, submit, tunnels, upgrade, usage,
+    jobs, labels, links, logins, members, nodes, partitions, people, pool_rules, queue, resources, results,
+    retention, retry, start, status, storage, submission, submit, tunnels, upgrade, usage,
 };
 use super::versions;
 use crate::console::{self, Console};
@@ -63,6 +63,7 @@ impl Pages {
         audit::service(config);
         storage::service(config, self.stores.clone());
         links::service(config);
+        results::service(config);
         console::service(config, self.console.clone());
         management::service(config);
         // Last, because it matches every remaining path.

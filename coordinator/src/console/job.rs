@@ -113,7 +113,7 @@ impl View<'_> {
                     @if !is_over(job) {
                         (button(ask, words::CANCEL, &deed("end", Some("Cancel the job and its running tasks?"))))
                     }
-                    @if ask.may_add() { a.button href=(format!("{}?like={}", link(&["new", "job"]), encoded(id))) { "Run again with changes" } }
+                    @if ask.may_add() && ask.visitor.caller.may_read(self.cluster, id) { a.button href=(format!("{}?like={}", link(&["new", "job"]), encoded(id))) { "Run again with changes" } }
                     (button(ask, "Delete …", &deed("delete", Some("Delete the job, with its tasks and their files?"))))
                 }
             }

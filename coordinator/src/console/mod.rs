@@ -173,10 +173,11 @@ impl PageRequest {
     /// Checks that the visitor has `right` on a job.
     fn check(&self, right: Right, job: &str) -> Result<(), Error> {
         let caller = &self.visitor.caller;
-        let (who, subject) = self.console.api.engine.read(|cluster| {
-            (caller.who(cluster), AccessProperties::of_job(cluster, caller.account, job).unwrap_or_default())
-        });
-        access::check(&who, right, Thing::Job(job), &subject)
+        let (who, subject) =
+            self.console.api.engine.read(|cluster| {
+                (caller.who(cluster), AccessProperties::of_job(cluster, caller.account, job))
+            });
+        access::check_found(&who, right, Thing::Job(job), subject).map(drop)
     }
 
     /// Whether the visitor has `right` on a container. Other users' containers are treated as nonexistent.

@@ -1,9 +1,11 @@
 //! Deletes ended jobs that are past their account's retention period, together with the files that were uploaded for them.
 
+use crate::api::blob::people;
+use crate::api::made::FILES_PREFIX;
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
 use crate::state::blobs::BlobAction;
-use crate::state::{Action, JobRecord};
+use crate::state::{Action, Cluster, JobRecord};
 use lote_shared::model::{AccountId, FILES_METADATA, JobId, JobState, MetadataItem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -44,6 +46,13 @@ fn files_of(job: &JobRecord) -> Option<&str> {
     files_in(&job.spec.metadata)
 }
 
+/// Whether a container holds files that the job's owner has sent. Users can write any name into a job's metadata.
+fn is_sent_for(cluster: &Cluster, job: &JobRecord, name: &str) -> bool {
+    let container = cluster.blobs().container(job.account, name);
+    name.starts_with(FILES_PREFIX)
+        && container.is_ok_and(|found| people::owner(found) == cluster.owner(job.key))
+}
+
 fn files_in(metadata: &[MetadataItem]) -> Option<&str> {
     metadata.iter().find(|item| item.name == FILES_METADATA).map(|item| item.value.as_str())
 }
@@ -60,7 +69,10 @@ pub(crate) async fn sweep(engine: &Engine, account: AccountId, keep_ms: u64) -> 
             engine.read(|cluster| {
                 let job =
                     cluster.job_by_id(account, &id).filter(|job| cluster.is_outdated(job, now, keep_ms))?;
-                Some((id.clone(), files_of(job).map(str::to_owned)))
+                Some((
+                    id.clone(),
+                    files_of(job).filter(|name| is_sent_for(cluster, job, name)).map(str::to_owned),
+                ))
             })
         })
         .collect();

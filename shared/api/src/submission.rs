@@ -91,6 +91,29 @@ pub struct Store {
     pub patterns: Vec<String>,
 }
 
+/// The body of `POST /lote/storage/results`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StoreRequest {
+    /// `None`: the caller's default container.
+    pub container: Option<String>,
+}
+
+/// The answer to a [`StoreRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreGrant {
+    pub container: String,
+    /// A signature that allows writing.
+    pub query: String,
+}
+
+impl StoreGrant {
+    /// `endpoint` is the URL of the account's storage.
+    pub fn store(&self, endpoint: &str, patterns: &[String]) -> Store {
+        Store { url: format!("{endpoint}/{}?{}", self.container, self.query), patterns: patterns.to_vec() }
+    }
+}
+
 /// A command that runs as a job of its own when the submitted job has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

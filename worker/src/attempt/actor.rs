@@ -11,7 +11,7 @@ mod watching;
 pub use super::kept::{AttemptName, SavedAttempt, key, parse_key};
 use super::machine::{AttemptMachine, Effect, Effects, Input, Plan, ProcessEnd};
 use super::upload::{Reader, UploadContext};
-use super::{container, directories, fetch, output, traces, upload};
+use super::{directories, fetch, output, traces, upload};
 use crate::context::{HostContext, NodeContext, guarded};
 use crate::hooks::Hook;
 use crate::keeper::wire::{Credentials, Request};
@@ -315,10 +315,10 @@ impl AttemptActor {
                         }
                         Part::Whole | Part::Application => std::mem::take(&mut common),
                     };
-                    let has_runtime = if self.is_in_container() { container::check() } else { Ok(()) };
+                    let may_run = self.check_container();
                     let work = async move {
-                        if has_runtime.is_err() {
-                            return Ok(has_runtime);
+                        if may_run.is_err() {
+                            return Ok(may_run);
                         }
                         let fetch = async |files: &[ResourceFile], to: &Path| {
                             fetch::fetch_all(&*host.source, files, (to, &root), host.retries).await

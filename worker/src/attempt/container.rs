@@ -80,7 +80,7 @@ pub fn runtime_name() -> String {
     name.unwrap_or_else(|| NO_RUNTIME.to_owned())
 }
 
-/// Fails if this host has no runtime. Called first, so that no files are fetched in vain.
+/// Fails if this host has no runtime.
 pub fn check() -> Result<(), FailureInfo> {
     runtime().map(drop).ok_or_else(|| FailureInfo::user("ContainerInvalidSettings", NO_RUNTIME_HERE))
 }

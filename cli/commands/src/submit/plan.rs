@@ -132,7 +132,7 @@ impl Plan {
             keep: submit.keep,
             output_time_s: submit.keep_output.map(|Seconds(seconds)| seconds),
             share: submit.share,
-            store: submit.stored.files(client, &id).await?,
+            store: submit.stored.files(client).await?,
             id,
             ..Submission::default()
         };

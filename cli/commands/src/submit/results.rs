@@ -1,19 +1,17 @@
 //! `--store`: results that outlive their node.
 
 use crate::client::Client;
-use anyhow::{Context, ensure};
-use lote_api::submission::Store;
-use lote_coordinator::api::made;
-use lote_coordinator::clock;
+use anyhow::Context;
+use lote_api::submission::{Store, StoreGrant, StoreRequest};
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Stored {
     /// When a task ends, store its files that match, e.g. `out/*.png`, in the cluster's storage, below `JOB/TASK/`
     #[arg(long = "store", value_name = "PATTERN")]
     patterns: Vec<String>,
-    /// Container for --store, which is created if it is missing
-    #[arg(long, value_name = "CONTAINER", default_value = made::RESULTS)]
-    store_in: String,
+    /// Container for --store, which is created if it is missing [default: results, or for a person lote-results-ID, with the user id]
+    #[arg(long, value_name = "CONTAINER")]
+    store_in: Option<String>,
 }
 
 impl Stored {
@@ -21,19 +19,17 @@ impl Stored {
         self.patterns.is_empty()
     }
 
-    /// The output files of each task of this job.
-    pub async fn files(&self, client: &Client, job: &str) -> anyhow::Result<Option<Store>> {
+    /// The output files of each task.
+    pub async fn files(&self, client: &Client) -> anyhow::Result<Option<Store>> {
         if self.is_nothing() {
             return Ok(None);
         }
-        ensure!(
-            client.person().is_none(),
-            "--store needs the account's key; `lote job collect {job}` downloads results without it"
-        );
-        client.ensure_container(&self.store_in).await.context("--store-in")?;
-        let key = client.identity();
-        let url =
-            made::store_url(&client.blob_endpoint, (&client.account, &key), &self.store_in, clock::wall());
-        Ok(Some(Store { url, patterns: self.patterns.clone() }))
+        let request = serde_json::to_value(StoreRequest { container: self.store_in.clone() })?;
+        let answer = client.post("/lote/storage/results", &request).await.context("--store")?;
+        let grant: StoreGrant = serde_json::from_slice(&answer)?;
+        if self.store_in.is_none() && client.person().is_some() {
+            eprintln!("lote: the results are stored in lote:{}", grant.container);
+        }
+        Ok(Some(grant.store(&client.blob_endpoint, &self.patterns)))
     }
 }

@@ -5,9 +5,15 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+/// Room for a list of ten million lines; `/dev/zero` has no end.
+const BYTES_MAX: u64 = 1 << 30;
+
 /// What a file says.
 pub fn read(file: &Path) -> anyhow::Result<String> {
-    let bytes = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
+    let mut bytes = Vec::new();
+    let read = File::open(file).and_then(|opened| opened.take(BYTES_MAX + 1).read_to_end(&mut bytes));
+    read.with_context(|| format!("reading {}", file.display()))?;
+    ensure!(bytes.len() as u64 <= BYTES_MAX, "{} has more than 1 GiB; split it", file.display());
     decoded(&bytes).with_context(|| format!("reading {}", file.display()))
 }
 

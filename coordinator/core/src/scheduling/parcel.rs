@@ -5,7 +5,7 @@ use super::GangMember;
 use crate::state::{ChoreKind, Cluster, ClusterVersion, JobRecord, Run, RunKind, TaskPlace, TaskRecord};
 use lote_types::model::{
     AccountId, Assignment, AttemptRef, EnvironmentSetting, FAULTS_PROTOCOL, Grant, JobKey, NodeKey, Span,
-    task_directory,
+    VisibleGpus, task_directory,
 };
 use lote_types::protocol::host::{LeaderMessage, Part, SharedJobData, TaskChunk, TaskLaunch};
 use lote_types::spec::TaskSpec;
@@ -189,14 +189,35 @@ fn restarts(cluster: &Cluster, task: &TaskRecord) -> u32 {
 }
 
 fn assignment(cluster: &Cluster, task: &TaskRecord, node: NodeKey, restarts: u32) -> Option<Box<Assignment>> {
-    cluster.node(node).filter(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL))?;
     Some(Box::new(Assignment {
-        job: task.job.0,
-        owner: cluster.owner(task.job).map(str::to_owned),
         outlives_lease: cluster.outlives_lease(task.key, node),
         restarts,
         cause: cluster.restart_cause(task.key),
+        ..assignment_of_job(cluster, task.job, node)?
     }))
+}
+
+/// What holds for all attempts of a job on a node; `None` if the node's worker cannot read it.
+fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assignment> {
+    let node = cluster.node(node).filter(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL))?;
+    let (spec, pool, owner) = (&cluster.job(job)?.spec, &cluster.pool(node.pool)?.spec, cluster.owner(job));
+    // Only the jobs of Lote's own submission try other hosts.
+    let is_native = spec.faults.tries_other_hosts;
+    let gpus = if spec.slurm.is_some() || (owner.is_some() && (is_native || pool.follows_machines)) {
+        VisibleGpus::Nothing
+    } else if is_native {
+        VisibleGpus::Free
+    } else {
+        VisibleGpus::All
+    };
+    let forbids_containers = owner.is_some() && !pool.has_container_configuration();
+    Some(Assignment {
+        job: job.0,
+        owner: owner.map(str::to_owned),
+        gpus,
+        forbids_containers,
+        ..Assignment::default()
+    })
 }
 
 fn subtask_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch> {
@@ -244,7 +265,7 @@ fn chore_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch>
         last_try: true,
         grant: Grant::default(),
         restarts: 0,
-        assignment: None,
+        assignment: assignment_of_job(cluster, chore.job, chore.node).map(Box::new),
         spec: Some(spec),
         member: None,
     })

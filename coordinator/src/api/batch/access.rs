@@ -106,22 +106,37 @@ pub async fn judge_job(
     id: &str,
 ) -> Result<AccessProperties, Error> {
     let look = |cluster: &Cluster| AccessProperties::of_job(cluster, account, id);
-    let subject = found(api, look).await?;
-    check(who, right, Thing::Job(id), &subject)?;
-    Ok(subject)
+    check_found(who, right, Thing::Job(id), found(api, look).await?)
 }
 
-/// Looks up a job's or schedule's access properties; on a miss, catches up with the leader and tries again. If it is still missing,
-/// returns a default without an owner, and the handler later refuses the request.
+/// As [`check`], for a job or schedule that may be missing. A missing one counts as the account's: a caller who would have the right
+/// continues to the handler, and any other hears that it does not exist.
+pub fn check_found(
+    who: &Who,
+    right: Right,
+    thing: Thing,
+    found: Option<AccessProperties>,
+) -> Result<AccessProperties, Error> {
+    let is_missing = found.is_none();
+    let subject = found.unwrap_or_default();
+    match (check(who, right, thing, &subject), thing) {
+        (Ok(()), _) => Ok(subject),
+        (Err(_), Thing::Job(_)) if is_missing => Err(Code::JobNotFound.into()),
+        (Err(_), Thing::Schedule(_)) if is_missing => Err(Code::JobScheduleNotFound.into()),
+        (Err(error), _) => Err(error),
+    }
+}
+
+/// Looks up a job's or schedule's access properties; on a miss, catches up with the leader and tries again.
 async fn found(
     api: &BatchApi,
     look: impl Fn(&Cluster) -> Option<AccessProperties>,
-) -> Result<AccessProperties, Error> {
+) -> Result<Option<AccessProperties>, Error> {
     if let Some(subject) = api.engine.read(&look) {
-        return Ok(subject);
+        return Ok(Some(subject));
     }
     api.engine.linearize().await?;
-    Ok(api.engine.read(look).unwrap_or_default())
+    Ok(api.engine.read(look))
 }
 
 impl Call<'_> {
@@ -132,9 +147,7 @@ impl Call<'_> {
         self.subject = match operation.is_about() {
             Some(Owned::Schedule) => {
                 let look = |cluster: &Cluster| AccessProperties::of_schedule(cluster, self.account, &id);
-                let subject = found(self.api, look).await?;
-                check(&self.who, right, Thing::Schedule(&id), &subject)?;
-                subject
+                check_found(&self.who, right, Thing::Schedule(&id), found(self.api, look).await?)?
             }
             // In these two cases the job's owner does not matter.
             Some(Owned::Job) if self.who == Who::Operator => return Ok(()),

@@ -134,12 +134,12 @@ fn judge(request: &HttpRequest, api: &BatchApi, page: For, caller: &Caller) -> R
     }
     let (who, subject) = api.engine.read(|cluster| {
         let subject = job_of(request).and_then(|id| AccessProperties::of_job(cluster, caller.account, &id));
-        (caller.who(cluster), subject.unwrap_or_default())
+        (caller.who(cluster), subject)
     });
     match page {
         For::May(right) => match job_of(request) {
-            Some(id) => access::check(&who, right, Thing::Job(&id), &subject),
-            None => access::check(&who, right, Thing::Cluster, &subject),
+            Some(id) => access::check_found(&who, right, Thing::Job(&id), subject).map(drop),
+            None => access::check(&who, right, Thing::Cluster, &AccessProperties::default()),
         },
         For::KeyHolders if caller.holds_key => Ok(()),
         For::Operator if who == Who::Operator => Ok(()),

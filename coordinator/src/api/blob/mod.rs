@@ -33,6 +33,7 @@ pub(crate) mod operation;
 pub(crate) mod people;
 pub(crate) mod policies;
 mod range;
+pub mod reserved;
 mod respond;
 mod search;
 mod service;
@@ -151,6 +152,9 @@ impl BlobApi {
             return Err(format!(
                 "`{name}` is no name of a container: 3 to 63 small letters, digits and single hyphens"
             ));
+        }
+        if owner.is_some() {
+            reserved::check_new(name, None)?;
         }
         let metadata = people::own(Vec::new(), owner);
         let action = BlobAction::ContainerCreate { name: name.to_owned(), metadata };

@@ -71,11 +71,11 @@ impl Named {
             _ => Ok(()),
         });
         let person =
-            bearer.filter(|bearer| bearer.account == keys.id).and_then(|bearer| bearer.rights.person());
+            bearer.filter(|bearer| bearer.account == keys.id).and_then(|bearer| bearer.rights.user());
         let access = match delegate.and_then(|()| auth::named_policy(&credentials, &keys.keys)) {
             Err(denied) => Err(denied),
             Ok(_) if let Some(person) = person => {
-                people::access(api, keys.id, container.as_deref(), person).await?
+                people::access(api, keys.id, container.as_deref(), (&person.name, person.id)).await?
             }
             Ok(_) if by_token.is_some() => auth::of_bearer(bearer, keys.id, container.as_deref()),
             Ok(name) => {

@@ -2,7 +2,7 @@
 //!
 //! Stored forms never change, so the owner stands in a container's metadata, under a name with a capital that no request can set.
 
-use super::BlobApi;
+use super::{BlobApi, reserved};
 use crate::auth::blob::{Access, Denied};
 use crate::auth::rights::{Right, SHARE_CONTAINER, Thing, Who, may, refusal};
 use crate::data::backend::Backend;
@@ -50,7 +50,7 @@ pub async fn access(
     api: &BlobApi,
     account: AccountId,
     name: Option<&str>,
-    person: &str,
+    (person, user): (&str, u32),
 ) -> Result<Result<Access, Denied>, Unavailable> {
     let Some(name) = name else { return Ok(Ok(Access::limited("lf", "s"))) };
     let backend = &api.storage.backend;
@@ -59,8 +59,7 @@ pub async fn access(
         backend.linearize().await?;
     }
     let judged = backend.read(|blobs| match blobs.container(account, name) {
-        // It can be made.
-        Err(_) => Ok(Access::Container),
+        Err(_) => reserved::check_new(name, Some(user)).map(|()| Access::Container).map_err(Denied::Others),
         Ok(container) if allows(container, Right::Change, person) => Ok(Access::Container),
         Ok(container) if allows(container, Right::Read, person) => Ok(Access::limited("rlf", "co")),
         Ok(container) => Err(Denied::Others(refusal(Right::Read, Thing::Container(name), owner(container)))),

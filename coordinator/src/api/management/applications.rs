@@ -2,7 +2,9 @@
 
 use super::{Ask, Said};
 use crate::api::batch::errors::{Code, Error};
-use crate::api::native::applications::{CONTAINER, blob_name};
+use crate::api::blob::reserved::APPLICATIONS;
+use crate::api::native::applications::blob_name;
+use crate::api::native::results;
 use crate::auth::blob::sas::{ContainerSas, sign_container};
 use crate::state::blobs::BlobAction;
 use crate::state::command::PackageChange;
@@ -61,13 +63,13 @@ pub async fn answer(ask: &Ask<'_>, method: &str, names: &[&str], given: &[&str])
         ("POST", [_, "versions", _, "activate"], Some(version)) => {
             let blob = blob_name(&id, &version);
             let account = ask.caller.account;
-            if !ask.api.engine.read(|cluster| cluster.blobs().blob(account, CONTAINER, &blob).is_ok()) {
+            if !ask.api.engine.read(|cluster| cluster.blobs().blob(account, APPLICATIONS, &blob).is_ok()) {
                 let why = "Its zip is not there yet: upload it to the package's storageUrl first.";
                 return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
             }
             let activate = PackageChange::Activate {
                 version: version.clone(),
-                container: CONTAINER.to_owned(),
+                container: APPLICATIONS.to_owned(),
                 blob,
                 is_default: false,
             };
@@ -124,10 +126,10 @@ async fn change(ask: &Ask<'_>, id: &ApplicationId, settings: PackageChange) -> R
 }
 
 async fn make_container(ask: &Ask<'_>) -> Result<(), Error> {
-    let create = BlobAction::ContainerCreate { name: CONTAINER.to_owned(), metadata: Vec::new() };
+    let create = BlobAction::ContainerCreate { name: APPLICATIONS.to_owned(), metadata: Vec::new() };
     match ask.api.engine.propose(ask.caller.account, Action::Blob(Box::new(create))).await? {
         Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => Err(refusal.into()),
-        _ => Ok(()),
+        _ => ask.api.engine.read(|cluster| results::check_use(cluster, &ask.caller, APPLICATIONS)),
     }
 }
 
@@ -169,11 +171,11 @@ fn storage_url(ask: &Ask<'_>, blob: &str, expiry: Timestamp) -> Option<String> {
     let query = sign_container(&ContainerSas {
         account: name,
         key: &key,
-        container: CONTAINER,
+        container: APPLICATIONS,
         permissions,
         expiry,
         protocol: None,
     });
     let blobs = super::storage(ask.request, ask.api)?;
-    Some(format!("{blobs}/{name}/{CONTAINER}/{blob}?{query}"))
+    Some(format!("{blobs}/{name}/{APPLICATIONS}/{blob}?{query}"))
 }

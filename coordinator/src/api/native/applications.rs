@@ -5,9 +5,8 @@ use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
-use crate::api::blob::people;
+use crate::api::blob::{people, reserved};
 use crate::auth::rights::{Right, Thing};
-use crate::state::access::Rights;
 use crate::state::command::PackageChange;
 use crate::state::{Action, ApplicationRecord, Cluster};
 use actix_web::http::Method;
@@ -16,15 +15,9 @@ use lote_shared::model::{AccountId, ApplicationId, PackageVersion};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// The container for package zips. Each user has a separate one, named with the user id as a suffix.
-pub const CONTAINER: &str = "lote-applications";
-
 /// The container for this caller's package zips.
 fn container_of(caller: &Caller) -> String {
-    match &caller.rights {
-        Rights::Person(user) => format!("{CONTAINER}-{}", user.id),
-        _ => CONTAINER.to_owned(),
-    }
+    reserved::applications_of(caller.rights.user().map(|user| user.id))
 }
 
 /// The user who owns an application: the owner of the container that holds its first package.
@@ -140,6 +133,7 @@ async fn activate(
     change(caller, &api, &id, |caller, application| {
         let version = version(&text)?;
         let (container, blob) = (container_of(caller), blob_name(application, &version));
+        api.engine.read(|cluster| super::results::check_use(cluster, caller, &container))?;
         let is_there =
             api.engine.read(|cluster| cluster.blobs().blob(caller.account, &container, &blob).is_ok());
         if !is_there {

@@ -24,6 +24,7 @@ pub mod people;
 pub mod pool_rules;
 pub mod queue;
 pub mod resources;
+pub mod results;
 pub mod retention;
 pub mod retry;
 pub mod start;

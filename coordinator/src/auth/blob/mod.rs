@@ -52,7 +52,7 @@ pub enum Denied {
          `lote pool create --containers` sets it"
     )]
     Container(String),
-    /// `AuthorizationPermissionMismatch`: the container belongs to another person.
+    /// `AuthorizationPermissionMismatch`: the container belongs to another person, or its name is reserved.
     #[error("{0}")]
     Others(String),
     /// `AuthorizationFailure`.

@@ -2,9 +2,9 @@
 
 use super::new_job::{Many, NewJob};
 use super::{Field, Typed, like};
-use crate::api::batch::Caller;
 use crate::api::batch::errors::Error;
 use crate::api::made;
+use crate::api::native::results;
 use crate::api::native::submission::{self, specs::ENTRY};
 use crate::auth::rights::Right;
 use crate::console::PageRequest;
@@ -101,8 +101,7 @@ pub fn read(typed: &mut Typed) -> NewJob {
     let inputs = typed.get("inputs").split(',').map(str::trim).filter(|input| !input.is_empty());
     job.inputs = inputs.map(str::to_owned).collect();
     let patterns = typed.get("store").split(',').map(str::trim).filter(|pattern| !pattern.is_empty());
-    let container = Some(typed.get("store_in")).filter(|container| !container.is_empty());
-    job.stores = (patterns.map(str::to_owned).collect(), container.unwrap_or(made::RESULTS).to_owned());
+    job.stores = (patterns.map(str::to_owned).collect(), typed.get("store_in").to_owned());
     job.max_parallel =
         u32::try_from(typed.number("max_parallel", (1, i32::MAX.into()), 0)).ok().filter(|most| *most > 0);
     let cores = typed.number("cores", (1, 65_536), 0);
@@ -255,7 +254,7 @@ pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
         (Field { name: "inputs", label: "Input files", hint: "Storage containers whose files each task gets, e.g. tools, scenes/shot-12/", choices: &containers, ..Field::default() }.shown(typed))
         div.row {
             (field("store", "Results to keep", "Files that are stored when a task ends, e.g. out/*.png"))
-            (Field { name: "store_in", label: "In the container", hint: "Below JOB/TASK/; results if empty", choices: &containers, ..Field::default() }.shown(typed))
+            (Field { name: "store_in", label: "In the container", hint: "Below JOB/TASK/; your default container if empty", choices: &containers, ..Field::default() }.shown(typed))
         }
         div.row {
             (field("cores", "Cores", "For each task; empty: tasks share them"))
@@ -278,25 +277,11 @@ async fn stores(ask: &PageRequest, typed: &mut Typed, job: &NewJob) -> Option<St
     if patterns.is_empty() {
         return None;
     }
-    let Caller { account, person, .. } = &ask.visitor.caller;
-    let engine = &ask.console.api.engine;
-    if engine.read(|cluster| cluster.blobs().container(*account, container).is_err())
-        && let Err(why) = ask.console.blobs.make_container(*account, container, person.as_deref()).await
-    {
-        typed.refuse("store_in", why);
-        return None;
-    }
-    if !ask.has_container(Right::Change, container) {
-        typed.refuse("store_in", "it belongs to another person");
-        return None;
-    }
-    let (name, key) = engine.read(|cluster| {
-        let account = cluster.account(*account)?;
-        Some((account.name.to_string(), account.keys.first()?.clone()))
-    })?;
-    let endpoint = format!("{}/{name}", ask.console.blob_url);
-    let url = made::store_url(&endpoint, (&name, &key), container, (ask.console.api.clock)());
-    Some(Store { url, patterns: patterns.clone() })
+    let caller = &ask.visitor.caller;
+    let named = Some(container.as_str()).filter(|name| !name.is_empty());
+    let granted = results::grant(&ask.console.api, caller, named).await;
+    let grant = granted.map_err(|error| typed.refuse("store_in", error.text())).ok()?;
+    Some(grant.store(&format!("{}/{}", ask.console.blob_url, caller.name), patterns))
 }
 
 pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>, Error> {

@@ -7,6 +7,7 @@ use crate::api::batch::operations::Operation;
 use crate::api::batch::response::Body;
 use crate::api::made;
 use crate::api::native::submission::specs::{ENTRY, INDEX};
+use crate::auth::rights::Right;
 use crate::console::PageRequest;
 use actix_web::http::header::HeaderMap;
 use lote_shared::model::{Demand, JobId, Span, TaskId};
@@ -67,6 +68,8 @@ impl NotCopyable {
 
 /// Returns the form values for a copy of job `id`. The copy's id is left empty, because the existing job already uses it.
 pub async fn like(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCopyable>, Error> {
+    // The command comes from the state below, where no route checks the right.
+    ask.check(Right::Read, id.as_str())?;
     let spec = ask.perform(Operation::JobGet, &[id.as_str()], &Value::Null).await?;
     let found = ask.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(ask.visitor.caller.account, id)?;
@@ -144,8 +147,7 @@ fn described(
         made::store_of(file, &text(&spec["id"]), &text(&task["id"]))
     });
     let stored = stored.collect::<Option<Vec<_>>>().ok_or(NotCopyable::HasMore)?;
-    let container =
-        stored.first().map_or_else(|| made::RESULTS.to_owned(), |(container, _)| container.clone());
+    let container = stored.first().map(|(container, _)| container.clone()).unwrap_or_default();
     if stored.iter().any(|(other, _)| *other != container) {
         return Err(NotCopyable::HasMore);
     }

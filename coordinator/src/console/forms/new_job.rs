@@ -39,7 +39,7 @@ pub struct NewJob {
     pub variables: Vec<(String, String)>,
     /// As [`made::input`] takes them.
     pub inputs: Vec<String>,
-    /// Patterns of files that are stored, and the container.
+    /// Patterns of files that are stored, and the container; empty for the user's default.
     pub stores: (Vec<String>, String),
 }
 
@@ -78,7 +78,7 @@ impl NewJob {
         }
         let (patterns, container) = &self.stores;
         patterns.iter().for_each(|pattern| option("--store", pattern.clone()));
-        if !patterns.is_empty() && container != made::RESULTS {
+        if !patterns.is_empty() && !container.is_empty() && container != made::RESULTS {
             option("--store-in", container.clone());
         }
         if let Some(most) = self.max_parallel {

@@ -116,6 +116,23 @@ pub struct Assignment {
     /// Why the run before ended.
     #[serde(skip_serializing_if = "is_default")]
     pub cause: Option<RestartCause>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub gpus: VisibleGpus,
+    /// Set for a person's job in a pool that asks for no containers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub forbids_containers: bool,
+}
+
+/// The GPUs that a task is offered if it has asked for none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum VisibleGpus {
+    /// As in Azure.
+    #[default]
+    All,
+    /// Those that no task holds when it starts.
+    Free,
+    Nothing,
 }
 
 /// A process that exited before it became the task's program, as it could not reach a file or folder.

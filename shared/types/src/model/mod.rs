@@ -42,7 +42,9 @@ pub use dependency::{
 };
 pub use duration::Span;
 pub use facts::AttemptFacts;
-pub use faults::{Assignment, FAULTS_PROTOCOL, FaultRules, IfCutOff, RestartCause, SetupFailure, SetupLack};
+pub use faults::{
+    Assignment, FAULTS_PROTOCOL, FaultRules, IfCutOff, RestartCause, SetupFailure, SetupLack, VisibleGpus,
+};
 pub use file::{ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition};
 pub use ids::*;
 pub use job::{

@@ -113,6 +113,12 @@ pub struct FailureInfo {
 }
 
 impl FailureInfo {
+    /// Only the category and the code, for users who may not read the task: the text can name its files and programs.
+    #[must_use]
+    pub fn without_text(self) -> FailureInfo {
+        FailureInfo { message: String::new(), details: Vec::new(), ..self }
+    }
+
     /// The code of a task that lost its machine and must not run twice.
     pub const INTERRUPTED: &str = "TaskInterrupted";
     pub fn user(code: &str, message: impl Into<String>) -> FailureInfo {

@@ -58,6 +58,11 @@ impl PoolSpec {
         self.follows_machines || (self.inter_node_communication && self.task_slots_per_node == 1)
     }
 
+    pub fn has_container_configuration(&self) -> bool {
+        let machine = self.others.get::<serde_json::Value>("virtualMachineConfiguration");
+        machine.is_some_and(|machine| !machine["containerConfiguration"].is_null())
+    }
+
     /// Returns the spec of a pool with no nodes and the API's default values.
     pub fn new(id: PoolId, vm_size: String) -> PoolSpec {
         PoolSpec {

@@ -8,10 +8,13 @@ use crate::attempt::words::words;
 use crate::attempt::{coordination, output, process};
 use crate::keeper::start::Options;
 use crate::keeper::wire::{More, Spawn, SpawnError, Terms};
+use crate::machine::VISIBLE_GPUS;
 use crate::machine::{Machine, Seat};
 use crate::users::rights::{acting_as, is_nosuid};
 use crate::users::{TaskUsers, group_of};
-use lote_shared::model::{AFTER_VARIABLE, EnvironmentSetting, Terminal, UserIdentity};
+use lote_shared::model::{
+    AFTER_VARIABLE, Assignment, EnvironmentSetting, FailureInfo, Terminal, UserIdentity, VisibleGpus,
+};
 use lote_shared::protocol::codec;
 use lote_shared::protocol::host::{Part, TaskLaunch};
 use lote_shared::spec::TaskSpec;
@@ -73,6 +76,13 @@ impl AttemptActor {
             all.extend(process.variables().chain(process.functions.clone()).map(|one| (one.name, one.value)));
             all.extend(process.folder.clone().map(|folder| ("PWD".to_owned(), folder)));
         }
+        // A container numbers its GPUs itself.
+        let visible = self.assignment().map(|assignment| assignment.gpus).unwrap_or_default();
+        if visible == VisibleGpus::Nothing || !(self.is_in_container() || all.contains_key(VISIBLE_GPUS)) {
+            all.extend(
+                self.host.machine.offer(visible).into_iter().map(|(name, value)| (name.to_owned(), value)),
+            );
+        }
         let seat = self.seat.iter().flat_map(|seat| seat.settings());
         all.extend(seat.map(|(name, value)| (name.to_owned(), value)));
         self.host.trust.tell(&mut all, self.is_in_container());
@@ -85,6 +95,33 @@ impl AttemptActor {
             all.entry("TERM".to_owned()).or_insert(term.unwrap_or_else(|| Terminal::TERM_USUAL.to_owned()));
         }
         all
+    }
+
+    fn assignment(&self) -> Option<&Assignment> {
+        let AttemptSubject::Task(work) = &self.subject else { return None };
+        work.launch.spec.assignment.as_deref()
+    }
+
+    /// Fails if the attempt's container may not or cannot run here. Also called before files are fetched, so that none are fetched in vain.
+    pub(super) fn check_container(&self) -> Result<(), FailureInfo> {
+        if !self.is_in_container() {
+            return Ok(());
+        }
+        let refuse = |why: &str| Err(FailureInfo::user("ContainerInvalidSettings", why));
+        match self.assignment() {
+            Some(Assignment { forbids_containers: true, .. }) => refuse(
+                "People run containers only in pools that have a containerConfiguration; ask an operator for one.",
+            ),
+            // Root in a container could leave a set-user-ID program in the node's folders.
+            Some(Assignment { owner: Some(_), .. })
+                if rustix::process::geteuid().is_root() && !is_nosuid(&self.host.data_dir) =>
+            {
+                refuse(
+                    "People run containers on a root worker only if its data folder is mounted with nosuid; ask an operator.",
+                )
+            }
+            _ => crate::attempt::container::check(),
+        }
     }
 
     /// The terminal that replaces the attempt's output files, if the task asks for one.
@@ -145,6 +182,7 @@ impl AttemptActor {
 
     /// Builds the request that makes the keeper (task supervisor) start the attempt's process.
     pub(super) fn launch(&self) -> Result<(Spawn, Options), (SpawnError, String)> {
+        self.check_container().map_err(|failure| (SpawnError::Launch, failure.message))?;
         let spec = self.spec_to_start();
         let (command_line, leave_children, kept) = match &self.subject {
             AttemptSubject::Task(work) => {

@@ -41,8 +41,13 @@ pub struct User {
 impl Rights {
     /// Returns the name of the user who has these rights; `None` if the rights are not tied to a user.
     pub fn person(&self) -> Option<&str> {
+        self.user().map(|user| user.name.as_str())
+    }
+
+    /// As [`Rights::person`], with the user id.
+    pub fn user(&self) -> Option<&User> {
         match self {
-            Rights::Person(user) => Some(&user.name),
+            Rights::Person(user) => Some(user),
             Rights::All | Rights::Read | Rights::Job(_) => None,
         }
     }

@@ -1,17 +1,22 @@
 //! Nodes and their counts (`pools-and-nodes.md` §15).
 
 use super::{collect, element, field, page_answer};
+use crate::api::batch::access::AccessProperties;
 use crate::api::batch::answers::node as answers;
 use crate::api::batch::call::Call;
 use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::json::Object;
 use crate::api::batch::lookup;
 use crate::api::batch::requests::node as requests;
 use crate::api::batch::response::Answer;
+use crate::api::batch::views::NodeView;
 use crate::api::odata::{Field, Kind, Operators};
+use crate::auth::rights::Right;
 use crate::state::command::NodeChange;
 use crate::state::{Action, Cluster, PoolRecord};
-use lote_shared::model::PoolId;
+use lote_shared::model::{FailureInfo, PoolId};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 const FIELDS: [Field; 9] = [
     field("state", Kind::Text, Operators::Equality),
@@ -34,13 +39,33 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
     let page = collect(call, super::PAGE_MAX, |cluster, after, most| {
         lookup::nodes(cluster, call.account, call.parameter(0), after, most, filter.as_ref())
     });
-    Ok(page_answer(call, "nodes", page.await?, |object, node| answers::write(object, &call.base, node)))
+    Ok(page_answer(call, "nodes", page.await?, |object, node| write(object, call, node)))
 }
 
 pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     let look = |cluster: &Cluster| lookup::node(cluster, call.account, call.parameter(0), call.parameter(1));
     let node = call.read(look).await??;
-    Ok(element(call, "nodes/@Element", |object| answers::write(object, &call.base, &node)))
+    Ok(element(call, "nodes/@Element", |object| write(object, call, &node)))
+}
+
+/// Writes a node. People get neither the pool's start task, which can contain keys, nor the failures of tasks that they may not read.
+fn write(object: &mut Object, call: &Call, node: &NodeView) {
+    if call.needs(Right::Operate).is_ok() {
+        return answers::write(object, &call.base, node);
+    }
+    let mut node = node.clone();
+    Arc::make_mut(&mut node.pool_spec).start_task = None;
+    if let Some(info) = &mut node.record.start_task {
+        info.failure = info.failure.take().map(FailureInfo::without_text);
+    }
+    for recent in &mut node.recent {
+        let look = |cluster: &Cluster| AccessProperties::of_job(cluster, call.account, recent.job.as_str());
+        if !call.may_read(&call.api.engine.read(look).unwrap_or_default()) {
+            recent.record.failure =
+                recent.record.failure.take().map(|failure| Box::new(failure.without_text()));
+        }
+    }
+    answers::write(object, &call.base, &node);
 }
 
 /// Proposes a change to the node that the path names.

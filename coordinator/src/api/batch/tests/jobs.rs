@@ -202,13 +202,18 @@ async fn a_schedule_is_deleted_by_force() {
 #[actix_rt::test]
 async fn old_jobs_are_deleted_with_files_that_no_other_names() {
     let mut w = World::new();
-    for name in ["own", "common"] {
-        let create = BlobAction::ContainerCreate { name: name.to_owned(), metadata: Default::default() };
-        w.ok(Action::Blob(Box::new(create)));
+    let (own, common, hers) = ("lote-files-own", "lote-files-common", "lote-files-hers");
+    for (name, owner) in [(own, None), (common, None), ("thesis", None), (hers, Some("ann"))] {
+        let metadata = crate::api::blob::people::own(Vec::new(), owner);
+        w.ok(Action::Blob(Box::new(BlobAction::ContainerCreate { name: name.to_owned(), metadata })));
     }
-    for (id, files, others) in
-        [("old", "own", ""), ("shares", "common", ""), ("kept", "common", r#"{"keep":true}"#)]
-    {
+    for (id, files, others) in [
+        ("old", own, ""),
+        ("shares", common, ""),
+        ("kept", common, r#"{"keep":true}"#),
+        ("names-any", "thesis", ""),
+        ("names-hers", hers, r#"{"owner":"bob"}"#),
+    ] {
         let mut spec = job_spec(id, "p");
         spec.metadata = vec![MetadataItem { name: FILES_METADATA.to_owned(), value: files.to_owned() }];
         spec.others = others.into();
@@ -228,7 +233,7 @@ async fn old_jobs_are_deleted_with_files_that_no_other_names() {
         [is_there("old").await, is_there("shares").await, is_there("kept").await],
         [false, false, true]
     );
-    for (name, is_gone) in [("own", true), ("common", false)] {
+    for (name, is_gone) in [(own, true), (common, false), ("thesis", false), (hers, false)] {
         let create = BlobAction::ContainerCreate { name: name.to_owned(), metadata: Default::default() };
         let again = server.engine.propose(ACCOUNT, Action::Blob(Box::new(create))).await.unwrap();
         assert_eq!(again.is_ok(), is_gone, "{name}");

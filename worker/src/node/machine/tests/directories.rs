@@ -115,3 +115,19 @@ fn directories_of_tasks_that_nobody_knows_any_more_go() {
     bench.check(7_206_000, |m, now| m.on_session(now, &BTreeSet::new(), true), &told);
     bench.tick(7_207_000, &["kept 1000"]);
 }
+
+#[test]
+fn a_full_disk_gives_up_only_kept_output_that_is_older_than_the_default_retention() {
+    const DAY_MS: u64 = 86_400_000;
+    let kept_ms = lote_shared::model::TaskConstraints::KEPT_RETENTION.as_limit_ms().unwrap();
+    let mut retention = Retention::default();
+    let now = Timestamp(EPOCH);
+    // Kept for 30 days and for 1 day so far; then an ordinary directory, and one without a limit.
+    let ends = [Some(kept_ms - 30 * DAY_MS), Some(kept_ms - DAY_MS), Some(DAY_MS), None];
+    for (n, ms) in (1..).zip(ends) {
+        retention
+            .keep(place(n), RetainedDirectory { task: TaskKey(n), expires: ms.map(|ms| now.plus_ms(ms)) });
+    }
+    assert_eq!(retention.give_up_kept(now, 10), [place(1)]);
+    assert_eq!(retention.give_up_kept(now, 10), []);
+}

@@ -1,0 +1,79 @@
+//! `/lote/storage/results`: prepares the container in which the tasks of a job store their results (`--store`). Signed like a Batch
+//! request.
+
+use super::refuse;
+use crate::api::batch::access::{self, AccessProperties};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson};
+use crate::api::blob::{people, reserved};
+use crate::api::made;
+use crate::auth::rights::{Right, Thing};
+use crate::data::address::is_container_name;
+use crate::state::blobs::BlobAction;
+use crate::state::{Action, Cluster, RefusalCode};
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::submission::{StoreGrant, StoreRequest};
+
+/// Registers the page. Call it before registering a catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(For::May(Right::Add), Method::POST, "/lote/storage/results", answer);
+}
+
+async fn answer(
+    caller: Caller,
+    api: web::Data<BatchApi>,
+    SignedJson(wanted): SignedJson<StoreRequest>,
+) -> HttpResponse {
+    match grant(&api, &caller, wanted.container.as_deref()).await {
+        Ok(grant) => HttpResponse::Ok().json(grant),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// Creates the container if it is missing, and signs for writing into it. `None` stands for the caller's default container.
+pub(crate) async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) -> Result<StoreGrant, Error> {
+    let (account, user) = (caller.account, caller.rights.user());
+    let default = reserved::results_of(user.map(|user| user.id));
+    let container = named.unwrap_or(&default).to_owned();
+    if !is_container_name(&container) {
+        let why = format!(
+            "`{container}` is no name of a container: 3 to 63 small letters, digits and single hyphens."
+        );
+        return Err(Error::new(Code::InvalidRequestBody).because(why));
+    }
+    api.engine.linearize().await?;
+    if api.engine.read(|cluster| cluster.blobs().container(account, &container).is_err()) {
+        if let Some(user) = user.filter(|_| container != default) {
+            reserved::check_new(&container, Some(user.id)).map_err(forbidden)?;
+        }
+        let metadata = people::own(Vec::new(), caller.person.as_deref());
+        let create = BlobAction::ContainerCreate { name: container.clone(), metadata };
+        match api.engine.propose(account, Action::Blob(Box::new(create))).await? {
+            Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => return Err(refusal.into()),
+            _ => {}
+        }
+    }
+    api.engine.read(|cluster| {
+        check_use(cluster, caller, &container)?;
+        let record = cluster.account(account).ok_or(Code::InternalError)?;
+        let key = record.keys.first().ok_or(Code::InternalError)?;
+        let query = made::store_query((&record.name, key), &container, (api.clock)());
+        Ok(StoreGrant { container: container.clone(), query })
+    })
+}
+
+/// Refuses a container that the caller may not change, and one that a person owns although its name is the account's.
+pub(crate) fn check_use(cluster: &Cluster, caller: &Caller, name: &str) -> Result<(), Error> {
+    let Ok(container) = cluster.blobs().container(caller.account, name) else { return Ok(()) };
+    let owner = people::owner(container);
+    if caller.person.is_none() {
+        return reserved::check_owner(name, owner).map_err(forbidden);
+    }
+    let subject = AccessProperties { owner: owner.map(str::to_owned), ..AccessProperties::default() };
+    access::check(&caller.who(cluster), Right::Change, Thing::Container(name), &subject)
+}
+
+fn forbidden(why: String) -> Error {
+    Error::new(Code::InsufficientAccountPermissions).because(why)
+}
