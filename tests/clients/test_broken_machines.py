@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import signal
 import subprocess
 
 import pytest
 from lote_cluster import binary, free_ports, wait_for
+from manual import lines_of
 
 pytestmark = pytest.mark.once
 
@@ -77,6 +79,16 @@ def test_a_failed_health_check_drains_its_machine_which_may_then_be_switched_off
     worker.send_signal(signal.SIGINT)
     wait_for("the machine to be lost", lambda: members.members()["bad"]["state"] == "lost", 60)
     assert problems(members) == "OK\n"
+
+
+def test_the_commands_of_the_manual(members, lote):
+    (line,) = lines_of("docs/outages.md", "lote worker --health-check")
+    members.worker("checked", "--join", members.token(), *shlex.split(line)[2:])
+    wait_for("the drain", lambda: "worker checked is drained, as its health check" in problems(members))
+    lote("pool", "create", "main", "--machines")
+    for line in lines_of("docs/outages.md", "lote host lease"):
+        lote(*shlex.split(line, comments=True)[1:])
+    assert "30 min" in lote("pool", "set", "main") and "2 min" in lote("host", "lease")
 
 
 def test_one_start_with_a_clock_that_is_ahead_spoils_nothing(members, lote, monkeypatch):

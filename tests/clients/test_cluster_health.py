@@ -112,6 +112,7 @@ def test_the_cluster_of_one_machine_takes_others_with_all_it_has(members: Member
     with promise(NOTHING_IS_LOST):
         assert " done " in members.ok("job", "tasks", "early", "--data-dir", home)
     assert members.ok("run", "--data-dir", home, "--", "echo", "grown") == "grown\n"
+    assert members.ok("job", "cat", "early", "--data-dir", home) == "kept\n"
 
 
 def test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards(members: Members, gate):

@@ -4,18 +4,17 @@ use crate::member::announce::{self, Endpoints, announce};
 use crate::member::cluster::{self, CA_FILE, Joined, SavedCoordinator};
 use crate::member::discover;
 use crate::member::folder::{Account, Folder};
+use crate::member::kept_workers::KeptWorkers;
 use crate::member::member_settings::{CoordinatorArguments, CoordinatorSettings};
 use crate::member::stop::Signals;
 use crate::secrets;
 use anyhow::{Context, bail, ensure};
 
 use lote_coordinator::join::client::Newcomer;
-use lote_coordinator::join::message::Member;
 use lote_coordinator::join::message::check_name;
 use lote_coordinator::join::token::Token;
 use lote_coordinator::join::{Front, Https, Joinable, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
-use lote_coordinator::state::Admission;
 use lote_shared::model::MemberRole;
 use lote_shared::network::{Identity, multiaddr};
 use std::convert::Infallible;
@@ -72,7 +71,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     };
     let account = folder.account()?;
     let joinable = joinable(&settings, &folder, &facts)?;
-    let inherited = super::up::workers_without_cluster(folder.path())?;
+    let kept = KeptWorkers::find(folder.path())?;
     let coordinator = Coordinator::start(CoordinatorConfig {
         data_dir: folder.path().join("coordinator"),
         account_name: account.name.clone(),
@@ -81,7 +80,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         blob_bind: settings.blob_bind,
         p2p_bind: settings.p2p_bind,
         discover: settings.discover,
-        admit: inherited.iter().map(|(_, admission)| admission.clone()).collect(),
+        admit: kept.admissions(),
         front: Front {
             https: settings
                 .https
@@ -97,24 +96,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         faults: Default::default(),
     })
     .await?;
-    for (home, Admission { name, .. }) in inherited {
-        let own = Member {
-            peer: coordinator.peer().to_string(),
-            role: MemberRole::Coordinator,
-            name: facts.name.clone(),
-            addresses: coordinator.p2p_addresses().iter().map(ToString::to_string).collect(),
-            member: None,
-        };
-        let worker = cluster::SavedWorker {
-            name,
-            cluster_id: facts.cluster_id.clone(),
-            coordinators: vec![own],
-            token: String::new(),
-            earlier_tokens: Vec::new(),
-            authority: Some(facts.authority.fingerprint()?),
-        };
-        worker.write(&Folder::open(&home)?)?;
-    }
+    kept.introduce(&coordinator, &facts)?;
     let endpoints = Endpoints {
         batch: base_url(Some(&joinable), settings.https, coordinator.batch_address()),
         blob: match &settings.domain {
@@ -132,6 +114,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     };
     // Whoever reads that we are up may ask us to stop at once.
     let mut signals = Signals::listen()?;
+    let mut workers = Vec::new();
     let serves = async {
         tokio::select! {
             announced = announce(&folder, &account, &endpoints, false) => announced?,
@@ -145,6 +128,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         }
         println!("  settings  {}", folder.env_path().display());
         println!("Let a worker in with:  lote token create --data-dir {}", folder.path().display());
+        workers = kept.start(&coordinator, &settings)?;
         keep_announced(&coordinator, &folder, account.clone(), endpoints.clone()).await
     };
     let failure = tokio::select! {
@@ -153,6 +137,10 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         reason = coordinator.stopped() => Some(anyhow::anyhow!("the coordinator stopped by itself: {reason}")),
     };
     println!("stopping ...");
+    if failure.is_none() {
+        // They have got the same signal.
+        futures::future::join_all(workers).await;
+    }
     folder.remove_env()?;
     tokio::time::timeout(STOP_TIMEOUT, coordinator.shutdown())
         .await

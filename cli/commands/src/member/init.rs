@@ -35,7 +35,6 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     if cluster::exists(folder.path()) {
         bail!("{} holds a cluster already; choose another --data-dir", folder.path().display());
     }
-    // What `lote up` has stored there goes on, with workers of its own on other machines or this one.
     let has_grown = folder.path().join("coordinator").exists();
     folder.account()?;
     let facts = SavedCoordinator {
@@ -76,14 +75,10 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
                 "Start its first coordinator with:  lote coordinator --data-dir {}",
                 folder.path().display()
             );
-            let workers = super::up::workers_without_cluster(folder.path())?;
-            if !workers.is_empty() {
+            if has_grown {
                 println!(
-                    "Then start its workers, which have the output of its tasks, or remove them (`lote host remove`):"
+                    "The workers of `lote up` keep running in it until `lote host remove` removes them."
                 );
-            }
-            for (home, _) in workers {
-                println!("  lote worker --data-dir {}", home.display());
             }
         }
     }

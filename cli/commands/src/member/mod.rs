@@ -8,6 +8,7 @@ pub mod folder;
 pub mod fresh;
 pub mod https;
 pub mod init;
+mod kept_workers;
 pub mod member_settings;
 pub mod settings;
 pub mod stop;

@@ -275,7 +275,7 @@ pub fn worker_home(data_dir: &Path, number: u32) -> PathBuf {
     data_dir.join("workers").join(number.to_string())
 }
 
-fn admission(number: u32, identity: &Identity) -> Admission {
+pub(super) fn admission(number: u32, identity: &Identity) -> Admission {
     Admission {
         peer: identity.peer().to_string(),
         role: MemberRole::Worker,
@@ -285,18 +285,6 @@ fn admission(number: u32, identity: &Identity) -> Admission {
         endpoints: None,
         replaces: None,
     }
-}
-
-/// The folders of the workers of a former `lote up` that do not know yet of the cluster that `lote init` has made of it.
-pub fn workers_without_cluster(data_dir: &Path) -> anyhow::Result<Vec<(PathBuf, Admission)>> {
-    let homes = (0..).map(|number| (number, worker_home(data_dir, number)));
-    let homes = homes.take_while(|(_, home)| home.join("identity").exists());
-    let homes = homes.filter(|(_, home)| !crate::member::cluster::exists(home));
-    homes
-        .map(|(number, home)| {
-            Ok((home.clone(), admission(number, &Identity::load_or_create(&home.join("identity"))?)))
-        })
-        .collect()
 }
 
 /// Whom tasks run as. A cluster on one machine works wherever its folder is; it says so if that makes tasks root.

@@ -36,10 +36,11 @@ pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
     let settings = arguments.resolve()?;
     // The cores are the tasks'. One thread carries some Gbit/s, and more of them mostly wake each other.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    crate::block_on_threads(cores.div_ceil(CORES_PER_THREAD), run(settings))?
+    crate::block_on_threads(cores.div_ceil(CORES_PER_THREAD), run(settings, None))?
 }
 
-async fn run(settings: WorkerSettings) -> anyhow::Result<ExitCode> {
+/// `signals`: those that stop the worker, if the process listens already.
+pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> anyhow::Result<ExitCode> {
     let token = settings.join.as_deref().map(Token::parse).transpose()?;
     let folder = Folder::open(&settings.data_dir)?;
     // Before it becomes a member, which it would stay.
@@ -85,7 +86,7 @@ async fn run(settings: WorkerSettings) -> anyhow::Result<ExitCode> {
     let grace = config.grace;
     let worker = Worker::start(config).await?;
     // Whoever reads that we are up may ask us to stop at once.
-    let mut signals = Signals::listen()?;
+    let mut signals = signals.map_or_else(Signals::listen, Ok)?;
     println!("worker {} ({}) of cluster {} is up", facts.name, worker.peer(), facts.cluster_id);
     let how = signals.next().await;
     let stopped = async {
