@@ -1,7 +1,7 @@
 //! At no time do two processes of one task run, and no host runs more than its slots.
 //!
 //! A process on a machine that stands still does nothing; it counts again when the machine goes on, and by then the
-//! keeper has ended it if its deadline passed meanwhile. Tasks that outlive the lease have their own rule, `restarts_are_allowed`.
+//! keeper has ended it if its deadline has passed. Tasks that outlive the lease have their own rule, `restarts_are_allowed`.
 
 use crate::numbered::of_number;
 use lote_shared::model::{Attempt, AttemptRef, TaskKey};

@@ -287,7 +287,7 @@ impl Hosts {
     /// Periodic check: proposes silent hosts as unknown and expired ones as lost, and runs the allocator when it is due.
     pub fn on_tick(&mut self, now: Now, cluster: &Cluster) -> Vec<Effect> {
         let mut effects = self.follow_lease(now, cluster);
-        // A leader that stood still has not listened meanwhile.
+        // A frozen leader cannot hear hosts, so that time must not count as their silence.
         let passed_ms =
             now.ms.saturating_sub(std::mem::replace(&mut self.ticked_ms, now.ms)).min(TICK_MAX_MS);
         // Hosts that had a session with the previous leader and have not connected to this one.

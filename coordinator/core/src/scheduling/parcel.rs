@@ -34,7 +34,7 @@ pub struct AttemptLaunch {
     grant: Grant,
     /// How often the task has started before.
     restarts: u32,
-    /// `None` for a preparation or release task, and for a worker of a release.
+    /// `None` for a worker of a release.
     assignment: Option<Box<Assignment>>,
     /// The spec of a job preparation or release task; `None` for an ordinary task, whose spec the caller reads from the store.
     pub spec: Option<TaskSpec>,

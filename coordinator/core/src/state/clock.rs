@@ -48,7 +48,7 @@ impl Cluster {
         step.put(keys::clock(), &self.correction);
     }
 
-    /// Sets the time back. Records that were written meanwhile keep their times.
+    /// Sets the time back. Existing records keep their timestamps.
     pub(super) fn set_clock(&mut self, step: &mut Step, to: Timestamp) -> Reply {
         let ahead_ms = i64::try_from(step.now.since_ms(to)).unwrap_or(i64::MAX);
         if ahead_ms > 0 {

@@ -84,7 +84,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Whether the task's job still wants it, and no other task has taken its resources or its share of a limit meanwhile.
+    /// Whether the task's job is still active, and the task still fits its node and all limits.
     fn has_room_again(&self, key: TaskKey, node: NodeKey) -> bool {
         let (Some(task), Some(node)) = (self.tasks.get(key), self.nodes.get(node)) else { return false };
         self.jobs.get(&task.job).is_some_and(|job| {
