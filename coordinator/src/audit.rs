@@ -8,6 +8,7 @@ use crate::state::access::AccessChange;
 use crate::state::audit::{Agent, AuditedChange};
 use crate::state::blobs::BlobAction;
 use crate::state::command::{NodeChange, ScheduleChange};
+use crate::state::people::roster::PersonChange;
 use crate::state::{Action, ClusterVersion};
 use lote_shared::spec::StartChange;
 
@@ -39,6 +40,8 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
         Action::AccountRemove { name } => ("delete account", name.clone()),
         Action::AccountKeys { .. } => ("change keys", String::new()),
         Action::AccessChange { change } => return described_access(change),
+        Action::PersonChange { name, change: PersonChange::Remove } => ("remove person", name.clone()),
+        Action::PersonChange { name, change: PersonChange::Allow } => ("allow person", name.clone()),
         Action::TokenAdd { .. } => ("create join token", String::new()),
         Action::TokenRevoke { token } => ("revoke join token", token.to_string()),
         Action::PoolAdd { spec } => ("create pool", spec.id.to_string()),

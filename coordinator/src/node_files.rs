@@ -6,6 +6,7 @@
 //! A host that is away is told at once: the state knows, and opening a stream has a bound of its own.
 
 use crate::api::batch::files::{Content, Listing, Logs, NodeFiles};
+use crate::api::native::tunnels::OpenTunnels;
 use crate::auth::bearer;
 use crate::engine::Engine;
 use crate::leadership::Leadership;
@@ -15,7 +16,7 @@ use crate::state::HostState;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use lote_shared::model::NodeKey;
+use lote_shared::model::{AttemptRef, LiveUse, NodeKey, TaskKey};
 use lote_shared::network::{Incoming, Network, PeerId, Protocol, Stream, StreamError};
 use lote_shared::protocol::files::{Entry, Error, Login, Operation, Properties, Request, Response};
 use std::io;
@@ -44,6 +45,7 @@ pub struct HostFiles {
     network: Network,
     leadership: watch::Receiver<Leadership>,
     builder: MessageBuilder,
+    pub tunnels: Arc<OpenTunnels>,
 }
 
 impl HostFiles {
@@ -53,7 +55,7 @@ impl HostFiles {
         leadership: watch::Receiver<Leadership>,
         builder: MessageBuilder,
     ) -> HostFiles {
-        HostFiles { engine, network, leadership, builder }
+        HostFiles { engine, network, leadership, builder, tunnels: Arc::default() }
     }
 
     /// Who has the host's session, if it is not this coordinator.
@@ -113,6 +115,19 @@ impl HostFiles {
         let peer = self.peer_of(node).ok_or(Error::NodeUnavailable)?;
         let stream = self.open(peer, Protocol::Files).await?;
         exchange(stream, &Request { node, operation }).await
+    }
+
+    /// Asks what a running task uses on a node, where it consists of `attempts`.
+    pub async fn measure(
+        &self,
+        node: NodeKey,
+        task: TaskKey,
+        attempts: Vec<AttemptRef>,
+    ) -> Result<LiveUse, Error> {
+        match self.ask(node, Operation::Measure { task, attempts }).await?.0 {
+            Response::Measured(used) => Ok(used),
+            _ => Err(unexpected()),
+        }
     }
 
     pub fn peer_of(&self, node: NodeKey) -> Option<PeerId> {

@@ -8,7 +8,8 @@ use crate::clock;
 use crate::engine::Engine;
 use crate::state::access::{AccessChange, AccessToken, Rights, User};
 use crate::state::audit::Agent;
-use crate::state::{Action, Cluster, ClusterVersion};
+use crate::state::people::roster::{PersonChange, removed};
+use crate::state::{Action, Cluster, ClusterVersion, keys};
 use lote_shared::model::{AccountId, Person, Timestamp};
 use lote_shared::network::{Incoming, StreamError};
 use lote_shared::pass::{Interfaces, Pass, WISH_MAX, Wish};
@@ -83,6 +84,7 @@ impl Passes {
         match wish {
             Wish::Pass { account } => {
                 let account = self.admit(&user, account.as_deref())?;
+                sign_in(&self.engine, &user).await?;
                 let expires = whole_seconds(clock::wall().plus_ms(PASS_MS));
                 self.pass(account, user, expires, |cluster, user| {
                     let record = cluster.account(account)?;
@@ -107,7 +109,8 @@ impl Passes {
             if version < ClusterVersion::V10 {
                 return Err(format!("people need cluster version 10; the cluster is at {version}"));
             }
-            let Some(wanted) = account else {
+            if cluster.is_removed(name) { return Err(removed(name)); }
+let Some(wanted) = account else {
                 return cluster.operator().ok_or_else(|| "the cluster has no account yet".to_owned());
             };
             let known = cluster.account_by_name(wanted).map(|(id, _)| id);
@@ -159,6 +162,7 @@ impl Passes {
                 user.name
             ));
         }
+        sign_in(&self.engine, &user).await?;
         let expires = whole_seconds(now.plus_ms(seconds * 1_000));
         let number = rand::rng().next_u64().max(1);
         let rights = Rights::Person(Box::new(user.clone()));
@@ -195,6 +199,17 @@ impl Passes {
             Err(error) => Err(error.to_string()),
         }
     }
+}
+
+/// Records the id of a user whose name is new to the cluster.
+pub async fn sign_in(engine: &Engine, user: &User) -> Result<(), String> {
+    if !engine.read(|cluster| cluster.is_newcomer(user)) {
+        return Ok(());
+    }
+    let action =
+        Action::PersonChange { name: user.name.clone(), change: PersonChange::SignIn { id: user.id } };
+    let reply = engine.propose(keys::CLUSTER, action).await.map_err(|error| error.to_string())?;
+    reply.map(drop).map_err(|refusal| refusal.to_string())
 }
 
 fn login_name(number: u64) -> String {

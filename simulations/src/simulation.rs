@@ -484,6 +484,7 @@ impl Packet {
                     HostMessage::Kept { .. } => "kept",
                     HostMessage::Rebooted { .. } => "rebooted",
                     HostMessage::Load(_) => "load",
+                    HostMessage::Condition(_) => "condition",
                     HostMessage::HaveJobsEnded { .. } => "have-jobs-ended",
                 },
                 frame => kind_of(frame),

@@ -68,7 +68,7 @@ class Machine:
 class Lab:
     """What the page has the operator type, on both machines."""
 
-    def __init__(self, network, folder: Path):
+    def __init__(self, network, folder: Path, **variables: str):
         folder.chmod(0o755)
         self.folder, self.processes = folder, []
         (folder / "bin").mkdir()
@@ -80,6 +80,7 @@ class Lab:
         ids = {name: new_user_id() for name in PEOPLE}
         self.machines = [Machine(host, folder, home, ids) for host in hosts]
         self.operator = {"PATH": f"{folder}/bin:{os.environ['PATH']}", "LOTE_LOG": "warn", "LOTE_GPUS": "2"}
+        self.operator |= variables
         token = ""
         for line in lines_of("docs/sharing.md", "lote init"):
             line = line.replace("/var/lib/lote", str(folder)).replace("lote1.…", token).split(" #")[0].strip()

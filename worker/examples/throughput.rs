@@ -49,6 +49,7 @@ fn report(what: &str, tasks: u64, began: Instant, cpu: u64) {
 
 async fn bare(directory: &Path, tasks: u64) {
     let config = Config {
+        wants_scope: false,
         directory: directory.join("bare"),
         command: vec![std::env::current_exe().unwrap().into(), "keeper".into()],
     };

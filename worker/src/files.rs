@@ -15,15 +15,18 @@ mod packs;
 
 pub use packs::Packs;
 
+use crate::attempt::actor::{AttemptName, key};
 use crate::beneath::open_beneath;
+use crate::keeper::measure::{self, Measured};
 use crate::layout::NODE_DIRECTORIES;
 use crate::logins::Logins;
 use crate::logs::LogUploads;
+use crate::machine::Machine;
 use crate::node::log::NodeLog;
 use crate::users::rights::{self, acting_as};
 use crate::{names, removal};
 use listing::{ListQuery, Listings};
-use lote_shared::model::{NodeKey, Timestamp};
+use lote_shared::model::{LiveUse, NodeKey, Timestamp};
 use lote_shared::network::{Incoming, Stream};
 use lote_shared::protocol::files::{Error, Operation, Properties, Request, Response};
 use packs::is_of_packs;
@@ -91,13 +94,16 @@ impl Roots {
     }
 }
 
-/// Handlers for file, log and login requests.
+/// Handlers for requests about files, logs, logins and what a task uses.
 #[derive(Clone)]
 pub struct Services {
     pub roots: Roots,
     pub logs: LogUploads,
     /// `None`: nobody may log in here.
     pub logins: Option<Arc<Logins>>,
+    pub machine: Machine,
+    /// The keeper's directory.
+    pub keeper: PathBuf,
 }
 
 /// Accepts until the network ends; the limits on streams are the network's.
@@ -150,6 +156,18 @@ impl Services {
                 let closed = || Error::Refused("nobody may log in to this machine's nodes".to_owned());
                 self.logins.as_ref().ok_or_else(closed)?.carry_out(&served.root, login).await?;
                 Ok((Response::LoginDone, None))
+            }
+            Operation::Measure { task, attempts } => {
+                let keys: Vec<String> = attempts
+                    .into_iter()
+                    .map(|attempt| key(request.node, AttemptName::Task(attempt)))
+                    .collect();
+                let keeper = self.keeper.clone();
+                let measured = tokio::task::spawn_blocking(move || measure::ask(&keeper, &keys)).await;
+                let Measured { cpu_percent, memory_mib } =
+                    measured.map_err(|fault| Error::Io(fault.to_string()))?.map_err(Error::Refused)?;
+                let gpus = self.machine.gpus().use_of((request.node, task));
+                Ok((Response::Measured(LiveUse { cpu_percent, memory_mib, gpus }), None))
             }
             operation => {
                 let listings = Arc::clone(&self.roots.listings);
@@ -209,7 +227,9 @@ fn carry_out(
             files.delete(&path, recursive)?;
             only(Response::Deleted)
         }
-        Operation::UploadLogs { .. } | Operation::Login(_) => Err(Error::Io("it is no file".to_owned())),
+        Operation::UploadLogs { .. } | Operation::Login(_) | Operation::Measure { .. } => {
+            Err(Error::Io("it is no file".to_owned()))
+        }
     }
 }
 

@@ -87,7 +87,7 @@ async fn run(command: &str, task: Option<&Assignment>, limit: Duration) -> Resul
     if let Some(task) = task {
         shell
             .env("LOTE_JOB_NUMBER", task.job.to_string())
-            .env("LOTE_JOB_OWNER", task.owner.as_deref().unwrap_or_default());
+            .env("LOTE_JOB_OWNER", task.owner.as_ref().map_or("", |owner| &owner.name));
     }
     let started = shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
     let mut child = started.map_err(|error| format!("could not start: {error}"))?;
@@ -143,7 +143,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_failure_has_its_exit_code_and_last_line() {
-        let task = Assignment { job: 7, owner: Some("ann".to_owned()), ..Assignment::default() };
+        let task = Assignment {
+            job: 7,
+            owner: Some(lote_shared::model::Owner::named("ann")),
+            ..Assignment::default()
+        };
         let said = |command| run(command, Some(&task), Duration::from_secs(60));
         assert_eq!(said("true").await, Ok(()));
         let failure = said("seq 100000; echo $LOTE_JOB_NUMBER $LOTE_JOB_OWNER >&2; exit 3").await;

@@ -24,7 +24,6 @@ use crate::files::Roots;
 use crate::keeper::client::{self, Connection};
 use crate::keeper::wire::{self, Event, Exit, Request};
 use crate::known_folders::KnownFolders;
-use crate::load;
 use crate::machine::Machine;
 use crate::node::actor::{Adopted, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
 use crate::node::journal::NodeJournal;
@@ -35,8 +34,11 @@ use crate::terminals::Terminals;
 use crate::users::TaskUsers;
 use crate::users::here::People;
 use crate::{Error, WorkerConfig};
+use crate::{condition, load};
 use actix::{Actor, Addr};
-use lote_shared::model::{AttemptRef, BootId, Grant, HostCapacity, NodeKey, Timestamp, Usage};
+use lote_shared::model::{
+    AttemptRef, BootId, GPU_PERCENT, Grant, HostCapacity, NodeKey, Others, Timestamp, Usage,
+};
 use lote_shared::network::Network;
 use lote_shared::protocol::host::{Hello, HostMessage, LeaderMessage, NodeGrant, Part, Welcome};
 use lote_shared::protocol::session::LeaseClock;
@@ -116,6 +118,7 @@ impl Supervisor {
         let keeper = client::Config {
             directory: self.config.data_dir.join("keeper"),
             command: self.config.keeper_command.clone(),
+            wants_scope: self.config.task_users.is_some_and(|users| users != TaskUsers::Worker),
         };
         if !back_off.is_zero() {
             tokio::select! {
@@ -198,6 +201,8 @@ impl Supervisor {
         let watch =
             load::LoadReporter { outgoing: context.outgoing.clone(), data_dir: context.data_dir.clone() };
         actix_rt::spawn(watch.run());
+        actix_rt::spawn(condition::report(Arc::clone(&context), self.roots.clone()));
+        actix_rt::spawn(condition::share_cores(Arc::clone(&context)));
         actix_rt::spawn(context.hooks.clone().check_health(context.outgoing.clone()));
         let task = SessionTask {
             network: self.network.clone(),
@@ -409,9 +414,14 @@ impl Host {
                 return self.on_keeper(Event::UsedAtMost { key, usage, peak_mib: 0 });
             }
             Event::UsedAtMost { key, usage, peak_mib } => {
-                if let Some((node, AttemptName::Task(attempt))) = parse_key(&key)
-                    && let Some(node) = self.nodes.get(&node)
+                if let Some((number, AttemptName::Task(attempt))) = parse_key(&key)
+                    && let Some(node) = self.nodes.get(&number)
                 {
+                    if let Some(load) = self.context.machine.gpus().mean_load_of((number, attempt.task)) {
+                        let members =
+                            Others::new([(GPU_PERCENT.to_owned(), load.into())].into_iter().collect());
+                        signal(&node.actor, ToNode::Result { attempt, members });
+                    }
                     signal(&node.actor, ToNode::Used { attempt, usage: known_usage(usage), peak_mib });
                 }
                 return;
@@ -432,6 +442,7 @@ impl Host {
             | Event::KnowsBounds
             | Event::KnowsTerminals
             | Event::KnowsStart(_)
+            | Event::KnowsGroups(_)
             | Event::Listing { .. }
             | Event::Bye => return,
         };
@@ -477,10 +488,12 @@ impl Host {
             let held = node.actor.send(Inventory).await.unwrap_or_default();
             attempts.extend(held.into_iter().map(|attempt| (*key, attempt)));
         }
+        let mut capacity = self.config.capacity.clone();
+        capacity.set_gpus(self.context.machine.gpus().usable());
         Hello {
             name: self.config.name.clone(),
             boot: self.context.boot,
-            capacity: self.config.capacity.clone(),
+            capacity,
             software: lote_shared::software::name().to_owned(),
             address: self.config.address.clone(),
             nodes: self.nodes.keys().copied().collect(),
@@ -490,6 +503,7 @@ impl Host {
     }
 
     fn on_welcome(&mut self, welcome: Welcome, restarted: bool) {
+        self.context.outgoing.push(HostMessage::Condition(condition::now(&self.context, &self.roots)));
         let keep: Arc<BTreeSet<AttemptRef>> = Arc::new(welcome.keep.into_iter().collect());
         for node in self.nodes.values() {
             signal(&node.actor, ToNode::Session { keep: Arc::clone(&keep), restarted });

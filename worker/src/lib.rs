@@ -18,6 +18,7 @@ pub mod attempt;
 mod beneath;
 pub mod cache;
 pub mod clock;
+mod condition;
 mod context;
 pub mod coordinators;
 pub mod files;
@@ -269,7 +270,13 @@ impl Worker {
         let logs = LogUploads { sink: std::sync::Arc::new(store.clone()), retries: config.retries };
         let nodes = config.data_dir.join("nodes");
         let logins = config.login_port.map(|_| Logins::new(network.peer().to_string(), nodes));
-        let services = Services { roots: roots.clone(), logs, logins };
+        let services = Services {
+            roots: roots.clone(),
+            logs,
+            logins,
+            machine: config.shares.clone(),
+            keeper: config.data_dir.join("keeper"),
+        };
         tokio::spawn(files::serve(network.accept(Protocol::Files)?, services));
         let terminals = Terminals::new(config.data_dir.join("keeper"));
         let reach = TunnelTargets { roots: roots.clone(), terminals: terminals.clone() };

@@ -80,6 +80,7 @@ impl Outgoing {
         let mut state = self.state.lock();
         match state.leader {
             LeaderBuild::Current { protocol } if protocol >= FAULTS_PROTOCOL => state.queue(message),
+            _ if matches!(message, HostMessage::Condition(_)) => {}
             _ if matches!(message, HostMessage::Failed { .. }) => state.failure = Some(message),
             LeaderBuild::Current { .. } => state.queue(message.without_causes()),
             // Split the message for the older leader now: each queued message gets one number, so it must be one message on the wire.
@@ -211,8 +212,11 @@ impl State {
     /// Finds the queued message that `new` replaces. An `Ask` states a node's total of wanted slots, so only the latest matters. A
     /// health check that keeps failing must not fill the queue either.
     fn superseded(&mut self, new: &HostMessage) -> Option<&mut HostMessage> {
-        if matches!(new, HostMessage::Failed { .. }) {
-            return self.overflow.iter_mut().find(|m| matches!(m, HostMessage::Failed { .. }));
+        if matches!(new, HostMessage::Failed { .. } | HostMessage::Condition(_)) {
+            return self
+                .overflow
+                .iter_mut()
+                .find(|m| std::mem::discriminant(*m) == std::mem::discriminant(new));
         }
         let HostMessage::Ask { node: asking, .. } = new else { return None };
         let is_same = |m: &&mut HostMessage| matches!(m, HostMessage::Ask { node, .. } if node == asking);

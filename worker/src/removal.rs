@@ -164,7 +164,7 @@ mod tests {
         fs::create_dir_all(top.join("a/b/c")).unwrap();
         fs::write(top.join("a/b/file"), "x").unwrap();
         let alice = Credentials { user: 0x7000_0001, group: 0x7000_0001, also: 0x7000_0001 };
-        give(&top, Owner::of_process(alice, false)).unwrap();
+        give(&top, Owner::of_process(alice, None)).unwrap();
         fs::set_permissions(base.path(), PermissionsExt::from_mode(0o711)).unwrap();
         assert!(acting_as(alice, || remove_tree(&top)).unwrap().is_err(), "its name is not hers to remove");
         assert_eq!(fs::read_dir(&top).unwrap().count(), 0);

@@ -27,6 +27,7 @@ struct Bench {
 
 fn config(directory: &Path) -> Config {
     Config {
+        wants_scope: false,
         directory: directory.join("keeper"),
         command: vec![env!("CARGO_BIN_EXE_lote-test-keeper").into()],
     }

@@ -25,6 +25,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_slurm.py::test_parsl",
     "test_slurm.py::test_snakemake",
     "test_slurm.py::test_submitit",
+    // It boots a kernel under qemu.
+    "test_kernel_limits.py",
     // They run thousands of tasks.
     "test_job_command.py::test_tasks_of_an_array_are_ordinary_tasks",
     "test_manual_runs.py::test_two_thousand_frames",
@@ -58,7 +60,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
 pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// The tests of `tests/cluster` that the gate runs.
-pub const CLUSTER_TESTS: [&str; 7] = [
+pub const CLUSTER_TESTS: [&str; 8] = [
+    "test_apart.py",
     "test_disk.py::test_the_only_disk_is_full",
     "test_invariants.py",
     "test_kills.py::test_any_process_is_killed_at_random",

@@ -35,7 +35,8 @@ use lote_shared::{open_files, software};
 use lote_terminal::{duration, log, output, reader};
 use member::{coordinator, init, member_settings, settings, temporary, up, worker};
 use operate::{
-    account, backup, disk, events, inspect, limit, members, node, recover, status, turn, upgrade, usage,
+    account, backup, disk, events, inspect, limit, members, node, person, recover, status, turn, upgrade,
+    usage,
 };
 use shell::forward;
 use std::ffi::OsString;
@@ -95,6 +96,9 @@ enum Command {
     /// Limit how many tasks of all jobs run at once, e.g. for software licences.
     #[command(subcommand)]
     Limit(limit::Limit),
+    /// List the people of a shared cluster, or shut out one who has left.
+    #[command(subcommand)]
+    Person(person::Person),
     /// See what people used lately, by which they take turns, and change what counts.
     #[command(subcommand)]
     Turn(turn::Turn),
@@ -247,6 +251,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         Command::Pool(pool) => pool::main(pool),
         Command::Job(job) => job::main(job),
         Command::Schedule(schedule) => schedule::main(schedule),
+        Command::Person(person) => person::main(person),
         Command::Limit(limit) => limit::main(limit),
         Command::Turn(turn) => turn::main(turn),
         Command::Run(submit) => block_on(submit::run::main(submit)).flatten(),

@@ -335,10 +335,7 @@ fn order(lines: &mut Lines, script: &Script, folder: &Path) -> Order {
     let ntasks_per_node = last("ntasks-per-node").and_then(|line| line.value.parse().ok());
     let mut text = |option: &str| lines.take(option).map(|line| line.value).filter(|value| !value.is_empty());
     // Of `2-4` the smallest number will do.
-    let nodes = text("nodes")
-        .and_then(|nodes| nodes.split('-').next()?.parse().ok())
-        .unwrap_or(1)
-        .clamp(1, NODES_MAX);
+    let nodes = text("nodes").and_then(|nodes| nodes.split('-').next()?.parse().ok()).unwrap_or(1).max(1);
     let (uid, user) = user::own();
     let name = text("job-name").unwrap_or_else(|| script.name.clone());
     let work_dir = text("chdir").map_or_else(|| folder.to_owned(), |chdir| folder.join(chdir));
@@ -467,6 +464,9 @@ pub async fn prepare(script: Script, mut lines: Lines, kind: Kind) -> Result<(Cl
     let mut wishes = Wishes::take(&mut lines, kind)?;
     let most_nodes = most_nodes(&lines);
     let first = order(&mut lines, &script, &folder);
+    if first.nodes > NODES_MAX {
+        return Err(failed(format!("--nodes {}: a job has at most {NODES_MAX} nodes", first.nodes)));
+    }
     let place =
         PlaceOptions::of_batch(PathBuf::from(&first.work_dir), wishes.exports.iter().map(String::as_str));
     let on = |nodes: u32| {

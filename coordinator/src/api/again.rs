@@ -105,7 +105,7 @@ impl Retrier<'_> {
         }
         let is_caller = |stored: &Person| match (self.person, self.who) {
             (Some(person), _) => person.user == stored.user,
-            (None, who) => matches!(who, Who::Person(name) if *name == stored.name),
+            (None, who) => who.person().is_some_and(|person| person.name == stored.name),
         };
         let is_as_it_was =
             self.request.files.is_none() && choice.people.iter().all(|(stored, _)| is_caller(stored));
@@ -253,7 +253,8 @@ impl Retrier<'_> {
         self.api.engine.read(|cluster| {
             let runs = cluster.skipped_followers(other).into_iter();
             let runs = runs.map(|run| (cluster.job(run.first_run()).unwrap_or(run), run));
-            let own = runs.filter(|(first, _)| cluster.owner(first.key) == cluster.owner(job.key));
+            let own =
+                runs.filter(|(first, _)| cluster.exact_owner(first.key) == cluster.exact_owner(job.key));
             own.map(|(first, run)| (first.clone(), run.clone())).collect()
         })
     }

@@ -1,9 +1,11 @@
 //! Bodies of what `lote` and the console make in the same way: pools, and schedules of one command.
 
-use crate::auth::blob::sas::{ContainerSas, sign_container};
+use crate::api::blob::people::policy_of;
+use crate::auth::blob::sas::{ContainerSas, sign_container, sign_under_policy};
 use crate::scheduling::Catalogue;
 use crate::scheduling::catalogue::of_cores;
 use crate::state::machines::WHOLE_MACHINE;
+use lote_shared::model::Owner;
 use lote_shared::model::Timestamp;
 use lote_shared::typed::shell;
 use serde_json::{Value, json};
@@ -61,11 +63,16 @@ pub fn input_of(files: &Value) -> Option<String> {
 /// Where the account's results are stored by default.
 pub const RESULTS: &str = "results";
 
-/// The query of a URL that lets tasks write into a container, and do nothing else.
-pub fn store_query((account, key): (&str, &[u8]), container: &str, now: Timestamp) -> String {
+/// The query of a URL that lets tasks write into a container, and do nothing else. With `owner`, only while the container is that person's.
+pub fn store_query(
+    (account, key): (&str, &[u8]),
+    container: &str,
+    owner: Option<&Owner>,
+    now: Timestamp,
+) -> String {
     let expiry = now.plus_ms(STORE_MS);
     let sas = ContainerSas { account, key, container, permissions: "cw", expiry, protocol: None };
-    sign_container(&sas)
+    owner.map_or_else(|| sign_container(&sas), |owner| sign_under_policy(&sas, &policy_of(owner)))
 }
 
 /// The files of a task that match these patterns, stored there when it ends, each below its job and task.
@@ -126,7 +133,7 @@ mod tests {
             assert_eq!(input_of(&input(from)).as_deref(), Some(from));
         }
         assert_eq!(input_of(&json!({ "httpUrl": "https://h/x", "filePath": "x" })), None);
-        let url = format!("http://h/a/frames?{}", store_query(("a", b"key"), "frames", Timestamp(0)));
+        let url = format!("http://h/a/frames?{}", store_query(("a", b"key"), "frames", None, Timestamp(0)));
         let task = json!({ "outputFiles": stores(&url, "job", &["out/*.png".to_owned()]) });
         let stored = Some(("frames".to_owned(), "out/*.png".to_owned()));
         assert_eq!(store_of(&task["outputFiles"][0], "job", PLACEHOLDER), stored);

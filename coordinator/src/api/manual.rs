@@ -2,6 +2,7 @@
 
 use super::batch::requests::{pool, task};
 use super::{batch, blob};
+use crate::state::people::quotas::Quota;
 use crate::state::{self, members};
 use expect_test::expect_file;
 
@@ -31,11 +32,25 @@ fn the_manual_has_all_sizes() {
             digits.as_bytes().rchunks(3).rev().map(|group| str::from_utf8(group).unwrap()).collect();
         groups.join(" ")
     };
-    let rows: [(&str, String); 21] = [
+    let quota =
+        |quota: Quota| quota.by_default().map_or_else(|| "any amount".to_owned(), |most| number(most.into()));
+    let rows: [(&str, String); 27] = [
         ("pools of an account", number(state::POOLS_MAX as u64)),
         ("nodes of a pool", number(pool::NODES_MAX.unsigned_abs())),
         ("task slots of a node", number(pool::SLOTS_MAX.unsigned_abs())),
-        ("active jobs and schedules of an account", number(state::JOBS_ACTIVE_MAX.into())),
+        (
+            "active jobs and schedules of an account, apart from people's",
+            number(state::JOBS_ACTIVE_MAX.into()),
+        ),
+        ("open jobs and schedules of a person (limit `open-jobs`)", quota(Quota::OpenJobs)),
+        ("waiting tasks of a person (limit `waiting-tasks`)", quota(Quota::WaitingTasks)),
+        ("stored files of a person (limit `storage`)", quota(Quota::Storage)),
+        ("shells of a person at one coordinator (limit `shells`)", quota(Quota::Shells)),
+        (
+            "forwarded connections of a person at one coordinator (limit `connections`)",
+            quota(Quota::Connections),
+        ),
+        ("people", number(state::people::roster::PEOPLE_MAX as u64)),
         ("tasks that are added by one request", number(task::COLLECTION_MAX as u64)),
         ("tasks of an array (`--array`)", number(state::ARRAY_MAX.into())),
         ("nodes of a multi-instance task", number(state::INSTANCES_MAX.into())),

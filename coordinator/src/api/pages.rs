@@ -4,8 +4,8 @@ use super::batch::{self, BatchApi};
 use super::management;
 use super::native::{
     self, Ops, account, applications, arrays, audit, backup, events, failures, following, identity, inspect,
-    jobs, labels, links, logins, members, nodes, partitions, people, pool_rules, queue, resources, results,
-    retention, retry, start, status, storage, submission, submit, tunnels, upgrade, usage,
+    jobs, labels, links, logins, measured, members, nodes, partitions, people, pool_rules, queue, resources,
+    results, retention, retry, roster, start, status, storage, submission, submit, tunnels, upgrade, usage,
 };
 use super::versions;
 use crate::console::{self, Console};
@@ -55,6 +55,8 @@ impl Pages {
         retention::service(config);
         failures::service(config);
         people::service(config);
+        roster::service(config);
+        measured::service(config);
         logins::service(config, self.passes.clone());
         submission::service(config);
         submit::service(config);

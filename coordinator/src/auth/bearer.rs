@@ -20,7 +20,7 @@ use crate::state::access::{AccessToken, Rights};
 use crate::state::audit::Agent;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use lote_shared::model::{AccountId, JobKey, MetadataItem, Timestamp};
+use lote_shared::model::{AccountId, JobKey, MetadataItem, Owner, Timestamp};
 
 const PREFIX: &str = "lote2";
 /// Maximum length of a token in bytes; longer texts are rejected.
@@ -167,6 +167,8 @@ pub struct Bearer {
     /// The access token's number; 0 for key holders, job tokens and person tokens, which have no stored access token.
     pub number: u64,
     pub rights: Rights,
+    /// The person whose token this is.
+    pub person: Option<Owner>,
     /// The caller's identity in the audit log.
     pub agent: Agent,
     /// The containers that a task may use in addition to its job, as listed in its pool's metadata.
@@ -184,7 +186,8 @@ impl Bearer {
             (None, Some(token)) => Agent::Token(token.name.clone()),
             (None, None) => Agent::Key,
         };
-        Some(Bearer { account, name, number, rights, agent, containers: Vec::new() })
+        let person = rights.user().map(|user| cluster.as_owner(&user.name, user.id));
+        Some(Bearer { account, name, number, rights, agent, person, containers: Vec::new() })
     }
 
     /// Returns the caller if `text` is valid for the APIs at `now`. Accepts access tokens, person tokens and job tokens.
@@ -194,11 +197,13 @@ impl Bearer {
             return Some(bearer);
         }
         if let Some((token, account)) = PersonToken::check(text, cluster, now) {
+            let person = Some(cluster.as_owner(&token.user.name, token.user.id));
             let rights = Rights::Person(Box::new(token.user));
             let agent = rights.person().map_or(Agent::Key, |person| Agent::Person(person.to_owned()));
             return Some(Bearer {
                 account,
                 name: token.account,
+                person,
                 number: 0,
                 rights,
                 agent,
@@ -209,7 +214,7 @@ impl Bearer {
         let name = cluster.account(account)?.name.clone();
         let containers = containers_of(cluster, job);
         let agent = Agent::Task(cluster.job(job)?.id.to_string());
-        Some(Bearer { account, name, number: 0, rights: Rights::Job(job), agent, containers })
+        Some(Bearer { account, name, number: 0, rights: Rights::Job(job), person: None, agent, containers })
     }
 }
 

@@ -250,7 +250,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
         "container-make" => {
             let name = form.get("name").trim();
             let Caller { account, person, .. } = &ask.visitor.caller;
-            let made = ask.console.blobs.make_container(*account, name, person.as_deref()).await;
+            let made = ask.console.blobs.make_container(*account, name, person.as_ref()).await;
             made.map_err(|why| Error::new(Code::InvalidRequestBody).because(why))?;
             Said::here("The container has been created.")
         }

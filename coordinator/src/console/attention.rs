@@ -6,6 +6,7 @@ use super::job_failures::result;
 use super::specs::SpecRedaction;
 use super::words::count;
 use crate::api::again;
+use crate::api::batch::Caller;
 use crate::api::native::health::{self, Kind};
 use crate::api::native::inspect::reason;
 use crate::api::native::jobs::{Order, after};
@@ -63,7 +64,7 @@ struct JobProblems {
 }
 
 impl JobProblems {
-    fn add(&mut self, cluster: &Cluster, job: &JobRecord, veil: &SpecRedaction) {
+    fn add(&mut self, cluster: &Cluster, caller: &Caller, job: &JobRecord, veil: &SpecRedaction) {
         let id = job.id.as_str();
         let groups = cluster.failure_groups(job.key).filter(|(.., tasks)| *tasks > 1);
         let is_retried = || {
@@ -97,7 +98,7 @@ impl JobProblems {
                 WaitReason::NoReadyNode { .. } => ("See pool", link(&["pools", job.spec.pool.as_str()])),
                 _ => ("See job", link(&["jobs", id])),
             };
-            let why = reason(cluster, Some(job), &first.reason);
+            let why = reason(cluster, caller, Some(job), &first.reason);
             self.blocked.entry(why).or_insert_with(|| (0, id.to_owned(), button)).0 += 1;
         }
     }
@@ -124,8 +125,8 @@ async fn of_jobs(ask: &PageRequest, now: Timestamp) -> [Vec<AttentionLine>; 2] {
             }
             (seen, looked_at) = (Some((job.state == JobState::Completed, job.key)), looked_at + 1);
             let is_old = job.ended.is_some_and(|ended| now.since_ms(ended) > RECENT_MS);
-            if !is_old && may(&who, Right::Change, cluster.owner(job.key), false) {
-                jobs.add(cluster, job, &veil);
+            if !is_old && may(&who, Right::Change, cluster.exact_owner(job.key).as_ref(), false) {
+                jobs.add(cluster, caller, job, &veil);
             }
             if turn.is_over() {
                 return ControlFlow::Continue(());

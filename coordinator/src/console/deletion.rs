@@ -81,7 +81,8 @@ fn counted(files: u64) -> String {
 pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     let (container, name) = (form.get("container"), form.get("name"));
     if !ask.has_container(Right::Change, container) {
-        let why = refusal(Right::Change, Thing::Container(container), None);
+        let who = ask.console.api.engine.read(|cluster| ask.visitor.caller.who(cluster));
+        let why = refusal(&who, Right::Change, Thing::Container(container), None);
         return Err(Error::new(Code::InsufficientAccountPermissions).because(why));
     }
     let account = ask.visitor.caller.account;

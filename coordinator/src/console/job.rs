@@ -144,7 +144,7 @@ impl View<'_> {
                 a href=(self.filter("all")) aria-current=[(are_listed && wanted == TaskFilter::All).then_some("true")] { "all" }
                 @if let Some(left) = left(self.cluster, job, self.now) { span.note { (left) } }
             }
-            @if let Some(why) = obstacle(self.cluster, job) { p.warning { @if !is_over(job) { "Nothing runs: " } (why) } }
+            @if let Some(why) = obstacle(self.cluster, &self.ask.visitor.caller, job) { p.warning { @if !is_over(job) { "Nothing runs: " } (why) } }
             @if self.ask.visitor.may_act && !is_over(job) {
                 details {
                     summary { "Priority" }

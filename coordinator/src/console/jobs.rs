@@ -4,6 +4,7 @@ use super::address::{Address, link};
 use super::layout::Page;
 use super::words::{self, Kind, Sense, count, moment};
 use super::{PageRequest, attention, map};
+use crate::api::batch::Caller;
 use crate::api::native::inspect::reason;
 use crate::api::native::jobs::{self, JobCursor, JobStatus, Order, find};
 use crate::state::{Cluster, JobRecord};
@@ -40,15 +41,16 @@ pub fn sense(cluster: &Cluster, job: &JobRecord) -> Sense {
 }
 
 /// Explains why a job has no running task or never started; `None` if nothing blocks it.
-pub fn obstacle(cluster: &Cluster, job: &JobRecord) -> Option<String> {
+pub fn obstacle(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Option<String> {
     if jobs::standing(cluster, job) == JobStatus::Skipped {
         let told = job.spec.environment.iter().find(|one| one.name == AFTER_VARIABLE);
+        let told = told.filter(|_| caller.may_read(cluster, job.id.as_str()));
         let told = told.map_or_else(String::new, |told| format!(" ({})", told.value.replace('\n', "; ")));
         return Some(format!("Never started, because of how another job ended{told}"));
     }
     let is_stuck = job.counts.active > 0 && job.counts.running == 0 && !is_over(job);
     let first = is_stuck.then(|| cluster.waiting(job.key).next())??;
-    Some(reason(cluster, Some(job), &first.reason))
+    Some(reason(cluster, caller, Some(job), &first.reason))
 }
 
 /// Describes the job's completion rate so far and the time left at that rate.
@@ -108,7 +110,7 @@ fn row(ask: &PageRequest, cluster: &Cluster, job: &JobRecord, now: Timestamp) ->
             td { a href=(link(&["pools", job.spec.pool.as_str()])) { (job.spec.pool) } }
             td.wide {
                 (map::strip(&ask.console, job, sense(cluster, job)))
-                @if let Some(why) = obstacle(cluster, job) { p.note { (why) } }
+                @if let Some(why) = obstacle(cluster, &ask.visitor.caller, job) { p.note { (why) } }
                 @else if let Some(left) = left(cluster, job, now) { p.note { (left) } }
             }
             td.number { (count(job.counts.succeeded + job.counts.failed)) " of " (count(cluster.task_count(job.key) as u64)) }

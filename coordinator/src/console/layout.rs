@@ -111,7 +111,7 @@ pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> 
                         input type="search" name="q" placeholder="Job, task, node …   /" aria-label="Find a job, a task or a node";
                     }
                     details.menu {
-                        summary { (ask.visitor.caller.person.as_ref().unwrap_or(&ask.visitor.caller.name)) }
+                        summary { (ask.visitor.caller.person_name().unwrap_or(&ask.visitor.caller.name)) }
                         form method="post" action=(link(&["out"])) {
                             p { "Signed in to the account " b { (ask.visitor.caller.name) }
                                 @if let Some(person) = &ask.visitor.caller.person { " as " b { (person) } }

@@ -183,8 +183,7 @@ fn text(value: &Value) -> &str {
 }
 
 pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
-    let facts =
-        ask.console.api.engine.read(|cluster| of_node(cluster, ask.visitor.caller.account, pool, name))?;
+    let facts = ask.console.api.engine.read(|cluster| of_node(cluster, &ask.visitor.caller, pool, name))?;
     let names = [("pool", pool), ("node", name)];
     let deed = |what, asks| FormAction { what, names: &names, asks };
     let known = node_state(text(&facts["state"]));

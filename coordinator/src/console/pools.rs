@@ -53,7 +53,7 @@ fn text(value: &Value) -> &str {
 }
 
 pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
-    let (_, facts) = whole_pool(&ask.console.api.engine, ask.visitor.caller.account, id).await?;
+    let (_, facts) = whole_pool(&ask.console.api.engine, &ask.visitor.caller, id).await?;
     let pool = ask.perform(Operation::PoolGet, &[id], &Value::Null).await.ok()?;
     let nodes = facts["nodes"].as_array().cloned().unwrap_or_default();
     let failed: Vec<&str> = nodes

@@ -6,6 +6,7 @@ use super::layout::{FormAction, Page, button};
 use super::specs::SpecRedaction;
 use super::words::{moment, state};
 use super::{PageRequest, jobs};
+use crate::api::batch::access::AccessProperties;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::operations::Operation;
 use crate::auth::rights::{Right, may};
@@ -77,9 +78,12 @@ fn listed(schedules: &[Value]) -> Markup {
 
 /// Whether the visitor may change this schedule.
 fn may_change(ask: &PageRequest, schedule: &Value) -> bool {
-    let who = ask.console.api.engine.read(|cluster| ask.visitor.caller.who(cluster));
-    let owner = schedule["jobSpecification"]["owner"].as_str();
-    ask.may_add() && may(&who, Right::Change, owner, false)
+    let (caller, id) = (&ask.visitor.caller, schedule["id"].as_str().unwrap_or_default());
+    let (who, subject) =
+        ask.console.api.engine.read(|cluster| {
+            (caller.who(cluster), AccessProperties::of_schedule(cluster, caller.account, id))
+        });
+    ask.may_add() && may(&who, Right::Change, subject.unwrap_or_default().owner.as_ref(), false)
 }
 
 pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {

@@ -141,11 +141,10 @@ impl Visitor {
     pub fn of(request: &HttpRequest, api: &BatchApi) -> Option<Visitor> {
         let cookie = request.cookie(&cookie_name(request))?;
         let now = (api.clock)();
-        let Bearer { account, name, number, rights, agent, .. } =
+        let Bearer { account, name, number, rights, person, agent, .. } =
             api.engine.read(|cluster| Bearer::at(Door::Console, cookie.value(), cluster, now))?;
         // Only key holders and persons can create links, so a session with all rights comes from a key holder.
         let (holds_key, may_act) = (rights == Rights::All, rights != Rights::Read);
-        let person = rights.person().map(str::to_owned);
         let caller = Caller { account, name, rights, person, holds_key, agent };
         Some(Visitor { caller, may_act, number })
     }

@@ -45,7 +45,7 @@ fn next(address: &Address, next: Option<&String>) -> Markup {
 }
 
 fn containers(ask: &PageRequest, address: &Address) -> Markup {
-    let person = ask.visitor.caller.person.as_deref();
+    let person = ask.visitor.caller.person.as_ref();
     let may_read = |one: &Container| person.is_none_or(|person| people::allows(one, Right::Read, person));
     let table = ask.console.api.engine.read(|cluster| {
         let page = cluster.blobs().list_containers(ask.visitor.caller.account, "", address.get("after"), ROWS);

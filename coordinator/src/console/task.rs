@@ -11,7 +11,10 @@ use super::words::{self, Kind, state};
 use crate::api::batch::errors::Error;
 use crate::api::batch::operations::Operation;
 use crate::api::native::inspect::whole_task;
+use crate::api::native::measured;
 use crate::auth::rights::Right;
+use crate::node_files::HostFiles;
+use lote_api::measured::MachineUse;
 use lote_shared::model::{JobId, OutputTo, TaskId};
 use lote_shared::words::size;
 use maud::{Markup, html};
@@ -44,7 +47,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
         return Some(Page::new(task, vec![("closed", html! { h1 { (task) } p.note { (why.detail) } })]));
     }
     let account = ask.visitor.caller.account;
-    let facts = whole_task(&ask.console.watch, account, job, task).await.ok()??;
+    let facts = whole_task(&ask.console.watch, &ask.visitor.caller, job, task).await.ok()??;
     let spec = ask.perform(Operation::TaskGet, &[job, task], &Value::Null).await.ok()?;
     let files = files::list(ask, (job, task), "", FILES).await;
     let is_running = facts["state"] == "running";
@@ -62,6 +65,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
     });
     let mut sections = vec![
         ("head", head((ask, veil), (job, task), &facts, &state(kind.name(), word))),
+        ("use", in_use(ask, (job, task)).await),
         ("attempts", attempts(&facts)),
         ("log", html! { (elsewhere(&spec)) (files::log(job, task, is_running)) }),
         ("files", listed(address, (job, task), &files)),
@@ -74,7 +78,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
             None if files.is_err() || address.get("file").is_empty() => html! {},
             None => html! { p.warning { "There is no file " (address.get("file")) "." } },
         };
-        sections.insert(4, ("file", shown));
+        sections.insert(5, ("file", shown));
     }
     Some(Page::new(format!("{task} of {job}"), sections))
 }
@@ -119,6 +123,19 @@ fn head(
 fn elsewhere(spec: &Value) -> Markup {
     let to = serde_json::from_value::<OutputTo>(spec[OutputTo::MEMBER].clone());
     html! { @if let Ok(to) = to { p.note { "This task writes to files of its user: " (to.said()) "." } } }
+}
+
+/// What the task uses now, if it runs.
+async fn in_use(ask: &PageRequest, task: (&str, &str)) -> Markup {
+    let Some(hosts) = ask.part::<HostFiles>() else { return html! {} };
+    let machines = measured::of_task(&ask.console.api.engine, &hosts, ask.visitor.caller.account, task).await;
+    let lines: Vec<String> = machines.iter().flatten().flat_map(MachineUse::lines).collect();
+    html! {
+        @if !lines.is_empty() {
+            h2 { "In use now" }
+            ul { @for line in lines { li { (line) } } }
+        }
+    }
 }
 
 fn attempts(facts: &Value) -> Markup {

@@ -7,14 +7,14 @@ use crate::auth::bearer::Container;
 use crate::auth::rights::Right;
 use crate::data::address::{self, Hints};
 use crate::engine::Engine;
-use lote_shared::model::{AccountId, OutputFile, ResourceFile, ResourceSource};
+use lote_shared::model::{AccountId, OutputFile, Owner, ResourceFile, ResourceSource};
 
 /// Who reads and writes.
 #[derive(Clone, Copy)]
 pub struct Identity<'a> {
     pub account: AccountId,
     /// The owner of the job, if it is a person.
-    pub person: Option<&'a str>,
+    pub person: Option<&'a Owner>,
     pub containers: &'a [Container],
 }
 

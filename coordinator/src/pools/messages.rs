@@ -15,6 +15,7 @@ use crate::scheduling::{Catalogue, LaunchBatch, cores_of};
 use crate::state::Cluster;
 use lote_shared::model::{
     AccountId, AttemptRef, Container, EnvironmentSetting, JobKey, NodeKey, ResourceFile, ResourceSource,
+    UserIdentity,
 };
 use lote_shared::protocol::host::{LeaderMessage, NodeGrant, Part};
 use lote_shared::spec::process::PROCESS_PROTOCOL;
@@ -125,7 +126,10 @@ impl MessageBuilder {
                 Some((_, member)) => member.shape(&mut spec, &self.0.catalogue),
                 None => Part::Whole,
             };
-            let Some(identity) = engine.read(|cluster| users::meant(cluster, node, &spec.user_identity))
+            if spec.is_person_optional && !engine.read(|cluster| users::runs_people(cluster, node)) {
+spec.user_identity = UserIdentity::default();
+}
+let Some(identity) = engine.read(|cluster| users::meant(cluster, node, &spec.user_identity))
             else {
                 tracing::warn!(
                     task = %one.launch, %node,
@@ -135,14 +139,14 @@ impl MessageBuilder {
             };
             spec.user_identity = identity;
             let (owner, containers) = engine.read(|cluster| {
-                (cluster.owner(one.job).map(str::to_owned), bearer::containers_of(cluster, one.job))
+                (cluster.exact_owner(one.job), bearer::containers_of(cluster, one.job))
             });
             let identity =
-                Identity { account: one.account, person: owner.as_deref(), containers: &containers };
+                Identity { account: one.account, person: owner.as_ref(), containers: &containers };
             self.sign_auto_storage(engine, identity, &mut spec.resource_files);
             identity.sign(self, engine, &mut spec.resource_files, &mut spec.output_files);
             let own = std::mem::take(&mut spec.packages);
-            let packages = engine.read(|cluster| packages::meant(cluster, node, &own, owner.as_deref()))?;
+            let packages = engine.read(|cluster| packages::meant(cluster, node, &own, owner.as_ref()))?;
             let url = |container: &str, blob: &str| self.blob_url(engine, one.account, container, blob);
             if let Part::Coordination { common, .. } = &mut part {
                 // The packages go to the front of the file list, so they count as common files.

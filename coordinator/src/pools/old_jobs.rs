@@ -1,6 +1,5 @@
 //! Deletes ended jobs that are past their account's retention period, together with the files that were uploaded for them.
 
-use crate::api::blob::people;
 use crate::api::made::FILES_PREFIX;
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
@@ -50,7 +49,7 @@ fn files_of(job: &JobRecord) -> Option<&str> {
 fn is_sent_for(cluster: &Cluster, job: &JobRecord, name: &str) -> bool {
     let container = cluster.blobs().container(job.account, name);
     name.starts_with(FILES_PREFIX)
-        && container.is_ok_and(|found| people::owner(found) == cluster.owner(job.key))
+        && container.is_ok_and(|found| found.owner() == cluster.exact_owner(job.key))
 }
 
 fn files_in(metadata: &[MetadataItem]) -> Option<&str> {

@@ -5,8 +5,8 @@ use crate::api::blob::people;
 use crate::auth::rights::Right;
 use crate::state::{ApplicationRecord, Cluster};
 use lote_shared::model::{
-    EnvironmentSetting, NodeKey, PackageReference, PackageVersion, ResourceFile, ResourceSource,
-    package_directory,
+    EnvironmentSetting, FAULTS_PROTOCOL, NodeKey, Owner, PackageReference, PackageVersion, ResourceFile,
+    ResourceSource, package_directory,
 };
 
 /// A package reference, resolved against the current state.
@@ -15,6 +15,8 @@ pub(super) struct ResolvedPackage {
     reference: PackageReference,
     /// The package's version, and the container and blob that hold its zip file. The error says why the package is unavailable.
     package: Result<(PackageVersion, String, String), String>,
+    /// For a package of the job's owner: the folder below the node's root that other people cannot enter.
+    private_folder: Option<String>,
 }
 
 /// Resolves the packages of the node's pool plus those of a task; `None` if the node is gone.
@@ -24,7 +26,7 @@ pub(super) fn meant(
     cluster: &Cluster,
     node: NodeKey,
     task: &[PackageReference],
-    person: Option<&str>,
+    person: Option<&Owner>,
 ) -> Option<Vec<ResolvedPackage>> {
     let record = cluster.node(node)?;
     let mut references: Vec<&PackageReference> = cluster.pool(record.pool)?.spec.packages.iter().collect();
@@ -39,7 +41,7 @@ pub(super) fn meant(
             let container = cluster.blobs().container(record.account, container);
             container.map_or(true, |container| {
                 let allows = |person| people::allows(container, Right::Read, person);
-                people::owner(container).is_none() || person.is_none_or(allows)
+                container.owner().is_none() || person.is_none_or(allows)
             })
         };
         let package = match look(application, reference) {
@@ -48,7 +50,15 @@ pub(super) fn meant(
             }
             found => found,
         };
-        ResolvedPackage { reference: reference.clone(), package }
+        let stored = package
+            .as_ref()
+            .ok()
+            .and_then(|(_, container, _)| cluster.blobs().container(record.account, container).ok());
+        let owner = stored.and_then(|container| container.owner()).filter(|owner| Some(owner) == person);
+        let private_folder = owner
+            .filter(|_| cluster.host_speaks(record.host, FAULTS_PROTOCOL))
+            .map(|owner| format!("applications/.{}", owner.tag()));
+        ResolvedPackage { reference: reference.clone(), package, private_folder }
     });
     Some(all.collect())
 }
@@ -73,13 +83,14 @@ pub(super) fn add(
     url: impl Fn(&str, &str) -> String,
 ) {
     let mut first = Vec::new();
-    for ResolvedPackage { reference, package } in packages {
+    for ResolvedPackage { reference, package, private_folder } in packages {
         let application = reference.application.clone();
         let source = match package {
             Err(why) => ResourceSource::NoPackage { reference, why },
             Ok((version, container, blob)) => {
+                let below = private_folder.as_ref().map(|folder| format!("{folder}/")).unwrap_or_default();
                 let directory =
-                    format!("$AZ_BATCH_NODE_ROOT_DIR/{}", package_directory(&application, &version));
+                    format!("$AZ_BATCH_NODE_ROOT_DIR/{below}{}", package_directory(&application, &version));
                 for name in reference.variables() {
                     environment.retain(|setting| setting.name != name);
                     environment.push(EnvironmentSetting { name, value: directory.clone() });
@@ -87,7 +98,11 @@ pub(super) fn add(
                 ResourceSource::Package { application, version, url: url(&container, &blob) }
             }
         };
-        first.push(ResourceFile { source, file_path: String::new(), file_mode: ResourceFile::DEFAULT_MODE });
+        first.push(ResourceFile {
+            source,
+            file_path: private_folder.unwrap_or_default(),
+            file_mode: ResourceFile::DEFAULT_MODE,
+        });
     }
     files.splice(0..0, first);
 }

@@ -2,7 +2,7 @@
 //! account of that name.
 
 use crate::state::Cluster;
-use lote_shared::model::{ElevationLevel, NodeKey, Others, UserAccount, UserIdentity};
+use lote_shared::model::{ElevationLevel, NodeKey, Others, USERS_LABEL, UserAccount, UserIdentity};
 use lote_shared::versions::host::is_first_release;
 use serde_json::Value;
 
@@ -19,6 +19,14 @@ pub(super) fn meant(cluster: &Cluster, node: NodeKey, identity: &UserIdentity) -
         || UserIdentity::NoAccount(name.clone()),
         |found| UserIdentity::Account(Box::new(found)),
     ))
+}
+
+/// Whether the node's worker runs tasks as the people who submit them.
+pub(super) fn runs_people(cluster: &Cluster, node: NodeKey) -> bool {
+    let host = cluster.node(node).and_then(|node| cluster.host(node.host));
+    host.is_some_and(|host| {
+        host.capacity.labels.iter().any(|(name, users)| name == USERS_LABEL && users == "people")
+    })
 }
 
 /// Looks up `name` in the pool's `userAccounts`.

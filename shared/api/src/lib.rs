@@ -2,6 +2,8 @@
 
 pub mod filter;
 pub mod labels;
+pub mod measured;
+pub mod people;
 pub mod pools;
 pub mod retry;
 pub mod submission;

@@ -62,6 +62,8 @@ pub struct Submission {
     pub if_cut_off: Option<IfCutOff>,
     /// A task that may have started fails instead of starting again.
     pub no_requeue: bool,
+    /// With a voucher: the tasks need no files of their person, so they may run under their owner's numeric id instead.
+    pub is_person_optional: bool,
     pub notification: Option<Notification>,
     pub keep: bool,
     /// How long the output and files of a task stay on its node after its end; `None` is seven days, or longer with `keep`.

@@ -27,7 +27,7 @@ const COMMANDS_MAX: usize = 1_024;
 /// Connection events kept for a slow receiver; one that falls behind sees `Lagged` and asks `connected()`.
 const CONNECTION_EVENTS_MAX: usize = 1_024;
 /// Streams of one connection, both directions and all protocols together.
-const STREAMS_PER_CONNECTION_MAX: usize = 256;
+const STREAMS_PER_CONNECTION_MAX: usize = 256 + Protocol::Tunnel.streams_per_peer_max();
 /// Members stay connected; nothing is saved by closing what is idle.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -117,8 +117,8 @@ impl Protocol {
             | Protocol::Build
             | Protocol::Storage
             | Protocol::Condition => 4,
-            // A browser opens several connections for each page of a forwarded port.
-            Protocol::Tunnel => 64,
+            // Several times what one person may have open, so that the others still get through.
+            Protocol::Tunnel => 2_048,
             Protocol::Files
             | Protocol::Data
             | Protocol::Output
@@ -132,7 +132,7 @@ impl Protocol {
     /// Accepted streams that wait for [`super::Incoming::next`]; when full, further ones are refused as busy.
     pub(super) const fn accept_queue_max(self) -> usize {
         match self {
-            Protocol::Session => 256,
+            Protocol::Session | Protocol::Tunnel => 256,
             Protocol::Snapshot | Protocol::Build | Protocol::Storage | Protocol::Condition => 4,
             Protocol::Files
             | Protocol::Data
@@ -140,7 +140,6 @@ impl Protocol {
             | Protocol::Swarm
             | Protocol::Raft
             | Protocol::Engine
-            | Protocol::Tunnel
             | Protocol::People => 64,
         }
     }

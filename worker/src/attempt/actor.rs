@@ -6,6 +6,7 @@
 
 mod ending;
 mod launching;
+mod seating;
 mod watching;
 
 pub use super::kept::{AttemptName, SavedAttempt, key, parse_key};
@@ -15,7 +16,7 @@ use super::{directories, fetch, output, traces, upload};
 use crate::context::{HostContext, NodeContext, guarded};
 use crate::hooks::Hook;
 use crate::keeper::wire::{Credentials, Request};
-use crate::layout::TaskLayout;
+use crate::layout::{TaskLayout, inside};
 use crate::machine::Seat;
 use crate::node::machine::{Now, Work};
 use crate::users::rights::Owner;
@@ -27,7 +28,7 @@ use actix::{
 use futures::FutureExt;
 use lote_shared::model::{
     Assignment, AttemptOutcome, AttemptRef, Container, FailureInfo, OutputFile, OutputTo, Producer,
-    ResourceFile, UserIdentity, WarnBefore, signal_number,
+    ResourceFile, ResourceSource, UserIdentity, WarnBefore, signal_number,
 };
 use lote_shared::protocol::host::Part;
 use lote_shared::spec::StartTask;
@@ -49,6 +50,15 @@ pub enum AttemptSubject {
 }
 
 impl AttemptSubject {
+    fn assignment(&self) -> Option<&Assignment> {
+        let AttemptSubject::Task(work) = self else { return None };
+        work.launch.spec.assignment.as_deref()
+    }
+
+    fn job_owner(&self) -> Option<&lote_shared::model::Owner> {
+        self.assignment()?.owner.as_ref()
+    }
+
     fn identity(&self) -> &UserIdentity {
         match self {
             AttemptSubject::Task(work) => &work.launch.spec.user_identity,
@@ -135,7 +145,7 @@ impl AttemptActor {
     ) -> Option<AttemptActor> {
         let (machine, first) = AttemptMachine::start(plan(&host, &subject), started.ms);
         let mut actor = AttemptActor::build(host, node, subject, started, parent, machine, first)?;
-        actor.take_seat(|machine, launch| Some(machine.seat(&launch.grant.resources)));
+        actor.take_seat(|machine, holder, launch| Some(machine.seat(holder, &launch.grant.resources)));
         Some(actor)
     }
 
@@ -149,7 +159,7 @@ impl AttemptActor {
     ) -> Option<AttemptActor> {
         let machine = AttemptMachine::adopt(plan(&host, &subject), started.ms, host.clock.now().ms);
         let mut actor = AttemptActor::build(host, node, subject, started, parent, machine, Effects::new())?;
-        actor.take_seat(|machine, launch| machine.seat_again(&launch.spec.environment));
+        actor.take_seat(|machine, holder, launch| machine.seat_again(holder, &launch.spec.environment));
         Some(actor)
     }
 
@@ -174,7 +184,12 @@ impl AttemptActor {
             AttemptSubject::Task(work) => Some(work.owner()),
             AttemptSubject::Start { .. } => None,
         };
-        let user = host.task_users.of(host.serves_root, subject.identity(), &node.grant, whose);
+        let user = host.task_users.in_job(
+            host.serves_root,
+            (subject.identity(), subject.job_owner()),
+            &node.grant,
+            whose,
+        );
         let (transfer, tick) = (None, None);
         Some(AttemptActor {
             machine,
@@ -273,7 +288,7 @@ impl AttemptActor {
                     let directories = self.directories.clone();
                     // Hand the directories to the task's user only once the worker has no more files to put there.
                     let is_filled = self.resource_files().is_empty() && !self.is_in_container();
-                    let owner = self.owner();
+                    let (owner, packages) = (self.owner(), self.private_packages());
                     let refused = self.user.as_ref().err().cloned();
                     let is_application = self.part() == Part::Application;
                     let work = tokio::task::spawn_blocking(move || {
@@ -283,6 +298,9 @@ impl AttemptActor {
                             return Ok(());
                         }
                         directories::prepare(&directories)?;
+                        packages.map_or(Ok(()), |(folder, group)| {
+                            directories::prepare_packages(&folder, group)
+                        })?;
                         if is_filled { directories::release(&directories, owner) } else { Ok(()) }
                     });
                     let output = self.output_to().map(|to| (to, self.user.clone().ok().flatten()));
@@ -456,10 +474,30 @@ impl AttemptActor {
         // A job's tasks must be able to read the files that its preparation task wrote.
         let is_open = !matches!(&self.subject, AttemptSubject::Task(work) if !work.is_chore());
         match self.credentials() {
-            Some(credentials) => Some(Owner::of_process(credentials, is_open)),
+            Some(credentials) => Some(Owner::of_process(credentials, is_open.then(|| self.job_group()))),
             None if self.host.task_users == TaskUsers::Worker => None,
-            None => Some(Owner::of_container(group_of(&self.node.grant))),
+            None => Some(Owner::of_container(self.job_group())),
         }
+    }
+
+    /// See [`TaskUsers::group_of_job`]. The start task's files are for all jobs.
+    fn job_group(&self) -> u32 {
+        match &self.subject {
+            AttemptSubject::Task(_) => {
+                self.host.task_users.group_of_job(self.subject.job_owner(), &self.node.grant)
+            }
+            AttemptSubject::Start { .. } => group_of(&self.node.grant),
+        }
+    }
+
+    /// The folder for the packages that belong to the job's owner, if the task has such packages and the worker can close the folder.
+    fn private_packages(&self) -> Option<(PathBuf, u32)> {
+        let is_private = |file: &&ResourceFile| {
+            matches!(file.source, ResourceSource::Package { .. }) && !file.file_path.is_empty()
+        };
+        let folder = inside(&self.resource_files().iter().find(is_private)?.file_path)?;
+        (self.host.task_users != TaskUsers::Worker)
+            .then(|| (self.node.layout.root.join(folder), self.job_group()))
     }
 
     fn reader(&self) -> Reader {
@@ -560,6 +598,11 @@ impl Actor for AttemptActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         let first = std::mem::take(&mut self.first);
+        if self.seat.as_ref().is_some_and(|seat| seat.lacks_gpus) {
+            // The leader assigned the task before it heard of the loss.
+            let reason = "a GPU of its machine has fallen off the bus".to_owned();
+            return self.finish(AttemptOutcome::Lost { reason }, 0, ctx);
+        }
         if first.is_empty() {
             // An adopted attempt may have written its marker file before the worker restarted.
             self.watch_mark(ctx);
@@ -576,8 +619,10 @@ impl Actor for AttemptActor {
                 let (host, person) = (Arc::clone(&self.host), person.clone());
                 let found = async move { host.people.here(&person).await };
                 ctx.spawn(found.into_actor(self).map(move |found, actor, ctx| {
-                    let group = group_of(&actor.node.grant);
-                    actor.user = found.map(|person| Some(User::person(&person, group)));
+                    actor.user = found.and_then(|person| {
+                        let who = (&UserIdentity::Person(Box::new(person)), actor.subject.job_owner());
+                        actor.host.task_users.in_job(actor.host.serves_root, who, &actor.node.grant, None)
+                    });
                     actor.begin(first, ctx);
                 }));
             }

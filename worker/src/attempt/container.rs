@@ -5,6 +5,7 @@
 //! container was created at all.
 
 mod authorities;
+mod gpus;
 mod options;
 
 use super::environment::DEFAULT_PATH;
@@ -14,8 +15,9 @@ use crate::keeper::MARKER;
 use crate::layout::{NodeLayout, TaskLayout};
 use crate::users::TaskUsers;
 pub use authorities::Authorities;
+pub use gpus::GpuAccess;
 use lote_shared::model::{Container, FailureInfo, Mount, MountSource, NO_RUNTIME};
-use options::{Here, confine};
+use options::{Here, confine, take};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -125,16 +127,25 @@ impl ContainerPaths<'_> {
 pub struct ResourceLimits {
     pub memory_mib: u64,
     pub cores: Vec<u32>,
+    /// `None`: the container's options choose its GPUs.
+    pub gpus: Option<GpuAccess>,
+    /// The group that opens the job's directories, if that is not the pool's.
+    pub job_group: Option<u32>,
 }
 
 impl ResourceLimits {
-    fn options(&self, here: Here) -> Vec<String> {
+    /// Returns the options that hold the container to these limits, and removes those of the user that would replace them.
+    fn options(&self, here: Here, own: &mut Vec<String>) -> Result<Vec<String>, String> {
+        let gpus = self.gpus.as_ref().map(|gpus| gpus.replace(own, here.is_podman)).transpose()?;
+        take(own, &["--memory", "-m"], |_| self.memory_mib > 0);
+        take(own, &["--cpuset-cpus"], |_| !self.cores.is_empty());
+        let group = self.job_group.map(|group| format!("--group-add={group}"));
         let cores: Vec<String> = self.cores.iter().map(u32::to_string).collect();
         let memory = (self.memory_mib > 0).then(|| format!("--memory={}m", self.memory_mib));
         // Without this option the container inherits the cores of the process that starts it, unless the runtime overrides them.
         let cores =
             (here.has_cores && !cores.is_empty()).then(|| format!("--cpuset-cpus={}", cores.join(",")));
-        memory.into_iter().chain(cores).collect()
+        Ok(memory.into_iter().chain(cores).chain(group).chain(gpus.into_iter().flatten()).collect())
     }
 }
 
@@ -239,14 +250,14 @@ pub fn command(
             if places.authorities.is_some() {
                 command.extend(authorities::options(places.private));
             }
-            command.extend(held.options(here));
             command.extend(volumes);
             if !container.settings.in_image_directory {
                 command.extend(["--workdir".to_owned(), text(&places.directories.working())]);
             }
             command.extend(variables);
-            let options = words(&container.settings.run_options)
+            let mut options = words(&container.settings.run_options)
                 .ok_or("containerRunOptions has a quote that is not closed")?;
+            command.extend(held.options(here, &mut options)?);
             command.extend(confine(options.clone(), trust, here)?);
             // If the user's last option lacks its value, it takes the `--` as its value, not the image name.
             let image = container.settings.image.clone();

@@ -23,6 +23,11 @@ pub fn prepare(task: &TaskLayout) -> Result<(), FailureInfo> {
     make(task).map_err(|error| failure(&error))
 }
 
+/// Creates the folder for the packages of one person.
+pub fn prepare_packages(folder: &Path, group: u32) -> Result<(), FailureInfo> {
+    rights::make_for_group(folder, group).map_err(|error| failure(&error))
+}
+
 /// Everything is in place: the task's user takes over, or others may look if that is us.
 pub fn release(task: &TaskLayout, owner: Option<Owner>) -> Result<(), FailureInfo> {
     let released = match owner {

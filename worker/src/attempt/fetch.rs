@@ -41,7 +41,7 @@ pub async fn fetch_all(
             }
             ResourceSource::ContainerUrl { url, prefix } => (url, prefix),
             ResourceSource::Package { application, version, url } => {
-                packages::deploy(source, root, (application, version), url, retries).await?;
+                packages::deploy(source, &root.join(&path), (application, version), url, retries).await?;
                 continue;
             }
             ResourceSource::Mount { share } => {

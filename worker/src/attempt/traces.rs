@@ -171,7 +171,7 @@ mod tests {
             fs::remove_dir(&stream).unwrap();
             let alice = Credentials { user: 0x7000_0001, group: 0x7000_0009, also: 0x7000_0009 };
             fs::write(&stream, "own\n").unwrap();
-            give(&directories.directory, Owner::of_process(alice, false)).unwrap();
+            give(&directories.directory, Owner::of_process(alice, None)).unwrap();
             assert_eq!(look(&place).end, "own\n");
             let secret = folder.path().join("secret");
             fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();

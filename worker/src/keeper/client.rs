@@ -4,10 +4,10 @@
 //! frames, and batches of events arrive on a bounded channel. When that channel ends, the connection is gone: the
 //! keeper may live or not, and only connecting again tells (same boot id: everything still runs).
 
-use super::SOCKET;
 use super::sockets::socket_path;
 use super::start::Options;
 use super::wire::{self, Event, Exit, More, Request, Running, Spawn, Terminal, Terms};
+use super::{SOCKET, scope};
 use lote_shared::model::TerminalSize;
 use lote_shared::open_files;
 use std::ffi::OsString;
@@ -25,6 +25,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// A keeper that was just started has this long to open its socket, and any keeper to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+/// The first starts may fail because the keeper before is still ending.
+const SCOPE_TRIES: u32 = 12;
 const REQUESTS_QUEUED_MAX: usize = 65_536;
 const REQUESTS_PER_FRAME_MAX: usize = 512;
 const EVENT_BATCHES_QUEUED_MAX: usize = 64;
@@ -49,6 +51,8 @@ pub struct Config {
     pub directory: PathBuf,
     /// Program and first arguments; `--dir <directory>` is added.
     pub command: Vec<OsString>,
+    /// Starts the keeper in a scope of systemd where there is one; see [`scope`].
+    pub wants_scope: bool,
 }
 
 /// What the keeper takes beyond [`Request::Spawn`]. One of an older build takes less, until its host is empty once.
@@ -64,6 +68,7 @@ pub struct Knows {
     pub terminals: bool,
     /// The level of [`Request::Start`]; 0 for a keeper of a release.
     pub start: u32,
+    pub groups: wire::GroupSupport,
 }
 
 impl Knows {
@@ -120,6 +125,7 @@ pub struct Connection {
 pub async fn connect(config: &Config) -> Result<Connection, Error> {
     let started = Instant::now();
     let mut pause = Duration::from_millis(2);
+    let mut starts = 0;
     let mut child: Option<std::process::Child> = None;
     loop {
         if let Ok(stream) = open(config).await {
@@ -136,7 +142,9 @@ pub async fn connect(config: &Config) -> Result<Connection, Error> {
         }
         let running = child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
         if !running {
-            child = Some(start(config)?);
+            // A keeper without a scope is better than none.
+            starts += 1;
+            child = Some(start(config, config.wants_scope && starts <= SCOPE_TRIES)?);
         }
         if started.elapsed() > ANSWER_WITHIN {
             reap_in_time(child);
@@ -170,7 +178,7 @@ async fn open(config: &Config) -> io::Result<UnixStream> {
 }
 
 /// Starts the keeper detached: it makes a session of its own, and reads and writes nothing of ours.
-fn start(config: &Config) -> Result<std::process::Child, Error> {
+fn start(config: &Config, in_scope: bool) -> Result<std::process::Child, Error> {
     let failed = |source: io::Error| {
         let words: Vec<_> = config.command.iter().map(|w| w.to_string_lossy()).collect();
         Error::Start { command: words.join(" "), source }
@@ -183,7 +191,10 @@ fn start(config: &Config) -> Result<std::process::Child, Error> {
         .append(true)
         .open(config.directory.join("keeper.log"))
         .map_err(failed)?;
-    Command::new(program)
+    in_scope
+        .then(|| scope::command(program))
+        .flatten()
+        .unwrap_or_else(|| Command::new(program))
         .args(arguments)
         .arg("--dir")
         .arg(&config.directory)
@@ -222,6 +233,7 @@ async fn greet(stream: UnixStream) -> Result<Connection, Error> {
                 Event::KnowsTerms => knows.terms = true,
                 Event::KnowsBounds => knows.bounds = true,
                 Event::KnowsTerminals => knows.terminals = true,
+                Event::KnowsGroups(groups) => knows.groups = groups,
                 Event::KnowsStart(level) => knows.start = level,
                 Event::Listing { running, exited } => {
                     let Some(boot) = boot else { return Err(Error::Gone) };

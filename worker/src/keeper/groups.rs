@@ -2,22 +2,31 @@
 //!
 //! Its processes are born into it and cannot leave it, whatever they do to their environment or session. So it is the surest sign of
 //! whose a process is. Attempts that run as the keeper does could leave theirs and have none; there `tree` goes by the other signs.
-//! Nothing is limited by the groups.
+//!
+//! Where the keeper has the controllers, a group also holds its attempt to its memory, its cores and a share of the machine's processes.
+//! A device filter needs no controller.
 //!
 //! ```text
 //! <control group of the keeper>/lote-<keeper's id>/<number>
 //! ```
 
+use super::wire::{GroupSupport, Terms};
+use super::{cores, devices};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Groups that wait for their next attempt: making one takes longer than starting a process.
 const FREE_MAX: usize = 64;
+const CONTROLLERS: &str = "+cpuset +memory +pids";
+/// An attempt may have one in so many of the processes and threads that the machine allows.
+const PROCESS_SHARE: u64 = 4;
 
 #[derive(Debug)]
 pub struct Groups {
@@ -26,10 +35,22 @@ pub struct Groups {
     /// How `/proc/…/cgroup` begins for what is in one of them.
     prefix: String,
     uses: Mutex<Uses>,
+    pub support: GroupSupport,
+    /// The cores of a group that has none of its own.
+    all_cores: Vec<u32>,
+    processes_max: u64,
 }
 
-/// A group by its number, which is its name, with its directory open.
-type Group = (u32, Arc<File>);
+#[derive(Debug)]
+struct Group {
+    /// The group's name.
+    number: u32,
+    directory: Arc<File>,
+    /// Empty stands for all.
+    cores: Vec<u32>,
+    /// A group with a memory limit or a filter serves one attempt: the files that it leaves in memory would count against the next.
+    is_reusable: bool,
+}
 
 #[derive(Debug, Default)]
 struct Uses {
@@ -40,55 +61,131 @@ struct Uses {
 }
 
 impl Groups {
-    /// Ends what an earlier keeper of this id left in its groups. `None`: this machine has none. None is made before somebody
-    /// needs it.
-    pub fn open(id: &str) -> Option<Groups> {
+    /// Ends what an earlier keeper of this id left in its groups, whose place the file `record` has. `None`: this machine has no groups.
+    pub fn open(id: &str, record: &Path) -> Option<Groups> {
         let own = group_of("self")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-        let name = format!("lote-{id}");
-        let directory = place(&mounts, &own)?.join(&name);
-        let left = fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
-        left.filter(|path| path.is_dir()).for_each(|group| clear(&group));
-        let prefix = format!("{}/{name}/", own.trim_end_matches('/'));
-        Some(Groups { directory, prefix, uses: Mutex::default() })
+        let (name, above) = (format!("lote-{id}"), place(&mounts, &own)?);
+        let directory = above.join(&name);
+        let earlier = fs::read_to_string(record).ok().and_then(|group| place(&mounts, &group));
+        for folder in earlier.map(|above| above.join(&name)).iter().chain([&directory]) {
+            let left = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+            left.filter(|path| path.is_dir()).for_each(|group| clear(&group));
+        }
+        // On a full disk the next keeper goes by the other signs.
+        let _ = fs::write(record, &own);
+        let is_root = rustix::process::geteuid().is_root();
+        let mut groups = Groups {
+            directory,
+            prefix: format!("{}/{name}/", own.trim_end_matches('/')),
+            uses: Mutex::default(),
+            support: GroupSupport {
+                has_controllers: is_root && take_controllers(&above).is_ok(),
+                filters_devices: false,
+            },
+            all_cores: cores::allowed(),
+            processes_max: processes_max(),
+        };
+        if is_root {
+            let probe = groups.make(0);
+            groups.support.has_controllers &= probe.is_ok();
+            groups.support.filters_devices =
+                probe.is_ok_and(|group| devices::deny(group.directory.as_fd(), &[]).is_ok());
+            let _ = fs::remove_dir(groups.path(0));
+            groups.close();
+        }
+        Some(groups)
     }
 
     fn path(&self, number: u32) -> PathBuf {
         self.directory.join(number.to_string())
     }
 
-    /// The group of an attempt, for its first process; `None` if it has to do without.
-    pub fn take(&self, key: &str) -> Option<Arc<File>> {
-        let mut uses = self.uses.lock();
-        if let Some((_, group)) = uses.by_key.get(key) {
-            return Some(Arc::clone(group));
+    fn make(&self, number: u32) -> io::Result<Group> {
+        let path = self.path(number);
+        fs::create_dir_all(&path)?;
+        if self.support.has_controllers {
+            fs::write(self.directory.join("cgroup.subtree_control"), CONTROLLERS)?;
+            fs::write(path.join("pids.max"), self.processes_max.to_string())?;
+            fs::write(path.join("cpuset.cpus"), cores::list(&self.all_cores))?;
         }
+        Ok(Group { number, directory: Arc::new(File::open(path)?), cores: Vec::new(), is_reusable: true })
+    }
+
+    /// The group for an attempt's first process. `None`: no group can be made, and it would have limited nothing.
+    pub fn take(&self, key: &str, terms: &Terms, denied: &[(u32, u32)]) -> io::Result<Option<Arc<File>>> {
+        let memory_mib = terms.memory_mib.filter(|_| self.support.has_controllers);
+        let is_reusable = memory_mib.is_none() && denied.is_empty();
+        let mut uses = self.uses.lock();
         // When systemd restarts the service that we belong to, it removes those that are empty.
-        let is_there = |group: &Group| self.path(group.0).exists();
-        let free = std::iter::from_fn(|| uses.free.pop()).find(is_there);
-        let (number, group) = match free {
-            Some(group) => group,
-            None => {
-                uses.last += 1;
-                let path = self.path(uses.last);
-                fs::create_dir_all(&path).ok()?;
-                (uses.last, Arc::new(File::open(path).ok()?))
-            }
+        let is_there = |group: &Group| self.path(group.number).exists();
+        let free = std::iter::from_fn(|| uses.free.pop_if(|_| is_reusable)).find(is_there);
+        let group = free.map(Ok).unwrap_or_else(|| {
+            uses.last = uses.last.wrapping_add(1);
+            self.make(uses.last)
+        });
+        let group = match group {
+            Err(_) if is_reusable && !self.support.has_controllers => return Ok(None),
+            group => Group { is_reusable, ..group? },
         };
-        uses.by_key.insert(key.to_owned(), (number, Arc::clone(&group)));
-        uses.by_number.insert(number, key.to_owned());
-        Some(group)
+        let (path, directory) = (self.path(group.number), Arc::clone(&group.directory));
+        uses.by_number.insert(group.number, key.to_owned());
+        self.set_cores(uses.by_key.entry(key.to_owned()).or_insert(group), &terms.cores)?;
+        drop(uses);
+        if let Some(mib) = memory_mib {
+            fs::write(path.join("memory.max"), format!("{mib}M"))?;
+            // Or the attempt would swap instead of ending. A kernel that does not count swap lacks the file.
+            let _ = fs::write(path.join("memory.swap.max"), "0");
+        }
+        if !denied.is_empty() {
+            devices::deny(directory.as_fd(), denied)?;
+        }
+        Ok(Some(directory))
+    }
+
+    fn set_cores(&self, group: &mut Group, cores: &[u32]) -> io::Result<()> {
+        if self.support.has_controllers && group.cores != cores {
+            let list = cores::list(if cores.is_empty() { &self.all_cores } else { cores });
+            fs::write(self.path(group.number).join("cpuset.cpus"), list)?;
+            group.cores = cores.to_vec();
+        }
+        Ok(())
+    }
+
+    /// Gives a running attempt other cores; false if no group holds it to its cores.
+    pub fn move_to(&self, key: &str, cores: &[u32]) -> bool {
+        self.support.has_controllers
+            && self.uses.lock().by_key.get_mut(key).is_some_and(|group| self.set_cores(group, cores).is_ok())
+    }
+
+    /// Reads a file of the controllers, if the group has served only this attempt.
+    fn read(&self, key: &str, file: &str) -> Option<String> {
+        let is_own = |group: &&Group| self.support.has_controllers && !group.is_reusable;
+        let number = self.uses.lock().by_key.get(key).filter(is_own)?.number;
+        fs::read_to_string(self.path(number).join(file)).ok()
+    }
+
+    /// Whether the kernel has killed a process for the attempt's own limit, and not because the machine ran out of memory.
+    pub fn is_over_memory(&self, key: &str) -> Option<bool> {
+        let events = self.read(key, "memory.events")?;
+        Some(counter(&events, "oom")? > 0 && counter(&events, "oom_kill")? > 0)
+    }
+
+    /// The attempt's memory that the kernel cannot reclaim.
+    pub fn memory_mib(&self, key: &str) -> Option<u64> {
+        let all = self.read(key, "memory.stat")?;
+        Some((counter(&all, "anon")? + counter(&all, "shmem")?).div_ceil(1 << 20))
     }
 
     /// The attempt is over; `is_empty`: and nothing of it is left.
     pub fn give_back(&self, key: &str, is_empty: bool) {
         let mut uses = self.uses.lock();
         let Some(group) = uses.by_key.remove(key) else { return };
-        uses.by_number.remove(&group.0);
-        if is_empty && uses.free.len() < FREE_MAX {
+        uses.by_number.remove(&group.number);
+        if is_empty && group.is_reusable && uses.free.len() < FREE_MAX {
             uses.free.push(group);
         } else {
-            let _ = fs::remove_dir(self.path(group.0));
+            let _ = fs::remove_dir(self.path(group.number));
         }
     }
 
@@ -101,11 +198,32 @@ impl Groups {
 
     /// The keeper ends.
     pub fn close(&self) {
-        for (number, _) in self.uses.lock().free.drain(..) {
+        for Group { number, .. } in self.uses.lock().free.drain(..) {
             let _ = fs::remove_dir(self.path(number));
         }
         let _ = fs::remove_dir(&self.directory);
     }
+}
+
+/// Lets the subgroups of `own` have controllers. The kernel refuses that while a process is in `own` itself, unless it is the root.
+fn take_controllers(own: &Path) -> io::Result<()> {
+    if fs::read_to_string(own.join("cgroup.procs"))?.lines().count() == 1
+        && own.extension().is_none_or(|kind| kind != "service")
+    {
+        fs::create_dir_all(own.join("keeper"))?;
+        fs::write(own.join("keeper/cgroup.procs"), "0")?;
+    }
+    fs::write(own.join("cgroup.subtree_control"), CONTROLLERS)
+}
+
+fn processes_max() -> u64 {
+    let read = |name| fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse::<u64>().ok();
+    ["pid_max", "threads-max"].into_iter().filter_map(read).min().unwrap_or(32_768) / PROCESS_SHARE
+}
+
+/// A value from a file that has a name and a number on each line.
+fn counter(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 /// Kills whatever is in a group, and removes it.

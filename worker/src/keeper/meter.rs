@@ -1,15 +1,16 @@
 //! Ends attempts that exceed their memory limit.
 //!
-//! The meter polls instead of relying on cgroups: most keepers are not permitted to create cgroups with memory accounting, and polling
-//! behaves the same on every host. It counts only memory that the kernel cannot reclaim, so mapped files do not count. Each process is
+//! Where an attempt's control group has the limit, the kernel kills a process, and the meter only ends the rest. Elsewhere the meter
+//! polls the processes. It counts only memory that the kernel cannot reclaim, so mapped files do not count. Each process is
 //! charged its proportional share of shared memory (PSS).
 //!
 //! Reading a process's resident size is fast. To compute PSS, the kernel walks all of the process's memory, which takes about 30 ms per
 //! gigabyte. So the meter measures PSS ("weighs") only for attempts that could be over their limit, each on its own thread. The longer a
 //! measurement takes, the less often it is repeated.
 
+use super::table::Ending;
 use super::wire::Cause;
-use super::{Keeper, manners, sys, tree, warden};
+use super::{Keeper, State, manners, sys, tree, warden};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -20,6 +21,7 @@ use std::time::Duration;
 /// Assumed allocation rate. The closer an attempt is to its limit, the sooner the meter checks it again.
 const FILLS_MIB_PER_MS: u64 = 4;
 const PAUSE_MS: RangeInclusive<u64> = 20..=500;
+const KERNEL_PAUSE: Duration = Duration::from_millis(200);
 /// Minimum pause after a measurement, as a multiple of the measurement's duration.
 const REST: u64 = 10;
 
@@ -54,7 +56,7 @@ type Weighed = Arc<Mutex<BTreeMap<String, Weighing>>>;
 pub(super) fn run(keeper: &Arc<Keeper>) {
     let weighed = Weighed::default();
     loop {
-        let limited: Vec<(String, u64)> = {
+        let mut limited: Vec<(String, u64)> = {
             let mut state = keeper.lock();
             loop {
                 let watched = state.table.entries.iter().filter(|(_, entry)| entry.ending.is_none());
@@ -66,6 +68,11 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
                 keeper.meter.wait(&mut state);
             }
         };
+        limited.retain(|(key, _)| !keeper.ask_kernel_about_memory(&mut keeper.lock(), key));
+        if limited.is_empty() {
+            thread::sleep(KERNEL_PAUSE);
+            continue;
+        }
         let is_known = |key: &String| limited.iter().any(|(known, _)| known == key);
         weighed.lock().retain(|key, weighing| *weighing == Weighing::UnderWay || is_known(key));
         let began_ms = sys::boottime_ms();
@@ -90,6 +97,22 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
         }
         let took_ms = sys::boottime_ms() - began_ms;
         thread::sleep(Duration::from_millis(pause.max(*PAUSE_MS.start()).max(took_ms * REST)));
+    }
+}
+
+impl Keeper {
+    /// Ends the attempt if the kernel has killed one of its processes for its memory limit. Returns whether the kernel has that limit.
+    pub(super) fn ask_kernel_about_memory(&self, state: &mut State, key: &str) -> bool {
+        let Some(entry) = state.table.entries.get_mut(key) else { return false };
+        let Some(limit_mib) = entry.memory_mib else { return false };
+        let Some(is_over) = self.groups.as_ref().and_then(|groups| groups.is_over_memory(key)) else {
+            return false;
+        };
+        if is_over && entry.ending.as_ref().is_none_or(|ending| ending.cause == Cause::Itself) {
+            entry.ending = Some(Ending::new(Cause::Memory { used_mib: limit_mib, limit_mib }, 0));
+            self.warden.notify_one();
+        }
+        true
     }
 }
 
@@ -123,7 +146,7 @@ fn most_mib(processes: &[u32]) -> u64 {
 }
 
 /// Returns the processes' total memory use, with shared memory counted proportionally (PSS).
-fn taken_mib(processes: &[u32]) -> u64 {
+pub(super) fn taken_mib(processes: &[u32]) -> u64 {
     in_mib(processes.iter().map(|process| {
         let told = tree::read_closed(*process, "smaps_rollup").ok();
         let part = told.and_then(|text| sum_kib(&text, &["Pss_Anon", "Pss_Shmem", "SwapPss"]));

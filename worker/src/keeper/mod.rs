@@ -22,10 +22,15 @@
 //! main thread says whether there is any. Only then `/proc` is searched.
 
 pub mod client;
+pub(crate) mod cores;
+mod devices;
 mod groups;
 mod mains;
 mod manners;
+pub mod measure;
 mod meter;
+mod private_tmp;
+mod scope;
 pub mod setup;
 mod sockets;
 pub(crate) mod spawn;
@@ -40,6 +45,7 @@ mod warden;
 pub mod wire;
 
 pub use spawn::MARKER;
+pub(crate) use tree::is_of_a_task;
 
 use crate::journal::Journal;
 use groups::Groups;
@@ -120,6 +126,8 @@ struct State {
     /// The connection being served, to cut it when a newer one comes.
     stream: Option<UnixStream>,
     finished: bool,
+    /// See [`Request::ShareCores`].
+    shared_cores: Vec<u32>,
 }
 
 struct Keeper {
@@ -136,6 +144,7 @@ struct Keeper {
     warden: Condvar,
     reaper: Condvar,
     meter: Condvar,
+    mover: Condvar,
 }
 
 /// The control group that we are in, if there is one.
@@ -192,7 +201,9 @@ pub fn run(directory: &Path) -> Result<(), Error> {
     }
     let listener = listen(directory, SOCKET).map_err(context("listen on the socket"))?;
     let of_terminals = listen(directory, terminals::SOCKET).map_err(context("listen on the socket"))?;
-    let groups = Groups::open(&id);
+    let of_measures = Arc::new(listen(directory, measure::SOCKET).map_err(context("listen on the socket"))?);
+    let groups = Groups::open(&id, &directory.join("groups"));
+    private_tmp::clear(directory);
     let keeper = Arc::new(Keeper {
         directory: directory.to_owned(),
         boot: rand::random(),
@@ -214,6 +225,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
             terminals: BTreeMap::new(),
             stream: None,
             finished: false,
+            shared_cores: Vec::new(),
         }),
         starters: starters::Starters::default(),
         spawner: Condvar::new(),
@@ -221,6 +233,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
         warden: Condvar::new(),
         reaper: Condvar::new(),
         meter: Condvar::new(),
+        mover: Condvar::new(),
     });
     let start = |name: &str, body: fn(&Arc<Keeper>)| {
         let keeper = Arc::clone(&keeper);
@@ -231,6 +244,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
     keeper.add_spawners(&mut keeper.lock(), spawners).map_err(context("start a thread"))?;
     start("warden", warden::run)?;
     start("meter", meter::run)?;
+    start("mover", cores::run_mover)?;
     start("signals", |keeper| {
         while let Ok(signal) = sys::wait_for_termination() {
             // The hang-up of a terminal is none of our business.
@@ -252,6 +266,11 @@ pub fn run(directory: &Path) -> Result<(), Error> {
         let keeper = Arc::clone(&keeper);
         let serve = move || terminals::serve(&keeper, &of_terminals);
         thread::Builder::new().name("terminals".into()).spawn(serve).map_err(context("start a thread"))?;
+    }
+    for _ in 0..measure::THREADS {
+        let (keeper, listener) = (Arc::clone(&keeper), Arc::clone(&of_measures));
+        let serve = move || measure::serve(&keeper, &listener);
+        thread::Builder::new().name("measure".into()).spawn(serve).map_err(context("start a thread"))?;
     }
     keeper.run_reaper();
     keeper.close_groups();
@@ -365,15 +384,10 @@ impl Keeper {
             self.spawner.notify_one();
             return;
         }
-        self.give_group_back(key, survivors == 0);
+        self.ask_kernel_about_memory(state, key);
+        self.release(state, key, survivors == 0);
         if let Some(exit) = state.table.finish(key, survivors, now_ms) {
             self.record(state, &exit);
-        }
-    }
-
-    fn give_group_back(&self, key: &str, is_empty: bool) {
-        if let Some(groups) = &self.groups {
-            groups.give_back(key, is_empty);
         }
     }
 
@@ -511,6 +525,7 @@ impl Keeper {
                     self.signal_tree(&warden::owners(&state.table), (&key, only), signal.saturating_abs());
                 }
             }
+            Request::ShareCores(cores) => self.share_cores(state, &cores),
             Request::End { key, grace_ms } => {
                 state.table.end(&key, Cause::Asked, grace_ms);
                 self.warden.notify_one();
@@ -518,7 +533,8 @@ impl Keeper {
             Request::List => {
                 // What waits for the writer is contained in the listing.
                 let greets = |event: &Event| {
-                    matches!(event, Event::Hello { .. }) || KNOWN.iter().any(|(_, known)| known == event)
+                    matches!(event, Event::Hello { .. } | Event::KnowsGroups(_))
+                        || KNOWN.iter().any(|(_, known)| known == event)
                 };
                 state.table.outbox.retain(greets);
                 state.table.list();
@@ -535,6 +551,8 @@ impl Keeper {
             Request::Acknowledge { key } => {
                 if let Some((_, known)) = KNOWN.iter().find(|(asked, _)| *asked == key) {
                     state.table.outbox.push_back(known.clone());
+                    let groups = self.groups.as_ref().filter(|_| key == wire::START);
+                    state.table.outbox.extend(groups.map(|groups| Event::KnowsGroups(groups.support)));
                     self.writer.notify_all();
                     return;
                 }
@@ -582,6 +600,11 @@ impl Keeper {
         if let Some(entry) = state.table.entries.get_mut(&spawn.key) {
             (entry.memory_mib, entry.spared_until_ms) =
                 (conditions.terms.memory_mib, conditions.spared_until_ms);
+            entry.shared_cores = conditions.confinement.shares_cores.then(|| conditions.terms.cores.clone());
+            entry.has_private_tmp = conditions.confinement.private_tmp.is_some();
+        }
+        if conditions.confinement.shares_cores {
+            self.share_cores(state, &conditions.terms.cores);
         }
         if conditions.terms.memory_mib.is_some() {
             self.meter.notify_one();

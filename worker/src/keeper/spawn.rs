@@ -1,13 +1,13 @@
 //! From a [`Spawn`] request to a process: program look-up, streams, environment, failure kinds.
 
+use super::cores::on_cores;
 use super::setup::Steps;
-use super::start::Setup;
+use super::start::{Confinement, Setup};
 use super::sys;
 use super::terminals::Ends;
 use super::wire::{Credentials, Spawn, SpawnError, Terms};
 use crate::users::rights::acting_in;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -39,6 +39,9 @@ pub struct Conditions {
     /// These two are as in [`Options`](super::start::Options).
     pub wrapped: Option<String>,
     pub spared_until_ms: Option<u64>,
+    pub confinement: Confinement,
+    /// See [`sys::Image::mounts`].
+    pub mounts: Option<File>,
     /// See [`sys::Image::born`].
     pub born: Option<Arc<AtomicU32>>,
 }
@@ -52,7 +55,7 @@ pub fn spawn(
     null: &File,
     group: Option<&File>,
 ) -> Result<u32, Failure> {
-    let Conditions { credentials, terms, is_bound, terminal, setup, wrapped, born, .. } = conditions;
+    let Conditions { credentials, terms, is_bound, terminal, setup, wrapped, born, mounts, .. } = conditions;
     let terminal = terminal.as_ref().map(|terminal| &terminal.theirs);
     let launch = |what: &str, error: io::Error| (SpawnError::Launch, format!("{what}: {error}"));
     let create = |path: &str| {
@@ -110,6 +113,7 @@ pub fn spawn(
         has_terminal: terminal.is_some(),
         steps: steps.as_ref(),
         born: born.as_deref(),
+        mounts: mounts.as_ref().map(AsFd::as_fd),
     };
     let start = || match credentials {
         None => sys::spawn(&image),
@@ -145,26 +149,6 @@ fn has_windows_line_end(script: &Path) -> bool {
         .split(|byte| *byte == b'\n')
         .next()
         .is_some_and(|line| line.starts_with(b"#!") && line.ends_with(b"\r"))
-}
-
-/// A process runs where the thread does that starts it.
-fn on_cores<T>(cores: &[u32], start: impl FnOnce() -> T) -> T {
-    if cores.is_empty() {
-        return start();
-    }
-    let before = sched_getaffinity(None);
-    let mut wanted = CpuSet::new();
-    cores
-        .iter()
-        .filter(|core| (**core as usize) < CpuSet::MAX_CPU)
-        .for_each(|core| wanted.set(*core as usize));
-    // A core that is gone keeps no task from running.
-    let _ = sched_setaffinity(None, &wanted);
-    let started = start();
-    if let Ok(before) = before {
-        let _ = sched_setaffinity(None, &before);
-    }
-    started
 }
 
 /// Where the streams go of a command that nobody listens to.

@@ -1,7 +1,10 @@
 //! The threads that start processes. One stands still while the file server of a program does, so stuck threads get successors.
 
 use super::mains::Main;
-use super::{Keeper, State, manners, say, spawn, sys};
+use super::spawn::{Conditions, Failure};
+use super::wire::SpawnError;
+use super::{Keeper, State, manners, private_tmp, say, spawn, sys};
+use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::thread;
@@ -39,10 +42,38 @@ impl Keeper {
         }
     }
 
+    /// Prepares an attempt's mounts, and returns its control group.
+    fn confine(&self, key: &str, conditions: &mut Conditions) -> Result<Option<Arc<File>>, Failure> {
+        let Conditions { credentials, terms, confinement, mounts, .. } = conditions;
+        let failed = |what: &str, error: io::Error| (SpawnError::Launch, format!("{what}: {error}"));
+        if let Some(needed) = &confinement.private_tmp {
+            let made = private_tmp::make(&self.directory, key, needed);
+            *mounts = Some(made.map_err(|error| failed("the task cannot get its own /tmp", error))?);
+        }
+        // A process of the keeper's own user could leave its group, and starts faster without one.
+        let Some(groups) = self.groups.as_ref().filter(|_| credentials.is_some()) else { return Ok(None) };
+        let group = groups.take(key, terms, &confinement.denied_devices);
+        if confinement.shares_cores && groups.support.has_controllers {
+            // The kernel remembers an affinity, and would not widen it with the group's cores.
+            terms.cores.clear();
+        }
+        group.map_err(|error| failed("the task's control group cannot be set up", error))
+    }
+
+    /// Undoes [`Keeper::confine`]. `is_empty`: no process of the attempt is left.
+    pub(super) fn release(&self, state: &State, key: &str, is_empty: bool) {
+        if let Some(groups) = &self.groups {
+            groups.give_back(key, is_empty);
+        }
+        if state.table.entries.get(key).is_some_and(|entry| entry.has_private_tmp) {
+            private_tmp::remove(&self.directory, key);
+        }
+    }
+
     fn run_spawner(self: &Arc<Self>) {
         manners::run_behind();
         loop {
-            let (request, conditions) = {
+            let (request, mut conditions) = {
                 let mut state = self.lock();
                 loop {
                     match state.spawns.pop_front() {
@@ -59,13 +90,12 @@ impl Keeper {
                 }
             };
             let marker = format!("{}/{}", self.id, request.key);
-            // Who is what we are could leave it, and starts faster without.
-            let groups = self.groups.as_ref().filter(|_| conditions.credentials.is_some());
-            let group = groups.and_then(|groups| groups.take(&request.key));
             let from_ms = sys::boottime_ms();
             let (keeper, key) = (Arc::clone(self), request.key.clone());
-            let started = self.starters.start(conditions, move |conditions| {
-                spawn::spawn(&request, conditions, &marker, &keeper.null, group.as_deref())
+            let started = self.confine(&key, &mut conditions).and_then(|group| {
+                self.starters.start(conditions, move |conditions| {
+                    spawn::spawn(&request, conditions, &marker, &keeper.null, group.as_deref())
+                })
             });
             if let Ok(process) = &started {
                 manners::run_session_behind(*process);
@@ -78,6 +108,11 @@ impl Keeper {
                         self.main_ended(&mut state, &key, orphans, now_ms);
                     } else {
                         state.mains.add(Main { process, from_ms, to_ms: now_ms });
+                        let cores =
+                            state.table.entries.get(&key).and_then(|entry| entry.shared_cores.as_ref());
+                        if cores.is_some_and(|cores| *cores != state.shared_cores) {
+                            self.mover.notify_one();
+                        }
                         if state.table.entries.get(&key).is_some_and(|e| e.ending.is_some()) {
                             self.warden.notify_one();
                         }
@@ -89,7 +124,7 @@ impl Keeper {
                     self.finish(&mut state, &key, 0, now_ms);
                 }
                 Err((error, message)) => {
-                    self.give_group_back(&key, true);
+                    self.release(&state, &key, true);
                     state.terminals.remove(&key);
                     state.table.not_spawned(&key, error, message);
                     self.writer.notify_all();

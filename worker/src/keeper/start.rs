@@ -11,6 +11,7 @@ use lote_shared::model::{OutputTo, TerminalSize};
 use lote_shared::spec::process::Limit;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 /// Says which options this keeper knows.
 pub const LEVEL: u32 = 1;
@@ -32,6 +33,19 @@ pub struct Options {
     pub wrapped: Option<String>,
     /// The attempt outlives the lease. After this time of the boot clock, its time limit, it does so only while a worker is connected.
     pub spared_until_ms: Option<u64>,
+    pub confinement: Confinement,
+}
+
+/// What keeps an attempt away from the parts of the machine that others have.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Confinement {
+    /// The cores of the attempt's terms are those that no task has reserved, and change with [`Request::ShareCores`].
+    pub shares_cores: bool,
+    /// The major and minor numbers of the character devices that the attempt may not open.
+    pub denied_devices: Vec<(u32, u32)>,
+    /// The attempt gets its own `/tmp` and `/dev/shm`, and still needs these paths.
+    pub private_tmp: Option<Vec<PathBuf>>,
 }
 
 /// What the new process does itself, as its user, before it becomes the program. The steps run in the order of the fields. If a step
@@ -99,7 +113,17 @@ impl Asked {
         let options =
             self.options.map_err(|error| failed(format!("the keeper cannot read the request: {error}")));
         let opened = options.and_then(
-            |Options { more, terms, is_bound, is_person, terminal, setup, wrapped, spared_until_ms }| {
+            |Options {
+                 more,
+                 terms,
+                 is_bound,
+                 is_person,
+                 terminal,
+                 setup,
+                 wrapped,
+                 spared_until_ms,
+                 confinement,
+             }| {
                 let is_bound =
                     is_bound || (!is_person && more.credentials.is_some_and(|other| is_own(other.user)));
                 let terminal = terminal.map(|size| Ends::open(size.rows, size.columns)).transpose();
@@ -116,6 +140,8 @@ impl Asked {
                         wrapped,
                         spared_until_ms,
                         born: None,
+                        confinement,
+                        mounts: None,
                     },
                 ))
             },

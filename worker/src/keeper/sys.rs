@@ -129,6 +129,15 @@ pub fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
     read
 }
 
+/// Moves the calling thread into a new mount namespace.
+pub fn unshare_mounts() -> io::Result<()> {
+    // SAFETY: a plain system call on a number; the thread keeps sharing its descriptors and memory.
+    match unsafe { libc::unshare(libc::CLONE_NEWNS) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
 /// Has the runtime tell when this can be read or written. It must not block.
 pub fn watch(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: it is open, and stays so and the same for as long as it is owned.
@@ -151,6 +160,8 @@ pub struct Image<'a> {
     pub steps: Option<&'a Steps>,
     /// Lets a process with steps start in the keeper's memory instead. It writes its id here before them, and the call waits for them.
     pub born: Option<&'a AtomicU32>,
+    /// The mount namespace that the process enters.
+    pub mounts: Option<BorrowedFd<'a>>,
 }
 
 fn check(code: libc::c_int) -> io::Result<()> {
@@ -193,7 +204,7 @@ pub fn keep_files() {
 /// descriptors of ours are close-on-exec ([`keep_files`], and Rust's default).
 pub fn spawn(image: &Image<'_>) -> io::Result<u32> {
     match directory_adder() {
-        Some(add_directory) if !image.has_terminal && image.steps.is_none() => {
+        Some(add_directory) if !image.has_terminal && image.steps.is_none() && image.mounts.is_none() => {
             by_posix_spawn(image, add_directory)
         }
         _ => start(image, None, None),
@@ -397,22 +408,31 @@ unsafe fn fork_into(group: BorrowedFd<'_>) -> libc::pid_t {
     libc::pid_t::try_from(child).unwrap_or(-1)
 }
 
+/// Moves the calling process into a control group, where it could not be born into it. Does not allocate.
+fn join(group: BorrowedFd<'_>) -> io::Result<()> {
+    use rustix::fs::{Mode, OFlags, openat};
+    let members = openat(group, c"cgroup.procs", OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
+    Ok(rustix::io::write(members, b"0").map(drop)?)
+}
+
 /// The process begins as a copy of this one.
 fn by_fork(birth: &Birth<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> {
     // Ends without a word when the program is in place.
     let (mut failure, report) = io::pipe()?;
     // SAFETY: the child only makes calls that are safe after a fork of a process with threads, on memory that was prepared
     // before it, and never returns.
-    let child = unsafe {
+    let (child, to_join) = unsafe {
         match group.map_or(-1, |group| fork_into(group)) {
-            -1 => libc::fork(),
-            child => child,
+            -1 => (libc::fork(), group),
+            child => (child, None),
         }
     };
     match child {
         0 => {
             // SAFETY: as above.
-            let error = unsafe { become_program(birth) };
+            let error = to_join
+                .and_then(|group| join(group).err())
+                .unwrap_or_else(|| unsafe { become_program(birth) });
             let code = error.raw_os_error().unwrap_or(libc::EIO).to_ne_bytes();
             // SAFETY: the bytes are there; nothing of this process may run on.
             unsafe {
@@ -474,6 +494,9 @@ unsafe fn become_program(birth: &Birth<'_>) -> io::Error {
         let streams = [(image.stdin, 0), (image.stdout, 1), (image.stderr, 2)];
         let is_ready = streams.iter().all(|(from, to)| succeeded(libc::dup2(from.as_raw_fd(), *to)))
             && (!image.has_terminal || succeeded(libc::ioctl(0, libc::TIOCSCTTY, 0)))
+            && image
+                .mounts
+                .is_none_or(|mounts| succeeded(libc::setns(mounts.as_raw_fd(), libc::CLONE_NEWNS)))
             && rights.as_ref().is_none_or(becomes)
             && succeeded(libc::chdir(image.directory.as_ptr()));
         if is_ready {
@@ -544,6 +567,7 @@ mod tests {
                 has_terminal: false,
                 steps: None,
                 born: None,
+                mounts: None,
             };
             let child = rustix::process::Pid::from_raw(spawn(&image).unwrap().cast_signed());
             rustix::process::waitpid(child, rustix::process::WaitOptions::empty()).unwrap();

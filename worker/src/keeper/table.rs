@@ -46,6 +46,9 @@ pub struct Entry {
     pub lingering: bool,
     /// See [`Options::spared_until_ms`](super::start::Options::spared_until_ms).
     pub spared_until_ms: Option<u64>,
+    /// The cores on which an attempt without cores of its own runs now.
+    pub shared_cores: Option<Vec<u32>>,
+    pub has_private_tmp: bool,
 }
 
 /// How a child of the keeper ended.
@@ -118,6 +121,8 @@ impl Table {
             memory_mib: None,
             lingering: false,
             spared_until_ms: None,
+            shared_cores: None,
+            has_private_tmp: false,
         };
         self.entries.insert(key.to_owned(), entry);
         self.starting += 1;
@@ -256,6 +261,8 @@ impl Table {
             memory_mib: None,
             lingering: true,
             spared_until_ms: None,
+            shared_cores: None,
+            has_private_tmp: false,
         };
         self.entries.insert(key.to_owned(), entry);
         exit

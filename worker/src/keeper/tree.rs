@@ -79,6 +79,26 @@ fn parse_stat(stat: &str) -> Option<Process> {
     Some(Process { parent, group, session, start_ticks })
 }
 
+/// The processor time of a process, with that of the children that it has waited for.
+pub fn cpu_ms(id: u32) -> Option<u64> {
+    let stat = String::from_utf8_lossy(&fs::read(format!("/proc/{id}/stat")).ok()?).into_owned();
+    // Fields 14 to 17; the name is the second.
+    let times = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11).take(4);
+    times.map(|ticks| ticks.parse::<u64>().ok().map(|ticks| ticks * TICK_MS)).sum()
+}
+
+/// Whether a process belongs to a task of any keeper of this machine; `None` if this process cannot see it.
+pub fn is_of_a_task(id: u32) -> Option<bool> {
+    const DEPTH_MAX: usize = 64;
+    let is_keeper = |id| {
+        let line = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
+        line.split(|byte| *byte == 0).skip(1).take(2).eq([&b"keeper"[..], b"--dir"])
+    };
+    let mut ancestors = std::iter::successors(Some(id), |id| Some(read_process(*id)?.parent)).take(DEPTH_MAX);
+    let is_ours = ancestors.any(is_keeper) || marker(id).is_some();
+    read_process(id).map(|_| is_ours)
+}
+
 /// A file in `/proc/ID` that is closed to other users. Root may read it with `CAP_SYS_PTRACE`, which root in a container lacks; then it is
 /// read as the process's own user.
 pub fn read_closed(id: u32, name: &str) -> io::Result<Vec<u8>> {

@@ -127,6 +127,8 @@ pub enum Request {
     /// Replaces the five requests above; the text is the JSON of [`super::start::Options`]. Only for keepers that have said
     /// [`Event::KnowsStart`].
     Start(Box<Spawn>, String),
+    /// The cores of the attempts that have none of their own; empty = all. For the same keepers.
+    ShareCores(Vec<u32>),
 }
 
 /// Acknowledged after the hello by workers that want to hear [`Event::KnowsMore`]; older keepers pass over it.
@@ -235,6 +237,16 @@ pub enum Event {
     },
     /// This keeper knows [`Request::Start`], with the options of this [`super::start::LEVEL`].
     KnowsStart(u32),
+    /// Follows [`Event::KnowsStart`].
+    KnowsGroups(GroupSupport),
+}
+
+/// What the kernel can do with the control groups of this keeper's attempts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupSupport {
+    /// It limits their memory, cores and processes.
+    pub has_controllers: bool,
+    pub filters_devices: bool,
 }
 
 /// Acknowledged by workers that know [`Event::UsedAtMost`].

@@ -267,7 +267,8 @@ impl NodeActor {
         let root = self.context.layout.root.clone();
         let adopted = std::mem::take(&mut self.adopted);
         let group = (self.host.task_users != TaskUsers::Worker).then(|| group_of(&self.context.grant));
-        let work = tokio::task::spawn_blocking(move || make(&root, group));
+        let has_people = self.host.task_users == TaskUsers::People;
+        let work = tokio::task::spawn_blocking(move || make(&root, group, has_people));
         let work = async move { work.await.unwrap_or_else(|fault| Err(io::Error::other(fault))) };
         self.adopt(adopted, ctx);
         ctx.spawn(work.into_actor(self).map(|result, actor, ctx| {
@@ -429,13 +430,13 @@ impl NodeActor {
 }
 
 /// Creates the node's directories. `group` is the group of the task users, unless tasks run as the worker's user.
-fn make(root: &Path, group: Option<u32>) -> io::Result<()> {
+fn make(root: &Path, group: Option<u32>, has_people: bool) -> io::Result<()> {
     // Delete the directories that an earlier worker set aside for removal.
     let _ = remove_tree(&removed(root));
     for name in NODE_DIRECTORIES {
         std::fs::create_dir_all(root.join(name))?;
     }
-    group.map_or(Ok(()), |group| rights::open_node(root, group))
+    group.map_or(Ok(()), |group| rights::open_node(root, group, has_people))
 }
 
 /// Stops packing task directories, because a restarted node would not know that packing is in progress.

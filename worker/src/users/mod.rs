@@ -5,6 +5,9 @@
 //! list of users, and programs that ask there for their name find none. All users of a pool have one group in common, which
 //! others of the machine have not, and which opens the node's root to them.
 //!
+//! A person's job never uses the pool's users. Its tasks run as that person if a trusted machine has vouched for them, and otherwise under
+//! an id of that person's own from the same range.
+//!
 //! A worker that is not root cannot do that: its tasks run as itself, whatever their identity.
 
 pub mod here;
@@ -12,7 +15,7 @@ pub mod people;
 pub mod rights;
 
 use crate::keeper::wire::Credentials;
-use lote_shared::model::{AutoUserScope, ElevationLevel, FailureInfo, Person, TaskKey, UserIdentity};
+use lote_shared::model::{AutoUserScope, ElevationLevel, FailureInfo, Owner, Person, TaskKey, UserIdentity};
 use lote_shared::protocol::host::NodeGrant;
 use serde::Deserialize;
 use std::path::Path;
@@ -70,8 +73,40 @@ impl TaskUsers {
         }
     }
 
+    /// The group that opens the directories of a job's containers, preparation and packages to the job's tasks, and to no other person's.
+    pub fn group_of_job(self, owner: Option<&Owner>, node: &NodeGrant) -> u32 {
+        match owner {
+            Some(owner) => id_of(owner),
+            None if self == TaskUsers::People => number(&["unowned", &pool_of(node)]),
+            None => group_of(node),
+        }
+    }
+
+    /// As [`TaskUsers::of`], for a task in a job of `owner`.
+    pub fn in_job(
+        self,
+        serves_root: bool,
+        (identity, owner): (&UserIdentity, Option<&Owner>),
+        node: &NodeGrant,
+        task: Option<TaskKey>,
+    ) -> Result<Option<User>, FailureInfo> {
+        let Some(user) = self.of(serves_root, identity, node, task)? else { return Ok(None) };
+        let mut user = match owner.filter(|_| !user.is_person) {
+            None => user,
+            Some(owner) => {
+                let credentials =
+                    Credentials { user: id_of(owner), group: id_of(owner), also: group_of(node) };
+                User { name: owner.name.clone(), credentials, ..user }
+            }
+        };
+        let of_job = self.group_of_job(owner, node);
+        user.groups
+            .extend((![user.credentials.group, user.credentials.also].contains(&of_job)).then_some(of_job));
+        Ok(Some(user))
+    }
+
     /// The user of a task, or of the start task; `None` = the worker's. `serves_root`: see [`crate::WorkerConfig`].
-    pub fn of(
+    fn of(
         self,
         serves_root: bool,
         identity: &UserIdentity,
@@ -163,7 +198,7 @@ pub struct User {
 
 impl User {
     /// In the group of the pool as well, which opens the node's root.
-    pub fn person(person: &Person, of_pool: u32) -> User {
+    fn person(person: &Person, of_pool: u32) -> User {
         let credentials = Credentials { user: person.user, group: person.group, also: of_pool };
         User { name: person.name.clone(), credentials, groups: person.groups.clone(), is_person: true }
     }
@@ -177,6 +212,11 @@ impl User {
 /// The group that all users of a node have.
 pub fn group_of(node: &NodeGrant) -> u32 {
     number(&["group", &pool_of(node)])
+}
+
+/// A person's own user and group id, the same in every pool.
+fn id_of(owner: &Owner) -> u32 {
+    number(&["person", &owner.tag()])
 }
 
 /// The pool's name among those of the cluster. Ids of pools do not tell capitals.
@@ -276,6 +316,26 @@ mod tests {
         for (_, users) in TaskUsers::NAMES {
             assert!(users.of(false, &identity, &node, task(1)).is_err());
             assert_eq!(users.of(true, &identity, &node, task(1)).unwrap().unwrap().credentials.user, 0);
+        }
+    }
+
+    #[test]
+    fn a_persons_task_without_a_voucher_has_that_persons_own_id() {
+        let id = |users: TaskUsers, identity: &UserIdentity, owner: Option<&Owner>, pool| {
+            users
+                .in_job(false, (identity, owner), &node(pool, "n"), task(1))
+                .unwrap()
+                .unwrap()
+                .credentials
+                .user
+        };
+        let (ann, plain) = (Owner::named("ann"), UserIdentity::default());
+        let own = id(TaskUsers::People, &plain, Some(&ann), "p");
+        for identity in [auto(AutoUserScope::Task, ElevationLevel::Admin), account(Some((0, 0)))] {
+            assert_eq!(id(TaskUsers::Machine, &identity, Some(&ann), "q"), own);
+        }
+        for other in [None, Some(Owner::named("bob")), Some(Owner { later_id: Some(1_002), ..ann })] {
+            assert_ne!(id(TaskUsers::People, &plain, other.as_ref(), "p"), own);
         }
     }
 

@@ -5,9 +5,10 @@
 //! | the root, `applications`, `fsmounts`, `workitems` | root | read |
 //! | `shared` | root | write |
 //! | `volatile` | root | make files |
-//! | `startup`, preparations and releases | their user | read |
+//! | `startup` | its user | read |
+//! | preparations and releases | their user | read, in the job's group |
 //! | tasks | their user | nothing |
-//! | tasks in containers | root | write |
+//! | tasks in containers | root | write, in the job's group |
 //!
 //! The worker is root and other people's processes run beside it: it writes into a task's directory only before that is its
 //! user's, or as that user.
@@ -28,6 +29,7 @@ const OPEN: u32 = 0o750;
 const CLOSED: u32 = 0o700;
 /// Of one in which all of the pool's users may write.
 const SHARED: u32 = 0o2770;
+const STICKY: u32 = 0o1000;
 const BELOW: u32 = 0o755;
 
 /// Whose a directory becomes, and how far it and those below are open.
@@ -40,13 +42,13 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// `is_open`: to other users of the pool, for reading.
-    pub fn of_process(credentials: Credentials, is_open: bool) -> Owner {
-        let Credentials { user, group, .. } = credentials;
-        Owner { user, group, mode: if is_open { OPEN } else { CLOSED }, below: BELOW }
+    /// The members of the group `readers` may read the directory too.
+    pub fn of_process(credentials: Credentials, readers: Option<u32>) -> Owner {
+        let (user, group) = (credentials.user, readers.unwrap_or(credentials.group));
+        Owner { user, group, mode: if readers.is_some() { OPEN } else { CLOSED }, below: BELOW }
     }
 
-    /// Whoever the image says, as a member of the pool's group.
+    /// Whoever the image says, as a member of the job's group.
     pub fn of_container(group: u32) -> Owner {
         Owner { user: 0, group, mode: SHARED, below: SHARED }
     }
@@ -84,17 +86,26 @@ pub fn let_through(folder: &Path) -> io::Result<()> {
 }
 
 /// The directories of a node, which are there, for the users of its pool.
-pub fn open_node(root: &Path, group: u32) -> io::Result<()> {
+/// `has_people`: only a file's owner may remove it from `shared`, or one person could replace a program that another runs.
+pub fn open_node(root: &Path, group: u32, has_people: bool) -> io::Result<()> {
     if let Some(node) = root.parent() {
         set_mode(node, 0o711)?;
     }
-    for (name, mode) in [("shared", SHARED), ("volatile", 0o1733)] {
+    for (name, mode) in [("shared", if has_people { SHARED | STICKY } else { SHARED }), ("volatile", 0o1733)]
+    {
         let path = root.join(name);
         chown(&path, Some(0), Some(group))?;
         set_mode(&path, mode)?;
     }
     chown(root, Some(0), Some(group))?;
     set_mode(root, OPEN)
+}
+
+/// Creates a folder that only the members of `group` can enter.
+pub fn make_for_group(folder: &Path, group: u32) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
+    chown(folder, None, Some(group))?;
+    set_mode(folder, OPEN)
 }
 
 fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
@@ -196,7 +207,7 @@ mod tests {
         fs::create_dir_all(task.join("wd/data")).unwrap();
         fs::write(task.join("wd/data/file"), "x").unwrap();
         symlink(&outside, task.join("wd/link")).unwrap();
-        give(&task, Owner::of_process(ALICE, false)).unwrap();
+        give(&task, Owner::of_process(ALICE, None)).unwrap();
         assert_eq!(fs::metadata(&outside).unwrap().uid(), 0, "links are not followed");
         let file = task.join("wd/data/file");
         let append = || fs::OpenOptions::new().append(true).open(&file).map(drop);
@@ -221,7 +232,7 @@ mod tests {
             fs::create_dir_all(root.join(name)).unwrap();
         }
         open_host(folder.path(), true).unwrap();
-        open_node(&root, ALICE.also).unwrap();
+        open_node(&root, ALICE.also, false).unwrap();
         let stranger = Credentials { user: 0x7000_0003, group: 0x7000_0003, also: 0x7000_0003 };
         let writes = |who, place: &str| acting_as(who, || fs::write(root.join(place), "x")).unwrap().is_ok();
         assert!(writes(ALICE, "shared/x") && writes(ALICE, "volatile/x"));

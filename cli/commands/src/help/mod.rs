@@ -20,7 +20,7 @@ const COMMANDS: [(&str, &[&str]); 6] = [
     ("Start on this machine", &["up", "demo"]),
     ("Run commands", &["run", "shell", "job", "schedule", "forward", "pool", "app", "limit", "turn"]),
     ("Look", &["status", "usage", "events", "inspect", "console"]),
-    ("Be known to the cluster", &["login", "logout", "whoami"]),
+    ("Be known to the cluster", &["login", "logout", "whoami", "person"]),
     (
         "Run a cluster of several machines",
         &[

@@ -9,6 +9,7 @@ pub mod runs;
 pub mod several;
 pub mod start;
 pub mod tasks;
+pub mod used;
 pub mod why;
 
 use crate::client::{Client, code_of, part, refused};
@@ -252,6 +253,7 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
         }
         Output::Text => {
             println!("job {job}: {} succeeded, {failed} failed", counts["succeeded"]);
+            used::tell(client, job).await;
             if !groups.is_empty() {
                 println!("{}", why::text(&groups));
                 let next = format!(

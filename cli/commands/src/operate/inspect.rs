@@ -1,8 +1,10 @@
 //! `lote inspect`: why a task waits or what became of its attempts, how a pool's group is doing, what a node holds.
 
 use crate::client::{Client, part};
-use crate::output::{Output, cell, table};
+use crate::output::{Output, cell, plain, table};
 use anyhow::Context;
+use lote_api::measured::{JobUse, MachineUse};
+use serde::Deserialize;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -63,6 +65,11 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         }
         _ => None,
     };
+    let measured = match &arguments.what {
+        What::Job { job } => Some(format!("/lote/jobs/{}/use", part(job))),
+        What::Task { job, task } => Some(format!("/lote/jobs/{}/tasks/{}/use", part(job), part(task))),
+        What::Pool { .. } | What::Node { .. } => None,
+    };
     let found = crate::block_on(async move {
         let client = Client::of(&data_dir)?;
         let mut found = client.get(&path).await.context("asking the coordinator")?;
@@ -70,6 +77,10 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
             let written = client.get(&path).await?;
             (found["command"], found["name"]) =
                 (written["commandLine"].clone(), written["displayName"].clone());
+        }
+        if let Some(path) = measured {
+            // The rest is worth showing to a person who may not read the task, and with a coordinator of a release.
+            found["use"] = client.get(&path).await.unwrap_or_default();
         }
         anyhow::Ok(found)
     })??;
@@ -113,6 +124,9 @@ fn of_job(job: &Value) -> String {
     if given > 0 {
         lines.push(format!("{given} more are with their nodes, which will start them"));
     }
+    lines.extend(
+        JobUse::deserialize(&job["use"]).ok().filter(|used| used.measured > 0).map(|used| used.to_string()),
+    );
     if let Some(turn) = job["turn"].as_str() {
         lines.push(turn.to_owned());
     }
@@ -144,6 +158,8 @@ fn of_task(task: &Value) -> String {
     for (member, name) in optional.into_iter().filter(|(member, _)| !task[*member].is_null()) {
         lines.push(format!("{name}: {}", cell(&task[member])));
     }
+    let machines = Vec::<MachineUse>::deserialize(&task["use"]).unwrap_or_default();
+    lines.extend(machines.iter().flat_map(MachineUse::lines).map(|line| format!("uses on {}", plain(&line))));
     if !task["input"].is_null() {
         let input = &task["input"];
         lines.push(format!("takes {} large files, {} bytes", cell(&input["files"]), cell(&input["bytes"])));

@@ -3,6 +3,7 @@
 use crate::client::part;
 use crate::common::{Common, client};
 use crate::output::{self, Column, cell};
+use lote_coordinator::state::people::quotas::Quota;
 use lote_coordinator::state::people::shares::MEMORY;
 use lote_shared::model::Mib;
 use lote_shared::typed::Memory;
@@ -13,14 +14,15 @@ use std::process::ExitCode;
 pub enum Limit {
     /// Set how many tasks may use this limit at the same time; tasks ask for it with `--needs NAME`.
     ///
-    /// `cores`, `memory` and `gpus` limit what the tasks of one person have of machines: `lote limit set gpus --each 4`.
+    /// `cores`, `memory` and `gpus` limit what the tasks of one person have of machines: `lote limit set gpus --each 4`. `open-jobs`,
+    /// `waiting-tasks`, `storage`, `shells` and `connections` limit what one person may submit, store and keep open.
     Set {
         /// Letters, digits, `-`, `_` and `.`
         name: String,
         /// Most tasks that use it at the same time
         #[arg(required_unless_present = "each")]
         most: Option<u32>,
-        /// Most that one person has at the same time, of `memory` e.g. 256G; `all`: as many as there are
+        /// Most that one person has at the same time, of `memory` or `storage` e.g. 256G; `all`: as many as there are
         #[arg(long, value_name = "N", value_parser = read_each)]
         each: Option<Each>,
         #[command(flatten)]
@@ -58,6 +60,10 @@ impl Each {
     }
 }
 
+fn counts_mib(limit: &str) -> bool {
+    [MEMORY, Quota::Storage.name()].contains(&limit)
+}
+
 fn read_each(text: &str) -> Result<Each, String> {
     match text {
         "all" => Ok(Each::All),
@@ -93,8 +99,8 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
                     (asked["most"], shown["most"]) = (json!(most), json!(most));
                 }
                 anyhow::ensure!(
-                    name == MEMORY || !matches!(each, Some(Each::Memory(_))),
-                    "--each of `{name}` is a number; only `{MEMORY}` takes an amount of memory"
+                    counts_mib(&name) || !matches!(each, Some(Each::Memory(_))),
+                    "--each of `{name}` is a number; only `{MEMORY}` and `storage` take a size"
                 );
                 if let Some(each) = each.map(Each::number) {
                     (asked["each"], shown["each"]) =
@@ -107,8 +113,9 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
                 let found = client(&common)?.get("/lote/limits").await?;
                 let limits = found["limits"].as_array().cloned().unwrap_or_default();
                 let row = |limit: &Value| {
-                    let memory =
-                        limit["each"].as_u64().filter(|_| limit["name"] == MEMORY && limit["most"].is_null());
+                    let memory = limit["each"]
+                        .as_u64()
+                        .filter(|_| counts_mib(&cell(&limit["name"])) && limit["most"].is_null());
                     let each = memory.map_or_else(|| cell(&limit["each"]), |mib| Mib(mib).to_string());
                     vec![cell(&limit["name"]), cell(&limit["most"]), cell(&limit["inUse"]), each]
                 };

@@ -488,6 +488,12 @@ fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<Str
     let have_sizes =
         members.iter().any(|member| member["machine"].is_string() && member["machine"] != member["free"]);
     let have_notes = members.iter().any(|member| !notes(member).is_empty());
+    let limits = |member: &Value| {
+        let memory = if member["kernelLimits"].as_bool()? { "kernel" } else { "meter" };
+        Some(if member["gpuFilter"] == true { format!("{memory}, GPU filter") } else { memory.to_owned() })
+    };
+    let have_limits = members.iter().any(|member| limits(member).is_some());
+    columns.extend(have_limits.then_some(Column::Words("LIMITS")));
     columns.extend(have_sizes.then_some(Column::Words("MACHINE")));
     columns.extend(have_notes.then_some(Column::Words("LABELS")));
     columns.extend(have_namesakes.then_some(Column::Whole("PEER")));
@@ -503,6 +509,7 @@ fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<Str
         if have_loads {
             row.extend(in_use(&member["load"]));
         }
+        row.extend(have_limits.then(|| limits(member).unwrap_or_else(|| "-".to_owned())));
         row.extend(have_sizes.then(|| short("machine")));
         row.extend(have_notes.then(|| output::plain(notes(member).trim_end())));
         row.extend(have_namesakes.then(|| cell(&member["peer"])));

@@ -9,6 +9,7 @@ pub mod inspect;
 pub mod limit;
 pub mod members;
 pub mod node;
+pub mod person;
 pub mod recover;
 pub mod status;
 pub mod turn;

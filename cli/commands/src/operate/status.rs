@@ -149,7 +149,7 @@ fn print(status: &Value) {
     println!("\n{}", pools(status));
     let jobs: Vec<Value> = items(status, "jobs").cloned().collect();
     println!("\n{}", if jobs.is_empty() { "no jobs".to_owned() } else { job::list::table(&jobs) });
-    for line in items(status, "heldUp") {
+    for line in items(status, "heldUp").chain(items(status, "notes")) {
         println!("\n{}", cell(line));
     }
 }

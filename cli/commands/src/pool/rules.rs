@@ -61,6 +61,9 @@ pub struct Set {
     /// How long a silent machine keeps the tasks that `run` until they start elsewhere; `none` is five minutes
     #[arg(long, value_name = "TIME", value_parser = time)]
     wait_for_machine: Option<Rule<u32>>,
+    /// Give each task its own /tmp and /dev/shm, removed when it ends; needs workers that run as root
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    private_tmp: Option<bool>,
     #[command(flatten)]
     common: Common,
 }
@@ -68,6 +71,7 @@ pub struct Set {
 pub async fn main(set: Set) -> anyhow::Result<()> {
     let patch = PoolRulesPatch {
         is_default: set.default,
+        private_tmp: set.private_tmp,
         default_time_s: set.default_time.map(|rule| rule.0),
         max_time_s: set.max_time.map(|rule| rule.0),
         memory_per_core_mib: set.memory_per_core.map(|rule| rule.0),
@@ -100,11 +104,12 @@ fn text(PoolView { pool, is_default, rules }: &PoolView) -> String {
         None => "run for people and Slurm's commands, stop for others",
     };
     format!(
-        "pool {pool}{}\n  default time limit: {}\n  longest time limit: {}\n  memory for a core:  {memory}\n  overdue after:      {}\n  if cut off:         {cut_off}\n  wait for a machine: {}",
+        "pool {pool}{}\n  default time limit: {}\n  longest time limit: {}\n  memory for a core:  {memory}\n  overdue after:      {}\n  if cut off:         {cut_off}\n  wait for a machine: {}\n  private /tmp:       {}",
         if *is_default { ", the default" } else { "" },
         time(rules.default_time_s),
         time(rules.max_time_s),
         time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S))),
-        time(rules.wait_s.or(Some(PoolRules::WAIT_S)))
+        time(rules.wait_s.or(Some(PoolRules::WAIT_S))),
+        if rules.private_tmp { "yes" } else { "no" }
     )
 }

@@ -65,6 +65,11 @@ pub enum Content {
 #[derive(Debug, Default)]
 pub struct Files(pub(super) BTreeMap<String, Content>);
 
+/// Whether every `sha256sum` reads this name from a list as it is.
+fn can_be_listed(name: &str) -> bool {
+    !name.contains(['\n', '\r', '\\'])
+}
+
 impl Files {
     pub fn of(carried: &Carried) -> anyhow::Result<Files> {
         let mut files = Files::default();
@@ -176,15 +181,16 @@ impl Files {
         Ok(FileSums { hash, count: count.try_into()? })
     }
 
+    pub fn can_be_summed(&self) -> bool {
+        self.0.keys().all(|name| can_be_listed(name))
+    }
+
     /// The SHA-256 hash of each, as `sha256sum` checks them, and how many there are. Blocking.
     pub fn sums(&self) -> anyhow::Result<(String, usize)> {
         let (mut sums, mut count) = (String::new(), 0);
         // Those that end in a slash are empty folders.
         for (name, content) in self.0.iter().filter(|(name, _)| !name.ends_with('/')) {
-            ensure!(
-                !name.contains(['\n', '\r', '\\']),
-                "{name:?} cannot go along with --here; give it another name"
-            );
+            ensure!(can_be_listed(name), "{name:?} cannot go along with --here; give it another name");
             let mut hasher = Sha256::new();
             match content {
                 Content::Text(text) => hasher.update(text),

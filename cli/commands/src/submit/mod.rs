@@ -228,9 +228,9 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     // What is wrong with the list is known before there is a job.
     let many = Many::of(submit)?;
     let there = There::find(client, submit).await?;
-    let Plan { submission, origin } = Plan::make(client, submit, many, &there).await?;
+    let Plan { submission, origin, person } = Plan::make(client, submit, many, &there).await?;
     let (id, count, sent) = (submission.id.clone(), submission.tasks.count(), submission.sent.clone());
-    let receipt = send::all(client, there.person.as_ref(), submission, &submit.after).await?;
+    let receipt = send::all(client, person.as_ref(), submission, &submit.after).await?;
     if let Some(container) = &sent {
         origin.remember(client, &id, container);
     }

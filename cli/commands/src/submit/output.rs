@@ -133,6 +133,12 @@ impl Streams {
             ensure!(!self.append, "--append adds to the files of --stdout and --stderr, which are not given");
             return Ok(None);
         }
+        if let Some(line) = self.line.as_ref().filter(|_| person.is_some() && !place.is_shared()) {
+            eprintln!(
+                "lote: `{line}` is not followed without --here; `lote job cat` shows what the tasks write"
+            );
+            return Ok(None);
+        }
         if person.is_none()
             && let Some(others) = Person::others(client).await
         {

@@ -1,8 +1,10 @@
 //! Tasks that run as who submits them, by the word of a worker of this machine.
 
 use crate::client::Client;
+use crate::client::pass::Source;
 use anyhow::{Context, bail, ensure};
 use lote_shared::model::Person as Known;
+use lote_shared::pass::SOCKET_END;
 use lote_shared::voucher::{SOCKETS, Voucher, socket_of_root};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -25,6 +27,14 @@ impl Person {
     pub fn is_among(hosts: &[Value]) -> bool {
         let found = Person::among(hosts, rustix::process::geteuid().as_raw(), Path::new(SOCKETS));
         found.is_ok_and(|person| person.is_some())
+    }
+
+    /// The person who is signed in through this machine's worker, if that worker runs tasks as people.
+    pub fn signed_in(client: &Client) -> Option<Person> {
+        let Source::Machine(of_passes) = &client.holder()?.source else { return None };
+        let socket = PathBuf::from(of_passes.to_str()?.strip_suffix(SOCKET_END)?);
+        // A worker that was killed leaves its socket behind.
+        std::os::unix::net::UnixStream::connect(&socket).is_ok().then_some(Person { socket })
     }
 
     /// `None`: workers run tasks as who we are, or as users of their own. An error: as somebody else, or nobody vouches for us.

@@ -43,7 +43,12 @@ impl There {
             Ok(pool) if submit.carried.is_nothing() => submit.place.on(pool),
             _ => submit.place.clone(),
         };
-        let person = if place.is_here() { Person::find(client).await? } else { None };
+        let person = match place.is_here() {
+            true => Person::find(client).await?,
+            // A voucher cannot cover files that are already in a container.
+            false if !submit.carried.inputs.is_empty() || submit.carried.earlier().is_some() => None,
+            false => Person::signed_in(client),
+        };
         Ok(There { pool, found, place, person })
     }
 }
@@ -53,6 +58,8 @@ pub struct Plan {
     pub submission: Submission,
     /// Where the files that were sent along came from.
     pub origin: Origin,
+    /// Vouches for the submission.
+    pub person: Option<Person>,
 }
 
 impl Plan {
@@ -78,6 +85,7 @@ impl Plan {
             // The values of an entry are the script's arguments.
             entries.iter_mut().for_each(|entry| drop(entry.command.splice(..0, what.command.clone())));
         }
+        let person = person.clone().filter(|_| place.is_here() || what.files.can_be_summed());
         let mut process = Process { start: what.start, ..place.process()? };
         if person.is_some() || submit.batch.is_some() {
             what.bind(&mut process)?;
@@ -107,6 +115,7 @@ impl Plan {
         let has_end =
             submit.time_limit.is_some() || request.as_ref().is_some_and(|demand| demand.is_preemptible);
         let mut submission = Submission {
+            is_person_optional: !place.is_here() && process.output.is_none(),
             key: uuid::Uuid::new_v4().simple().to_string(),
             name,
             pool: pool.clone(),
@@ -145,6 +154,6 @@ impl Plan {
             submission.inputs.insert(0, container.clone());
             submission.sent = Some(container);
         }
-        Ok(Plan { submission, origin })
+        Ok(Plan { submission, origin, person })
     }
 }

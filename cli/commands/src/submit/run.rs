@@ -33,6 +33,7 @@ pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
     };
     let job = submit.id.as_deref().unwrap_or_default();
     collect::all(&client, job, &submit.collect, Path::new("."), Some(begun)).await?;
+    job::used::tell(&client, job).await;
     code_of_task(&task)
 }
 

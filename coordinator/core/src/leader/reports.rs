@@ -41,6 +41,14 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
             return MessageHandling::Propose { account: keys::CLUSTER, actions };
         }
         HostMessage::Ask { node, slots } => return MessageHandling::Asks { node, slots },
+        HostMessage::Condition(condition) => {
+            let is_news = cluster.host_condition(host) != Some(&condition);
+            if !is_news || !condition.is_bounded() || cluster.version() < ClusterVersion::V11 {
+                return MessageHandling::Nothing;
+            }
+            let actions = vec![Action::HostCondition { host, condition }];
+            return MessageHandling::Propose { account: keys::CLUSTER, actions };
+        }
         HostMessage::Load(load) => {
             let is_news = cluster.machine_load(host).is_none_or(|known| load.differs(&known));
             if !is_news || cluster.version() < ClusterVersion::V10 {

@@ -213,7 +213,8 @@ fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<As
     let forbids_containers = owner.is_some() && !pool.has_container_configuration();
     Some(Assignment {
         job: job.0,
-        owner: owner.map(str::to_owned),
+        owner: cluster.exact_owner(job),
+        private_tmp: pool.rules.private_tmp,
         gpus,
         forbids_containers,
         ..Assignment::default()

@@ -21,6 +21,7 @@ use super::members::lease::LeaseSetting;
 use super::people::Person;
 use super::people::ledger::TaskRunTimes;
 use super::people::recent::TurnRules;
+use super::people::roster::PersonRecord;
 use super::pools::resources::ResourceAccounting;
 use super::records::{ChoreRecord, SubtaskRecord, TaskPlace, TaskRecord};
 use super::reply::{Refusal, RefusalCode, Version};
@@ -186,6 +187,8 @@ pub struct Cluster {
     pub(super) supplies: ResourceAccounting,
     /// Per-user cap for each named limit, such as `gpus`.
     pub(super) shares: BTreeMap<String, u32>,
+    /// The people by their user names.
+    pub(super) roster: BTreeMap<String, PersonRecord>,
     /// How long accounts keep jobs that have ended, in milliseconds.
     pub(super) retentions: BTreeMap<AccountId, u64>,
     pub(super) turn_rules: TurnRules,
@@ -264,6 +267,8 @@ impl Cluster {
             Action::TurnsSet { rules } => self.set_turn_rules(step, *rules),
             Action::RetentionSet { keep_ms } => self.set_retention(step, *keep_ms),
             Action::HostMaintain { peer, begins } => self.maintain_on_request(step, peer, *begins),
+            Action::PersonChange { name, change } => self.change_person(step, name, *change),
+            Action::HostCondition { host, condition } => self.note_host_condition(step, *host, condition),
             Action::HostLoad { host, load } => self.load_host(step, *host, *load),
             Action::HostTrust { peer, is_trusted } => self.trust_host(step, peer, *is_trusted),
             Action::PoolAdd { spec } => self.add_pool(step, spec),
@@ -341,10 +346,7 @@ impl Cluster {
             }
             Action::RetryDue { tasks } => self.retry_due(step, tasks),
             Action::Continue { cursor } => self.proceed(step, *cursor),
-            Action::Blob(action) => {
-                let stamp = Stamp { index: step.index, now: step.now };
-                self.blobs.apply(stamp, step.account, action, step.batch)
-            }
+            Action::Blob(action) => self.change_blobs(step, action),
             Action::ClusterInit { settings } => self.init_cluster(step, settings),
             Action::TokenAdd { token, secret_hash, role, expires, uses, note } => {
                 let record = super::TokenRecord {
@@ -394,8 +396,7 @@ impl Cluster {
                 if !matches!(**put, super::blobs::BlobAction::Put { .. }) {
                     return Err(RefusalCode::InvalidPropertyValue.into());
                 }
-                let stamp = Stamp { index: step.index, now: step.now };
-                self.blobs.apply(stamp, step.account, put, step.batch)
+                self.change_blobs(step, put)
             }
         }
     }

@@ -15,6 +15,7 @@ use super::blobs::BlobAction;
 pub use super::members::Replacing;
 pub use super::members::admission::{Admission, TokenClaim};
 use super::people::recent::TurnRules;
+use super::people::roster::PersonChange;
 use super::pools::autoscale::{PoolCounts, ScalingChange, ScalingRun};
 use super::records::ClusterSettings;
 #[cfg(debug_assertions)]
@@ -23,8 +24,8 @@ use super::version::{ClusterVersion, VersionSupportReport};
 use super::versions;
 use crate::autoscale::Targets;
 use lote_types::model::{
-    AccountId, AttemptFacts, AttemptRef, DeallocationOption, DisableTasks, HostCapacity, HostKey,
-    JobConstraints, JobId, NodeError, NodeKey, PoolId, PoolKey, ResizeError, Span, StartTaskInfo,
+    AccountId, AttemptFacts, AttemptRef, DeallocationOption, DisableTasks, HostCapacity, HostCondition,
+    HostKey, JobConstraints, JobId, NodeError, NodeKey, PoolId, PoolKey, ResizeError, Span, StartTaskInfo,
     TaskConstraints, TaskId, TaskTies, Timestamp,
 };
 use lote_types::model::{
@@ -651,6 +652,14 @@ pub enum Action {
     /// Sets the cluster's time back; no-op if it is not ahead of `to`.
     ClockSet {
         to: Timestamp,
+    },
+    PersonChange {
+        name: String,
+        change: PersonChange,
+    },
+    HostCondition {
+        host: HostKey,
+        condition: HostCondition,
     },
     /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]

@@ -86,6 +86,9 @@ impl Cluster {
             if let Some(drain) = &host.drain {
                 sink.add(drain);
             }
+            if let Some(condition) = &host.condition {
+                sink.add(condition);
+            }
             if let Some(load) = host.load {
                 sink.add(load);
             }
@@ -157,6 +160,9 @@ impl Cluster {
         }
         if !self.shares.is_empty() || self.turn_rules != Default::default() {
             sink.add((&self.shares, self.turn_rules));
+        }
+        if !self.roster.is_empty() {
+            sink.add(&self.roster);
         }
         if !self.retentions.is_empty() {
             sink.add(&self.retentions);

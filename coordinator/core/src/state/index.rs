@@ -18,6 +18,7 @@ use super::jobs::wishes::JobHostsAndStart;
 use super::members::planned_drain::PlannedDrain;
 use super::people::Person;
 use super::people::ledger::UsageLedger;
+use super::people::quotas::Queued;
 use super::people::recent::RecentUsage;
 use super::people::samples::Samples;
 use super::pools::autoscale::Scaling;
@@ -31,10 +32,11 @@ use super::tasks::arrays::Arrays;
 use super::tasks::task_set::TaskSet;
 use super::versions::rows::{JobRows, PoolRows};
 use lote_types::model::{
-    ApplicationId, DeallocationOption, HostKey, JobId, JobKey, JobState, MachineLoad, NodeKey, NodeState,
-    PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp, Usage,
+    ApplicationId, DeallocationOption, HostCondition, HostKey, JobId, JobKey, JobState, MachineLoad, NodeKey,
+    NodeState, PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp, Usage,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// An action that is due at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -73,6 +75,8 @@ pub(super) struct Account {
     pub certificates: BTreeMap<String, Certificate>,
     /// Number of jobs and schedules that count for the quota. A schedule's jobs count as part of the schedule.
     pub jobs_active: u32,
+    /// The part of `jobs_active` that each person has, with the waiting tasks.
+    pub queued: BTreeMap<Arc<str>, Queued>,
     /// Two sets of jobs, each oldest first: index 0 holds unfinished jobs, index 1 completed jobs.
     pub jobs_by_end: [BTreeSet<JobKey>; 2],
     pub groups: JobSearchIndex,
@@ -101,6 +105,7 @@ impl Account {
             users: BTreeSet::new(),
             certificates: BTreeMap::new(),
             jobs_active: 0,
+            queued: BTreeMap::new(),
             jobs_by_end: Default::default(),
             groups: JobSearchIndex::default(),
             queues: BTreeMap::new(),
@@ -120,11 +125,12 @@ pub(super) struct Host {
     /// The machine load that the worker last reported.
     pub load: Option<MachineLoad>,
     pub drain: Option<PlannedDrain>,
+    pub condition: Option<HostCondition>,
 }
 
 impl Host {
     pub fn new(record: HostRecord) -> Host {
-        Host { record, nodes: BTreeSet::new(), load: None, drain: None }
+        Host { record, nodes: BTreeSet::new(), load: None, drain: None, condition: None }
     }
 }
 

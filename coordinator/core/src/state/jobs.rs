@@ -30,6 +30,7 @@ use super::cursors::{CursorRecord, Work};
 use super::index::{Deadline, Job};
 use super::keys;
 use super::people;
+use super::people::quotas::Queued;
 use super::records::JobRecord;
 use super::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
 use super::rows::JobChange;
@@ -87,6 +88,19 @@ fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 5] {
 }
 
 impl JobRecord {
+    /// Why the job ended, for callers who may not read it: a reason that a user has written becomes the usual one.
+    pub fn public_reason(&self) -> Option<String> {
+        let own = [
+            REASON_WALL_CLOCK,
+            REASON_ALL_COMPLETE,
+            REASON_TASK_FAILED,
+            managers::REASON_MANAGER,
+            schedules::REASON_SCHEDULE,
+        ];
+        let reason = self.terminate_reason.as_deref()?;
+        Some(if self.is_skipped() || own.contains(&reason) { reason } else { REASON_USER }.to_owned())
+    }
+
     /// Creates the record of a new job.
     fn new(key: JobKey, account: AccountId, spec: JobSpec, version: Version) -> JobRecord {
         let now = version.modified;
@@ -153,7 +167,6 @@ impl Cluster {
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue)
                 .because(format!("`{}` is a name that only a job schedule gives", spec.id)));
         }
-        let most = self.jobs_active_max();
         let account = self.account_mut(step.account)?;
         if let Some(existing) = account.jobs.get(&spec.id).copied() {
             let deleting = self.jobs.get(&existing).is_some_and(|job| job.record.state == JobState::Deleting);
@@ -164,9 +177,7 @@ impl Cluster {
         if taken {
             return Err(RefusalCode::JobScheduleWithSameIdExists.into());
         }
-        if account.jobs_active.saturating_add(u32::try_from(new.len()).unwrap_or(u32::MAX)) >= most {
-            return Err(RefusalCode::ActiveJobAndScheduleQuotaReached.into());
-        }
+        self.check_open_jobs(step.account, people::owner_of(spec).as_deref(), new.len() as u64 + 1)?;
         self.check_manager(step.account, spec)?;
         let request = spec.request.as_deref().map(|request| self.read_request(request)).transpose()?;
         let start = spec.start.clone().map(|start| self.admit_start(step, *start, new)).transpose()?;
@@ -223,7 +234,7 @@ impl Cluster {
         let account =
             account.ok_or_else(|| LoadError::Inconsistent(format!("job {} has no account", record.key)))?;
         account.jobs.insert(record.id.clone(), record.key);
-        account.jobs_active += u32::from(counts_as_active(record));
+        account.note_queued(&job.owner, Queued::default(), job.queued());
         account.note_end(record.key, record.state);
         account.groups.note((record, &job.owner), None, Some(search::end_of(record)));
         self.deadlines.extend(deadlines(&job).into_iter().flatten());
@@ -243,7 +254,7 @@ impl Cluster {
     /// Changes a job's record: writes the row and updates deadlines and quota. The caller must set the new version.
     pub(super) fn change_job(&mut self, step: &mut Step, key: JobKey, change: impl FnOnce(&mut JobRecord)) {
         let Some(job) = self.jobs.get_mut(&key) else { return };
-        let standing = |job: &Job| (deadlines(job), counts_as_active(&job.record), job.record.state);
+        let standing = |job: &Job| (deadlines(job), job.queued(), job.record.state);
         let (before, end) = (standing(job), search::end_of(&job.record));
         change(&mut job.record);
         job.store(step, JobChange::Record);
@@ -257,8 +268,7 @@ impl Cluster {
         if before.1 != after.1
             && let Some(account) = self.accounts.get_mut(&record.account)
         {
-            let active = &mut account.jobs_active;
-            *active = if after.1 { active.saturating_add(1) } else { active.saturating_sub(1) };
+            account.note_queued(&job.owner, before.1, after.1);
         }
         if end != search::end_of(record)
             && let Some(account) = self.accounts.get_mut(&record.account)

@@ -108,6 +108,10 @@ pub enum Table {
     Lease = 65,
     /// The latest leap of the cluster's time, and by how much an operator has set it back.
     Clock = 66,
+    /// The people who have signed in or were removed.
+    Person = 67,
+    /// How a worker enforces limits, and what is wrong with its GPUs.
+    HostCondition = 68,
     // The next seven tables are the row format of older releases. Newer builds write them only below cluster version 10: see `versions`.
     PoolCold = 4,
     JobCold = 7,
@@ -121,7 +125,7 @@ pub enum Table {
 }
 
 impl Table {
-    pub const ALL: [Table; 60] = [
+    pub const ALL: [Table; 62] = [
         Table::Meta,
         Table::Account,
         Table::Host,
@@ -181,6 +185,8 @@ impl Table {
         Table::UnfitHosts,
         Table::Lease,
         Table::Clock,
+        Table::Person,
+        Table::HostCondition,
         Table::Applied,
     ];
 
@@ -367,6 +373,14 @@ pub fn unfit_hosts(account: AccountId, job: JobKey) -> RowKey {
 
 pub fn clock() -> RowKey {
     key(CLUSTER, Table::Clock, &[])
+}
+
+pub fn person(name: &str) -> RowKey {
+    key(CLUSTER, Table::Person, name.as_bytes())
+}
+
+pub fn host_condition(host: HostKey) -> RowKey {
+    key(CLUSTER, Table::HostCondition, &host.0.to_be_bytes())
 }
 
 pub fn lease() -> RowKey {

@@ -147,6 +147,14 @@ impl Cluster {
                     let host = cluster.hosts.get_mut(&HostKey(number(&row)?));
                     host.ok_or_else(|| row.error("no such host"))?.load = Some(row.decode()?);
                 }
+                keys::Table::HostCondition => {
+                    let host = cluster.hosts.get_mut(&HostKey(number(&row)?));
+                    host.ok_or_else(|| row.error("no such host"))?.condition = Some(row.decode()?);
+                }
+                keys::Table::Person => {
+                    let name = std::str::from_utf8(rest).map_err(|error| row.error(error))?;
+                    cluster.roster.insert(name.to_owned(), row.decode()?);
+                }
                 keys::Table::PlannedDrain => {
                     cluster.load_planned_drain(HostKey(number(&row)?), row.decode()?)?
                 }

@@ -4,7 +4,9 @@
 
 pub mod ledger;
 mod overdue;
+pub mod quotas;
 pub mod recent;
+pub mod roster;
 pub mod samples;
 pub mod shares;
 pub mod turns;
@@ -15,7 +17,7 @@ use super::index::{Hold, Job, Needs, Node, TaskIndexEntry};
 use super::keys;
 use super::step::Step;
 use super::version::ClusterVersion;
-use lote_types::model::{AccountId, JobKey, NodeKey, TaskKey};
+use lote_types::model::{AccountId, JobKey, NodeKey, Owner, TaskKey};
 use lote_types::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -23,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Name of the job property (in [`Others`]) that holds the owner's user name.
-pub const OWNER: &str = "owner";
+pub const OWNER: &str = JobSpec::OWNER;
 /// Name of the job property (in `Others`) that lets other users read the job.
 pub const SHARE: &str = "share";
 
@@ -32,8 +34,7 @@ pub type Person = Option<Arc<str>>;
 
 /// The owner of a job with this spec.
 pub(super) fn owner_of(spec: &JobSpec) -> Person {
-    let name: Option<String> = spec.others.get(OWNER);
-    name.filter(|name| !name.is_empty()).map(Arc::from)
+    spec.owner().map(|owner| owner.name.into())
 }
 
 /// Restores the original owner in a patched job spec, because a job's owner never changes.
@@ -152,6 +153,11 @@ impl Cluster {
     /// The user name of a job's owner; `None` if the job has no owner or does not exist.
     pub fn owner(&self, job: JobKey) -> Option<&str> {
         self.jobs.get(&job)?.owner.as_deref()
+    }
+
+    /// As [`Cluster::owner`], for decisions about rights: two users of one name differ.
+    pub fn exact_owner(&self, job: JobKey) -> Option<Owner> {
+        Some(Owner { name: self.owner(job)?.to_owned(), later_id: self.job(job)?.spec.later_owner_id })
     }
 
     /// The resources that a task of `slots` slots holds, or would hold, on a node.

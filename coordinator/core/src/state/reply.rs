@@ -153,6 +153,8 @@ pub enum RefusalCode {
     /// A job that a new one was to wait for has ended otherwise than that needs it; the detail is how.
     JobDependencyFailed,
     Lease(LeaseCode),
+    /// A person has reached a quota, or was removed; the detail says which.
+    PersonalLimitReached,
 }
 
 /// Why somebody does not become a member, stay one, or get in as one. Grows only at the end.

@@ -35,6 +35,7 @@ impl Cluster {
     pub(super) fn add_tasks(&mut self, step: &mut Step, job: &JobId, tasks: &[TaskAdd]) -> Reply {
         check_count(tasks.len())?;
         let key = self.job_takes_tasks(step, job)?;
+        self.check_waiting_tasks(step.account, self.owner(key), tasks.len() as u64)?;
         let mut results = Vec::with_capacity(tasks.len());
         for task in tasks {
             let result = self.add_task(step, key, task);

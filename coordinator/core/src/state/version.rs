@@ -272,6 +272,8 @@ impl Action {
             | Action::ClockSet { .. }
             | Action::LeaseSettled { .. }
             | Action::HostFailed { .. }
+            | Action::HostCondition { .. }
+            | Action::PersonChange { .. }
             | Action::HostDrainDue { .. } => ClusterVersion::V11,
             Action::JobAdd { spec } if has_new_demand(spec) => ClusterVersion::V11,
             Action::ScheduleAdd { spec } if has_new_demand(&spec.job) => ClusterVersion::V11,

@@ -98,7 +98,9 @@ impl Choice {
             || spec.environment.iter().find(|setting| setting.name == TEXT_VARIABLE).map(|text| &text.value);
         let text = spec.process.as_ref().and_then(|process| process.text.as_ref()).or_else(in_variable);
         self.has_text |= text.is_some();
-        let UserIdentity::Person(person) = &spec.user_identity else { return };
+        let (UserIdentity::Person(person), false) = (&spec.user_identity, spec.is_person_optional) else {
+            return;
+        };
         if !self.people.iter().any(|(known, _)| known.user == person.user) {
             self.people.push(((**person).clone(), Commands::default()));
         }

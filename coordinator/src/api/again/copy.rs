@@ -7,7 +7,6 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::native::people;
 use crate::api::native::submission::{COMMAND_BYTES, TASKS_PER_COMMAND, weigh};
 use crate::state::command::{TaskAdd, TaskArray};
-use crate::state::people::OWNER;
 use crate::state::{ClusterVersion, JobRecord};
 use lote_shared::model::{
     AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource, TaskId,
@@ -47,8 +46,10 @@ impl<'a> Copier<'a> {
         spec.others.set("enableAt", Value::Null);
         // The owner of a job can start its tasks, so a job in which tasks run as the caller cannot be another person's.
         let runs_as = person.filter(|_| !self.choice.people.is_empty());
-        if !is_part || runs_as.is_some_and(|person| spec.others.get(OWNER).as_ref() != Some(&person.name)) {
-            spec.others.set(OWNER, Value::Null);
+        let runs_as =
+            runs_as.map(|person| api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)));
+        if !is_part || (runs_as.is_some() && runs_as != spec.owner()) {
+            spec.set_owner(None);
         }
         access::take(who, &mut spec)?;
         if let Wanted::Skipped(_) = wanted {
@@ -144,7 +145,7 @@ impl<'a> Copier<'a> {
     }
 
     fn task(&self, key: TaskKey, spec: TaskSpec) -> Result<TaskAdd, Error> {
-        let Retrier { api, request, person, .. } = self.retrier;
+        let Retrier { api, who, request, person, .. } = self.retrier;
         let stored = api.engine.read(|cluster| {
             let task = cluster.task(key)?;
             Some((task.slots, task.constraints, cluster.task_ties(task).map(|ties| (**ties).clone())))
@@ -161,9 +162,11 @@ impl<'a> Copier<'a> {
         task.ties.depends_on = self.ids.among(&task.ties.depends_on);
         // No terminal is connected to a retry.
         task.spec.others.set(Terminal::MEMBER, Value::Null);
-        if let UserIdentity::Person(_) = task.spec.user_identity {
+        if let UserIdentity::Person(stored) = &task.spec.user_identity {
+            // Such a task has not passed `check_authors`, so it runs as no other person than its author.
+            let person = person.filter(|person| !task.spec.is_person_optional || person.user == stored.user);
             task.spec.user_identity = UserIdentity::default();
-            person.map_or(Ok(()), |person| people::run_as(&mut task, person))?;
+            person.map_or(Ok(()), |person| people::run_as(&mut task, person, who))?;
         }
         if let Some(files) = &request.files {
             let before = self

@@ -8,16 +8,15 @@ use super::{BatchApi, Caller};
 use crate::auth::rights::{Right, Thing, Who, may, refusal};
 use crate::state::Cluster;
 use crate::state::access::Rights;
-use crate::state::people::{OWNER, SHARE};
-use lote_shared::model::{AccountId, JobId, Others, ScheduleId};
+use crate::state::people::SHARE;
+use lote_shared::model::{AccountId, JobId, Owner, ScheduleId};
 use lote_shared::spec::JobSpec;
-use serde_json::{Map, Value};
 
 /// The properties of a job or schedule that access checks use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AccessProperties {
     /// `None` if the account itself is the owner.
-    pub owner: Option<String>,
+    pub owner: Option<Owner>,
     pub is_shared: bool,
     pub priority: i16,
 }
@@ -29,7 +28,7 @@ impl AccessProperties {
         if others.as_str().is_empty() {
             return AccessProperties { priority, ..AccessProperties::default() };
         }
-        AccessProperties { owner: others.get(OWNER), is_shared: others.get(SHARE).unwrap_or(false), priority }
+        AccessProperties { owner: job.owner(), is_shared: others.get(SHARE).unwrap_or(false), priority }
     }
 
     pub fn of_job(cluster: &Cluster, account: AccountId, id: &str) -> Option<AccessProperties> {
@@ -37,7 +36,7 @@ impl AccessProperties {
         Some(AccessProperties::of(&job.spec))
     }
 
-    fn of_schedule(cluster: &Cluster, account: AccountId, id: &str) -> Option<AccessProperties> {
+    pub fn of_schedule(cluster: &Cluster, account: AccountId, id: &str) -> Option<AccessProperties> {
         let schedule = cluster.schedule(cluster.schedule_by_id(account, &ScheduleId::new(id).ok()?)?)?;
         Some(AccessProperties::of(&schedule.spec.job))
     }
@@ -45,10 +44,12 @@ impl AccessProperties {
 
 /// Refuses the request unless `who` has `right` on the job, schedule or cluster.
 pub fn check(who: &Who, right: Right, thing: Thing, subject: &AccessProperties) -> Result<(), Error> {
-    let owner = subject.owner.as_deref();
+    let owner = subject.owner.as_ref();
     match may(who, right, owner, subject.is_shared) {
         true => Ok(()),
-        false => Err(Error::new(Code::InsufficientAccountPermissions).because(refusal(right, thing, owner))),
+        false => {
+            Err(Error::new(Code::InsufficientAccountPermissions).because(refusal(who, right, thing, owner)))
+        }
     }
 }
 
@@ -69,8 +70,8 @@ pub fn check_job(
 /// Checks that the caller may create this job. If the caller is a named user, makes that user the job's owner.
 pub fn take(who: &Who, spec: &mut JobSpec) -> Result<(), Error> {
     check_job(who, &AccessProperties::default(), Some(spec.priority), spec.auto_pool.is_some())?;
-    if let Who::Person(name) = who {
-        own(&mut spec.others, Some(name));
+    if let Who::Person(person) = who {
+        spec.set_owner(Some(person));
     }
     Ok(())
 }
@@ -84,14 +85,23 @@ impl Caller {
         !matches!(who, Who::Person(_)) || check(&who, Right::Read, Thing::Job(id), &subject()).is_ok()
     }
 
+    pub fn person_name(&self) -> Option<&str> {
+        self.person.as_ref().map(|person| person.name.as_str())
+    }
+
+    /// Whether this caller may read the start tasks of pools, which can contain keys.
+    pub fn may_read_pools(&self, cluster: &Cluster) -> bool {
+        may(&self.who(cluster), Right::Operate, None, false)
+    }
+
     /// The caller's identity for access checks. A task that acts on its own job counts as the job's owner.
     pub fn who(&self, cluster: &Cluster) -> Who {
         let of_task = match self.rights {
-            Rights::Job(job) => cluster.owner(job),
+            Rights::Job(job) => cluster.exact_owner(job),
             _ => None,
         };
-        match self.person.as_deref().or(of_task) {
-            Some(name) => Who::Person(name.to_owned()),
+        match self.person.clone().or(of_task) {
+            Some(person) => Who::Person(person),
             None if self.holds_key && cluster.operator() == Some(self.account) => Who::Operator,
             None => Who::Account,
         }
@@ -173,12 +183,6 @@ impl Call<'_> {
     }
 
     pub fn may_read(&self, subject: &AccessProperties) -> bool {
-        may(&self.who, Right::Read, subject.owner.as_deref(), subject.is_shared)
+        may(&self.who, Right::Read, subject.owner.as_ref(), subject.is_shared)
     }
-}
-
-/// Records the user `owner` as the owner of a job; no-op for `None`.
-pub fn own(others: &mut Others, owner: Option<&str>) {
-    let Some(owner) = owner else { return };
-    others.merge(&Others::new(Map::from_iter([(OWNER.to_owned(), Value::from(owner))])));
 }

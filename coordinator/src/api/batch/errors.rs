@@ -337,6 +337,7 @@ impl From<RefusalCode> for Code {
             RefusalCode::JobDependencyFailed => Code::JobDependencyFailed,
             RefusalCode::InvalidPropertyValue => Code::InvalidPropertyValue,
             RefusalCode::ConditionNotMet => Code::ConditionNotMet,
+            RefusalCode::PersonalLimitReached => Code::InsufficientAccountPermissions,
             RefusalCode::PoolQuotaReached => Code::PoolQuotaReached,
             RefusalCode::ActiveJobAndScheduleQuotaReached => Code::ActiveJobAndScheduleQuotaReached,
             // These belong to blobs, hosts and members; on this interface they could only be our own mistake.

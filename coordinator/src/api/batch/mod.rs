@@ -47,6 +47,7 @@ use call::{Call, Query, VERSIONS};
 use errors::{Code, Error};
 use files::NodeFiles;
 use futures::StreamExt;
+use lote_shared::model::Owner;
 use lote_shared::model::{AccountId, JobId, JobKey, Timestamp};
 use operations::{Match, Operation, Owned};
 use response::Answer;
@@ -166,7 +167,7 @@ pub(crate) struct Caller {
     pub name: String,
     pub rights: Rights,
     /// The operating-system user who owns the token; `None` for an account key or a token created with a key.
-    pub person: Option<String>,
+    pub person: Option<Owner>,
     /// Whether the caller has an account key, or a token derived from one for the key's holder.
     pub holds_key: bool,
     /// The caller's identity in the audit log.
@@ -179,6 +180,15 @@ pub(crate) async fn caller(request: &HttpRequest, api: &BatchApi) -> Result<Call
     match authenticate(request, api, (api.clock)()) {
         Err(_) if auth::bearer(&signed_parts(request)).is_some() => {
             api.engine.linearize().await?;
+            authenticate(request, api, (api.clock)())
+        }
+        // A token from before cluster version 11 has not recorded its user's id.
+        Ok(Caller { rights: Rights::Person(user), .. })
+            if api.engine.read(|cluster| cluster.is_newcomer(&user)) =>
+        {
+            crate::passes::sign_in(&api.engine, &user)
+                .await
+                .map_err(|why| Error::new(Code::ServerBusy).because(why))?;
             authenticate(request, api, (api.clock)())
         }
         judged => judged,
@@ -256,8 +266,7 @@ fn authenticate(request: &HttpRequest, api: &BatchApi, now: Timestamp) -> Result
         && let Some(bearer) = api.engine.read(|cluster| Bearer::check(token, cluster, now))
     {
         let holds_key = bearer.number == 0 && bearer.rights == Rights::All;
-        let person = bearer.rights.person().map(str::to_owned);
-        let Bearer { account, name, rights, agent, .. } = bearer;
+        let Bearer { account, name, rights, person, agent, .. } = bearer;
         return Ok(Caller { account, name, rights, person, holds_key, agent });
     }
     let claim = auth::claim(&signed).map_err(refused)?;

@@ -22,6 +22,7 @@ use actix_web::HttpRequest;
 use actix_web::http::header::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use lote_shared::model::Owner;
 use lote_shared::model::Timestamp;
 use std::net::IpAddr;
 
@@ -72,6 +73,7 @@ pub struct Call<'a> {
     pub token: u64,
     /// As the audit log has the caller.
     pub agent: Agent,
+    person: Option<Owner>,
     query: Vec<(String, String)>,
     /// ETag of the blob whose tags meet the request's condition on them.
     judged: Option<String>,
@@ -83,7 +85,7 @@ impl<'a> Call<'a> {
         let headers = head.headers;
         let named = Named::of(head, api).await?;
         let level = named.level();
-        let Named { account, container, blob, access, token, agent } = named;
+        let Named { account, container, blob, access, token, agent, person } = named;
         let access = access?;
         let query = auth::query_pairs_literal(head.query);
         let find = |name: &str| query.iter().find(|(found, _)| found == name).map(|(_, v)| v.as_str());
@@ -117,6 +119,7 @@ impl<'a> Call<'a> {
             access,
             token,
             agent,
+            person,
             query,
             judged: None,
         };
@@ -145,11 +148,8 @@ impl<'a> Call<'a> {
     }
 
     /// The user of the machines who calls, if it is one.
-    pub fn person(&self) -> Option<&str> {
-        match &self.agent {
-            Agent::Person(name) => Some(name),
-            _ => None,
-        }
+    pub fn person(&self) -> Option<&Owner> {
+        self.person.as_ref()
     }
 
     /// Whether the caller needs no signature to read a container of the account.

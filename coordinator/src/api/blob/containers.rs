@@ -8,6 +8,7 @@ use super::xml::{self, ContainerEntry, ListQuery};
 use super::{lease, people};
 use crate::auth::rights::Right;
 use crate::state::Outcome;
+use crate::state::blobs::owners;
 use crate::state::blobs::{BlobAction, Container, Item};
 use crate::state::reply::Version;
 use actix_web::HttpResponse;
@@ -28,7 +29,7 @@ pub fn account_info() -> Result<HttpResponse, Error> {
 }
 
 pub async fn create(call: &Call<'_>) -> Result<HttpResponse, Error> {
-    let metadata = people::own(call.metadata()?, call.person());
+    let metadata = owners::own(call.metadata()?, call.person());
     let action = BlobAction::ContainerCreate { name: call.container.clone(), metadata };
     answer(StatusCode::CREATED, call.propose(action).await?)
 }
@@ -41,12 +42,12 @@ pub async fn delete(call: &Call<'_>) -> Result<HttpResponse, Error> {
 
 pub async fn set_metadata(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let (name, mut condition, metadata) = (call.container.clone(), call.condition()?, call.metadata()?);
-    let (version, owner) = find(call, |container| people::owner(container).map(str::to_owned)).await?;
+    let (version, owner) = find(call, |container| container.owner()).await?;
     if owner.is_some() && condition.if_match.is_none() {
         // Another container of the same name may have another owner.
         condition.if_match = Some(vec![version.etag_text()]);
     }
-    let metadata = people::own(metadata, owner.as_deref());
+    let metadata = owners::own(metadata, owner.as_ref());
     let action = BlobAction::ContainerMetadata { name, condition, metadata };
     answer(StatusCode::OK, call.propose(action).await?)
 }
@@ -67,7 +68,7 @@ pub async fn find<T>(call: &Call<'_>, look: impl FnOnce(&Container) -> T) -> Res
 
 pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let (version, (metadata, lease)) =
-        find(call, |container| (people::shown(&container.metadata), container.lease)).await?;
+        find(call, |container| (owners::shown(&container.metadata), container.lease)).await?;
     let mut response = HttpResponse::Ok().finish();
     let headers = response.headers_mut();
     respond::version_headers(headers, version);
@@ -93,7 +94,7 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
         let entry = |container: &&Container| ContainerEntry {
             name: container.name.to_string(),
             version: container.version,
-            metadata: people::shown(&container.metadata),
+            metadata: owners::shown(&container.metadata),
             lease: container.lease,
         };
         let is_seen = |container: &&&Container| {

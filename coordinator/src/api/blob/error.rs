@@ -159,6 +159,7 @@ impl From<RefusalCode> for Error {
             RefusalCode::InvalidBlockList => Code::InvalidBlockList,
             RefusalCode::InvalidBlobOrBlock => Code::InvalidBlobOrBlock,
             RefusalCode::ConditionNotMet => Code::ConditionNotMet,
+            RefusalCode::PersonalLimitReached => Code::AuthorizationFailure,
             RefusalCode::AccountNotFound => Code::ResourceNotFound,
             // The block list changed under every attempt to commit it.
             RefusalCode::Fenced => Code::ServerBusy,

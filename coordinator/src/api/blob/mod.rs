@@ -45,6 +45,7 @@ pub(crate) mod xml;
 use crate::data::address;
 use crate::data::storage::Storage;
 use crate::engine::Unavailable;
+use crate::state::blobs::owners;
 use crate::state::blobs::{AccessPolicy, BlobAction, Blobs};
 use actix_web::web::{Data, Payload, ServiceConfig, to};
 use actix_web::{HttpRequest, HttpResponse};
@@ -52,6 +53,7 @@ use call::Call;
 pub(crate) use call::Head;
 use error::Error;
 use lote_shared::model::AccountId;
+use lote_shared::model::Owner;
 use lote_shared::turns::Turns;
 use operation::Operation;
 use std::sync::Arc;
@@ -93,8 +95,11 @@ impl BlobApi {
         // One that was taken away is good nowhere any more.
         self.storage.backend.linearize().await?;
         let find = |blobs: &Blobs| {
-            let policies = &blobs.container(account, container).ok()?.policies;
-            policies.iter().find(|policy| policy.id == name).cloned()
+            let container = blobs.container(account, container).ok()?;
+            if container.owner().is_some_and(|owner| people::policy_of(&owner) == name) {
+                return Some(AccessPolicy { id: name.clone(), start: None, expiry: None, permissions: None });
+            }
+            container.policies.iter().find(|policy| policy.id == name).cloned()
         };
         Ok(self.storage.backend.read(find).flatten())
     }
@@ -146,7 +151,7 @@ impl BlobApi {
         &self,
         account: AccountId,
         name: &str,
-        owner: Option<&str>,
+        owner: Option<&Owner>,
     ) -> Result<(), String> {
         if !address::is_container_name(name) {
             return Err(format!(
@@ -156,7 +161,7 @@ impl BlobApi {
         if owner.is_some() {
             reserved::check_new(name, None)?;
         }
-        let metadata = people::own(Vec::new(), owner);
+        let metadata = owners::own(Vec::new(), owner);
         let action = BlobAction::ContainerCreate { name: name.to_owned(), metadata };
         let reply = self.storage.backend.propose(account, action).await.map_err(|error| error.to_string())?;
         reply.map(|_| ()).map_err(|refusal| Error::from(refusal).code.sentence().to_owned())

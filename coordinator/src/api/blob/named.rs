@@ -8,6 +8,7 @@ use crate::data::backend::AccountAccess;
 use crate::engine::Unavailable;
 use crate::state::access::Rights;
 use crate::state::audit::Agent;
+use lote_shared::model::Owner;
 
 /// The account, and what of it is named.
 pub struct Named {
@@ -19,6 +20,7 @@ pub struct Named {
     pub token: u64,
     /// As the audit log has the caller.
     pub agent: Agent,
+    pub person: Option<Owner>,
 }
 
 /// Why nothing is named.
@@ -70,12 +72,13 @@ impl Named {
             }
             _ => Ok(()),
         });
-        let person =
-            bearer.filter(|bearer| bearer.account == keys.id).and_then(|bearer| bearer.rights.user());
+        let person = bearer
+            .filter(|bearer| bearer.account == keys.id)
+            .and_then(|bearer| Some((bearer.person.as_ref()?, bearer.rights.user()?.id)));
         let access = match delegate.and_then(|()| auth::named_policy(&credentials, &keys.keys)) {
             Err(denied) => Err(denied),
             Ok(_) if let Some(person) = person => {
-                people::access(api, keys.id, container.as_deref(), (&person.name, person.id)).await?
+                people::access(api, keys.id, container.as_deref(), person).await?
             }
             Ok(_) if by_token.is_some() => auth::of_bearer(bearer, keys.id, container.as_deref()),
             Ok(name) => {
@@ -85,7 +88,15 @@ impl Named {
         };
         let token = bearer.map_or(0, |bearer| bearer.number);
         let agent = bearer.map_or(Agent::Key, |bearer| bearer.agent.clone());
-        Ok(Named { account: keys, container, blob, access, token, agent })
+        Ok(Named {
+            account: keys,
+            container,
+            blob,
+            access,
+            token,
+            agent,
+            person: bearer.and_then(|bearer| bearer.person.clone()),
+        })
     }
 
     pub fn level(&self) -> Level {

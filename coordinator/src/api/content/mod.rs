@@ -213,6 +213,9 @@ impl Server<'_> {
             Err(refusal) if refusal.code == RefusalCode::BlobAlreadyExists => {
                 Err(Error::Denied("the signature allows only new blobs".into()))
             }
+            Err(refusal) if refusal.code == RefusalCode::PersonalLimitReached => {
+                Err(Error::Denied(refusal.detail))
+            }
             Err(refusal) => Err(refused(refusal.code)),
         }
     }

@@ -5,12 +5,13 @@ use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
-use crate::api::blob::{people, reserved};
+use crate::api::blob::reserved;
 use crate::auth::rights::{Right, Thing};
 use crate::state::command::PackageChange;
 use crate::state::{Action, ApplicationRecord, Cluster};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_shared::model::Owner;
 use lote_shared::model::{AccountId, ApplicationId, PackageVersion};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -21,9 +22,9 @@ fn container_of(caller: &Caller) -> String {
 }
 
 /// The user who owns an application: the owner of the container that holds its first package.
-fn owner<'c>(cluster: &'c Cluster, account: AccountId, record: &ApplicationRecord) -> Option<&'c str> {
+fn owner(cluster: &Cluster, account: AccountId, record: &ApplicationRecord) -> Option<Owner> {
     let container = &record.packages.first()?.container;
-    people::owner(cluster.blobs().container(account, container).ok()?)
+    cluster.blobs().container(account, container).ok()?.owner()
 }
 
 /// The blob name of a package's zip.
@@ -85,7 +86,8 @@ fn shown(record: &ApplicationRecord, owner: Option<&str>) -> Value {
 async fn list(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let account = caller.account;
     let all: Vec<Value> = api.engine.read(|cluster| {
-        let shown = |record| shown(record, owner(cluster, account, record));
+        let shown =
+            |record| shown(record, owner(cluster, account, record).map(|owner| owner.name).as_deref());
         cluster.applications(account).map(shown).collect()
     });
     HttpResponse::Ok().json(json!({ "applications": all, "container": container_of(&caller) }))
@@ -104,7 +106,7 @@ async fn change(
             let record =
                 cluster.application(account, &application).filter(|known| !known.packages.is_empty());
             record.map_or(Ok(()), |record| {
-                let owner = owner(cluster, account, record).map(str::to_owned);
+                let owner = owner(cluster, account, record);
                 let (who, subject) =
                     (caller.who(cluster), AccessProperties { owner, ..AccessProperties::default() });
                 access::check(&who, Right::Change, Thing::Application(id), &subject)

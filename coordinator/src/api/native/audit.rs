@@ -57,12 +57,12 @@ fn find(engine: &Engine, caller: &Caller, wanted: &AuditQuery) -> Vec<Value> {
     let concerns = |noted: &Noted| match &who {
         Who::Operator => true,
         Who::Account => noted.account == caller.account,
-        Who::Person(name) => {
+        Who::Person(person) => {
             let owns = |cluster: &Cluster| {
                 let job = cluster.job_by_id(noted.account, &JobId::new(&noted.deed.object).ok()?)?;
-                cluster.owner(job.key).map(|owner| owner == name)
+                cluster.exact_owner(job.key).map(|owner| owner == *person)
             };
-            noted.deed.agent == Agent::Person(name.clone())
+            noted.deed.agent == Agent::Person(person.name.clone())
                 || (is_of_jobs(noted) && engine.read(owns) == Some(true))
         }
     };

@@ -20,8 +20,7 @@ use crate::store;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_shared::model::{
-    AccountId, Attempt, JobId, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey,
-    TaskResult,
+    Attempt, JobId, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey, TaskResult,
 };
 use lote_shared::protocol::codec;
 use serde_json::{Value, json};
@@ -54,14 +53,8 @@ async fn task(
     watch: web::Data<StatusSources>,
 ) -> HttpResponse {
     let (job, task) = path.into_inner();
-    let may_read = watch.engine.read(|cluster| caller.may_read(cluster, &job));
-    match whole_task(&watch, caller.account, &job, &task).await {
-        Ok(Some(mut body)) => {
-            if !may_read {
-                body["failure"] = Value::Null;
-            }
-            HttpResponse::Ok().json(body)
-        }
+    match whole_task(&watch, &caller, &job, &task).await {
+        Ok(Some(body)) => HttpResponse::Ok().json(body),
         Ok(None) => not_found("task", &format!("{job}/{task}")),
         Err(error) => {
             HttpResponse::InternalServerError().content_type("text/plain").body(format!("{error}\n"))
@@ -70,16 +63,17 @@ async fn task(
 }
 
 /// Returns why a task waits and how its attempts ended; `None` if the task does not exist.
-pub async fn whole_task(
+pub(crate) async fn whole_task(
     watch: &StatusSources,
-    account: AccountId,
+    caller: &Caller,
     job: &str,
     task: &str,
 ) -> Result<Option<Value>, store::Error> {
+    let (account, may_read) = (caller.account, watch.engine.read(|cluster| caller.may_read(cluster, job)));
     let found = watch.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
         let task = cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?;
-        Some((of_task(cluster, task), latest(cluster, task), task.key, task.attempt))
+        Some((of_task(cluster, caller, task), latest(cluster, task), task.key, task.attempt))
     });
     let Some((mut body, latest, key, attempt)) = found else { return Ok(None) };
     let first = attempt.0.saturating_sub(PAST_ATTEMPTS_MAX).max(1);
@@ -88,7 +82,7 @@ pub async fn whole_task(
         // An attempt that was recalled before it started has no stored row. Rows are reused, so check the attempt number.
         let row = watch.engine.cold(&keys::past_attempt(account, key, Attempt(number)))?;
         let past = row.and_then(|row| codec::decode::<PastAttempt>(ROW_VERSION, &row, PAST_BYTES_MAX).ok());
-        attempts.extend(past.filter(|past| past.attempt.0 == number).map(|past| of_past(&past)));
+        attempts.extend(past.filter(|past| past.attempt.0 == number).map(|past| of_past(&past, may_read)));
     }
     attempts.extend(latest);
     for told in &mut attempts {
@@ -135,7 +129,12 @@ fn said(error: &ResizeError) -> String {
 }
 
 /// Formats a wait reason with the node's name instead of its number, and adds why a pool has no nodes or no working ones.
-pub fn reason(cluster: &Cluster, job: Option<&JobRecord>, reason: &WaitReason) -> String {
+pub(crate) fn reason(
+    cluster: &Cluster,
+    caller: &Caller,
+    job: Option<&JobRecord>,
+    reason: &WaitReason,
+) -> String {
     match reason {
         WaitReason::NoReadyNode { nodes: 0, .. } => {
             let pool = job.and_then(|job| cluster.pool_by_id(job.account, &job.spec.pool));
@@ -144,11 +143,11 @@ pub fn reason(cluster: &Cluster, job: Option<&JobRecord>, reason: &WaitReason) -
             why.map_or_else(|| reason.to_string(), |why| format!("{reason} ({why})"))
         }
         WaitReason::NoReadyNode { failed: 1.., .. } => {
-            let why = job.and_then(|job| node_failures::in_pool_of(cluster, job));
+            let why = job.and_then(|job| node_failures::in_pool_of(cluster, caller, job));
             why.map_or_else(|| reason.to_string(), |why| format!("{reason}; {why}"))
         }
         WaitReason::PreparationFailed { .. } => {
-            let why = job.and_then(|job| node_failures::of_preparation(cluster, job));
+            let why = job.and_then(|job| node_failures::of_preparation(cluster, caller, job));
             why.map_or_else(|| reason.to_string(), |why| format!("{reason}; {why}"))
         }
         WaitReason::Assigned { node } => {
@@ -167,15 +166,17 @@ pub fn reason(cluster: &Cluster, job: Option<&JobRecord>, reason: &WaitReason) -
     }
 }
 
-fn of_task(cluster: &Cluster, task: &TaskRecord) -> Value {
+fn of_task(cluster: &Cluster, caller: &Caller, task: &TaskRecord) -> Value {
     let job = cluster.job(task.job);
+    let failure =
+        task.failure.as_ref().filter(|_| job.is_some_and(|job| caller.may_read(cluster, job.id.as_str())));
     json!({
         "job": job.map(|job| job.id.to_string()),
         "jobState": job.map(|job| job.state.as_str()),
         "pool": job.map(|job| job.spec.pool.to_string()),
         "task": task.id.to_string(),
         "state": task.state().as_str(),
-        "waitsBecause": cluster.explain_task(task.key).map(|why| reason(cluster, job, &why)),
+        "waitsBecause": cluster.explain_task(task.key).map(|why| reason(cluster, caller, job, &why)),
         "waitsForEver": cluster.never(task.key).map(|never| never.to_string()),
         "requiredSlots": task.slots,
         "created": task.created.to_string(),
@@ -186,28 +187,28 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> Value {
         "requeues": task.requeue_count,
         "restarts": cluster.restart_count(task),
         "restartedBecause": cluster.restart_cause(task.key).map(|cause| cause.to_string()),
-        "failure": task.failure.as_ref().map(|failure| format!("{}: {}", failure.code, failure.message)),
+        "failure": failure.map(|failure| format!("{}: {}", failure.code, failure.message)),
     })
 }
 
 async fn job(caller: Caller, path: web::Path<String>, watch: web::Data<StatusSources>) -> HttpResponse {
     let found = watch.engine.read(|cluster| {
         let job = cluster.job_by_id(caller.account, &JobId::new(&path).ok()?)?;
-        let mut body = of_job(cluster, job);
-        let turn = cluster.turn(job.key, clock::wall()).map(|turn| turn.say(caller.person.as_deref()));
+        let mut body = of_job(cluster, &caller, job);
+        let turn = cluster.turn(job.key, clock::wall()).map(|turn| turn.say(caller.person_name()));
         body["turn"] = json!(turn);
         Some(body)
     });
     found.map_or_else(|| not_found("job", &path), |body| HttpResponse::Ok().json(body))
 }
 
-fn of_job(cluster: &Cluster, job: &JobRecord) -> Value {
+fn of_job(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Value {
     let waiting = cluster.waiting(job.key);
     let waiting = waiting.map(|waiting| {
         json!({
             "tasks": waiting.tasks,
             "example": waiting.example.to_string(),
-            "because": reason(cluster, Some(job), &waiting.reason),
+            "because": reason(cluster, caller, Some(job), &waiting.reason),
             "forEver": waiting.never.as_ref().map(ToString::to_string),
         })
     });
@@ -283,14 +284,14 @@ fn latest(cluster: &Cluster, task: &TaskRecord) -> Option<Value> {
     }))
 }
 
-fn of_past(past: &PastAttempt) -> Value {
+fn of_past(past: &PastAttempt, may_read: bool) -> Value {
     let (outcome, exit_code) = match &past.outcome {
         PastOutcome::Exited { exit_code } => ("ended by itself, retried".to_owned(), Some(*exit_code)),
         PastOutcome::Killed => ("ended on request, given out again".to_owned(), None),
+        PastOutcome::Lost { .. } if !may_read => ("lost by its node".to_owned(), None),
+        PastOutcome::CannotStart { .. } if !may_read => ("could not start there".to_owned(), None),
         PastOutcome::Lost { reason } => (format!("lost by its node: {reason}"), None),
-        PastOutcome::OverMemory { used_mib, limit_mib } => {
-            (format!("over its {} of memory: {}", Mib(*limit_mib), Mib(*used_mib)), None)
-        }
+        PastOutcome::OverMemory { used_mib, limit_mib } => (Mib(*limit_mib).exceeded_by(*used_mib), None),
         PastOutcome::Interrupted(cause) => (format!("ended because {cause}"), None),
         PastOutcome::CannotStart { reason } => (format!("could not start there: {reason}"), None),
         PastOutcome::HostLost => ("its host was lost or restarted".to_owned(), None),
@@ -305,13 +306,9 @@ fn of_past(past: &PastAttempt) -> Value {
     })
 }
 
-async fn pool(
-    Caller { account, .. }: Caller,
-    path: web::Path<String>,
-    watch: web::Data<StatusSources>,
-) -> HttpResponse {
+async fn pool(caller: Caller, path: web::Path<String>, watch: web::Data<StatusSources>) -> HttpResponse {
     let groups = watch.tree.inspect().await;
-    let Some((key, mut body)) = whole_pool(&watch.engine, account, &path).await else {
+    let Some((key, mut body)) = whole_pool(&watch.engine, &caller, &path).await else {
         return not_found("pool", &path);
     };
     let group = groups.iter().find(|group| group.pool == key.0);
@@ -343,16 +340,16 @@ fn scaling(cluster: &Cluster, pool: PoolKey) -> Value {
 }
 
 /// Returns a pool with all its nodes; `None` if the pool does not exist.
-pub async fn whole_pool(engine: &Engine, account: AccountId, id: &str) -> Option<(PoolKey, Value)> {
+pub(crate) async fn whole_pool(engine: &Engine, caller: &Caller, id: &str) -> Option<(PoolKey, Value)> {
     let id = PoolId::new(id).ok()?;
     let (pool, mut body) = engine.read(|cluster| {
-        let pool = cluster.pool_by_id(account, &id)?;
+        let pool = cluster.pool_by_id(caller.account, &id)?;
         Some((pool.key, of_pool(cluster, pool)))
     })?;
     let (mut nodes, mut seen) = (Vec::new(), None);
     let listing = engine.by_turns(|cluster, turn| {
         for node in cluster.nodes_of(pool, seen.take()) {
-            nodes.push(in_pool(cluster, node));
+            nodes.push(in_pool(cluster, caller, node));
             if turn.is_over() {
                 seen = Some((node.allocated, node.id.clone()));
                 return ControlFlow::Continue(());
@@ -365,7 +362,7 @@ pub async fn whole_pool(engine: &Engine, account: AccountId, id: &str) -> Option
     Some((pool, body))
 }
 
-fn in_pool(cluster: &Cluster, node: &NodeRecord) -> Value {
+fn in_pool(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> Value {
     let load = cluster.node_load(node.key);
     json!({
         "node": node.id,
@@ -379,7 +376,7 @@ fn in_pool(cluster: &Cluster, node: &NodeRecord) -> Value {
         "ending": load.closing,
         "scheduling": node.scheduling.as_str(),
         "takesTasks": cluster.node_accepts(node.key),
-        "failure": cluster.pool(node.pool).and_then(|pool| node_failures::of_node(&pool.id, node)),
+        "failure": node_failures::of_node(cluster, caller, node),
     })
 }
 
@@ -401,19 +398,19 @@ fn of_pool(cluster: &Cluster, pool: &PoolRecord) -> Value {
 }
 
 async fn node(
-    Caller { account, .. }: Caller,
+    caller: Caller,
     path: web::Path<(String, String)>,
     watch: web::Data<StatusSources>,
 ) -> HttpResponse {
     let (pool, name) = path.into_inner();
-    match watch.engine.read(|cluster| of_node(cluster, account, &pool, &name)) {
+    match watch.engine.read(|cluster| of_node(cluster, &caller, &pool, &name)) {
         Some(body) => HttpResponse::Ok().json(body),
         None => not_found("node", &format!("{pool}/{name}")),
     }
 }
 
-pub fn of_node(cluster: &Cluster, account: AccountId, pool: &str, name: &str) -> Option<Value> {
-    let pool = cluster.pool_by_id(account, &PoolId::new(pool).ok()?)?;
+pub(crate) fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Option<Value> {
+    let pool = cluster.pool_by_id(caller.account, &PoolId::new(pool).ok()?)?;
     let node = cluster.node_by_id(pool.key, name)?;
     let host = cluster.host(node.host);
     let held = cluster.attempts_on(node.key).take(HELD_MAX).filter_map(|held| {
@@ -442,7 +439,7 @@ pub fn of_node(cluster: &Cluster, account: AccountId, pool: &str, name: &str) ->
         "slots": node.slots,
         "takesTasks": cluster.node_accepts(node.key),
         "scheduling": node.scheduling.as_str(),
-        "failure": node_failures::of_node(&pool.id, node),
+        "failure": node_failures::of_node(cluster, caller, node),
         "leaving": node.leaving.is_some() && !cluster.is_renewed(node.key),
         "errors": node.errors.iter().map(|error| format!("{}: {}", error.code, error.message)).collect::<Vec<_>>(),
         "tasksRun": node.tasks_run,

@@ -209,7 +209,7 @@ impl Filter {
         let standing =
             standing.map_err(|why| Error::query(Code::InvalidQueryParameterValue, "standing", text, why))?;
         let of_other = (!wanted.owner.is_empty()).then(|| Some(wanted.owner.clone()));
-        let owner = if wanted.mine { Some(caller.person.clone()) } else { of_other };
+        let owner = if wanted.mine { Some(caller.person_name().map(str::to_owned)) } else { of_other };
         Ok(Filter { standing, owner, since: Timestamp(wanted.since), name: wanted.name.to_lowercase() })
     }
 

@@ -7,7 +7,6 @@ use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
-use crate::api::blob::people;
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::{Right, Thing};
 use crate::state::blobs::{AccessPolicy, BlobAction};
@@ -99,7 +98,7 @@ async fn policies(api: &BatchApi, caller: &Caller, name: &str) -> Result<Vec<Acc
             return Err(Error::new(Code::InvalidRequestBody).because(why));
         };
         if caller.person.is_some() {
-            let owner = people::owner(container).map(str::to_owned);
+            let owner = container.owner();
             let subject = AccessProperties { owner, ..AccessProperties::default() };
             access::check(&caller.who(cluster), Right::Change, Thing::Container(name), &subject)?;
         }

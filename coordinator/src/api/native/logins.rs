@@ -30,7 +30,7 @@ async fn whoami(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     };
     let is_operator = api.engine.read(|cluster| caller.who(cluster) == Who::Operator);
     HttpResponse::Ok().json(json!({
-        "account": caller.name, "person": caller.person, "rights": rights, "isOperator": is_operator,
+        "account": caller.name, "person": caller.person_name(), "rights": rights, "isOperator": is_operator,
     }))
 }
 

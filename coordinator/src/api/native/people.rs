@@ -1,8 +1,8 @@
 //! `/lote/jobs/{job}/vouched`: adds tasks that run as the submitting user, whose identity a worker attests
 //! (`lote_shared::voucher`). Signed like a Batch request.
 //!
-//! The request alone defines these tasks and includes the hashes of their files. Packages and containers are refused: other users
-//! of the account could change them, and the changed code would still run as the submitting user.
+//! The request alone defines these tasks and includes the hashes of their files. With a key, packages are refused: other holders
+//! of the key could change them, and the changed code would still run as the submitting user.
 
 use super::arrays::Array;
 use super::refuse;
@@ -13,6 +13,7 @@ use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::{Right, Who};
 use crate::clock;
 use crate::state::command::TaskAdd;
+use crate::state::people::roster::removed;
 use crate::state::{Action, ClusterVersion, Outcome};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
@@ -97,10 +98,15 @@ impl VouchedRequest {
             return Err(refused(why.to_owned()));
         }
         let person = &voucher.person;
+        let (owner, is_removed) = api
+            .engine
+            .read(|cluster| (cluster.as_owner(&person.name, person.user), cluster.is_removed(&person.name)));
         match who {
-            Who::Person(name) if *name != person.name => {
-                Err(refused(format!("The voucher is for `{}`, and `{name}` calls.", person.name)))
-            }
+            _ if is_removed => Err(refused(removed(&person.name))),
+            Who::Person(caller) if *caller != owner => Err(refused(format!(
+                "The voucher is for `{owner}` with user id {}, and another user, `{caller}`, calls.",
+                person.user
+            ))),
             _ => Ok(person),
         }
     }
@@ -111,12 +117,19 @@ fn invalid(why: impl Into<String>) -> Error {
 }
 
 /// Makes a task run as the operating-system user `person`.
-pub(crate) fn run_as(add: &mut TaskAdd, person: &Person) -> Result<(), Error> {
+pub(crate) fn run_as(add: &mut TaskAdd, person: &Person, who: &Who) -> Result<(), Error> {
     // A task token is allowed: it covers only the task's job, which belongs to this user. Files are allowed: the command that the
     // voucher covers checks them against their hashes.
     let spec = &add.spec;
-    if !spec.packages.is_empty() || spec.container.is_some() {
-        return Err(invalid("A task that runs as a person has no packages or containers."));
+    if spec.container.is_some() {
+        return Err(invalid(
+            "A task in a container runs as the user of its image, not as a person; add it without a voucher.",
+        ));
+    }
+    if !spec.packages.is_empty() && who.person().is_none() {
+        return Err(invalid(
+            "With a key, a task that runs as a person has no packages: every holder of the key could change them.",
+        ));
     }
     add.spec.user_identity = UserIdentity::Person(Box::new(person.clone()));
     Ok(())
@@ -132,10 +145,14 @@ pub(super) async fn may_add(
     let subject = access::judge_job(api, caller, Right::Change, id).await?;
     // A task that runs as this user must not take variables and names from another user's job.
     match subject.owner.zip(person) {
-        Some((owner, person)) if owner != person.name => Err(refused(format!(
-            "The voucher is for `{}`, and the job belongs to another person.",
-            person.name
-        ))),
+        Some((owner, person))
+            if owner != api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)) =>
+        {
+            Err(refused(format!(
+                "The voucher is for `{}`, and the job belongs to another person.",
+                person.name
+            )))
+        }
         _ => Ok(()),
     }
 }
@@ -161,14 +178,14 @@ async fn propose(
     let job = JobId::new(job).map_err(|_| Code::JobNotFound)?;
     if let Ok(array) = serde_json::from_str::<Array>(body) {
         let mut array = array.into_tasks()?;
-        run_as(&mut array.task, person)?;
+        run_as(&mut array.task, person, who)?;
         api.engine.propose(account, Action::ArrayAdd { job, array: Box::new(array) }).await??;
         return Ok(json!({}));
     }
     let mut tasks = Vec::new();
     for item in task::collection(body.as_bytes())? {
         let mut task = item.task?;
-        run_as(&mut task, person)?;
+        run_as(&mut task, person, who)?;
         tasks.push(task);
     }
     match api.engine.propose(account, Action::TasksAdd { job, tasks }).await?? {

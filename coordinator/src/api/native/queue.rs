@@ -22,7 +22,6 @@ use lote_api::views::{FailureCause, JobPage, JobView, TaskView, WaitCause, Waiti
 use lote_shared::model::{AccountId, Attempt, FailureInfo, JobKey, TaskId, TaskKey, TaskState, Usage};
 use lote_shared::protocol::codec;
 use serde::Deserialize;
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::OnceLock;
@@ -125,7 +124,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
     JobView {
         number: job.key.0.into(),
         id: job.id.to_string(),
-        name: cluster.job_name(job.key).filter(|_| may_read).unwrap_or(job.id.as_str()).to_owned(),
+        name: name_for(cluster, caller, job).to_owned(),
         owner: cluster.owner(job.key).map(str::to_owned),
         pool: job.spec.pool.to_string(),
         state: job.state,
@@ -147,7 +146,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
         after: cluster.awaited_jobs(job).iter().map(|other| other.key.0.into()).collect(),
         metadata: metadata.map(|item| (item.name.clone(), item.value.clone())).collect(),
         array: order.as_ref().and_then(|order| order.array.clone()),
-        slurm: order.filter(|_| may_read).map(Cow::into_owned),
+        slurm: order.map(|order| if may_read { order.into_owned() } else { order.outline() }),
         active: counts.active,
         running: counts.running,
         succeeded: counts.succeeded,
@@ -156,6 +155,12 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
         waiting: Vec::new(),
         omitted: 0,
     }
+}
+
+/// Everyone sees the name of a job from Slurm's commands, which its id contains anyway. Other jobs show others only their id.
+fn name_for<'a>(cluster: &'a Cluster, caller: &Caller, job: &'a JobRecord) -> &'a str {
+    let is_shown = job.spec.slurm_order().is_some() || caller.may_read(cluster, job.id.as_str());
+    cluster.job_name(job.key).filter(|_| is_shown).unwrap_or(job.id.as_str())
 }
 
 fn number_of(task: &TaskRecord) -> Option<u32> {

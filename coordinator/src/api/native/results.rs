@@ -5,12 +5,13 @@ use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson};
-use crate::api::blob::{people, reserved};
+use crate::api::blob::reserved;
 use crate::api::made;
 use crate::auth::rights::{Right, Thing};
 use crate::data::address::is_container_name;
 use crate::state::blobs::BlobAction;
-use crate::state::{Action, Cluster, RefusalCode};
+use crate::state::blobs::owners;
+use crate::state::{Action, Cluster, ClusterVersion, RefusalCode};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::submission::{StoreGrant, StoreRequest};
@@ -47,7 +48,7 @@ pub(crate) async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) 
         if let Some(user) = user.filter(|_| container != default) {
             reserved::check_new(&container, Some(user.id)).map_err(forbidden)?;
         }
-        let metadata = people::own(Vec::new(), caller.person.as_deref());
+        let metadata = owners::own(Vec::new(), caller.person.as_ref());
         let create = BlobAction::ContainerCreate { name: container.clone(), metadata };
         match api.engine.propose(account, Action::Blob(Box::new(create))).await? {
             Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => return Err(refusal.into()),
@@ -58,7 +59,9 @@ pub(crate) async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) 
         check_use(cluster, caller, &container)?;
         let record = cluster.account(account).ok_or(Code::InternalError)?;
         let key = record.keys.first().ok_or(Code::InternalError)?;
-        let query = made::store_query((&record.name, key), &container, (api.clock)());
+        // A coordinator of a release does not know the owner's policy.
+        let owner = caller.person.as_ref().filter(|_| cluster.version() >= ClusterVersion::V11);
+        let query = made::store_query((&record.name, key), &container, owner, (api.clock)());
         Ok(StoreGrant { container: container.clone(), query })
     })
 }
@@ -66,11 +69,10 @@ pub(crate) async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) 
 /// Refuses a container that the caller may not change, and one that a person owns although its name is the account's.
 pub(crate) fn check_use(cluster: &Cluster, caller: &Caller, name: &str) -> Result<(), Error> {
     let Ok(container) = cluster.blobs().container(caller.account, name) else { return Ok(()) };
-    let owner = people::owner(container);
     if caller.person.is_none() {
-        return reserved::check_owner(name, owner).map_err(forbidden);
+        return reserved::check_owner(name, container.owner_name()).map_err(forbidden);
     }
-    let subject = AccessProperties { owner: owner.map(str::to_owned), ..AccessProperties::default() };
+    let subject = AccessProperties { owner: container.owner(), ..AccessProperties::default() };
     access::check(&caller.who(cluster), Right::Change, Thing::Container(name), &subject)
 }
 

@@ -50,7 +50,9 @@ pub fn service(config: &mut web::ServiceConfig, watch: StatusSources) {
 
 async fn status(caller: Caller, watch: web::Data<StatusSources>) -> HttpResponse {
     let is_operator = watch.engine.read(|cluster| caller.who(cluster)) == Who::Operator;
-    HttpResponse::Ok().json(facts(&watch, caller.account, is_operator).await)
+    let mut body = facts(&watch, caller.account, is_operator).await;
+    body["notes"] = watch.engine.read(|cluster| super::measured::notes(cluster, &caller)).into();
+    HttpResponse::Ok().json(body)
 }
 
 /// Builds the JSON body of the status page.

@@ -68,14 +68,14 @@ impl NewJob {
             }
             Some(array) => {
                 let mut array = array.into_tasks()?;
-                person.map_or(Ok(()), |person| people::run_as(&mut array.task, person))?;
+                person.map_or(Ok(()), |person| people::run_as(&mut array.task, person, who))?;
                 FirstTasks::Array(Box::new(array))
             }
             None => {
                 let mut few = Vec::new();
                 for item in task::collection(json!({ "value": tasks }).to_string().as_bytes())? {
                     let mut new = item.task.map_err(|error| error.with("TaskId", &item.id))?;
-                    person.map_or(Ok(()), |person| people::run_as(&mut new, person))?;
+                    person.map_or(Ok(()), |person| people::run_as(&mut new, person, who))?;
                     few.push(new);
                 }
                 FirstTasks::Few(few)

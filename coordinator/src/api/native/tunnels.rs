@@ -7,11 +7,16 @@
 //! bytes that follow. When the task's side ends, the server closes the connection with code 1000. When the client's key or token is revoked,
 //! the server drops the connection.
 
+mod open;
+
+pub use open::OpenTunnels;
+
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
+use crate::state::people::quotas::Quota;
 use crate::state::{Cluster, TaskPlace};
 use actix_http::ws::{self, CloseCode, Message};
 use actix_web::body::{BodyStream, BoxBody};
@@ -62,7 +67,7 @@ struct TerminalQuery {
 }
 
 async fn terminal(
-    Caller { account, .. }: Caller,
+    caller: Caller,
     request: HttpRequest,
     path: web::Path<(String, String)>,
     asked: web::Query<TerminalQuery>,
@@ -74,11 +79,11 @@ async fn terminal(
     let side = |side: u16| side.clamp(1, Terminal::SIDE_MAX);
     let to = To::Terminal { size: TerminalSize { rows: side(rows), columns: side(columns) }, after };
     let (job, task) = path.into_inner();
-    answer(account, &request, payload, (&api, &hosts), (&job, &task), to).await
+    answer(&caller, &request, payload, (&api, &hosts), (&job, &task), to).await
 }
 
 async fn port(
-    Caller { account, .. }: Caller,
+    caller: Caller,
     request: HttpRequest,
     path: web::Path<(String, String, u16)>,
     payload: web::Payload,
@@ -86,18 +91,18 @@ async fn port(
     hosts: web::Data<HostFiles>,
 ) -> HttpResponse {
     let (job, task, port) = path.into_inner();
-    answer(account, &request, payload, (&api, &hosts), (&job, &task), To::Port(port)).await
+    answer(&caller, &request, payload, (&api, &hosts), (&job, &task), To::Port(port)).await
 }
 
 async fn answer(
-    account: AccountId,
+    caller: &Caller,
     request: &HttpRequest,
     payload: web::Payload,
     (api, hosts): (&web::Data<BatchApi>, &HostFiles),
     task: (&str, &str),
     to: To,
 ) -> HttpResponse {
-    match open(request, payload, (api, hosts), (account, task), to).await {
+    match open(request, payload, (api, hosts), (caller, task), to).await {
         Ok(response) => response,
         Err(error) => refuse(&error),
     }
@@ -107,9 +112,13 @@ async fn open(
     request: &HttpRequest,
     payload: web::Payload,
     (api, hosts): (&web::Data<BatchApi>, &HostFiles),
-    (account, task): (AccountId, (&str, &str)),
+    (caller, task): (&Caller, (&str, &str)),
     to: To,
 ) -> Result<HttpResponse, Error> {
+    let account = caller.account;
+    let quota = if matches!(to, To::Port(_)) { Quota::Connections } else { Quota::Shells };
+    let take = |person| api.engine.read(|cluster| hosts.tunnels.take(cluster, person, quota));
+    let counted = caller.person_name().map(take).transpose()?;
     let no_socket = |error: ws::HandshakeError| {
         Error::new(Code::InvalidHeaderValue).because(format!("This page is a WebSocket: {error}."))
     };
@@ -132,6 +141,7 @@ async fn open(
             () = carry(payload, sender, from, stream) => {}
             () = revoked => {}
         }
+        drop(counted);
     });
     let body = BoxBody::new(BodyStream::new(messages.map(Ok::<Bytes, Infallible>)));
     let response = response.message_body(body).map_err(|error| {

@@ -336,6 +336,11 @@ pub fn sign_link(sas: &ContainerSas, blob: &str, policy: &str) -> String {
     sign_with(sas, Some(blob), &[("si", policy)])
 }
 
+/// Like [`sign_container`], but valid only while the container has the access policy `policy`.
+pub fn sign_under_policy(sas: &ContainerSas, policy: &str) -> String {
+    sign_with(sas, None, &[("si", policy)])
+}
+
 fn sign_with(sas: &ContainerSas, blob: Option<&str>, more: &[(&str, &str)]) -> String {
     // Whole seconds are precise enough, and every client can parse them.
     let expiry = Timestamp(sas.expiry.0 / 1000 * 1000).to_string();

@@ -70,7 +70,7 @@ impl NotCopyable {
 pub async fn like(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCopyable>, Error> {
     // The command comes from the state below, where no route checks the right.
     ask.check(Right::Read, id.as_str())?;
-    let spec = ask.perform(Operation::JobGet, &[id.as_str()], &Value::Null).await?;
+    let mut spec = ask.perform(Operation::JobGet, &[id.as_str()], &Value::Null).await?;
     let found = ask.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(ask.visitor.caller.account, id)?;
         let mut arrays = cluster.arrays_of(job.key);
@@ -93,17 +93,31 @@ pub async fn like(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCop
     let with = (Query::parse(&format!("maxresults={most}")), &HeaderMap::new());
     let answer = ask.perform_with(Operation::TaskList, &[id.as_str()], &Value::Null, with).await?;
     let Body::Json(tasks) = answer.body else { return Err(Code::InternalError.into()) };
-    let tasks: Value = serde_json::from_slice(&tasks).unwrap_or_default();
+    let mut tasks: Value = serde_json::from_slice(&tasks).unwrap_or_default();
+    let (engine, account) = (&ask.console.api.engine, ask.visitor.caller.account);
+    let first = engine.read(|cluster| cluster.first_task(cluster.job_by_id(account, id)?.key));
+    let first = first.map(|task| engine.task_spec(account, task)).transpose()?.flatten();
+    let is_plain = first.as_ref().is_some_and(|task| task.is_person_optional);
+    if let Some(task) = tasks.pointer_mut("/value/0").filter(|_| is_plain) {
+        remove_person(&mut spec, task);
+    }
     let all = tasks["value"].as_array().map(Vec::as_slice).unwrap_or_default();
     let many = match array {
         Some((numbers, line)) => Some((Many::Numbers(numbers), line)),
         None if !tasks["odata.nextLink"].is_null() => return Ok(Err(NotCopyable::TooMany)),
         None => many(all),
     };
-    let (engine, account) = (&ask.console.api.engine, ask.visitor.caller.account);
-    let first = engine.read(|cluster| cluster.first_task(cluster.job_by_id(account, id)?.key));
-    let first = first.map(|task| engine.task_spec(account, task)).transpose()?.flatten();
     Ok(described(&spec, all, many, request).map(|job| with_process(job, first.and_then(|task| task.process))))
+}
+
+/// A task that runs as its submitter has the job's variables. A browser cannot prove a Unix user, so the copy names none.
+fn remove_person(job: &mut Value, task: &mut Value) {
+    let all = task["environmentSettings"].as_array().cloned().unwrap_or_default();
+    let (own, common): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|one| one["name"] == ENTRY || one["name"] == INDEX);
+    job["commonEnvironmentSettings"] = common.into();
+    task["environmentSettings"] = own.into();
+    task["userIdentity"] = Value::Null;
 }
 
 /// The form has no fields for a task's folder or script, so the copy gets a shell line and variables with the same effect.

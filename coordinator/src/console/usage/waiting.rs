@@ -15,13 +15,19 @@ const SHOWN: usize = 20;
 const LOOKED_AT: usize = 10_000;
 
 /// Describes when the job's next tasks will start, as far as that is known.
-fn until(cluster: &Cluster, job: &JobRecord, turn: Option<&QueuePosition>, now: Timestamp) -> String {
+fn until(
+    ask: &PageRequest,
+    cluster: &Cluster,
+    job: &JobRecord,
+    turn: Option<&QueuePosition>,
+    now: Timestamp,
+) -> String {
     match turn {
         Some(QueuePosition { place, in_ms: Some(ms) }) => {
             format!("starts in about {}, as number {} in its pool", duration(*ms), count(*place))
         }
         _ => {
-            let known = obstacle(cluster, job).or_else(|| left(cluster, job, now));
+            let known = obstacle(cluster, &ask.visitor.caller, job).or_else(|| left(cluster, job, now));
             known.unwrap_or_else(|| "not known before a task has ended".to_owned())
         }
     }
@@ -38,7 +44,7 @@ pub async fn shown(ask: &PageRequest, account: AccountId, now: Timestamp) -> Mar
         // Explaining why a job waits may scan all nodes of its pool, so lock the state separately for each job.
         engine.read(|cluster| {
             let job = cluster.job(key)?;
-            Some((soon, row(cluster, job, &until(cluster, job, turn.as_ref(), now))))
+            Some((soon, row(cluster, job, &until(ask, cluster, job, turn.as_ref(), now))))
         })
     };
     let mut rows: Vec<(u64, Markup)> = found.into_iter().filter_map(row).collect();

@@ -1,5 +1,6 @@
 //! What a job does when a machine fails, and why a task started again.
 
+use super::owner::Owner;
 use super::task::FailureInfo;
 use crate::spec::is_default;
 use serde::{Deserialize, Serialize};
@@ -107,7 +108,7 @@ pub struct Assignment {
     /// The job's number.
     pub job: u32,
     #[serde(skip_serializing_if = "is_default")]
-    pub owner: Option<String>,
+    pub owner: Option<Owner>,
     #[serde(skip_serializing_if = "is_default")]
     pub outlives_lease: bool,
     /// How often the task has started before.
@@ -121,6 +122,9 @@ pub struct Assignment {
     /// Set for a person's job in a pool that asks for no containers.
     #[serde(skip_serializing_if = "is_default")]
     pub forbids_containers: bool,
+    /// See [`PoolRules::private_tmp`](super::PoolRules::private_tmp).
+    #[serde(skip_serializing_if = "is_default")]
+    pub private_tmp: bool,
 }
 
 /// The GPUs that a task is offered if it has asked for none.
@@ -132,6 +136,7 @@ pub enum VisibleGpus {
     All,
     /// Those that no task holds when it starts.
     Free,
+    /// The task is fenced: it sees only the GPUs that it has asked for.
     Nothing,
 }
 

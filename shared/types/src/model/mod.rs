@@ -12,12 +12,14 @@ pub mod duration;
 mod facts;
 mod faults;
 pub mod file;
+mod host_condition;
 pub mod ids;
 pub mod job;
 mod load;
 pub mod member;
 pub mod node;
 mod others;
+mod owner;
 pub mod pool;
 mod pool_rules;
 mod resources;
@@ -46,6 +48,7 @@ pub use faults::{
     Assignment, FAULTS_PROTOCOL, FaultRules, IfCutOff, RestartCause, SetupFailure, SetupLack, VisibleGpus,
 };
 pub use file::{ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition};
+pub use host_condition::{GpuTrouble, HostCondition};
 pub use ids::*;
 pub use job::{
     AFTER_VARIABLE, AllTasksAction, AwaitedJob, DisableTasks, FILES_METADATA, JobConstraints, JobEnd,
@@ -55,6 +58,7 @@ pub use load::{MachineLoad, Part};
 pub use member::{MemberRole, TokenId};
 pub use node::{HostCapacity, NodeError, NodeState, SchedulingState, StartTaskInfo, StartTaskState};
 pub use others::Others;
+pub use owner::Owner;
 pub use pool::{AllocationState, DeallocationOption, FillType, JobOrder, PoolState, ResizeError};
 pub use pool_rules::PoolRules;
 pub use resources::{GPU_MODEL_LABEL, Grant, MACHINE_LABEL, Machine, Mib, Resources};
@@ -66,6 +70,6 @@ pub use task::{
 };
 pub use terminal::{Terminal, TerminalSize};
 pub use time::Timestamp;
-pub use usage::Usage;
+pub use usage::{GPU_PERCENT, GpuUse, LiveUse, NOTABLE_RUN_MS, Usage};
 pub use user::{AutoUserScope, ElevationLevel, Person, USER_LABEL, USERS_LABEL, UserAccount, UserIdentity};
 pub use warning::{WarnBefore, signal_number};

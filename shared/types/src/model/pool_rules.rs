@@ -30,6 +30,9 @@ pub struct PoolRules {
     /// How long the leader waits for a silent machine whose tasks outlive the lease, in seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub wait_s: Option<u32>,
+    /// Each task gets its own `/tmp` and `/dev/shm`, which are removed when it ends.
+    #[serde(skip_serializing_if = "is_default")]
+    pub private_tmp: bool,
 }
 
 impl PoolRules {

@@ -129,6 +129,16 @@ pub struct Machine {
     pub has: Resources,
 }
 
+impl Mib {
+    /// Says that a task went over this limit. The kernel stops a task at its limit, so then there is no larger amount to name.
+    pub fn exceeded_by(self, used_mib: u64) -> String {
+        match used_mib > self.0 {
+            true => format!("over its {self} of memory: {}", Mib(used_mib)),
+            false => format!("over its {self} of memory"),
+        }
+    }
+}
+
 impl Machine {
     pub fn label(&self) -> (String, String) {
         let Resources { cores, memory_mib, gpus } = self.has;
@@ -149,6 +159,16 @@ impl Machine {
 }
 
 impl HostCapacity {
+    /// Changes the number of GPUs that the host offers.
+    pub fn set_gpus(&mut self, gpus: u32) {
+        let Some(mut machine) = Machine::of(self) else { return };
+        machine.has.gpus = gpus;
+        self.labels
+            .iter_mut()
+            .filter(|(name, _)| name == MACHINE_LABEL)
+            .for_each(|label| *label = machine.label());
+    }
+
     /// The type of the host's GPUs, if the operator or the driver names one.
     pub fn gpu_type(&self) -> Option<&str> {
         let value = |label: &str| self.labels.iter().find(|(name, value)| name == label && !value.is_empty());

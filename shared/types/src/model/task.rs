@@ -163,8 +163,7 @@ impl FailureInfo {
 
     /// The task used more memory than it had requested.
     pub fn over_memory(used_mib: u64, limit_mib: u64) -> FailureInfo {
-        let message =
-            format!("It was ended as it was over its {} of memory: {}", Mib(limit_mib), Mib(used_mib));
+        let message = format!("It was ended as it was {}", Mib(limit_mib).exceeded_by(used_mib));
         FailureInfo::user("TaskOverMemory", message)
     }
 

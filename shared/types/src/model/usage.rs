@@ -30,3 +30,35 @@ impl Usage {
         self.written_bytes = self.written_bytes.saturating_add(other.written_bytes);
     }
 }
+
+/// A task that ran this long is worth comparing with what it asked for, so its worker reports its usage at once.
+pub const NOTABLE_RUN_MS: u64 = 1_000;
+
+/// The member of an attempt's result that has the mean load of its GPUs.
+pub const GPU_PERCENT: &str = "gpuPercent";
+
+/// What a running task uses on one machine at this moment. A worker measures it on request; it is never stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LiveUse {
+    /// 100 is one busy core.
+    pub cpu_percent: u32,
+    #[serde(rename = "memoryMiB")]
+    pub memory_mib: u64,
+    pub gpus: Vec<GpuUse>,
+}
+
+/// One of a task's GPUs. A value is `None` if the driver does not give it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct GpuUse {
+    /// The worker's name of the GPU.
+    pub name: String,
+    pub load_percent: Option<u32>,
+    #[serde(rename = "memoryUsedMiB")]
+    pub used_mib: Option<u64>,
+    #[serde(rename = "memoryMiB")]
+    pub all_mib: Option<u64>,
+    /// Set once the task has left the GPU idle for an hour.
+    pub idle_ms: Option<u64>,
+}

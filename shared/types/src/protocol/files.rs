@@ -4,7 +4,7 @@
 //! announced number of raw bytes after it. Paths are relative to the node's root, `/`-separated, and are checked
 //! again by the host: nothing outside the root is ever opened, links that leave it are not followed.
 
-use crate::model::{NodeKey, Timestamp};
+use crate::model::{AttemptRef, LiveUse, NodeKey, TaskKey, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -52,6 +52,11 @@ pub enum Operation {
     },
     /// Adds, changes or removes a login. Sent only to hosts that have the label [`LOGINS_LABEL`].
     Login(Login),
+    /// Measures a task, which consists of these attempts on the node. Since protocol 11.
+    Measure {
+        task: TaskKey,
+        attempts: Vec<AttemptRef>,
+    },
 }
 
 /// A change to the users who may log in to a node.
@@ -107,6 +112,7 @@ pub enum Response {
         files: u32,
     },
     LoginDone,
+    Measured(LiveUse),
 }
 
 /// Why a file operation was refused. Each variant maps to an API error response.

@@ -8,7 +8,7 @@ use super::members::Member;
 use super::session::Resume;
 use crate::model::{
     AccountId, AttemptFacts, AttemptOutcome, AttemptRef, BootId, EnvironmentSetting, Grant, HostCapacity,
-    HostKey, MachineLoad, NodeError, NodeKey, StartTaskInfo, TaskKey, Timestamp,
+    HostCondition, HostKey, MachineLoad, NodeError, NodeKey, StartTaskInfo, TaskKey, Timestamp,
 };
 use crate::spec::{StartTask, TaskSpec};
 use crate::versions;
@@ -291,6 +291,8 @@ pub enum HostMessage {
     HaveJobsEnded { node: NodeKey, jobs: Vec<SmolStr> },
     /// The machine's health check, prolog or epilog has failed, so it is to be drained. Since protocol 11.
     Failed { reason: String },
+    /// Sent after a welcome, when it changes, and once a minute. Since protocol 11.
+    Condition(HostCondition),
 }
 
 impl HostMessage {

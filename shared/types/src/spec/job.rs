@@ -4,7 +4,7 @@ use super::slurm::Order;
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
     AllTasksAction, Demand, EnvironmentSetting, FaultRules, JobConstraints, JobId, JobKey, MetadataItem,
-    Others, PoolId, Span, TaskConstraints, TaskFailureAction,
+    Others, Owner, PoolId, Span, TaskConstraints, TaskFailureAction,
 };
 use serde::{Deserialize, Serialize};
 
@@ -62,12 +62,31 @@ pub struct JobSpec {
     pub is_partial: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: FaultRules,
+    /// See [`Owner::later_id`]; read it with [`JobSpec::owner`]. Since cluster version 11.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub later_owner_id: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub others: Others,
 }
 stored_as_text!(JobSpec);
 
 impl JobSpec {
+    /// The member of `others` in which the releases keep the owner's name.
+    pub const OWNER: &str = "owner";
+
+    /// `None`: the account itself owns the job.
+    pub fn owner(&self) -> Option<Owner> {
+        let name = self.others.get::<String>(JobSpec::OWNER).filter(|name| !name.is_empty())?;
+        Some(Owner { name, later_id: self.later_owner_id })
+    }
+
+    pub fn set_owner(&mut self, owner: Option<&Owner>) {
+        if self.owner().as_ref() != owner {
+            self.others.set(JobSpec::OWNER, owner.map(|owner| owner.name.as_str()).into());
+            self.later_owner_id = owner.and_then(|owner| owner.later_id);
+        }
+    }
+
     /// Returns a job spec with the API's default values.
     pub fn new(id: JobId, pool: PoolId) -> JobSpec {
         JobSpec {
@@ -94,6 +113,7 @@ impl JobSpec {
             slurm: None,
             is_partial: false,
             faults: FaultRules::default(),
+            later_owner_id: None,
             others: Others::default(),
         }
     }

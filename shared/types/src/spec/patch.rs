@@ -57,6 +57,8 @@ pub struct PoolRulesPatch {
     pub if_cut_off: Option<Option<IfCutOff>>,
     #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
     pub wait_s: Option<Option<u32>>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub private_tmp: Option<bool>,
 }
 stored_as_text!(PoolRulesPatch);
 

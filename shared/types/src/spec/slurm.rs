@@ -71,6 +71,53 @@ pub struct Order {
 }
 
 impl Order {
+    /// The part that every person may see: the job's name and account, and what it asks for.
+    #[must_use]
+    pub fn outline(&self) -> Order {
+        let Order {
+            name,
+            user,
+            uid,
+            gid,
+            partition,
+            array,
+            nodes,
+            ntasks,
+            ntasks_per_node,
+            cpus_per_task,
+            cpus,
+            is_exclusive,
+            mem_per_node_mib,
+            mem_per_cpu_mib,
+            gpus,
+            gpus_asked,
+            time_limit_s,
+            account,
+            ..
+        } = self.clone();
+        Order {
+            name,
+            user,
+            uid,
+            gid,
+            partition,
+            array,
+            nodes,
+            ntasks,
+            ntasks_per_node,
+            cpus_per_task,
+            cpus,
+            is_exclusive,
+            mem_per_node_mib,
+            mem_per_cpu_mib,
+            gpus,
+            gpus_asked,
+            time_limit_s,
+            account,
+            ..Order::default()
+        }
+    }
+
     /// What Slurm's commands show for a job that they did not submit.
     pub fn of_other_job(resources: Resources) -> Order {
         let gpus = Some(resources.gpus).filter(|gpus| *gpus > 0);

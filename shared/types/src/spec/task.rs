@@ -36,6 +36,10 @@ pub struct TaskSpec {
     pub environment: Vec<EnvironmentSetting>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub user_identity: UserIdentity,
+    /// The task needs no files of the person that it runs as. Where it cannot run as that person, on another kind of worker or in a retry
+    /// without a voucher, it runs under its owner's numeric id. Since cluster version 11.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_person_optional: bool,
     /// Whether its process gets a token for its job (`authenticationTokenSettings`).
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_token: bool,
@@ -64,6 +68,7 @@ impl TaskSpec {
             output_files: Vec::new(),
             environment: Vec::new(),
             user_identity: UserIdentity::default(),
+            is_person_optional: false,
             has_token: false,
             affinity_id: String::new(),
             others: Others::default(),

@@ -84,11 +84,12 @@ fn script(process: &Process, task: &TaskSpec) -> String {
     }
 }
 
-/// Checks that the working directory has the listed files, unchanged, and no others.
+/// Checks that the working directory has the listed files, unchanged, and no others. The list is then removed, so that the
+/// command sees only its own files.
 fn compare(FileSums { hash, count }: &FileSums) -> String {
     format!(
         "(cd \"$AZ_BATCH_TASK_WORKING_DIR\" && [ \"$(sha256sum < {SUMS_FILE})\" = \"{hash}  -\" ] && \
-         [ \"$(find . -type f | wc -l)\" -eq {} ] && sha256sum -c {SUMS_FILE} >/dev/null) || \
+         [ \"$(find . -type f | wc -l)\" -eq {} ] && sha256sum -c {SUMS_FILE} >/dev/null && rm -f {SUMS_FILE}) || \
          {{ echo 'lote: files were changed on their way' >&2; exit 126; }}; ",
         u64::from(*count) + 1
     )

@@ -7,23 +7,20 @@ use crate::attempt::kept::{KEPT_VERSION, SavedAttempt};
 use crate::attempt::words::words;
 use crate::attempt::{coordination, output, process};
 use crate::keeper::start::Options;
-use crate::keeper::wire::{More, Spawn, SpawnError, Terms};
-use crate::machine::VISIBLE_GPUS;
-use crate::machine::{Machine, Seat};
+use crate::keeper::wire::{More, Spawn, SpawnError};
 use crate::users::rights::{acting_as, is_nosuid};
 use crate::users::{TaskUsers, group_of};
 use lote_shared::model::{
-    AFTER_VARIABLE, Assignment, EnvironmentSetting, FailureInfo, Terminal, UserIdentity, VisibleGpus,
+    AFTER_VARIABLE, Assignment, EnvironmentSetting, FailureInfo, Terminal, UserIdentity,
 };
 use lote_shared::protocol::codec;
-use lote_shared::protocol::host::{Part, TaskLaunch};
+use lote_shared::protocol::host::Part;
 use lote_shared::spec::TaskSpec;
 use lote_shared::versions::process::to_shell_line;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 impl AttemptActor {
     pub(super) fn environment(&self) -> BTreeMap<String, String> {
@@ -76,15 +73,7 @@ impl AttemptActor {
             all.extend(process.variables().chain(process.functions.clone()).map(|one| (one.name, one.value)));
             all.extend(process.folder.clone().map(|folder| ("PWD".to_owned(), folder)));
         }
-        // A container numbers its GPUs itself.
-        let visible = self.assignment().map(|assignment| assignment.gpus).unwrap_or_default();
-        if visible == VisibleGpus::Nothing || !(self.is_in_container() || all.contains_key(VISIBLE_GPUS)) {
-            all.extend(
-                self.host.machine.offer(visible).into_iter().map(|(name, value)| (name.to_owned(), value)),
-            );
-        }
-        let seat = self.seat.iter().flat_map(|seat| seat.settings());
-        all.extend(seat.map(|(name, value)| (name.to_owned(), value)));
+        self.tell_seat(&mut all);
         self.host.trust.tell(&mut all, self.is_in_container());
         if !self.is_in_container() {
             all.insert("LOTE_HOST".to_owned(), self.host.name.clone());
@@ -97,18 +86,13 @@ impl AttemptActor {
         all
     }
 
-    fn assignment(&self) -> Option<&Assignment> {
-        let AttemptSubject::Task(work) = &self.subject else { return None };
-        work.launch.spec.assignment.as_deref()
-    }
-
     /// Fails if the attempt's container may not or cannot run here. Also called before files are fetched, so that none are fetched in vain.
     pub(super) fn check_container(&self) -> Result<(), FailureInfo> {
         if !self.is_in_container() {
             return Ok(());
         }
         let refuse = |why: &str| Err(FailureInfo::user("ContainerInvalidSettings", why));
-        match self.assignment() {
+        match self.subject.assignment() {
             Some(Assignment { forbids_containers: true, .. }) => refuse(
                 "People run containers only in pools that have a containerConfiguration; ask an operator for one.",
             ),
@@ -132,45 +116,6 @@ impl AttemptActor {
             }
             _ => None,
         }
-    }
-
-    /// The attempt's cores, memory limit and groups. For a container only the cores: the runtime enforces the memory limit.
-    pub(super) fn terms(&self) -> Terms {
-        match self.is_in_container() {
-            true => Terms { cores: self.cores(), ..Terms::default() },
-            false => Terms {
-                memory_mib: Some(self.memory_mib()).filter(|mib| *mib > 0),
-                cores: self.cores(),
-                groups: self.user.iter().flatten().flat_map(|user| user.groups.clone()).collect(),
-            },
-        }
-    }
-
-    fn memory_mib(&self) -> u64 {
-        match &self.subject {
-            AttemptSubject::Task(work) => work.launch.grant.resources.memory_mib,
-            AttemptSubject::Start { .. } => 0,
-        }
-    }
-
-    /// Gives a task its cores and GPUs, which `find` chooses. A multi-node task's own command shares those of its subtask.
-    pub(super) fn take_seat(&mut self, find: impl FnOnce(&Machine, &TaskLaunch) -> Option<Seat>) {
-        let AttemptSubject::Task(work) = &self.subject else { return };
-        let (machine, node, launch) = (&self.host.machine, self.node.grant.node, &work.launch);
-        self.seat = match launch.part {
-            Part::Application if !launch.grant.resources.is_nothing() => {
-                machine.shared_seat(node, work.owner())
-            }
-            _ if launch.slots > 0 => find(machine, launch).map(Arc::new),
-            _ => None,
-        };
-        if let (Part::Coordination { task, .. }, Some(seat)) = (launch.part, &self.seat) {
-            machine.share(node, task, seat);
-        }
-    }
-
-    fn cores(&self) -> Vec<u32> {
-        self.seat.iter().flat_map(|seat| seat.cores.clone()).collect()
     }
 
     /// The directory in which secrets are passed to the container runtime; tasks cannot see it.
@@ -256,7 +201,7 @@ impl AttemptActor {
                     label: &label,
                     authorities: known.map(|known| container::Authorities { known, images: &images }),
                 };
-                let held = container::ResourceLimits { memory_mib: self.memory_mib(), cores: self.cores() };
+                let held = self.container_limits();
                 let command =
                     container::command(container, arguments, environment, role, places, (trust, &held));
                 command.map_err(|message| failed(&message))?
@@ -312,6 +257,7 @@ impl AttemptActor {
                 setup,
                 wrapped,
                 spared_until_ms: self.spared_until_ms(),
+                confinement: self.confinement().map_err(|why| failed(&why))?,
             },
         ))
     }

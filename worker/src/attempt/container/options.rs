@@ -91,7 +91,7 @@ const CERTIFICATES: [(&str, &[&str]); 2] = [
 /// Networks that anybody's container may be in. The machine's is the one that it is in without a word.
 const NETWORKS: [&str; 3] = ["host", "bridge", "none"];
 /// How NVIDIA's tools call GPUs for runtimes that know devices by name.
-const GPU: &str = "nvidia.com/gpu=";
+pub const GPU: &str = "nvidia.com/gpu=";
 
 /// Takes those of these options out that have a value as wanted.
 pub fn take(options: &mut Vec<String>, names: &[&str], is_wanted: impl Fn(&str) -> bool) -> Vec<String> {

@@ -2,12 +2,13 @@
 //! report; other details are batched, so that many share one message.
 
 use super::{Effect, FLUSH_AT_COUNT, NodeMachine, Now};
-use lote_shared::model::{AttemptFacts, AttemptRef, Others, Usage};
+use lote_shared::model::{AttemptFacts, AttemptRef, NOTABLE_RUN_MS, Others, Usage};
 use lote_shared::protocol::host::HostMessage;
 use std::collections::BTreeMap;
 
 /// How long attempt details (such as resource usage) are batched before they are sent, in milliseconds.
 const GATHER_MS: u64 = 2_000;
+const PROMPT_MS: u64 = 50;
 
 /// Attempt details (resource usage, error lines) not yet sent to the leader.
 #[derive(Debug, Default)]
@@ -42,13 +43,18 @@ impl NodeMachine {
             let facts = self.gathered.of(now, attempt);
             facts.usage.get_or_insert_default().add(&usage);
             facts.peak_mib = facts.peak_mib.max(Some(peak_mib).filter(|peak_mib| *peak_mib > 0));
+            // A command may be waiting to print the figures.
+            if self.running.get(&attempt).is_some_and(|running| now.ms >= running.started.ms + NOTABLE_RUN_MS)
+            {
+                self.gathered.due_ms = self.gathered.due_ms.min(now.ms + PROMPT_MS);
+            }
         }
         self.out(now, Vec::new())
     }
 
-    /// Records additional properties of an attempt's result, replacing earlier ones.
+    /// Records additional properties of an attempt's result.
     pub fn on_result(&mut self, now: Now, attempt: AttemptRef, members: Others) -> Vec<Effect> {
-        self.gathered.of(now, attempt).others = Some(members);
+        self.gathered.of(now, attempt).others.get_or_insert_default().merge(&members);
         self.out(now, Vec::new())
     }
 

@@ -15,7 +15,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// What belongs to a host, and does not come along with the environment of a step.
-const OF_HOST: [&str; 4] = ["CUDA_VISIBLE_DEVICES", "HOSTNAME", "LOTE_HOST", "LOTE_PROGRAM"];
+const OF_HOST: [&str; 6] =
+    ["CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "LOTE_GPUS", "HOSTNAME", "LOTE_HOST", "LOTE_PROGRAM"];
 
 /// After a connection that failed.
 const PAUSE: Duration = Duration::from_secs(1);

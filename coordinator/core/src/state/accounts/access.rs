@@ -74,6 +74,14 @@ pub enum AccessChange {
     Disallow(String),
 }
 
+pub(in crate::state) fn check_user_name(name: &str) -> Result<(), Refusal> {
+    if name.is_empty() || name.len() > USER_NAME_MAX || name.contains(char::is_control) {
+        let why = format!("`{name}` cannot be the name of a user.");
+        return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+    }
+    Ok(())
+}
+
 impl Cluster {
     pub(in crate::state) fn change_access(&mut self, step: &mut Step, change: &AccessChange) -> Reply {
         let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
@@ -114,9 +122,7 @@ impl Cluster {
                 step.delete(keys::access_token(account, number));
             }
             AccessChange::Allow(name) => {
-                if name.is_empty() || name.len() > USER_NAME_MAX || name.contains(char::is_control) {
-                    return refuse(format!("`{name}` cannot be the name of a user."));
-                }
+                check_user_name(name)?;
                 if known.users.len() >= USERS_MAX && !known.users.contains(name) {
                     return refuse(format!("The account lists {USERS_MAX} users already."));
                 }
@@ -142,7 +148,9 @@ impl Cluster {
     pub fn lets_in(&self, account: AccountId, user: &User) -> bool {
         let is_listed =
             || self.accounts.get(&account).is_some_and(|account| account.users.contains(&user.name));
-        self.is_vouched(user) && (self.operator() == Some(account) || is_listed())
+        self.is_vouched(user)
+            && !self.is_removed(&user.name)
+            && (self.operator() == Some(account) || is_listed())
     }
 
     /// Returns an account's tokens. Expired tokens are included until the next token is issued.

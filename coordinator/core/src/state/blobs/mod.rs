@@ -22,6 +22,7 @@ mod by_name;
 pub mod leases;
 mod listing;
 mod manifests;
+pub mod owners;
 mod records;
 mod sweep;
 

@@ -198,11 +198,17 @@ impl Cluster {
         }
         self.note_run_time(job, before, after);
         if let Some(job) = self.jobs.get_mut(&job) {
+            let queued = job.queued();
             if let Some(before) = &before {
                 job.shift(key, before, false, stays);
             }
             if let Some(after) = &after {
                 job.shift(key, after, true, stays);
+            }
+            if job.owner.is_some()
+                && let Some(account) = self.accounts.get_mut(&job.record.account)
+            {
+                account.note_queued(&job.owner, queued, job.queued());
             }
         }
         for (standing, enter) in [(before, false), (after, true)] {

@@ -9,6 +9,8 @@ use super::super::jobs::search::{JobSearchIndex, end_of};
 use super::super::records::{ChoreKind, ChorePlace, TaskCounts};
 use super::super::tasks::task_set::TaskSet;
 use super::{Observation, TaskSummary, ensure};
+use crate::state::people::owner_of;
+use crate::state::people::quotas::Queued;
 use lote_types::model::{AccountId, JobKey, JobState, NodeKey, PoolKey, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -221,6 +223,20 @@ fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
             groups.note((&job.record, &job.owner), None, Some(end_of(&job.record)));
         }
         ensure(account.groups == groups, || format!("the groups of the jobs of account {id}"))?;
+        let mut queued: BTreeMap<_, Queued> = BTreeMap::new();
+        let jobs = account.jobs.values().filter_map(|key| cluster.jobs.get(key));
+        let schedules = cluster
+            .schedules(*id, None)
+            .map(|one| (owner_of(&one.spec.job), Queued::of_schedule(one.is_counted())));
+        for (owner, one) in jobs.map(|job| (job.owner.clone(), job.queued())).chain(schedules) {
+            if let Some(owner) = owner.filter(|_| one != Queued::default()) {
+                let sum = queued.entry(owner).or_default();
+                *sum = Queued { jobs: sum.jobs + one.jobs, tasks: sum.tasks + one.tasks };
+            }
+        }
+        ensure(account.queued == queued, || {
+            format!("account {id} counts {:?}, has {queued:?}", account.queued)
+        })?;
         let found = account.jobs_active;
         ensure(found == expected, || format!("account {id} counts {found} active jobs, has {expected}"))?;
     }

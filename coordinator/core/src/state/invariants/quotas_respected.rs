@@ -13,7 +13,7 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
     for (id, account) in &cluster.accounts {
         let pools = account.pools.len();
         ensure(pools <= POOLS_MAX, || format!("account {id} has {pools} pools"))?;
-        let active = account.jobs_active;
+        let active = account.own_active_jobs();
         ensure(active <= cluster.jobs_active_max(), || format!("account {id} has {active} active jobs"))?;
     }
     let got_attempts =

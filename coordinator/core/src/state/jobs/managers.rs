@@ -10,7 +10,7 @@ use crate::state::step::Step;
 use lote_types::model::{AccountId, DisableTasks, JobKey, JobState, TaskId, TaskKey, TaskTies, Timestamp};
 use lote_types::spec::{JobSpec, ManagerTask};
 
-const REASON_MANAGER: &str = "JMComplete";
+pub(super) const REASON_MANAGER: &str = "JMComplete";
 
 impl Job {
     /// Records this task as the job's manager if it has the manager's id and was created with the job. A later task that reuses the id is

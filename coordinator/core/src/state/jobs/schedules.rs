@@ -9,6 +9,8 @@ use crate::state::command::{Condition, CursorKey, ScheduleChange};
 use crate::state::cursors::{CursorRecord, Work};
 use crate::state::index::{Deadline, Schedule};
 use crate::state::keys;
+use crate::state::people::owner_of;
+use crate::state::people::quotas::Queued;
 use crate::state::records::ScheduleRecord;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::rows;
@@ -20,7 +22,7 @@ use lote_types::spec::{SchedulePatch, ScheduleSpec};
 use std::ops::Bound;
 use std::sync::Arc;
 
-const REASON_SCHEDULE: &str = "TerminateJobSchedule";
+pub(super) const REASON_SCHEDULE: &str = "TerminateJobSchedule";
 
 /// Refuses if the schedule is terminating, completed or being deleted; most operations check this.
 fn ended(state: ScheduleState) -> Result<(), Refusal> {
@@ -67,7 +69,6 @@ impl ScheduleRecord {
 
 impl Cluster {
     pub(in crate::state) fn add_schedule(&mut self, step: &mut Step, spec: &ScheduleSpec) -> Reply {
-        let most = self.jobs_active_max();
         let account = self.account_mut(step.account)?;
         if let Some(existing) = account.schedules.get(&spec.id).copied() {
             let deleting = self
@@ -82,9 +83,7 @@ impl Cluster {
         if taken {
             return Err(RefusalCode::JobWithSameIdExists.into());
         }
-        if account.jobs_active >= most {
-            return Err(RefusalCode::ActiveJobAndScheduleQuotaReached.into());
-        }
+        self.check_open_jobs(step.account, owner_of(&spec.job).as_deref(), 1)?;
         self.check_manager(step.account, &spec.job)?;
         self.last_schedule = self.last_schedule.next();
         step.put(keys::last_schedule(), &self.last_schedule);
@@ -122,7 +121,11 @@ impl Cluster {
         let account = account
             .ok_or_else(|| LoadError::Inconsistent(format!("schedule {} has no account", record.key)))?;
         account.schedules.insert(record.id.clone(), record.key);
-        account.jobs_active += u32::from(record.is_counted());
+        account.note_queued(
+            &owner_of(&record.spec.job),
+            Queued::default(),
+            Queued::of_schedule(record.is_counted()),
+        );
         self.deadlines.extend(deadline(record));
         self.schedules.insert(record.key, schedule);
         Ok(())
@@ -149,8 +152,11 @@ impl Cluster {
         if before.1 != after.1
             && let Some(account) = self.accounts.get_mut(&schedule.record.account)
         {
-            let active = &mut account.jobs_active;
-            *active = if after.1 { active.saturating_add(1) } else { active.saturating_sub(1) };
+            account.note_queued(
+                &owner_of(&schedule.record.spec.job),
+                Queued::of_schedule(before.1),
+                Queued::of_schedule(after.1),
+            );
         }
         // The next deadline may have changed: code that sleeps until then must recheck.
         step.event(Event::ScheduleChanged(key));

@@ -5,6 +5,7 @@ use super::following::{for_record, on_ends};
 use crate::state::cluster::Cluster;
 use crate::state::command::{FirstTasks, WholeJob};
 use crate::state::index::Job;
+use crate::state::people::owner_of;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
 use crate::state::step::Step;
 use crate::state::tasks::check_count;
@@ -41,6 +42,7 @@ impl Cluster {
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
         let (mut checked, mut new, mut key) = (Vec::new(), Vec::new(), self.meta.last_job);
+        let mut tasks = 0;
         for job in jobs {
             key = key.next();
             // Name the job in the refusal.
@@ -52,6 +54,11 @@ impl Cluster {
             };
             checked.push(self.check_whole_job(step, job, key, &new).map_err(named)?);
             new.push((job.spec.id.clone(), key));
+            tasks += match &job.tasks {
+                FirstTasks::Array(array) => array.numbers.count.into(),
+                FirstTasks::Few(few) => few.len() as u64,
+            };
+            self.check_waiting_tasks(step.account, owner_of(&job.spec).as_deref(), tasks)?;
         }
         Ok(checked)
     }

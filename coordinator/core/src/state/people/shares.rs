@@ -3,6 +3,7 @@
 //! A named limit that jobs request can have a per-user maximum besides its total. The limits `cores`, `memory` and `gpus` apply without a
 //! request: they cap the machine resources that a user's tasks hold.
 
+use super::quotas::Quota;
 use super::{HeldResources, Work};
 use crate::state::cluster::Cluster;
 use crate::state::index::{Job, Node};
@@ -39,12 +40,20 @@ impl Cluster {
         check_limit_name(name)?;
         let is_known = [CORES, GPUS].contains(&name)
             || (name == MEMORY && self.version() >= ClusterVersion::V11)
+            || self.quota_named(name).is_some()
             || self.limits().any(|(known, ..)| known == name);
         match each {
             Some(_) if !is_known => {
                 return refuse(format!(
-                    "There is no limit `{name}`; `lote limit set {name} N` makes it. `{CORES}`, `{MEMORY}` and `{GPUS}` are there."
+                    "There is no limit `{name}`; `lote limit set {name} N` makes it. These are built in: {CORES}, {MEMORY}, {GPUS}, {}.",
+                    Quota::ALL.map(Quota::name).join(", ")
                 ));
+            }
+            Some(each)
+                if let Some(most) =
+                    self.quota_named(name).and_then(Quota::by_default).filter(|most| each > *most) =>
+            {
+                return refuse(format!("`{name}` can be at most {most} for each person, not {each}."));
             }
             Some(_) if self.shares.len() >= SHARES_MAX && !self.shares.contains_key(name) => {
                 return refuse(format!("There are {SHARES_MAX} limits for each person already."));

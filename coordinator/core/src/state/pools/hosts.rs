@@ -7,7 +7,7 @@ use crate::state::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
-use lote_types::model::{BootId, HostCapacity, HostKey, MachineLoad, NodeKey};
+use lote_types::model::{BootId, HostCapacity, HostCondition, HostKey, Machine, MachineLoad, NodeKey};
 use lote_types::protocol::host::PROTOCOL_LABEL;
 
 /// What a host says of itself.
@@ -49,7 +49,13 @@ impl Cluster {
         self.change_machine(key, &record.capacity);
         self.peers.insert(record.peer.clone(), key);
         match self.hosts.get_mut(&key) {
-            Some(host) => host.record = record,
+            Some(host) => {
+                host.record = record;
+                // The worker may be another build now, and reports its condition again.
+                if host.condition.take().is_some() {
+                    step.delete(keys::host_condition(key));
+                }
+            }
             None => {
                 self.hosts.insert(key, Host::new(record));
             }
@@ -104,6 +110,34 @@ impl Cluster {
     pub fn machine_load(&self, key: HostKey) -> Option<MachineLoad> {
         let host = self.hosts.get(&key).filter(|host| host.record.state == HostState::Joined)?;
         host.load
+    }
+
+    /// Records a host's condition. Lost GPUs no longer count as a part of its machine.
+    pub(in crate::state) fn note_host_condition(
+        &mut self,
+        step: &mut Step,
+        key: HostKey,
+        condition: &HostCondition,
+    ) -> Reply {
+        let host = self.hosts.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
+        host.condition = Some(condition.clone());
+        step.put(keys::host_condition(key), condition);
+        let machine =
+            Machine::of(&host.record.capacity).filter(|machine| machine.has.gpus != condition.usable_gpus);
+        if machine.is_some() {
+            host.record.capacity.set_gpus(condition.usable_gpus);
+            step.put(keys::host(key), &host.record);
+            let capacity = host.record.capacity.clone();
+            self.change_machine(key, &capacity);
+            step.dispatch.extend(self.pools.keys().copied());
+            step.event(Event::HostsChanged);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// `None` if the host has not reported its condition, or does not answer.
+    pub fn host_condition(&self, key: HostKey) -> Option<&HostCondition> {
+        self.hosts.get(&key).filter(|host| host.record.state == HostState::Joined)?.condition.as_ref()
     }
 
     /// Whether the host's worker speaks this version of the protocol, or a later one.

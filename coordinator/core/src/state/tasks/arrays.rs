@@ -317,6 +317,7 @@ impl Cluster {
         let key = self.job_takes_tasks(step, job)?;
         let job = self.jobs.get(&key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
         self.check_array(job, array)?;
+        self.check_waiting_tasks(step.account, self.owner(key), array.numbers.count.into())?;
         self.insert_array(step, key, array)
     }
 

@@ -39,6 +39,7 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
     Ok(JobSpec {
         slurm: None,
         is_partial: false,
+        later_owner_id: None,
         faults: Default::default(),
         id,
         pool,

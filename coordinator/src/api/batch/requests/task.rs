@@ -102,6 +102,7 @@ fn build(mut task: Members) -> Result<TaskAdd, Error> {
             command_line: command_line(&mut task, may_be_empty)?,
             process: None,
             assignment: None,
+            is_person_optional: false,
             container,
             multi_instance: multi_instance.map(Box::new),
             packages,

@@ -89,7 +89,14 @@ pub(super) fn write(object: &mut Object, call: &Call, job: &JobView) {
         job.record.spec = spec.into();
         job
     });
-    answers::write(object, &call.base, call.version, released.as_ref().unwrap_or(job));
+    let is_closed =
+        job.record.terminate_reason.is_some() && !call.may_read(&AccessProperties::of(&job.record.spec));
+    let closed = is_closed.then(|| {
+        let mut job = job.clone();
+        job.record.terminate_reason = job.record.public_reason();
+        job
+    });
+    answers::write(object, &call.base, call.version, closed.as_ref().or(released.as_ref()).unwrap_or(job));
     expand_stats(object, call, &format!("{}/jobs/{}", call.base, job.record.id), &job.stats);
 }
 

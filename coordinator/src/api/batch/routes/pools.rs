@@ -8,6 +8,7 @@ use crate::api::batch::json::{Object, Select};
 use crate::api::batch::lookup;
 use crate::api::batch::requests::pool as requests;
 use crate::api::batch::response::{Answer, row};
+use crate::api::batch::views::PoolView;
 use crate::api::odata::{Field, Filter, Kind, Operators, Value};
 use crate::auth::rights::Right;
 use crate::state::Action;
@@ -15,6 +16,7 @@ use crate::state::Outcome;
 use lote_shared::model::PoolId;
 use lote_shared::spec::PoolPatch;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const FIELDS: [Field; 10] = [
     field("id", Kind::Text, Operators::OrderedAndPrefix),
@@ -69,6 +71,23 @@ fn shown(call: &Call) -> Option<Select> {
     }
 }
 
+/// Of the metadata people get only Lote's own, and of the machines' configuration only the image: the rest can contain keys.
+fn write(object: &mut Object, call: &Call, pool: &PoolView) {
+    const MACHINE: &str = "virtualMachineConfiguration";
+    let closed = call.needs(Right::Operate).is_err().then(|| {
+        let mut pool = pool.clone();
+        let spec = Arc::make_mut(&mut pool.record.spec);
+        spec.metadata.retain(|item| item.name.starts_with("lote-"));
+        if let Some(mut machine) = spec.others.get::<serde_json::Map<_, _>>(MACHINE) {
+            machine.retain(|name, _| ["imageReference", "nodeAgentSKUId"].contains(&name.as_str()));
+            spec.others.set(MACHINE, machine.into());
+        }
+        pool
+    });
+    answers::pool::write(object, &call.base, call.version, closed.as_ref().unwrap_or(pool));
+    super::usage::expand(object, call, &pool.record);
+}
+
 /// The pool id in the path; an invalid id is reported as not found.
 pub(super) fn named(call: &Call) -> Result<PoolId, Error> {
     Ok(PoolId::new(call.parameter(0)).map_err(|_| Code::PoolNotFound)?)
@@ -91,26 +110,14 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
     let page = collect(call, super::PAGE_MAX, |cluster, after, most| {
         lookup::pools(cluster, call.account, after, most, filter.as_ref())
     });
-    Ok(page_of(
-        call,
-        "pools",
-        page.await?,
-        |_| shown(call),
-        |object, pool| {
-            answers::pool::write(object, &call.base, call.version, pool);
-            super::usage::expand(object, call, &pool.record);
-        },
-    ))
+    Ok(page_of(call, "pools", page.await?, |_| shown(call), |object, pool| write(object, call, pool)))
 }
 
 pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     call.query.expands_stats()?;
     let pool = call.read(|cluster| lookup::pool(cluster, call.account, call.parameter(0))).await??;
     call.check_read(pool.record.version)?;
-    let answer = selected(call, "pools/@Element", shown(call), |object| {
-        answers::pool::write(object, &call.base, call.version, &pool);
-        super::usage::expand(object, call, &pool.record);
-    });
+    let answer = selected(call, "pools/@Element", shown(call), |object| write(object, call, &pool));
     Ok(answer.version(pool.record.version))
 }
 

@@ -1,7 +1,7 @@
 //! Job schedules (`jobs-and-tasks.md` §10).
 
 use super::{collect, created, expand_stats, field, page_of, selected, written};
-use crate::api::batch::access::{AccessProperties, check_job, own, take};
+use crate::api::batch::access::{AccessProperties, check_job, take};
 use crate::api::batch::answers::schedule as answers;
 use crate::api::batch::call::Call;
 use crate::api::batch::errors::{Code, Error};
@@ -114,7 +114,7 @@ async fn change_whole(call: &Call<'_>, mut patch: SchedulePatch) -> Result<Answe
     if let Some(job) = &mut patch.job {
         check_job(&call.who, &call.subject, Some(job.priority), job.auto_pool.is_some())?;
         // The owner is stored in the job specification, which this request replaces, so copy the owner over.
-        own(&mut job.others, call.subject.owner.as_deref());
+        job.set_owner(call.subject.owner.as_ref());
     }
     change(call, ScheduleChange::Patch(Box::new(patch))).await
 }

@@ -204,7 +204,10 @@ async fn old_jobs_are_deleted_with_files_that_no_other_names() {
     let mut w = World::new();
     let (own, common, hers) = ("lote-files-own", "lote-files-common", "lote-files-hers");
     for (name, owner) in [(own, None), (common, None), ("thesis", None), (hers, Some("ann"))] {
-        let metadata = crate::api::blob::people::own(Vec::new(), owner);
+        let metadata = crate::state::blobs::owners::own(
+            Vec::new(),
+            owner.map(lote_shared::model::Owner::named).as_ref(),
+        );
         w.ok(Action::Blob(Box::new(BlobAction::ContainerCreate { name: name.to_owned(), metadata })));
     }
     for (id, files, others) in [

@@ -66,7 +66,15 @@ impl Backend for Local {
         let container = |name: &str, read_only| Container { name: name.to_owned(), read_only };
         let containers = vec![container("input", true), container("output", false)];
         let agent = Agent::Token("ci".to_owned());
-        Some(Bearer { account: AccountId(1), name: ACCOUNT.to_owned(), number: 7, rights, agent, containers })
+        Some(Bearer {
+            account: AccountId(1),
+            name: ACCOUNT.to_owned(),
+            number: 7,
+            rights,
+            person: None,
+            agent,
+            containers,
+        })
     }
 
     fn access(&self, _: AccountId, number: u64, _: Timestamp) -> Option<Rights> {

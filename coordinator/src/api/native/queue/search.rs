@@ -115,14 +115,13 @@ fn indexes(filter: &JobFilter) -> Vec<state::JobFilter<'_>> {
 
 /// A filter sees only what the caller may see, so that it cannot be used to guess the name of another person's job.
 fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecord) -> bool {
-    let may_read = || caller.may_read(cluster, job.id.as_str());
     let is_of_user = || match cluster.owner(job.key) {
         Some(owner) => filter.users.iter().any(|user| user == owner),
         None if filter.with_unowned => true,
-        None => may_read() && job.spec.slurm_order().is_some_and(|order| filter.users.contains(&order.user)),
+        None => job.spec.slurm_order().is_some_and(|order| filter.users.contains(&order.user)),
     };
     let is_named = || {
-        let name = cluster.job_name(job.key).filter(|_| may_read()).unwrap_or(job.id.as_str());
+        let name = super::name_for(cluster, caller, job);
         filter.names.iter().any(|wanted| wanted == name)
     };
     let run = cluster.current_run(job);

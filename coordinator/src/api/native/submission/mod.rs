@@ -77,8 +77,10 @@ pub(crate) async fn submit(
         return Err(Error::property("key", &submission.key, format!("it must have 1 to {KEY_MAX} bytes")));
     }
     let who = api.engine.read(|cluster| caller.who(cluster));
-    let mut specs = Specs::of(submission, &who, person)?;
     let version = api.engine.version();
+    // The releases cannot store that a task may do without its person.
+    let person = person.filter(|_| !submission.is_person_optional || version >= ClusterVersion::V11);
+    let mut specs = Specs::of(submission, &who, person)?;
     let steps = Steps {
         api,
         account: caller.account,

@@ -4,14 +4,13 @@
 //! the job and once for the template of its tasks.
 
 use crate::api::batch::access;
-use crate::api::batch::errors::Error;
+use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::{job, task};
 use crate::api::made;
 use crate::api::native::people;
 use crate::auth::rights::Who;
 use crate::state::Cluster;
 use crate::state::command::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJob};
-use crate::state::people::OWNER;
 use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, Tasks};
 use lote_shared::model::{
     AccountId, AllTasksAction, EnvironmentSetting, FILES_METADATA, FaultRules, IfCutOff, JobEnd, JobId,
@@ -30,6 +29,8 @@ pub const ENTRY: &str = "LOTE_ENTRY";
 const PLACEHOLDER: &str = "{}";
 /// Maximum length of a task's name, in characters.
 const NAME_MAX: usize = 1_000;
+/// No command of the log holds more bytes.
+const VARIABLES_MAX: usize = 256 * 1_024;
 /// Maximum length of a task's id.
 const WIDTH_MAX: usize = 64;
 /// The service that a notification posts to may be away for a moment.
@@ -59,6 +60,7 @@ impl<'a> Specs<'a> {
     /// `person` is the user for whom a worker has vouched.
     pub fn of(submission: &'a Submission, who: &Who, person: Option<&Person>) -> Result<Specs<'a>, Error> {
         check_tasks(submission)?;
+        check_variables(submission)?;
         let (job, task) = parse(submission, who, person)?;
         let notification = submission.notification.as_ref().map(|wanted| {
             let Process { folder, umask, functions, checks_tmpdir, .. } = submission.process.clone();
@@ -70,6 +72,7 @@ impl<'a> Specs<'a> {
                 process: Process { folder, umask, functions, checks_tmpdir, ..Process::default() },
                 environment: submission.environment.clone(),
                 retries: NOTIFICATION_RETRIES,
+                is_person_optional: submission.is_person_optional,
                 ..Submission::default()
             };
             let (mut spec, mut task) = parse(&own, who, person)?;
@@ -86,7 +89,7 @@ impl<'a> Specs<'a> {
 
     /// Sets what the job does when a machine fails. `rule` is that of its pool.
     pub fn set_fault_rules(&mut self, rule: Option<IfCutOff>) {
-        let is_personal = self.job.slurm.is_some() || self.job.others.get::<String>(OWNER).is_some();
+        let is_personal = self.job.slurm.is_some() || self.job.owner().is_some();
         let chosen = self.submission.if_cut_off.or(rule);
         self.job.faults = FaultRules {
             outlives_lease: chosen.map_or(is_personal, |chosen| chosen == IfCutOff::Run),
@@ -179,6 +182,18 @@ impl<'a> Specs<'a> {
     }
 }
 
+fn check_variables(submission: &Submission) -> Result<(), Error> {
+    let all = || submission.environment.iter().chain(&submission.process.functions);
+    let bytes: usize = all().map(super::weigh).sum();
+    match all().max_by_key(|variable| variable.value.len()).filter(|_| bytes > VARIABLES_MAX) {
+        None => Ok(()),
+        Some(largest) => Err(Error::new(Code::RequestBodyTooLarge).because(format!(
+            "The job's variables have {bytes} bytes, and the limit is {VARIABLES_MAX}; the largest is `{}`. Unset some, or name those that the job needs with --export or --env.",
+            largest.name
+        ))),
+    }
+}
+
 fn check_tasks(submission: &Submission) -> Result<(), Error> {
     let refuse = |why: &str| Err(Error::property("tasks", "", why));
     let is_number = |number: u64| i32::try_from(number).is_ok();
@@ -249,7 +264,8 @@ fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<
     let process =
         Process { warns_of_requeue: is_preemptible && submission.warning.is_some(), ..process.clone() };
     task.spec.process = (process != Process::default()).then(|| Box::new(process));
-    person.map_or(Ok(()), |person| people::run_as(&mut task, person))?;
+    person.map_or(Ok(()), |person| people::run_as(&mut task, person, who))?;
+    task.spec.is_person_optional = submission.is_person_optional && person.is_some();
     Ok((job, task))
 }
 

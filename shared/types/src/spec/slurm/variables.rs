@@ -41,11 +41,7 @@ impl Here {
             cluster: text("AZ_BATCH_ACCOUNT_NAME"),
             task: text("AZ_BATCH_TASK_ID"),
             restarts: text("LOTE_RESTARTS").parse().unwrap_or(0),
-            gpus: text("CUDA_VISIBLE_DEVICES")
-                .split(',')
-                .filter(|gpu| !gpu.is_empty())
-                .map(str::to_owned)
-                .collect(),
+            gpus: text("LOTE_GPUS").split(',').filter(|gpu| !gpu.is_empty()).map(str::to_owned).collect(),
             cores: text("LOTE_CORES").split_terminator(',').count().try_into().unwrap_or(0),
             set: USUAL.iter().map(|(name, _)| *name).filter(|name| variable(name).is_some()).collect(),
             ..Here::default()

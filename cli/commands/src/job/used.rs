@@ -1,0 +1,30 @@
+//! The line with which a job ends: what it asked for, and what it used.
+
+use crate::client::{Client, part};
+use lote_api::measured::JobUse;
+use std::io::IsTerminal;
+use std::time::Duration;
+
+/// The figures follow the end of a task within moments.
+const LOOKS: usize = 20;
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Prints the line to a terminal, if the job has figures. Scripts get them from `lote inspect job`.
+pub async fn tell(client: &Client, job: &str) {
+    if !std::io::stderr().is_terminal() {
+        return;
+    }
+    let mut used = JobUse::default();
+    for _ in 0..LOOKS {
+        // The job's result does not depend on this answer.
+        let answer = client.get(&format!("/lote/jobs/{}/use", part(job))).await.unwrap_or_default();
+        used = serde_json::from_value(answer).unwrap_or_default();
+        if used.awaited == 0 {
+            break;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    if used.measured > 0 {
+        eprintln!("lote: job {job} {used}");
+    }
+}

@@ -1,0 +1,210 @@
+//! Quotas: how much one person may queue, store and keep open, so that no person uses up what all need.
+//!
+//! Operators set them like the limits of [`super::shares`]. A task beyond such a limit waits; a request beyond a quota is refused.
+
+use super::roster::removed;
+use crate::state::blobs::BlobAction;
+use crate::state::cluster::{Cluster, Stamp};
+use crate::state::command::CursorKey;
+use crate::state::index::{Account, Job};
+use crate::state::reply::{Refusal, RefusalCode, Reply};
+use crate::state::step::Step;
+use crate::state::version::ClusterVersion;
+use crate::state::{ARRAY_MAX, JOBS_ACTIVE_MAX};
+use lote_types::model::{AccountId, JobState, Mib};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Quota {
+    /// Counts schedules too.
+    OpenJobs,
+    WaitingTasks,
+    /// Counts MiB.
+    Storage,
+    Shells,
+    /// Counts the connections through `lote forward`.
+    Connections,
+}
+
+impl Quota {
+    pub const ALL: [Quota; 5] =
+        [Quota::OpenJobs, Quota::WaitingTasks, Quota::Storage, Quota::Shells, Quota::Connections];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Quota::OpenJobs => "open-jobs",
+            Quota::WaitingTasks => "waiting-tasks",
+            Quota::Storage => "storage",
+            Quota::Shells => "shells",
+            Quota::Connections => "connections",
+        }
+    }
+
+    /// The value until an operator sets one; `None` is any amount.
+    pub fn by_default(self) -> Option<u32> {
+        match self {
+            Quota::OpenJobs => Some(JOBS_ACTIVE_MAX),
+            Quota::WaitingTasks => Some(ARRAY_MAX),
+            Quota::Storage => None,
+            Quota::Shells | Quota::Connections => Some(256),
+        }
+    }
+}
+
+/// What one person has in an account's queue. Derived from the records.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Queued {
+    pub jobs: u32,
+    pub tasks: u64,
+}
+
+impl Queued {
+    pub(in crate::state) fn of_schedule(is_counted: bool) -> Queued {
+        Queued { jobs: is_counted.into(), tasks: 0 }
+    }
+}
+
+impl Job {
+    pub(in crate::state) fn queued(&self) -> Queued {
+        let is_open = !matches!(self.record.state, JobState::Completed | JobState::Deleting);
+        Queued {
+            jobs: crate::state::jobs::counts_as_active(&self.record).into(),
+            tasks: if is_open { self.record.counts.active } else { 0 },
+        }
+    }
+}
+
+impl Account {
+    /// Updates the counters after a job or schedule has changed.
+    pub(in crate::state) fn note_queued(&mut self, owner: &super::Person, before: Queued, after: Queued) {
+        self.jobs_active = self.jobs_active.saturating_add(after.jobs).saturating_sub(before.jobs);
+        let Some(owner) = owner.as_ref().filter(|_| before != after) else { return };
+        let sum = self.queued.entry(owner.clone()).or_default();
+        sum.jobs = sum.jobs.saturating_add(after.jobs).saturating_sub(before.jobs);
+        sum.tasks = sum.tasks.saturating_add(after.tasks).saturating_sub(before.tasks);
+        if *sum == Queued::default() {
+            self.queued.remove(owner);
+        }
+    }
+
+    /// The active jobs and schedules that belong to no person.
+    pub(in crate::state) fn own_active_jobs(&self) -> u32 {
+        self.queued.values().fold(self.jobs_active, |own, person| own.saturating_sub(person.jobs))
+    }
+}
+
+impl Cluster {
+    /// The quota that a limit's name stands for. A named limit keeps its meaning, because the releases allowed every name.
+    pub fn quota_named(&self, name: &str) -> Option<Quota> {
+        let quota = Quota::ALL.into_iter().find(|quota| quota.name() == name)?;
+        (self.version() >= ClusterVersion::V11 && self.limits().all(|(known, ..)| known != name))
+            .then_some(quota)
+    }
+
+    fn quota(&self, quota: Quota) -> Option<u32> {
+        let set = self.shares.get(quota.name()).filter(|_| self.quota_named(quota.name()).is_some());
+        set.copied().or(quota.by_default())
+    }
+
+    /// Refuses a request after which `person` would have `total`.
+    pub fn check_quota(&self, quota: Quota, person: &str, total: u64) -> Result<(), Refusal> {
+        let Some(most) = self.quota(quota).map(u64::from).filter(|most| total > *most) else { return Ok(()) };
+        let shown =
+            |amount| if quota == Quota::Storage { Mib(amount).to_string() } else { amount.to_string() };
+        let (what, remedy) = match quota {
+            Quota::OpenJobs => ("open jobs and schedules", "Let some end or cancel them"),
+            Quota::WaitingTasks => ("waiting tasks", "Submit fewer at a time"),
+            Quota::Storage => ("of stored files", "Delete files or old jobs"),
+            Quota::Shells => ("open shells", "Close one"),
+            Quota::Connections => ("forwarded connections", "Close some"),
+        };
+        let code = match quota {
+            Quota::OpenJobs => RefusalCode::ActiveJobAndScheduleQuotaReached,
+            _ => RefusalCode::PersonalLimitReached,
+        };
+        Err(Refusal::new(code).because(format!(
+            "`{person}` would have {} {what}, and the limit `{}` allows each person {}. {remedy}, or ask an operator.",
+            shown(total),
+            quota.name(),
+            shown(most)
+        )))
+    }
+
+    pub fn queued(&self, account: AccountId, person: &str) -> Queued {
+        self.accounts
+            .get(&account)
+            .and_then(|account| account.queued.get(person))
+            .copied()
+            .unwrap_or_default()
+    }
+
+    /// Refuses `new` more jobs or schedules of this owner.
+    pub(in crate::state) fn check_open_jobs(
+        &self,
+        account: AccountId,
+        owner: Option<&str>,
+        new: u64,
+    ) -> Result<(), Refusal> {
+        let known = self.accounts.get(&account).ok_or(RefusalCode::AccountNotFound)?;
+        let active = match owner {
+            _ if self.version() < ClusterVersion::V11 => known.jobs_active,
+            None => known.own_active_jobs(),
+            Some(person) => {
+                self.check_not_removed(person)?;
+                return self.check_quota(
+                    Quota::OpenJobs,
+                    person,
+                    u64::from(self.queued(account, person).jobs) + new,
+                );
+            }
+        };
+        match u64::from(active) + new > u64::from(self.jobs_active_max()) {
+            true => Err(RefusalCode::ActiveJobAndScheduleQuotaReached.into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses `new` more tasks of this owner. The tasks of arrays that are still being added count too.
+    pub(in crate::state) fn check_waiting_tasks(
+        &self,
+        account: AccountId,
+        owner: Option<&str>,
+        new: u64,
+    ) -> Result<(), Refusal> {
+        let Some(person) = owner.filter(|_| new > 0 && self.version() >= ClusterVersion::V11) else {
+            return Ok(());
+        };
+        let is_theirs =
+            |job| self.owner(job) == owner && self.job(job).is_some_and(|job| job.account == account);
+        let to_come = self.cursors.keys().map(|cursor| match *cursor {
+            CursorKey::Array(job) if is_theirs(job) => self.array_left(job),
+            _ => 0,
+        });
+        self.check_quota(
+            Quota::WaitingTasks,
+            person,
+            self.queued(account, person).tasks + to_come.sum::<u64>() + new,
+        )
+    }
+
+    /// Applies a change to the stored files, unless it takes the container's owner beyond the quota.
+    pub(in crate::state) fn change_blobs(&mut self, step: &mut Step, action: &BlobAction) -> Reply {
+        if let Some((container, growth)) = self.blobs.growth(step.account, action)
+            && let Some(person) = container.owner_name()
+        {
+            // The person may still hold a signed URL.
+            self.check_not_removed(person)?;
+            if growth > 0 && self.quota(Quota::Storage).is_some() {
+                let bytes = self.blobs.bytes_of(step.account, person).saturating_add(growth);
+                self.check_quota(Quota::Storage, person, bytes.div_ceil(1 << 20))?;
+            }
+        }
+        self.blobs.apply(Stamp { index: step.index, now: step.now }, step.account, action, step.batch)
+    }
+
+    fn check_not_removed(&self, person: &str) -> Result<(), Refusal> {
+        match self.is_removed(person) {
+            true => Err(Refusal::new(RefusalCode::PersonalLimitReached).because(removed(person))),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The people who have signed in: which user id each name stands for, and whom an operator has removed.
+
+use crate::state::access::{User, check_user_name};
+use crate::state::cluster::Cluster;
+use crate::state::keys;
+use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
+use crate::state::step::Step;
+use crate::state::version::ClusterVersion;
+use lote_types::model::Owner;
+use serde::{Deserialize, Serialize};
+
+pub const PEOPLE_MAX: usize = 100_000;
+
+/// What the cluster knows about a user name.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PersonRecord {
+    /// See [`Owner`].
+    pub first_id: Option<u32>,
+    pub is_removed: bool,
+}
+
+/// Add variants only at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PersonChange {
+    SignIn { id: u32 },
+    Remove,
+    Allow,
+}
+
+impl Cluster {
+    pub(in crate::state) fn change_person(
+        &mut self,
+        step: &mut Step,
+        name: &str,
+        change: PersonChange,
+    ) -> Reply {
+        let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        check_user_name(name)?;
+        let known = self.roster.get(name).copied();
+        if known.is_none() && self.roster.len() >= PEOPLE_MAX {
+            return refuse(format!("The cluster knows {PEOPLE_MAX} people already."));
+        }
+        let mut record = known.unwrap_or_default();
+        match change {
+            PersonChange::SignIn { id } => record.first_id = record.first_id.or(Some(id)),
+            PersonChange::Remove => record.is_removed = true,
+            PersonChange::Allow if known.is_none() => {
+                return refuse(format!(
+                    "The cluster does not know `{name}`; `lote person list` shows the people."
+                ));
+            }
+            PersonChange::Allow => record.is_removed = false,
+        }
+        step.put(keys::person(name), &record);
+        self.roster.insert(name.to_owned(), record);
+        Ok(Outcome::Done)
+    }
+
+    pub fn roster(&self) -> impl Iterator<Item = (&str, PersonRecord)> {
+        self.roster.iter().map(|(name, record)| (name.as_str(), *record))
+    }
+
+    pub fn is_removed(&self, name: &str) -> bool {
+        self.roster.get(name).is_some_and(|record| record.is_removed)
+    }
+
+    fn first_id(&self, name: &str) -> Option<u32> {
+        self.roster.get(name)?.first_id
+    }
+
+    /// Whether [`PersonChange::SignIn`] has to be proposed before this user acts.
+    pub fn is_newcomer(&self, user: &User) -> bool {
+        self.version() >= ClusterVersion::V11 && self.first_id(&user.name).is_none()
+    }
+
+    /// The owner of the things that this user creates.
+    pub fn as_owner(&self, name: &str, id: u32) -> Owner {
+        let is_later = self.first_id(name).is_some_and(|first| first != id);
+        Owner { name: name.to_owned(), later_id: is_later.then_some(id) }
+    }
+}
+
+/// Tells a removed person why a request fails.
+pub fn removed(name: &str) -> String {
+    format!("an operator has removed `{name}` from the cluster; `lote person allow {name}` takes that back")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::Action;
+    use crate::state::testing::World;
+
+    fn change(change: PersonChange) -> Action {
+        Action::PersonChange { name: "ann".to_owned(), change }
+    }
+
+    #[test]
+    fn a_name_alone_stands_for_the_id_that_signs_in_first() {
+        let mut w = World::new();
+        for id in [1_001, 1_002] {
+            w.ok(change(PersonChange::SignIn { id }));
+        }
+        let loaded = w.reload();
+        assert_eq!(loaded.as_owner("ann", 1_001), Owner::named("ann"));
+        assert_eq!(loaded.as_owner("ann", 1_002).later_id, Some(1_002));
+        assert_eq!(loaded.digest(), w.cluster.digest());
+    }
+
+    #[test]
+    fn a_removed_person_stays_out_until_an_operator_allows_the_name() {
+        let mut w = World::new();
+        let ann = User { name: "ann".to_owned(), id: 1_001, by: None };
+        let account = w.cluster.operator().unwrap();
+        assert!(w.act(change(PersonChange::Allow)).is_err());
+        w.ok(change(PersonChange::Remove));
+        w.ok(change(PersonChange::SignIn { id: ann.id }));
+        assert!(!w.reload().lets_in(account, &ann));
+        w.ok(change(PersonChange::Allow));
+        assert!(w.reload().lets_in(account, &ann));
+    }
+}

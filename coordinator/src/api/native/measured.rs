@@ -1,0 +1,182 @@
+//! `/lote/jobs/{job}/use` and `…/tasks/{task}/use`: what ended tasks have used, and what a running one uses now. Also the notes about
+//! GPUs in `lote status`.
+
+use super::refuse;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, Caller, For, Pages, lookup};
+use crate::auth::rights::{Right, Who};
+use crate::engine::Engine;
+use crate::node_files::HostFiles;
+use crate::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord, keys};
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use futures::{StreamExt, stream};
+use lote_api::measured::{JobUse, MachineUse};
+use lote_shared::model::{
+    AccountId, Attempt, AttemptRef, FAULTS_PROTOCOL, GPU_PERCENT, GpuTrouble, HostKey, NOTABLE_RUN_MS,
+    NodeKey, Others, TaskState, Usage,
+};
+use lote_shared::protocol::{codec, files};
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A job's figures come from its first so many tasks.
+const TASKS_MAX: usize = 1_000;
+/// Usage that has not arrived this long after a task's end is lost.
+const ARRIVES_WITHIN_MS: u64 = 3_000;
+const MACHINES_AT_ONCE: usize = 8;
+const MEASURE_WITHIN: Duration = Duration::from_secs(5);
+
+/// Registers the pages. They need the app data that [`super::tunnels::service`] registers.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/use", job).page(
+        For::May(Right::Read),
+        Method::GET,
+        "/lote/jobs/{job}/tasks/{task}/use",
+        task,
+    );
+}
+
+async fn job(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+    match web::block(move || of_job(&api.engine, caller.account, &job)).await {
+        Ok(Ok(used)) => HttpResponse::Ok().json(used),
+        Ok(Err(error)) => refuse(&error),
+        Err(_) => refuse(&Code::InternalError.into()),
+    }
+}
+
+async fn task(
+    caller: Caller,
+    path: web::Path<(String, String)>,
+    api: web::Data<BatchApi>,
+    hosts: web::Data<HostFiles>,
+) -> HttpResponse {
+    match of_task(&api.engine, &hosts, caller.account, (&path.0, &path.1)).await {
+        Ok(used) => HttpResponse::Ok().json(used),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// Measures a task on each of its machines; empty unless it runs.
+pub(crate) async fn of_task(
+    engine: &Engine,
+    hosts: &HostFiles,
+    account: AccountId,
+    (job, task): (&str, &str),
+) -> Result<Vec<MachineUse>, Error> {
+    let (key, parts) = engine.read(|cluster| {
+        let task = lookup::task(cluster, account, job, task)?.record;
+        let mut parts: BTreeMap<NodeKey, Vec<AttemptRef>> = BTreeMap::new();
+        if let TaskPlace::Running { node } = task.place {
+            parts.insert(node, vec![task.attempt_ref()]);
+            for subtask in cluster.subtasks_of(task.key) {
+                parts.entry(subtask.node).or_default().push(subtask.attempt_ref());
+            }
+        }
+        Ok::<_, Error>((task.key, parts))
+    })?;
+    let measure = async |(node, attempts)| {
+        let host = engine.read(|cluster| {
+            let host = cluster.host(cluster.node(node)?.host)?;
+            Some((host.name.clone(), cluster.host_speaks(host.key, FAULTS_PROTOCOL)))
+        });
+        let (machine, can_measure) = host.unwrap_or_default();
+        let used = match can_measure {
+            false => Err("its worker is of an earlier release".to_owned()),
+            true => match tokio::time::timeout(MEASURE_WITHIN, hosts.measure(node, key, attempts)).await {
+                Ok(Err(files::Error::NodeUnavailable)) | Err(_) => {
+                    Err("the machine does not answer".to_owned())
+                }
+                Ok(used) => used.map_err(|error| error.to_string()),
+            },
+        };
+        MachineUse { machine, failure: used.as_ref().err().cloned(), used: used.ok() }
+    };
+    Ok(stream::iter(parts).map(measure).buffered(MACHINES_AT_ONCE).collect().await)
+}
+
+fn run_ms(task: &TaskRecord) -> u64 {
+    task.ended.zip(task.started).map_or(0, |(ended, started)| ended.since_ms(started))
+}
+
+/// Reads the store.
+fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error> {
+    let (mut used, tasks) = engine.read(|cluster| {
+        let job = cluster.job(lookup::job_key(cluster, account, id)?).ok_or(Code::JobNotFound)?;
+        let tasks =
+            cluster.tasks_of(job.key, None).take(TASKS_MAX).map(|task| cluster.latest_of(job.key, task));
+        let tasks =
+            tasks.filter(|task| task.state() == TaskState::Completed && run_ms(task) >= NOTABLE_RUN_MS);
+        let asked = job.spec.request.as_ref().map(|demand| demand.resources).unwrap_or_default();
+        let used = JobUse { asked, ended: cluster.latest_counts(job).completed(), ..JobUse::default() };
+        Ok::<_, Error>((used, tasks.cloned().collect::<Vec<_>>()))
+    })?;
+    let mut gpu_loads = Vec::new();
+    for task in tasks {
+        // The figures of such a task are those of the container's runtime.
+        if engine.task_spec(account, task.key)?.is_none_or(|spec| spec.container.is_some()) {
+            continue;
+        }
+        let Some(usage) = row::<Usage>(engine, &keys::usage(account, task.key, task.attempt)) else {
+            let is_recent =
+                task.ended.is_some_and(|ended| crate::clock::wall().since_ms(ended) < ARRIVES_WITHIN_MS);
+            used.awaited += u64::from(is_recent);
+            continue;
+        };
+        used.measured += 1;
+        used.run_ms += run_ms(&task);
+        used.cpu_ms = used.cpu_ms.saturating_add(usage.user_ms.saturating_add(usage.kernel_ms));
+        let peak = row::<(Attempt, u32)>(engine, &keys::peak(account, task.key, task.attempt));
+        used.peak_mib =
+            used.peak_mib.max(peak.filter(|(of, _)| *of == task.attempt).map(|(_, mib)| mib.into()));
+        let result = row::<(Attempt, Others)>(engine, &keys::result(account, task.key, task.attempt));
+        let load = result
+            .filter(|(of, _)| *of == task.attempt)
+            .and_then(|(_, result)| result.get::<u32>(GPU_PERCENT));
+        gpu_loads.extend(load.map(u64::from));
+    }
+    used.gpu_percent = gpu_loads.iter().sum::<u64>().checked_div(gpu_loads.len() as u64);
+    Ok(used)
+}
+
+fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T> {
+    codec::decode(ROW_VERSION, &engine.cold(key).ok()??, codec::LIMIT_DEFAULT).ok()
+}
+
+/// What the workers report about their GPUs and keepers. Operators get all of it, and others the idle GPUs of their own jobs.
+pub(crate) fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
+    let (is_operator, mut notes) = (caller.who(cluster) == Who::Operator, Vec::new());
+    for host in cluster.hosts_after(HostKey::default()) {
+        let (Some(condition), name) = (cluster.host_condition(host.key), &host.name) else { continue };
+        if condition.has_old_keeper && is_operator {
+            notes.push(format!(
+                "the keeper on {name} is older than its worker, so the kernel enforces no limits there; drain {name}, and stop its worker for longer than a lease"
+            ));
+        }
+        notes.extend(condition.gpu_troubles.iter().filter_map(|(gpu, trouble)| {
+            match trouble {
+                GpuTrouble::Lost => is_operator
+                    .then(|| format!("GPU {gpu} of {name} has fallen off the bus, and is not handed out")),
+                GpuTrouble::Foreign => is_operator.then(|| {
+                    format!(
+                        "a process outside Lote computes on GPU {gpu} of {name}, which is handed out last"
+                    )
+                }),
+                GpuTrouble::Idle(task) => {
+                    let task = cluster.task(*task).filter(|task| task.state() == TaskState::Running)?;
+                    let job = cluster.job(task.job)?;
+                    let is_own =
+                        job.account == caller.account && cluster.exact_owner(job.key) == caller.person;
+                    (is_operator || is_own).then(|| {
+                        format!(
+                            "task {} of job {} has left GPU {gpu} of {name} idle for over an hour",
+                            task.id, job.id
+                        )
+                    })
+                }
+            }
+        }));
+    }
+    notes
+}

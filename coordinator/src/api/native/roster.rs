@@ -1,0 +1,136 @@
+//! `/lote/people`: lists the people, removes one who has left, and allows a removed name again. For operators.
+
+use super::refuse;
+use super::resources::propose;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, For, Pages};
+use crate::state::access::AccessChange;
+use crate::state::blobs::BlobAction;
+use crate::state::command::ScheduleChange;
+use crate::state::people::roster::PersonChange;
+use crate::state::{Action, Cluster, Condition, JobFilter, NOT_YET, keys};
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use futures::{StreamExt, stream};
+use lote_api::people::{PATH, PersonView, Removal};
+use lote_shared::model::{AccountId, JobState, ScheduleState};
+use serde_json::Value;
+use std::time::Duration;
+
+const COMMANDS_AT_ONCE: usize = 64;
+/// A job cannot be ended while it is being held or released, so the removal looks again.
+const ROUNDS: usize = 20;
+const ROUND_PAUSE: Duration = Duration::from_millis(250);
+
+/// Registers the pages. Call it before registering a catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    config
+        .page(For::Operator, Method::GET, PATH, list)
+        .page(For::Operator, Method::POST, "/lote/people/{name}/remove", remove)
+        .page(For::Operator, Method::POST, "/lote/people/{name}/allow", allow);
+}
+
+async fn list(api: web::Data<BatchApi>) -> HttpResponse {
+    let mut people: Vec<PersonView> = api.engine.read(|cluster| {
+        let views = cluster.roster().map(|(name, record)| PersonView {
+            name: name.to_owned(),
+            first_id: record.first_id,
+            is_removed: record.is_removed,
+            ..PersonView::default()
+        });
+        views.collect()
+    });
+    // Each sum reads all containers, so each takes the lock separately.
+    for person in &mut people {
+        api.engine.read(|cluster| {
+            for (account, _) in cluster.accounts() {
+                let queued = cluster.queued(account, &person.name);
+                person.open_jobs += queued.jobs;
+                person.waiting_tasks += queued.tasks;
+                person.stored_bytes += cluster.blobs().bytes_of(account, &person.name);
+            }
+        });
+    }
+    HttpResponse::Ok().json(people)
+}
+
+async fn allow(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+    let action = Action::PersonChange { name: name.into_inner(), change: PersonChange::Allow };
+    propose(&api, keys::CLUSTER, action, Value::Null).await
+}
+
+async fn remove(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+    match shut_out(&api, &name).await {
+        Ok(removal) => HttpResponse::Ok().json(removal),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// The first command refuses all of the person's requests, so nothing new appears while the others end what is there.
+async fn shut_out(api: &BatchApi, name: &str) -> Result<Removal, Error> {
+    let action = Action::PersonChange { name: name.to_owned(), change: PersonChange::Remove };
+    api.engine.propose(keys::CLUSTER, action).await??;
+    let has_signed_in = api
+        .engine
+        .read(|cluster| cluster.roster().any(|(known, record)| known == name && record.first_id.is_some()));
+    let mut removal = Removal { has_signed_in, ..Removal::default() };
+    for _ in 0..ROUNDS {
+        let left: Vec<(AccountId, Action)> = api.engine.read(|cluster| {
+            let of = |(account, _)| endings(cluster, account, name).map(move |action| (account, action));
+            cluster.accounts().flat_map(of).collect()
+        });
+        if left.is_empty() {
+            return Ok(removal);
+        }
+        let end = async |(account, action): (AccountId, Action)| {
+            (api.engine.propose(account, action.clone()).await, action)
+        };
+        let mut replies = stream::iter(left).map(end).buffered(COMMANDS_AT_ONCE);
+        while let Some((reply, action)) = replies.next().await {
+            let count = match action {
+                Action::AccessChange { .. } => &mut removal.logins,
+                Action::ScheduleChange { .. } => &mut removal.schedules,
+                Action::JobTerminate { .. } => &mut removal.jobs,
+                _ => &mut removal.containers,
+            };
+            *count += usize::from(reply?.is_ok());
+        }
+        tokio::time::sleep(ROUND_PAUSE).await;
+    }
+    let why = format!(
+        "`{name}` can no longer sign in, but some jobs or links could not be ended yet; repeat the command."
+    );
+    Err(Error::new(Code::OperationInvalidForCurrentState).because(why))
+}
+
+/// The commands that end what still acts for a person in an account.
+fn endings(cluster: &Cluster, account: AccountId, name: &str) -> impl Iterator<Item = Action> {
+    let logins = (cluster.access_tokens(account).filter(move |token| token.rights.person() == Some(name)))
+        .map(|token| Action::AccessChange { change: AccessChange::Revoke(token.name.clone()) });
+    let links =
+        cluster.blobs().containers_of(account, name).filter(|container| !container.policies.is_empty());
+    let links = links.map(|container| {
+        let (name, condition) = (container.name.to_string(), Condition::default());
+        Action::Blob(Box::new(BlobAction::ContainerPolicies { name, condition, policies: Vec::new() }))
+    });
+    let schedules = cluster.schedules(account, None).filter(move |schedule| {
+        matches!(schedule.state, ScheduleState::Active | ScheduleState::Disabled)
+            && schedule.spec.job.owner().is_some_and(|owner| owner.name == name)
+    });
+    let schedules = schedules.map(|schedule| Action::ScheduleChange {
+        schedule: schedule.id.clone(),
+        condition: Condition::default(),
+        change: ScheduleChange::Terminate { force: false },
+    });
+    let jobs = cluster.jobs_in(account, JobFilter::Of(Some(name)), NOT_YET, None).filter(move |(_, job)| {
+        cluster.owner(job.key) == Some(name)
+            && !matches!(job.state, JobState::Terminating | JobState::Deleting)
+    });
+    let jobs = jobs.map(|(_, job)| Action::JobTerminate {
+        job: job.id.clone(),
+        condition: Condition::default(),
+        reason: None,
+        force: false,
+    });
+    logins.chain(links).chain(schedules).chain(jobs)
+}

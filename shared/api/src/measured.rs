@@ -1,0 +1,80 @@
+//! What tasks use of what they have asked for: while they run, and in all.
+
+use lote_types::model::{GpuUse, LiveUse, Mib, Resources};
+use lote_types::words::duration;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// What a running task uses on one of its machines.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MachineUse {
+    pub machine: String,
+    pub used: Option<LiveUse>,
+    /// Why `used` is missing.
+    pub failure: Option<String>,
+}
+
+impl MachineUse {
+    /// One line for the processes, and one for each GPU.
+    pub fn lines(&self) -> Vec<String> {
+        let machine = &self.machine;
+        let Some(LiveUse { cpu_percent, memory_mib, gpus }) = &self.used else {
+            return vec![format!("{machine}: not measured: {}", self.failure.as_deref().unwrap_or_default())];
+        };
+        let own =
+            format!("{machine}: {} cores, {} of memory", cores((*cpu_percent).into()), Mib(*memory_mib));
+        let gpus = gpus.iter().map(|gpu| format!("{machine}, GPU {}: {}", gpu.name, of_gpu(gpu)));
+        std::iter::once(own).chain(gpus).collect()
+    }
+}
+
+fn of_gpu(gpu: &GpuUse) -> String {
+    let parts = [
+        Some(gpu.load_percent.map_or_else(|| "load unknown".to_owned(), |load| format!("{load} % load"))),
+        gpu.used_mib.zip(gpu.all_mib).map(|(used, all)| format!("{} of {}", Mib(used), Mib(all))),
+        gpu.idle_ms.map(|ms| format!("idle for {}", duration(ms))),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+fn cores(percent: u64) -> String {
+    format!("{:.1}", percent as f64 / 100.0)
+}
+
+/// What the ended tasks of a job have used. Tasks shorter than a second, or in containers, are left out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobUse {
+    pub asked: Resources,
+    /// The job's ended tasks; those that the figures cover; and those whose figures are still on their way.
+    pub ended: u64,
+    pub measured: u64,
+    pub awaited: u64,
+    /// Summed over the measured tasks. A multi-node task counts with its first machine.
+    pub run_ms: u64,
+    pub cpu_ms: u64,
+    /// The memory of the largest process; `None` if all were too small to tell.
+    #[serde(rename = "peakMiB")]
+    pub peak_mib: Option<u64>,
+    pub gpu_percent: Option<u64>,
+}
+
+impl fmt::Display for JobUse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.asked.is_nothing() {
+            write!(f, "asked for {}; ", self.asked)?;
+        }
+        write!(f, "used {} cores on average", cores(self.cpu_ms.saturating_mul(100) / self.run_ms.max(1)))?;
+        if let Some(mib) = self.peak_mib {
+            write!(f, ", {} in the largest process", Mib(mib))?;
+        }
+        if let Some(percent) = self.gpu_percent {
+            write!(f, ", GPUs at {percent} % load")?;
+        }
+        if self.measured < self.ended {
+            write!(f, " (measured in {} of {} tasks)", self.measured, self.ended)?;
+        }
+        Ok(())
+    }
+}

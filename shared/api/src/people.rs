@@ -1,0 +1,32 @@
+//! The people of a cluster, for `lote person`.
+
+use serde::{Deserialize, Serialize};
+
+pub const PATH: &str = "/lote/people";
+
+/// A person with what counts against that person's limits, summed over all accounts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PersonView {
+    pub name: String,
+    /// The user id that first signed in under this name.
+    pub first_id: Option<u32>,
+    pub is_removed: bool,
+    pub open_jobs: u32,
+    pub waiting_tasks: u64,
+    pub stored_bytes: u64,
+}
+
+/// What the removal of a person has ended.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Removal {
+    /// False if the name has never signed in, which may be a typing error.
+    pub has_signed_in: bool,
+    /// Logins and signed-in browsers.
+    pub logins: usize,
+    pub schedules: usize,
+    pub jobs: usize,
+    /// The containers whose links were revoked.
+    pub containers: usize,
+}

@@ -1,0 +1,39 @@
+//! What a worker reports about its machine whenever it changes. Samples are not part of it, so the log stays small.
+
+use super::ids::TaskKey;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostCondition {
+    /// The kernel holds tasks to their memory and cores. Otherwise the keeper measures their memory, and sets their affinity.
+    pub has_kernel_limits: bool,
+    /// The kernel refuses a fenced task the GPUs that it has not asked for.
+    pub has_gpu_filter: bool,
+    /// The keeper is of an earlier release than its worker.
+    pub has_old_keeper: bool,
+    /// The GPUs that can be handed out.
+    pub usable_gpus: u32,
+    /// By the worker's name of the GPU.
+    pub gpu_troubles: Vec<(String, GpuTrouble)>,
+}
+
+/// Stored by position: add variants only at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GpuTrouble {
+    /// The driver no longer reaches the GPU.
+    Lost,
+    /// A process outside Lote computes on the GPU.
+    Foreign,
+    /// This task holds the GPU, and has not used it for an hour.
+    Idle(TaskKey),
+}
+
+impl HostCondition {
+    const TROUBLES_MAX: usize = 256;
+    const NAME_MAX: usize = 128;
+
+    pub fn is_bounded(&self) -> bool {
+        self.gpu_troubles.len() <= Self::TROUBLES_MAX
+            && self.gpu_troubles.iter().all(|(name, _)| name.len() <= Self::NAME_MAX)
+    }
+}

@@ -1,0 +1,57 @@
+/* A stand-in for NVIDIA's library with two GPUs. Files in $STAND_IN say how they are doing: `load-N`, `lost-N` and `process-N`.
+ * Preloaded, it also adds the seconds in `later` to the clock of the worker's thread that reads the GPUs. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+enum { SUCCESS = 0, INSUFFICIENT_SIZE = 7, GPU_IS_LOST = 15 };
+struct memory { unsigned version; unsigned long long total, reserved, free, used; };
+
+static unsigned value(const char *name, long gpu) {
+    char path[4096];
+    unsigned number = 0;
+    snprintf(path, sizeof path, gpu ? "%s/%s-%ld" : "%s/%s", getenv("STAND_IN"), name, gpu - 1);
+    FILE *file = fopen(path, "r");
+    if (file && fscanf(file, "%u", &number) != 1) number = 0;
+    if (file) fclose(file);
+    return number;
+}
+
+int nvmlInit_v2(void) { return SUCCESS; }
+int nvmlShutdown(void) { return SUCCESS; }
+int nvmlDeviceGetCount_v2(unsigned *count) { *count = 2; return SUCCESS; }
+
+/* A handle is the GPU's number plus one. */
+int nvmlDeviceGetHandleByIndex_v2(unsigned index, long *gpu) {
+    *gpu = index + 1;
+    return value("lost", *gpu) ? GPU_IS_LOST : SUCCESS;
+}
+
+/* No real GPU has these numbers. */
+int nvmlDeviceGetMinorNumber(long gpu, unsigned *minor) { *minor = 202 - gpu; return SUCCESS; }
+int nvmlDeviceGetUtilizationRates(long gpu, unsigned *rates) { rates[0] = value("load", gpu); return SUCCESS; }
+
+int nvmlDeviceGetMemoryInfo_v2(long gpu, struct memory *memory) {
+    memory->total = 80ULL << 30;
+    memory->used = (unsigned long long)gpu << 30;
+    return SUCCESS;
+}
+
+int nvmlDeviceGetComputeRunningProcesses_v3(long gpu, unsigned *count, unsigned *processes) {
+    unsigned process = value("process", gpu), room = *count;
+    *count = process != 0;
+    if (*count > room) return INSUFFICIENT_SIZE;
+    if (process) processes[0] = process;
+    return SUCCESS;
+}
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    char thread[16] = "";
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (clock == CLOCK_BOOTTIME && !prctl(PR_GET_NAME, thread) && !strcmp(thread, "gpus")) time->tv_sec += value("later", 0);
+    return result;
+}

@@ -1,0 +1,134 @@
+//! What an attempt gets of its machine, and how it is held to that: cores, memory, GPUs and temporary folders.
+
+use super::{AttemptActor, AttemptSubject};
+use crate::attempt::container::{GpuAccess, ResourceLimits};
+use crate::keeper::start::Confinement;
+use crate::keeper::wire::Terms;
+use crate::machine::{Holder, Machine, Seat, VISIBLE_GPUS};
+use crate::users::{TaskUsers, group_of};
+use lote_shared::model::VisibleGpus;
+use lote_shared::protocol::host::{Part, TaskLaunch};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl AttemptActor {
+    /// The attempt's cores, memory limit and groups. For a container only the cores: the runtime enforces the memory limit.
+    pub(super) fn terms(&self) -> Terms {
+        match self.is_in_container() {
+            true => Terms { cores: self.cores(), ..Terms::default() },
+            false => Terms {
+                memory_mib: Some(self.memory_mib()).filter(|mib| *mib > 0),
+                // A keeper of a release would not give the task more cores when they come free.
+                cores: match self.shares_cores() && self.host.keeper_knows.start > 0 {
+                    true => self.host.machine.shared_cores().borrow().clone(),
+                    false => self.cores(),
+                },
+                groups: self.user.iter().flatten().flat_map(|user| user.groups.clone()).collect(),
+            },
+        }
+    }
+
+    fn memory_mib(&self) -> u64 {
+        match &self.subject {
+            AttemptSubject::Task(work) => work.launch.grant.resources.memory_mib,
+            AttemptSubject::Start { .. } => 0,
+        }
+    }
+
+    /// Gives a task its cores and GPUs, which `find` chooses. A multi-node task's own command shares those of its subtask.
+    pub(super) fn take_seat(&mut self, find: impl FnOnce(&Machine, Holder, &TaskLaunch) -> Option<Seat>) {
+        let AttemptSubject::Task(work) = &self.subject else { return };
+        let (machine, node, launch) = (&self.host.machine, self.node.grant.node, &work.launch);
+        self.seat = match launch.part {
+            Part::Application if !launch.grant.resources.is_nothing() => {
+                machine.shared_seat(node, work.owner())
+            }
+            _ if launch.slots > 0 => find(machine, (node, work.owner()), launch).map(Arc::new),
+            _ => None,
+        };
+        if let (Part::Coordination { task, .. }, Some(seat)) = (launch.part, &self.seat) {
+            machine.share(node, task, seat);
+        }
+    }
+
+    fn cores(&self) -> Vec<u32> {
+        self.seat.iter().flat_map(|seat| seat.cores.clone()).collect()
+    }
+
+    fn gpus(&self) -> &[String] {
+        self.seat.as_ref().map_or(&[], |seat| &seat.gpus)
+    }
+
+    fn visible_gpus(&self) -> VisibleGpus {
+        self.subject.assignment().map(|assignment| assignment.gpus).unwrap_or_default()
+    }
+
+    /// Whether the attempt is a task without cores of its own.
+    fn shares_cores(&self) -> bool {
+        self.seat.as_ref().is_some_and(|seat| seat.cores.is_empty()) && !self.is_in_container()
+    }
+
+    /// The GPUs' devices that the kernel is to refuse; `None` if the attempt gets no filter.
+    fn denied_devices(&self) -> Option<Vec<(u32, u32)>> {
+        let is_filtered = self.visible_gpus() == VisibleGpus::Nothing
+            && self.host.keeper_knows.groups.filters_devices
+            && self.credentials().is_some();
+        is_filtered.then(|| self.host.machine.gpus().devices_other_than(self.gpus()))?
+    }
+
+    /// Sets the variables that name the attempt's cores and GPUs.
+    pub(super) fn tell_seat(&self, all: &mut BTreeMap<String, String>) {
+        let is_renumbered = self.is_in_container() || self.denied_devices().is_some();
+        let gpus = self.host.machine.gpus();
+        let names = match self.visible_gpus() {
+            visible if visible == VisibleGpus::Nothing || !self.gpus().is_empty() => {
+                Some(self.gpus().to_vec())
+            }
+            VisibleGpus::Free if !self.is_in_container() && !all.contains_key(VISIBLE_GPUS) => {
+                Some(gpus.free())
+            }
+            _ => None,
+        };
+        let of_gpus = names.map(|names| gpus.variables(&names, is_renumbered)).unwrap_or_default();
+        let of_seat = self.seat.iter().flat_map(|seat| seat.settings());
+        all.extend(of_seat.chain(of_gpus).map(|(name, value)| (name.to_owned(), value)));
+    }
+
+    pub(super) fn container_limits(&self) -> ResourceLimits {
+        let gpus = self.host.machine.gpus();
+        let is_fenced = self.visible_gpus() == VisibleGpus::Nothing || !self.gpus().is_empty();
+        let has_own_group =
+            self.host.task_users != TaskUsers::Worker && self.job_group() != group_of(&self.node.grant);
+        ResourceLimits {
+            memory_mib: self.memory_mib(),
+            cores: self.cores(),
+            gpus: is_fenced.then(|| GpuAccess {
+                names: self.gpus().to_vec(),
+                are_found: gpus.can_be_filtered(),
+                amd_files: gpus.amd_files(self.gpus()),
+            }),
+            job_group: has_own_group.then(|| self.job_group()),
+        }
+    }
+
+    pub(super) fn confinement(&self) -> Result<Confinement, String> {
+        // A container has such folders anyway.
+        let wants_tmp =
+            self.subject.assignment().is_some_and(|task| task.private_tmp) && !self.is_in_container();
+        if wants_tmp && (self.host.keeper_knows.start == 0 || !rustix::process::geteuid().is_root()) {
+            return Err(format!(
+                "the pool gives each task its own /tmp, and the keeper on {} is too old for that or not root; `lote pool set {} --private-tmp=false` removes the rule",
+                self.host.name, self.node.grant.pool_id
+            ));
+        }
+        let needed = || {
+            let folder = self.process().and_then(|process| process.folder.as_ref()).map(Into::into);
+            [self.host.data_dir.clone(), self.host.program.clone().into()].into_iter().chain(folder).collect()
+        };
+        Ok(Confinement {
+            shares_cores: self.shares_cores(),
+            denied_devices: self.denied_devices().unwrap_or_default(),
+            private_tmp: wants_tmp.then(needed),
+        })
+    }
+}

@@ -1,0 +1,72 @@
+//! Gives a container the GPUs that its task holds, whatever its options name. Pure.
+
+use super::options::{GPU, take};
+
+/// NVIDIA's runtime adds the GPUs that this variable names, and many images set it to `all`.
+const OF_RUNTIME: &str = "NVIDIA_VISIBLE_DEVICES";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GpuAccess {
+    /// The machine's names of the task's GPUs.
+    pub names: Vec<String>,
+    /// The worker has found these GPUs itself. Others may be of any maker, so they are added only if the options ask for GPUs.
+    pub are_found: bool,
+    /// The device files, if the GPUs are AMD's.
+    pub amd_files: Vec<String>,
+}
+
+impl GpuAccess {
+    /// Removes the GPUs from the user's options, and returns the options that replace them.
+    pub fn replace(&self, options: &mut Vec<String>, is_podman: bool) -> Result<Vec<String>, String> {
+        let asked = [
+            take(options, &["--gpus"], |_| true),
+            take(options, &["--device"], |name| name.starts_with(GPU)),
+        ];
+        let asks = asked.iter().any(|values| !values.is_empty());
+        let names_gpus = options.iter().any(|word| word.contains(GPU) || word.contains(OF_RUNTIME));
+        if names_gpus || (asks && self.names.is_empty()) {
+            return Err(
+                "containerRunOptions name GPUs that the task does not hold; let its job ask for GPUs"
+                    .to_owned(),
+            );
+        }
+        let names = self.names.join(",");
+        if names.is_empty() || !self.amd_files.is_empty() || !(asks || self.are_found) {
+            let files = self.amd_files.iter().map(|file| format!("--device={file}"));
+            return Ok(files.chain([format!("--env={OF_RUNTIME}=void")]).collect());
+        }
+        let mut all = vec![format!("--env={OF_RUNTIME}={names}")];
+        match is_podman {
+            true => all.extend(self.names.iter().map(|name| format!("--device={GPU}{name}"))),
+            false => all.push(format!("--gpus=\"device={names}\"")),
+        }
+        Ok(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replaced(held: &[&str], options: &str, is_podman: bool) -> Result<String, String> {
+        let access = GpuAccess {
+            names: held.iter().map(|name| (*name).to_owned()).collect(),
+            are_found: true,
+            amd_files: Vec::new(),
+        };
+        let mut options: Vec<String> = options.split_whitespace().map(str::to_owned).collect();
+        Ok([access.replace(&mut options, is_podman)?, options].concat().join(" "))
+    }
+
+    #[test]
+    fn a_container_gets_the_gpus_of_its_task_and_no_others() {
+        for options in ["--rm", "--gpus all --rm", "--gpus=1 --rm", "--rm --device nvidia.com/gpu=0"] {
+            let expected = "--env=NVIDIA_VISIBLE_DEVICES=1 --device=nvidia.com/gpu=1 --rm";
+            assert_eq!(replaced(&["1"], options, true).as_deref(), Ok(expected));
+        }
+        assert!(replaced(&["1", "3"], "--gpus all", false).unwrap().ends_with(r#"--gpus="device=1,3""#));
+        assert_eq!(replaced(&[], "", true).as_deref(), Ok("--env=NVIDIA_VISIBLE_DEVICES=void"));
+        assert!(replaced(&[], "--gpus all", true).is_err());
+        assert!(replaced(&["1"], "-e NVIDIA_VISIBLE_DEVICES=all", false).is_err());
+    }
+}

@@ -1,0 +1,47 @@
+//! Tells the leader how this worker enforces limits and what is wrong with its GPUs, and tells the keeper which cores are not reserved.
+
+use crate::context::HostContext;
+use crate::files::Roots;
+use crate::keeper::wire::Request;
+use crate::users::TaskUsers;
+use lote_shared::model::HostCondition;
+use lote_shared::protocol::host::HostMessage;
+use std::sync::Arc;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// An unchanged condition is repeated after so many looks, because a cluster below version 11 drops it.
+const REPEAT_AFTER: u32 = 60;
+
+pub fn now(host: &HostContext, roots: &Roots) -> HostCondition {
+    let (gpus, groups) = (host.machine.gpus(), host.keeper_knows.groups);
+    // A task that runs as the worker has no control group.
+    let has_groups = host.task_users != TaskUsers::Worker;
+    HostCondition {
+        has_kernel_limits: has_groups && groups.has_controllers,
+        has_gpu_filter: has_groups && groups.filters_devices && gpus.can_be_filtered(),
+        has_old_keeper: host.keeper_knows.start == 0,
+        usable_gpus: gpus.usable(),
+        gpu_troubles: gpus.troubles(|node| roots.has(node)),
+    }
+}
+
+pub async fn report(host: Arc<HostContext>, roots: Roots) {
+    let mut told = now(&host, &roots);
+    for looks in (1..=REPEAT_AFTER).cycle() {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let condition = now(&host, &roots);
+        if condition != told || looks == REPEAT_AFTER {
+            host.outgoing.push(HostMessage::Condition(condition.clone()));
+        }
+        told = condition;
+    }
+}
+
+pub async fn share_cores(host: Arc<HostContext>) {
+    let mut cores = host.machine.shared_cores();
+    cores.mark_changed();
+    while host.keeper_knows.start > 0 && cores.changed().await.is_ok() {
+        host.ask_keeper(Request::ShareCores(cores.borrow_and_update().clone()));
+    }
+}

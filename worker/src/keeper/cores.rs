@@ -1,0 +1,102 @@
+//! Keeps attempts on their cores, and moves those without cores of their own when the reserved ones change.
+
+use super::{Keeper, State, tree, warden};
+use rustix::process::Pid;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Short tasks reserve cores hundreds of times a second, and a move may have to read all processes.
+const MOVE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The cores on which the calling thread may run.
+pub fn allowed() -> Vec<u32> {
+    let set = sched_getaffinity(None).unwrap_or_default();
+    (0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).map(|core| core as u32).collect()
+}
+
+pub fn list(cores: &[u32]) -> String {
+    cores.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// Empty stands for all.
+fn set_of(cores: &[u32]) -> CpuSet {
+    if cores.is_empty() {
+        return sched_getaffinity(None).unwrap_or_default();
+    }
+    let mut set = CpuSet::new();
+    cores
+        .iter()
+        .map(|core| *core as usize)
+        .filter(|core| *core < CpuSet::MAX_CPU)
+        .for_each(|core| set.set(core));
+    set
+}
+
+/// A process inherits the cores of the thread that starts it.
+pub(super) fn on_cores<T>(cores: &[u32], start: impl FnOnce() -> T) -> T {
+    if cores.is_empty() {
+        return start();
+    }
+    let before = sched_getaffinity(None);
+    // A core that is gone keeps no task from running.
+    let _ = sched_setaffinity(None, &set_of(cores));
+    let started = start();
+    if let Ok(before) = before {
+        let _ = sched_setaffinity(None, &before);
+    }
+    started
+}
+
+impl Keeper {
+    pub(super) fn share_cores(&self, state: &mut State, cores: &[u32]) {
+        if state.shared_cores != cores {
+            state.shared_cores = cores.to_vec();
+            self.mover.notify_one();
+        }
+    }
+}
+
+pub(super) fn run_mover(keeper: &Arc<Keeper>) {
+    loop {
+        let mut state = keeper.lock();
+        let (wanted, mut moves) = (state.shared_cores.clone(), Vec::new());
+        for (key, entry) in state.table.entries.iter_mut().filter(|(_, entry)| entry.main.is_some()) {
+            if let Some(cores) = entry.shared_cores.as_mut().filter(|cores| **cores != wanted) {
+                moves.push((key.clone(), std::mem::replace(cores, wanted.clone())));
+            }
+        }
+        if moves.is_empty() {
+            keeper.mover.wait(&mut state);
+            continue;
+        }
+        drop(state);
+        moves.retain(|(key, _)| !keeper.groups.as_ref().is_some_and(|groups| groups.move_to(key, &wanted)));
+        // The second pass finds the processes that were born during the first.
+        for _ in 0..if moves.is_empty() { 0 } else { 2 } {
+            let processes = tree::processes();
+            let owners = warden::owners(&keeper.lock().table);
+            let members = keeper.members(&processes, &owners).by_key;
+            for (key, before) in &moves {
+                let (before, wanted) = (set_of(before), set_of(&wanted));
+                members
+                    .get(key)
+                    .into_iter()
+                    .flatten()
+                    .for_each(|(process, _)| move_threads(*process, &before, &wanted));
+            }
+        }
+        std::thread::sleep(MOVE_PAUSE);
+    }
+}
+
+/// Leaves alone the threads that have chosen their own cores.
+fn move_threads(process: u32, before: &CpuSet, wanted: &CpuSet) {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    for thread in threads.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)) {
+        if sched_getaffinity(Some(thread)).is_ok_and(|cores| cores == *before) {
+            // The thread may have ended.
+            let _ = sched_setaffinity(Some(thread), wanted);
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Measures what running attempts use, when the worker asks at a socket of its own. One connection carries one question.
+
+use super::sockets::socket_path;
+use super::{Keeper, manners, meter, sys, tree, warden, wire};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+pub const SOCKET: &str = "measure.sock";
+/// Processor time is counted over this time.
+const WINDOW: Duration = Duration::from_millis(300);
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// So many questions are answered at once.
+pub(super) const THREADS: usize = 2;
+
+/// Frozen, like the messages of [`wire`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Measured {
+    pub cpu_percent: u32,
+    pub memory_mib: u64,
+}
+
+/// Asks the keeper in `directory` what these attempts use together. Blocking; the error is for people.
+pub fn ask(directory: &Path, keys: &[String]) -> Result<Measured, String> {
+    let exchange = || {
+        let (path, _open) = socket_path(directory, SOCKET)?;
+        let mut stream = UnixStream::connect(path)?;
+        stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+        wire::write_frame(&mut stream, keys)?;
+        wire::read_frame::<Measured>(&mut stream)
+    };
+    let answer = exchange()
+        .map_err(|error| format!("its keeper is of an earlier release, or does not answer: {error}"))?;
+    answer.into_iter().flatten().next().ok_or_else(|| "none of its processes runs now".to_owned())
+}
+
+pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
+    manners::run_behind();
+    for mut stream in listener.incoming().flatten() {
+        let _ = stream.set_read_timeout(Some(ANSWER_WITHIN));
+        if let Ok(Some(keys)) = wire::read_frame::<String>(&mut stream) {
+            // The worker may have stopped waiting.
+            let _ = wire::write_frame(&mut stream, measure(keeper, &keys).as_slice());
+        }
+    }
+}
+
+fn measure(keeper: &Keeper, keys: &[String]) -> Option<Measured> {
+    let sample = || {
+        let processes = Some(processes_of(keeper, keys)).filter(|processes| !processes.is_empty())?;
+        let cpu_ms: u64 = processes.iter().filter_map(|process| tree::cpu_ms(*process)).sum();
+        Some((processes, cpu_ms, sys::boottime_ms()))
+    };
+    let (_, cpu_before_ms, before_ms) = sample()?;
+    thread::sleep(WINDOW);
+    let (processes, cpu_ms, now_ms) = sample()?;
+    let cpu_percent = (cpu_ms.saturating_sub(cpu_before_ms) * 100).checked_div(now_ms - before_ms)?;
+    let of_groups: Option<u64> = keys.iter().map(|key| keeper.groups.as_ref()?.memory_mib(key)).sum();
+    let memory_mib = of_groups.unwrap_or_else(|| meter::taken_mib(&processes));
+    Some(Measured { cpu_percent: cpu_percent.try_into().ok()?, memory_mib })
+}
+
+fn processes_of(keeper: &Keeper, keys: &[String]) -> Vec<u32> {
+    let all = tree::processes();
+    let (owners, has_container) = {
+        let table = &keeper.lock().table;
+        (
+            warden::owners(table),
+            keys.iter().any(|key| table.entries.get(key).is_some_and(|entry| entry.after.is_some())),
+        )
+    };
+    let members = keeper.members(&all, &owners).by_key;
+    let mut found: BTreeSet<u32> =
+        keys.iter().filter_map(|key| members.get(key)).flatten().map(|(id, _)| *id).collect();
+    // Docker's containers descend from its daemon.
+    if has_container {
+        let markers: Vec<String> = keys.iter().map(|key| format!("{}/{key}", keeper.id)).collect();
+        found.extend(
+            all.keys().filter(|id| tree::marker(**id).is_some_and(|marker| markers.contains(&marker))),
+        );
+    }
+    found.into_iter().collect()
+}
