@@ -3,7 +3,7 @@
 //! Containers are named by what is in them, so jobs with the same files share one. What another of them has already is copied there by
 //! the cluster and not sent again. The job's metadata names its container, which goes with the last job that does.
 
-use crate::client::{Client, Listed};
+use crate::client::{Client, Listed, code_of};
 use crate::member::folder::ENV_FILE;
 use crate::secrets;
 use anyhow::{Context, bail, ensure};
@@ -220,9 +220,13 @@ impl Files {
         }
         // Each person has containers of their own, though others may have sent the same files.
         hasher.update(client.person().unwrap_or_default().as_bytes());
-        let container = format!("{PREFIX}{}", &hasher.finalize().to_hex()[..24]);
-        client.ensure_container(&container).await?;
-        let there = client.list_blobs(&container).await?;
+        let (container, there) = match open(client, hasher.finalize()).await {
+            // The name belongs to somebody else, such as an earlier user of the same name.
+            Err(error) if code_of(&error) == "AuthorizationPermissionMismatch" => {
+                open(client, blake3::Hash::from_bytes(rand::random())).await?
+            }
+            opened => opened?,
+        };
         let missing: Vec<_> =
             summed.into_iter().filter(|(name, (_, facts))| there.get(name) != Some(facts)).collect();
         if missing.is_empty() {
@@ -261,6 +265,14 @@ impl Files {
         bar.finish_and_clear();
         Ok(container)
     }
+}
+
+/// Creates the container for `hash` if it is missing; returns its name and its files.
+async fn open(client: &Client, hash: blake3::Hash) -> anyhow::Result<(String, BTreeMap<String, Listed>)> {
+    let container = format!("{PREFIX}{}", &hash.to_hex()[..24]);
+    client.ensure_container(&container).await?;
+    let files = client.list_blobs(&container).await?;
+    Ok((container, files))
 }
 
 fn as_text<'a>(name: &'a Path, path: &Path) -> anyhow::Result<&'a str> {
