@@ -93,7 +93,7 @@ pub struct WorkerArguments {
     /// Memory to offer, in MiB [default: all]
     #[arg(long, env = "LOTE_MEMORY")]
     pub memory: Option<u64>,
-    /// GPUs to offer [default: all NVIDIA GPUs found]
+    /// GPUs to offer [default: all GPUs found]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
     pub gpus: Option<u32>,
     /// Word by which jobs can choose this host: fast, or gpu=a100; may be repeated

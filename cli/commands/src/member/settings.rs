@@ -30,7 +30,7 @@ pub struct UpArguments {
     /// Cores that all workers offer to pools together; they need not exist, so that any size of a cloud fits [default: 64]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
     pub cores: Option<u32>,
-    /// GPUs to offer [default: all NVIDIA GPUs found]
+    /// GPUs to offer [default: all GPUs found]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
     pub gpus: Option<u32>,
     /// Port of the Batch interface, 0 = any free [default: 11000]

@@ -122,6 +122,10 @@ async fn asked(call: &Call<'_>) -> Result<Vec<Value>, Error> {
     let machine: Value =
         call.read(look).await??.pool_spec.others.get("virtualMachineConfiguration").unwrap_or_default();
     let extensions = machine["extensions"].as_array().cloned().unwrap_or_default();
+    if !extensions.is_empty() {
+        // Their settings can contain keys.
+        call.needs(Right::Operate)?;
+    }
     let shown = |extension: Value| {
         let status = json!({
             "code": "ProvisioningState/failed", "level": "Error", "displayStatus": "Not run",
