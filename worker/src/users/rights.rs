@@ -48,7 +48,7 @@ impl Owner {
         Owner { user, group, mode: if readers.is_some() { OPEN } else { CLOSED }, below: BELOW }
     }
 
-    /// Whoever the image says, as a member of the job's group.
+    /// The image's user, as a member of the job's group.
     pub fn of_container(group: u32) -> Owner {
         Owner { user: 0, group, mode: SHARED, below: SHARED }
     }

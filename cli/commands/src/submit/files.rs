@@ -221,7 +221,7 @@ impl Files {
         // Each person has containers of their own, though others may have sent the same files.
         hasher.update(client.person().unwrap_or_default().as_bytes());
         let (container, there) = match open(client, hasher.finalize()).await {
-            // The name belongs to somebody else, such as an earlier user of the same name.
+            // Another owner has this container, for example an earlier user with the same name.
             Err(error) if code_of(&error) == "AuthorizationPermissionMismatch" => {
                 open(client, blake3::Hash::from_bytes(rand::random())).await?
             }
