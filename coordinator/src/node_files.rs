@@ -130,6 +130,14 @@ impl HostFiles {
         }
     }
 
+    /// Carries out an [`Operation::Signal`], and returns whether the signal was sent.
+    pub async fn signal(&self, node: NodeKey, signal: Operation) -> Result<bool, Error> {
+        match self.ask(node, signal).await?.0 {
+            Response::Signalled(is_sent) => Ok(is_sent),
+            _ => Err(unexpected()),
+        }
+    }
+
     pub fn peer_of(&self, node: NodeKey) -> Option<PeerId> {
         self.engine.read(|cluster| {
             let host = cluster.host(cluster.node(node)?.host)?;

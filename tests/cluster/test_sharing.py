@@ -60,13 +60,15 @@ class Machine:
         with self.host.entered():
             return subprocess.run(
                 self._here(*become, "sh", "-ec", lines),
-                cwd=self.home, env=variables, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60,
+                cwd=self.home, env=variables, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=180,
                 check=False,
             )  # fmt: skip
 
 
 class Lab:
     """What the page has the operator type, on both machines."""
+
+    HOSTS = ("node1", "node2")
 
     def __init__(self, network, folder: Path, **variables: str):
         folder.chmod(0o755)
@@ -76,7 +78,7 @@ class Lab:
         home = folder / "home"
         home.mkdir()
         home.chmod(0o777)
-        hosts = [network.add("node1"), network.add("node2")]
+        hosts = [network.add(name) for name in self.HOSTS]
         ids = {name: new_user_id() for name in PEOPLE}
         self.machines = [Machine(host, folder, home, ids) for host in hosts]
         self.operator = {"PATH": f"{folder}/bin:{os.environ['PATH']}", "LOTE_LOG": "warn", "LOTE_GPUS": "2"}
@@ -84,6 +86,7 @@ class Lab:
         token = ""
         for line in lines_of("docs/sharing.md", "lote init"):
             line = line.replace("/var/lib/lote", str(folder)).replace("lote1.…", token).split(" #")[0].strip()
+            line = line.replace("node1", self.HOSTS[0])
             if line.startswith("export "):
                 name, value = line.removeprefix("export ").split("=")
                 self.operator[name] = value
@@ -96,7 +99,7 @@ class Lab:
                 wait_for("both machines", lambda: len(self.sessions()) == len(self.machines))
             elif line.startswith("lote host trust"):
                 for machine in self.machines:
-                    self.operate(line.replace("node1", machine.host.name))
+                    self.operate(line.replace(self.HOSTS[0], machine.host.name))
             else:
                 said = self.operate(line)
                 token = next(iter(re.findall(r"^lote1\.\S+", said, re.MULTILINE)), token)

@@ -39,6 +39,7 @@ pub struct HostContext {
     pub retries: Retries,
     /// Between SIGTERM and SIGKILL.
     pub grace_ms: u64,
+    pub slurm_grace_ms: u64,
     pub task_users: TaskUsers,
     /// Whether root of this machine may have tasks run as root.
     pub serves_root: bool,

@@ -12,6 +12,7 @@ mod listing;
 mod pack;
 mod packing;
 mod packs;
+mod signals;
 
 pub use packs::Packs;
 
@@ -62,6 +63,7 @@ pub struct Served {
     pub root: PathBuf,
     pub packs: Arc<Packs>,
     pub log: NodeLog,
+    pub keeper: crate::keeper::client::Link,
 }
 
 /// Roots of the nodes that are served now. Shared by the host, which fills it, and the serving tasks.
@@ -94,7 +96,7 @@ impl Roots {
     }
 }
 
-/// Handlers for requests about files, logs, logins and what a task uses.
+/// Handlers for requests about files, logs, logins, signals and what a task uses.
 #[derive(Clone)]
 pub struct Services {
     pub roots: Roots,
@@ -164,10 +166,17 @@ impl Services {
                     .collect();
                 let keeper = self.keeper.clone();
                 let measured = tokio::task::spawn_blocking(move || measure::ask(&keeper, &keys)).await;
-                let Measured { cpu_percent, memory_mib } =
+                let Measured { cpu_percent, memory_mib, cpu_ms, peak_kib } =
                     measured.map_err(|fault| Error::Io(fault.to_string()))?.map_err(Error::Refused)?;
                 let gpus = self.machine.gpus().use_of((request.node, task));
-                Ok((Response::Measured(LiveUse { cpu_percent, memory_mib, gpus }), None))
+                Ok((Response::Measured(LiveUse { cpu_percent, memory_mib, cpu_ms, peak_kib, gpus }), None))
+            }
+            Operation::Signal { attempt, directory, signal, to } => {
+                let key = key(request.node, AttemptName::Task(attempt));
+                let sent = tokio::task::spawn_blocking(move || {
+                    signals::send(&served, (key, &directory), signal, to)
+                });
+                Ok((Response::Signalled(sent.await.map_err(|fault| Error::Io(fault.to_string()))??), None))
             }
             operation => {
                 let listings = Arc::clone(&self.roots.listings);
@@ -227,9 +236,10 @@ fn carry_out(
             files.delete(&path, recursive)?;
             only(Response::Deleted)
         }
-        Operation::UploadLogs { .. } | Operation::Login(_) | Operation::Measure { .. } => {
-            Err(Error::Io("it is no file".to_owned()))
-        }
+        Operation::UploadLogs { .. }
+        | Operation::Login(_)
+        | Operation::Measure { .. }
+        | Operation::Signal { .. } => Err(Error::Io("it is no file".to_owned())),
     }
 }
 

@@ -40,6 +40,7 @@ pub mod reclaim;
 pub mod removal;
 mod room;
 pub mod search;
+mod sendmail;
 pub mod session;
 #[cfg(test)]
 mod small_disk;
@@ -128,6 +129,8 @@ pub struct WorkerConfig {
     pub machine: String,
     /// The time between SIGTERM and SIGKILL when a task is ended.
     pub grace: Duration,
+    /// The same for jobs from Slurm's commands.
+    pub slurm_grace_ms: u64,
     pub transfers: Limits,
     /// Rate limits for large transfers to and from other machines.
     pub rates: Rates,
@@ -224,6 +227,9 @@ impl Worker {
             }
             config.capacity.labels.push((LOGINS_LABEL.to_owned(), port.to_string()));
         }
+        if sendmail::find().is_some() {
+            config.capacity.labels.push((lote_shared::spec::slurm::mail::LABEL.to_owned(), String::new()));
+        }
         let identity = match config.identity.clone() {
             Some(identity) => identity,
             None => Identity::load_or_create(&config.data_dir.join("identity"))?,
@@ -279,7 +285,11 @@ impl Worker {
         };
         tokio::spawn(files::serve(network.accept(Protocol::Files)?, services));
         let terminals = Terminals::new(config.data_dir.join("keeper"));
-        let reach = TunnelTargets { roots: roots.clone(), terminals: terminals.clone() };
+        let reach = TunnelTargets {
+            roots: roots.clone(),
+            terminals: terminals.clone(),
+            keeper: config.data_dir.join("keeper"),
+        };
         tokio::spawn(tunnel::serve(network.accept(Protocol::Tunnel)?, reach));
         let (control, receiver) = mpsc::channel(1);
         let network_of_session = network.clone();

@@ -162,7 +162,12 @@ mod tests {
         std::os::unix::fs::symlink("/etc/hostname", link).unwrap();
         let far = Timestamp(u64::MAX);
         let packs = Arc::new(crate::files::Packs::new(root.path().to_owned()));
-        let node = Served { root: root.path().to_owned(), packs, log: Default::default() };
+        let node = Served {
+            root: root.path().to_owned(),
+            packs,
+            log: Default::default(),
+            keeper: crate::keeper::client::Link::closed(),
+        };
         let names =
             |time| find(&node, time).iter().map(|name| name.display().to_string()).collect::<Vec<_>>();
         assert_eq!(names((Timestamp(0), far)), ["startup/stdout.txt", "workitems/j/job-1/t/stderr.txt"]);

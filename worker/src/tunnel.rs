@@ -1,17 +1,18 @@
-//! Tunnels between coordinators and running tasks (`protocol::tunnel`), to a task's terminal or to a port of this machine.
+//! Tunnels between coordinators and running tasks (`protocol::tunnel`), to a task's terminal, to a new process in it, or to a port of this machine.
 //!
 //! Port tunnels connect only to the loopback addresses, where this machine's tasks can reach the ports as well.
 
 use crate::attempt::actor::{AttemptName, key};
 use crate::files::Roots;
+use crate::keeper::guests;
 use crate::terminals::{Terminals, View};
 use lote_shared::network::{Incoming, ReceiveHalf, SendHalf, Stream, StreamError};
 use lote_shared::protocol::tunnel::{Answer, BLOCK_MAX, Frame, Request, To};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 /// Time limit for a coordinator to send its request after it opens a stream.
@@ -23,6 +24,8 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 pub struct TunnelTargets {
     pub roots: Roots,
     pub terminals: Terminals,
+    /// The keeper's directory.
+    pub keeper: std::path::PathBuf,
 }
 
 /// Accepts tunnel streams until the network shuts down. The network layer limits the number of streams.
@@ -40,6 +43,7 @@ pub async fn serve(mut incoming: Incoming, reach: TunnelTargets) {
 enum TunnelEnd {
     Terminal(View),
     Port(TcpStream),
+    Guest(UnixStream),
 }
 
 async fn answer(mut stream: Stream, reach: &TunnelTargets) -> Result<(), StreamError> {
@@ -58,7 +62,11 @@ async fn answer(mut stream: Stream, reach: &TunnelTargets) -> Result<(), StreamE
     let (send, receive) = stream.split();
     match opened {
         TunnelEnd::Terminal(view) => show(view, send, receive).await,
-        TunnelEnd::Port(port) => connect(port, send, receive).await,
+        TunnelEnd::Port(port) => {
+            let _ = port.set_nodelay(true);
+            connect(port, send, receive).await
+        }
+        TunnelEnd::Guest(guest) => connect(guest, send, receive).await,
     }
 }
 
@@ -67,9 +75,16 @@ impl TunnelTargets {
         if !self.roots.has(request.node) {
             return Err("the task's node is not on this machine".to_owned());
         }
+        let key = key(request.node, AttemptName::Task(request.attempt));
         match request.to {
+            To::Guest => {
+                let keeper = self.keeper.clone();
+                let guest = tokio::task::spawn_blocking(move || guests::ask(&keeper, &key)).await;
+                let guest = guest.map_err(|fault| fault.to_string())??;
+                let guest = guest.set_nonblocking(true).and_then(|()| UnixStream::from_std(guest));
+                guest.map(TunnelEnd::Guest).map_err(|error| error.to_string())
+            }
             To::Terminal { size, after } => {
-                let key = key(request.node, AttemptName::Task(request.attempt));
                 self.terminals.look(&key, size, after).await.map(TunnelEnd::Terminal)
             }
             To::Port(port) => {
@@ -110,9 +125,12 @@ async fn show(mut view: View, mut send: SendHalf, mut receive: ReceiveHalf) -> R
     tokio::select! { ended = writes => ended, left = reads => left }
 }
 
-async fn connect(port: TcpStream, mut send: SendHalf, mut receive: ReceiveHalf) -> Result<(), StreamError> {
-    let _ = port.set_nodelay(true);
-    let (mut from_port, mut to_port) = port.into_split();
+async fn connect(
+    port: impl AsyncRead + AsyncWrite,
+    mut send: SendHalf,
+    mut receive: ReceiveHalf,
+) -> Result<(), StreamError> {
+    let (mut from_port, mut to_port) = tokio::io::split(port);
     let writes = async {
         loop {
             let mut block = Vec::with_capacity(BLOCK_MAX);

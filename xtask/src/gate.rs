@@ -22,6 +22,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     // They need packages, Terraform or workflow engines.
     "test_packages.py",
     "test_terraform.py",
+    "test_slurm.py::test_hydra",
     "test_slurm.py::test_parsl",
     "test_slurm.py::test_snakemake",
     "test_slurm.py::test_submitit",
@@ -60,7 +61,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
 pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// The tests of `tests/cluster` that the gate runs.
-pub const CLUSTER_TESTS: [&str; 8] = [
+pub const CLUSTER_TESTS: [&str; 9] = [
     "test_apart.py",
     "test_disk.py::test_the_only_disk_is_full",
     "test_invariants.py",
@@ -68,5 +69,6 @@ pub const CLUSTER_TESTS: [&str; 8] = [
     "test_lost_hosts.py::test_spec_e_f3_a_host_that_is_cut_off",
     "test_running_jobs.py::test_a_worker_is_cut_off_for_more_than_the_wait",
     "test_sharing.py",
+    "test_slurm_steps.py",
     "test_upgrade.py::test_upgrade_from_the_last_release_under_load[8974e15]",
 ];

@@ -15,7 +15,7 @@ mod pool;
 mod replacing;
 mod schedule;
 mod secrets;
-mod shell;
+pub mod shell;
 mod sim;
 mod storage;
 pub mod submit;
@@ -23,6 +23,7 @@ mod times;
 
 pub use lote_coordinator::clock;
 pub use lote_shared::typed::numbers;
+pub use operate::members::set_drain;
 #[cfg(feature = "fuzzing")]
 pub use submit::{env_file, lists, text};
 

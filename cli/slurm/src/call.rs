@@ -89,6 +89,7 @@ impl Command {
                     )));
                 }
                 Does::Nothing => idle.push(format!("--{name} ({})", known.note)),
+                Does::Warns => eprintln!("{}: warning: --{name} has no effect: {}", self.name, known.note),
                 _ => {}
             }
         }
@@ -96,6 +97,33 @@ impl Command {
             eprintln!("{}: no effect here: {}", self.name, idle.join(", "));
         }
         Ok(())
+    }
+
+    /// Whether the command has this option, and the option has an effect.
+    pub fn follows(&self, name: &str) -> bool {
+        self.options.iter().any(|known| known.name == name && known.does == Does::Works)
+    }
+
+    /// The words that [`Command::read`] reads as this call.
+    pub fn words(&self, call: &Call) -> Vec<String> {
+        let options = call.options().map(|(name, value)| {
+            match self.options.iter().find(|known| known.name == name).map(|known| known.takes) {
+                Some(Takes::Value) => format!("--{name}={value}"),
+                Some(Takes::Maybe) if !value.is_empty() => format!("--{name}={value}"),
+                _ => format!("--{name}"),
+            }
+        });
+        options.chain(["--".to_owned()]).chain(call.operands.iter().cloned()).collect()
+    }
+
+    /// Reads the words, has `answer` ask the cluster, and prints its text.
+    pub fn run(
+        &self,
+        words: &[String],
+        answer: impl AsyncFnOnce(Call) -> anyhow::Result<String>,
+    ) -> ExitCode {
+        let failed = |error| End::Failed(format!("{}: error: {}", self.name, said(&error)));
+        end(self.read(words, false).and_then(|call| talk(async { answer(call).await.map_err(failed) })))
     }
 
     fn help(&self) -> String {
@@ -128,6 +156,18 @@ impl Call {
     pub fn only(mut self, is_wanted: impl Fn(&str) -> bool) -> Call {
         self.options.retain(|(name, _)| is_wanted(name));
         self
+    }
+
+    /// Adds the options that `variables` stand for, unless they were typed.
+    pub fn add_defaults(
+        &mut self,
+        variables: &[(&str, &'static str)],
+        variable: impl Fn(&str) -> Option<String>,
+    ) {
+        for (name, option) in variables {
+            let value = variable(name).filter(|value| value != "0" && !self.has(option));
+            self.options.extend(value.map(|value| (*option, value)));
+        }
     }
 
     /// The last one counts.

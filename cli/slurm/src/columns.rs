@@ -63,8 +63,8 @@ pub fn of_names<T>(format: &str, field: impl Fn(&str) -> Option<T>) -> Result<Ve
         let (is_right, rest) = rest.strip_prefix('.').map_or((false, rest), |rest| (true, rest));
         let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
         let (width, suffix) = rest.split_at(digits);
-        // With a text behind it alone, a field is as wide as what it has.
-        let usual = if suffix.is_empty() { WIDTH_USUAL } else { 0 };
+        // With a colon and no number, a field is as wide as its value.
+        let usual = if behind.is_none() { WIDTH_USUAL } else { 0 };
         let width = width.parse::<usize>().unwrap_or(usual).min(WIDTH_MAX);
         pieces.push(Piece::Field {
             field: field(name.trim()).ok_or_else(|| name.to_owned())?,
@@ -76,6 +76,30 @@ pub fn of_names<T>(format: &str, field: impl Fn(&str) -> Option<T>) -> Result<Ve
         }
     }
     Ok(pieces)
+}
+
+/// The value of a field as it is sorted: numbers by their size, so `9:59` comes before `10:00`, and `n9` before `n10`.
+fn sort_key(text: &str) -> Vec<(Option<u64>, Vec<u8>)> {
+    let runs = text.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
+    runs.map(|run| (str::from_utf8(run).ok().and_then(|run| run.parse().ok()), run.to_vec())).collect()
+}
+
+/// Sorts by a list such as `P,-t`, which has letters or names of fields. The error holds an unknown one.
+pub fn sort<R, T>(
+    rows: &mut [R],
+    order: &str,
+    field: impl Fn(&str) -> Option<T>,
+    value: impl Fn(&R, &T) -> String,
+) -> Result<(), String> {
+    // The sort is stable, so the last one decides first.
+    for key in order.split(',').filter(|key| !key.is_empty()).rev() {
+        let found = field(key.trim_start_matches(['+', '-', '#', '%'])).ok_or_else(|| key.to_owned())?;
+        match key.starts_with('-') {
+            true => rows.sort_by_cached_key(|row| std::cmp::Reverse(sort_key(&value(row, &found)))),
+            false => rows.sort_by_cached_key(|row| sort_key(&value(row, &found))),
+        }
+    }
+    Ok(())
 }
 
 /// A line of fields, without blanks at its end.

@@ -1,6 +1,5 @@
 //! Finds the arrays behind the numbers of tasks, such as `SLURM_JOB_ID` in an array. Only the cluster knows them.
 
-use crate::call::End;
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_cli::client::Client;
 use lote_shared::model::{JobKey, TaskId};
@@ -14,7 +13,7 @@ const NUMBERS_AT_ONCE: usize = 200;
 pub type JobAndIndex = (u64, Option<String>);
 
 /// Replaces each number of a task by its job and index. Makes no request if there is no such number.
-pub async fn resolve(client: &Client, all: &mut [JobAndIndex]) -> Result<(), End> {
+pub async fn resolve(client: &Client, all: &mut [JobAndIndex]) -> anyhow::Result<()> {
     let mut all: Vec<_> = all
         .iter_mut()
         .filter(|(number, index)| index.is_none() && ELEMENT_NUMBERS.contains(number))
@@ -37,7 +36,7 @@ pub async fn resolve(client: &Client, all: &mut [JobAndIndex]) -> Result<(), End
     Ok(())
 }
 
-pub async fn resolve_one(client: &Client, named: JobAndIndex) -> Result<JobAndIndex, End> {
+pub async fn resolve_one(client: &Client, named: JobAndIndex) -> anyhow::Result<JobAndIndex> {
     let mut all = [named];
     resolve(client, &mut all).await?;
     let [named] = all;
@@ -45,7 +44,7 @@ pub async fn resolve_one(client: &Client, named: JobAndIndex) -> Result<JobAndIn
 }
 
 /// Lets each dependency on the number of a task wait for that task of its array.
-pub async fn resolve_dependencies(client: &Client, all: &mut [JobDependency]) -> Result<(), End> {
+pub async fn resolve_dependencies(client: &Client, all: &mut [JobDependency]) -> anyhow::Result<()> {
     for dependency in all.iter_mut().filter(|dependency| dependency.task.is_none()) {
         if let OtherJob::Number(JobKey(number)) = dependency.on
             && let (job, Some(index)) = resolve_one(client, (number.into(), None)).await?

@@ -9,7 +9,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 /// What there are links for.
-pub const NAMES: [&str; 8] = ["sacct", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"];
+pub const NAMES: [&str; 13] = [
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "sprio", "squeue",
+    "srun", "sshare", "sstat",
+];
 
 pub fn main(words: &[String]) -> ExitCode {
     match link(words) {
@@ -40,7 +43,7 @@ fn link(words: &[String]) -> anyhow::Result<String> {
     Ok(format!("{} now has {}; put it on your PATH", folder, NAMES.join(", ")))
 }
 
-fn place(folder: &Path, program: &Path) -> anyhow::Result<()> {
+pub fn place(folder: &Path, program: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
     let taken = |path: &Path| fs::symlink_metadata(path).is_ok_and(|facts| !facts.is_symlink());
     if let Some(name) = NAMES.into_iter().find(|name| taken(&folder.join(name))) {

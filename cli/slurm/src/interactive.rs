@@ -1,87 +1,156 @@
-//! `salloc`, and `srun --pty` where there is no job yet: a job whose terminal is the one that they are typed in.
+//! `salloc`, and `srun` where there is no job yet: a job that its command waits for and stays with.
 //!
 //! A command of `salloc` runs on the host of the job, as a shell does there with Slurm's `use_interactive_step`.
 
 use crate::call::{self, Call, Command, End};
-use crate::sbatch::{self, Script};
+use crate::sbatch::{self, Kind, Script};
+use crate::srun::{request, take_input};
+use crate::step::environment::variable;
+use crate::step::launcher::terminal_size;
+use lote_cli::client::Client;
 use lote_cli::submit::Submit;
-use lote_cli::submit::getopt::Does;
+use lote_cli::submit::getopt::Takes::{Maybe, Nothing};
+use lote_cli::submit::getopt::{OptionSpec, ignored, works};
+use lote_cli::submit::run::{attend, begin, code_of_task};
 use lote_cli::submit::sbatch::OPTIONS;
 use lote_cli::submit::shell::open;
+use lote_shared::spec::process::INPUT_FILE;
+use std::io::IsTerminal;
+use std::ops::ControlFlow;
 use std::process::ExitCode;
 
 pub const COMMAND: Command =
-    Command { name: "salloc", options: OPTIONS, operands: "[COMMAND [ARGUMENT…]]" };
+    Command { name: "salloc", options: &ALL_OPTIONS, operands: "[COMMAND [ARGUMENT…]]" };
 
+/// The options that `sbatch` lacks.
+pub const OWN_OPTIONS: [OptionSpec; 4] = [
+    ignored("bell", ' ', Nothing, "it never rings"),
+    works("immediate", 'I', Maybe, "gives up if the job has not started after so many seconds"),
+    ignored("no-bell", ' ', Nothing, "it never rings"),
+    works(
+        "no-shell",
+        ' ',
+        Nothing,
+        "returns when the job has started; `srun --jobid` uses it, and `scancel` ends it",
+    ),
+];
+const ALL_OPTIONS: [OptionSpec; OPTIONS.len() + OWN_OPTIONS.len()] = {
+    let mut all = [OWN_OPTIONS[0]; OPTIONS.len() + OWN_OPTIONS.len()];
+    let (shared, own) = all.split_at_mut(OPTIONS.len());
+    shared.copy_from_slice(OPTIONS);
+    own.copy_from_slice(&OWN_OPTIONS);
+    all
+};
 /// Options of `sbatch` alone.
-const OF_SCRIPTS: [&str; 9] =
-    ["array", "error", "hold", "open-mode", "output", "parsable", "test-only", "wait", "wrap"];
-/// Options of `srun` that are for the step in the job.
-const OF_STEPS: [&str; 5] = ["error", "input", "open-mode", "output", "wait"];
-const PROGRAM: &str = "#!/bin/sh\nexec \"$@\"\n";
-const STEP: &str = "#!/bin/sh\nexec \"$LOTE_PROGRAM\" slurm srun --pty \"$@\"\n";
+pub const OF_SCRIPTS: [&str; 9] =
+    ["array", "error", "input", "open-mode", "output", "parsable", "test-only", "wait", "wrap"];
+const VARIABLES: [(&str, &str); 5] = [
+    ("SALLOC_ACCOUNT", "account"),
+    ("SALLOC_CONSTRAINT", "constraint"),
+    ("SALLOC_PARTITION", "partition"),
+    ("SALLOC_QOS", "qos"),
+    ("SALLOC_TIMELIMIT", "time"),
+];
+
+/// How a command stays with its job.
+pub enum Mode {
+    Terminal,
+    /// It prints the job's output. The job has this input.
+    Command(Option<Vec<u8>>),
+    /// It returns when the job has started.
+    Detached,
+}
+
+pub struct Allocation {
+    /// `salloc` or `srun`.
+    pub command: &'static str,
+    pub call: Call,
+    pub script: Script,
+    pub mode: Mode,
+}
 
 pub fn salloc(words: &[String]) -> ExitCode {
-    let call =
-        COMMAND.read(words, true).and_then(|call| match OF_SCRIPTS.iter().find(|name| call.has(name)) {
-            Some(name) => Err(End::Failed(format!("salloc: unrecognized option '--{name}'"))),
-            None => Ok(call),
-        });
-    end(call.and_then(|mut call| {
-        let mut command = std::mem::take(&mut call.operands);
-        if command.is_empty() {
-            command.push(std::env::var("SHELL").unwrap_or_else(|_| "/bin/sh".to_owned()));
-        }
-        run("salloc", call, PROGRAM, command)
-    }))
+    COMMAND
+        .read(words, true)
+        .and_then(allocation)
+        .and_then(Allocation::run)
+        .unwrap_or_else(|end| call::end(Err(end)))
 }
 
-/// `srun --pty` outside of a job.
-pub fn srun(mut call: Call) -> Result<ExitCode, End> {
-    let command = std::mem::take(&mut call.operands);
-    if command.is_empty() {
-        return Err(End::Failed("srun: error: No command given to execute.".to_owned()));
+fn allocation(mut call: Call) -> Result<Allocation, End> {
+    if let Some(name) = OF_SCRIPTS.iter().find(|name| call.has(name)) {
+        return Err(End::Failed(format!("salloc: unrecognized option '--{name}'")));
     }
-    if call.has("jobid") {
-        let why =
-            "--jobid has no equal here: `lote shell --attach JOB` opens the terminal of a job that has one";
-        return Err(End::Failed(format!("srun: error: {why}")));
+    call.add_defaults(&VARIABLES, variable);
+    if call.has("no-shell") {
+        let script = Script::of_words("salloc", "while :; do sleep 86400; done", vec!["no-shell".to_owned()]);
+        return Ok(Allocation { command: "salloc", call, script, mode: Mode::Detached });
     }
-    run("srun", call.only(|name| !OF_STEPS.contains(&name)), STEP, command)
-}
-
-fn end(result: Result<ExitCode, End>) -> ExitCode {
-    result.unwrap_or_else(|end| call::end(Err(end)))
-}
-
-fn run(name: &str, call: Call, script: &str, command: Vec<String>) -> Result<ExitCode, End> {
-    // Those without an effect were named when they were read.
-    let counts = |name: &str| OPTIONS.iter().any(|known| known.name == name && known.does != Does::Nothing);
-    let call = call.only(counts);
-    let work = async {
-        let script = Script::of_words(name, script, command);
-        let lines = sbatch::lines(&call, "", std::iter::empty())?;
-        let (client, mut submit) = sbatch::prepare(script, lines, sbatch::Kind::Terminal).await?;
-        let number = |submit: &Submit| {
-            submit.batch.as_ref().and_then(|batch| batch.number.get().copied()).unwrap_or_default()
-        };
-        let says = name == "salloc" && !call.has("quiet");
-        let granted = |submit: &Submit| {
-            if says {
-                eprintln!("salloc: Granted job allocation {}", number(submit));
-            }
-        };
-        let code = open(&client, &mut submit, granted).await.map_err(|error| sbatch::refused(&error))?;
-        if says {
-            eprintln!("salloc: Relinquishing job allocation {}", number(&submit));
-        }
-        Ok(code)
+    let (is_shell, mut words) = (call.operands.is_empty(), call.operands.clone());
+    words.extend(is_shell.then(|| variable("SHELL").unwrap_or_else(|| "/bin/sh".to_owned())));
+    let mode = match terminal_size().is_some() && (is_shell || std::io::stdout().is_terminal()) {
+        true => Mode::Terminal,
+        false => Mode::Command(take_input(is_shell, "salloc", "`cat | salloc …` sends it")?),
     };
-    let done = lote_cli::block_on(work).unwrap_or_else(|error| Err(error.into()));
-    done.map_err(|end| match end {
-        End::Failed(why) => End::Failed(why.replace("sbatch: ", &format!("{name}: "))),
-        end => end,
-    })
+    Ok(Allocation { command: "salloc", call, script: Script::of_words("salloc", "exec \"$@\"", words), mode })
+}
+
+impl Allocation {
+    pub fn run(self) -> Result<ExitCode, End> {
+        let command = self.command;
+        call::talk(self.submit()).map_err(|end| match end {
+            End::Failed(why) => End::Failed(
+                why.replace("sbatch: ", &format!("{command}: "))
+                    .replace("Batch job submission failed: Unable to allocate", "Unable to allocate"),
+            ),
+            end => end,
+        })
+    }
+
+    async fn submit(self) -> Result<ExitCode, End> {
+        let Allocation { command, call, mut script, mut mode } = self;
+        let patience = request::patience(&call).map_err(sbatch::failed)?;
+        let input = if let Mode::Command(input) = &mut mode {
+            input.take().filter(|input| !input.is_empty())
+        } else {
+            None
+        };
+        if input.is_some() {
+            script.content.extend(format!(" < \"$AZ_BATCH_TASK_WORKING_DIR/{INPUT_FILE}\"").bytes());
+        }
+        let says = command == "salloc" && !call.has("quiet");
+        // Those without an effect were named when they were read.
+        let lines = sbatch::lines(&call.only(|name| sbatch::COMMAND.follows(name)), "", std::iter::empty())?;
+        let (client, mut submit) = sbatch::prepare(script, lines, Kind::Attended(command)).await?;
+        if let Some(batch) = &mut submit.batch {
+            (batch.input, batch.patience) = (input, patience);
+        }
+        stay(&client, &mut submit, &mode, says).await.map_err(|error| sbatch::refused(&error))
+    }
+}
+
+async fn stay(client: &Client, submit: &mut Submit, mode: &Mode, says: bool) -> anyhow::Result<ExitCode> {
+    let say = |verb: &str, submit: &Submit| {
+        if let Some(number) = submit.batch.as_ref().and_then(|batch| batch.number.get()).filter(|_| says) {
+            eprintln!("salloc: {verb} job allocation {number}");
+        }
+    };
+    let granted = |submit: &Submit| say("Granted", submit);
+    let code = match mode {
+        Mode::Terminal => open(client, submit, granted).await?,
+        Mode::Command(_) => match attend(client, submit, granted).await? {
+            ControlFlow::Continue(task) => {
+                code_of_task(&task).unwrap_or_else(|error| call::end(Err(error.into())))
+            }
+            ControlFlow::Break(code) => code,
+        },
+        Mode::Detached => {
+            let begun = begin(client, submit).await?.map_continue(|_| granted(submit));
+            return Ok(begun.break_value().unwrap_or(ExitCode::SUCCESS));
+        }
+    };
+    say("Relinquishing", submit);
+    Ok(code)
 }
 
 #[cfg(test)]
@@ -90,6 +159,6 @@ mod tests {
 
     #[test]
     fn all_names_are_options() {
-        assert_eq!(OF_SCRIPTS.iter().find(|name| !OPTIONS.iter().any(|known| known.name == **name)), None);
+        assert_eq!(OF_SCRIPTS.iter().find(|name| !COMMAND.follows(name)), None);
     }
 }

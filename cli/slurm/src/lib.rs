@@ -1,4 +1,4 @@
-//! `sbatch`, `salloc`, `squeue`, `sacct`, `scancel`, `sinfo`, `scontrol` and `srun`, for programs and scripts that were written for Slurm.
+//! `sbatch`, `srun`, `squeue` and Slurm's other commands, for programs and scripts that were written for Slurm.
 //!
 //! `lote` runs them if it is started by one of their names, or as `lote slurm NAME`.
 
@@ -7,7 +7,8 @@ mod choice;
 mod columns;
 mod dependency;
 mod elements;
-mod hostlist;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod inside;
 mod install;
 mod interactive;
@@ -18,17 +19,27 @@ pub mod order;
 mod record;
 #[cfg(test)]
 mod released;
+mod reports;
 mod sacct;
 mod sbatch;
 mod scancel;
 mod scontrol;
+mod selection;
 mod sinfo;
 mod squeue;
+mod srun;
 mod state;
+mod step;
+mod steps;
+mod table;
 mod times;
 mod update;
 mod user;
 
+#[cfg(feature = "fuzzing")]
+pub use step::mpi::pmi;
+
+use lote_shared::typed::hostlist;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
@@ -42,10 +53,10 @@ pub fn main(words: &[OsString]) -> Option<ExitCode> {
     if name == "inside" {
         return Some(inside::main(words));
     }
-    if let Some(code) = name.to_str().and_then(inside::hosts::main) {
+    let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    if let Some(code) = inside::hosts::main(name.to_str()?, &words) {
         return Some(code);
     }
-    let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     Some(match Path::new(name).file_name()?.to_str()? {
         "install" => install::main(&words),
         "sacct" => sacct::main(&words),
@@ -55,7 +66,12 @@ pub fn main(words: &[OsString]) -> Option<ExitCode> {
         "scontrol" => scontrol::main(&words),
         "sinfo" => sinfo::main(&words),
         "squeue" => squeue::main(&words),
-        "srun" => inside::srun::main(&words),
+        "srun" => srun::main(&words),
+        "sacctmgr" => reports::sacctmgr::main(&words),
+        "seff" => reports::seff::main(&words),
+        "sprio" => reports::sprio::main(&words),
+        "sshare" => reports::sshare::main(&words),
+        "sstat" => reports::sstat::main(&words),
         _ => return None,
     })
 }

@@ -1,6 +1,5 @@
 //! Partitions and nodes: pools and their machines, as `sinfo` and `scontrol show` have them. Pure but for the question.
 
-use crate::call::End;
 use lote_cli::client::Client;
 use lote_shared::model::{Demand, HostChoice, Resources, is_gpu_type};
 use serde::Deserialize;
@@ -25,6 +24,15 @@ pub struct PersonLimits {
 }
 
 impl PersonLimits {
+    /// `cpu=8,gres/gpu=2`
+    pub fn tres(&self) -> String {
+        let all = [("cpu", self.cores, ""), ("gres/gpu", self.gpus, ""), ("mem", self.memory_mib, "M")];
+        all.iter()
+            .filter_map(|(name, most, unit)| Some(format!("{name}={}{unit}", (*most)?)))
+            .collect::<Vec<_>>()
+            .join(",")
+    }
+
     /// Why one person can never have these resources on each of `nodes` machines.
     pub fn exceeded_by(&self, each: &Resources, nodes: u32) -> Option<String> {
         let amounts = [
@@ -53,6 +61,8 @@ pub struct Partition {
     pub of_machines: bool,
     /// Whether jobs may have several of its nodes.
     pub takes_wide: bool,
+    pub default_time_s: Option<u64>,
+    pub max_time_s: Option<u64>,
     pub hosts: Vec<Host>,
 }
 
@@ -78,6 +88,7 @@ pub struct Host {
     pub free_gpus: u32,
     /// What operators say of it.
     pub labels: Vec<String>,
+    pub sends_mail: bool,
     pub outage: Option<Outage>,
 }
 
@@ -89,9 +100,9 @@ pub struct Outage {
 }
 
 impl Partitions {
-    pub async fn ask(client: &Client) -> Result<Partitions, End> {
+    pub async fn ask(client: &Client) -> anyhow::Result<Partitions> {
         let found = client.get("/lote/partitions").await?;
-        Ok(serde_json::from_value(found).map_err(anyhow::Error::from)?)
+        Ok(serde_json::from_value(found)?)
     }
 
     /// The one that jobs without --partition go to.
@@ -220,7 +231,13 @@ impl Host {
     }
 
     pub fn gres(&self) -> String {
-        if self.gpus > 0 { format!("gpu:{}", self.gpus) } else { "(null)".to_owned() }
+        self.gres_of(self.gpus)
+    }
+
+    /// `gpu:a100:2`, for so many of its GPUs.
+    pub fn gres_of(&self, count: u32) -> String {
+        let kind = self.gpu_type.as_ref().map(|name| name.to_lowercase().replace([' ', ':', ','], "_") + ":");
+        if self.gpus > 0 { format!("gpu:{}{count}", kind.unwrap_or_default()) } else { "(null)".to_owned() }
     }
 }
 

@@ -1,12 +1,12 @@
 //! Writes `docs/reference/slurm.md` from the tables of options: `cargo xtask docs`.
 
 use crate::call::{Command, written};
-use crate::inside::srun;
-use crate::{VERSION, interactive, sacct, sbatch, scancel, scontrol, sinfo, squeue};
+use crate::reports::{sacctmgr, seff, sprio, sshare, sstat};
+use crate::{VERSION, interactive, sacct, sbatch, scancel, scontrol, sinfo, squeue, srun};
 use lote_cli::submit::getopt::Does;
 use std::fmt::Write;
 
-pub const COMMANDS: [&Command; 8] = [
+pub const COMMANDS: [&Command; 13] = [
     &sbatch::COMMAND,
     &interactive::COMMAND,
     &squeue::COMMAND,
@@ -15,6 +15,11 @@ pub const COMMANDS: [&Command; 8] = [
     &sinfo::COMMAND,
     &scontrol::COMMAND,
     &srun::COMMAND,
+    &sstat::COMMAND,
+    &seff::COMMAND,
+    &sshare::COMMAND,
+    &sprio::COMMAND,
+    &sacctmgr::COMMAND,
 ];
 
 const BEGIN: &str = "# Commands of Slurm
@@ -59,13 +64,24 @@ fn write_command(page: &mut String, command: &Command) {
             writeln!(page, "| `{words}` | {} |", cell(note)).expect("text grows");
         }
     }
+    let mut options = command.options;
+    if command.name == interactive::COMMAND.name {
+        options = &interactive::OWN_OPTIONS;
+        writeln!(
+            page,
+            "\nIt has the options of `sbatch`, except `--{}`. It also has these.",
+            interactive::OF_SCRIPTS.join("`, `--")
+        )
+        .expect("text grows");
+    }
     let kinds = [
         (Does::Works, "works", "what it does here"),
         (Does::Nothing, "has no effect", "as"),
+        (Does::Warns, "has no effect, with a warning", "as"),
         (Does::Refused, "refused", "instead"),
     ];
     for (does, title, note) in kinds {
-        let known: Vec<_> = command.options.iter().filter(|known| known.does == does).collect();
+        let known: Vec<_> = options.iter().filter(|known| known.does == does).collect();
         if known.is_empty() {
             continue;
         }

@@ -1,8 +1,11 @@
 //! Jobs as the cluster shows them, and the rows that Slurm's commands make of them. Pure.
 
+use crate::hostlist;
 use crate::order::Order;
+use crate::order::steps::Exit;
 use crate::state::{Reason, State};
 use lote_api::views::{JobList, JobView, WaitCause, WaitingTasks};
+use lote_cli::client::part;
 use lote_shared::model::{JobState, Resources};
 use std::ops::Deref;
 use std::rc::Rc;
@@ -63,9 +66,14 @@ pub struct Row {
 impl Queue {
     /// Rows in the order of the jobs' numbers. `each`: one for each task, also of those that wait.
     pub fn rows(self, each: bool) -> Vec<Row> {
+        self.rows_of(|_| each)
+    }
+
+    /// The same, with `each` decided by the job's number.
+    pub fn rows_of(self, each: impl Fn(u64) -> bool) -> Vec<Row> {
         let now = self.now;
-        let jobs = self.jobs.into_iter().map(Job::new);
-        jobs.flat_map(|job| rows(&Rc::new(job), now, each)).collect()
+        let jobs = self.jobs.into_iter().map(Job::new).map(Rc::new);
+        jobs.flat_map(|job| rows(&job, now, each(job.number))).collect()
     }
 }
 
@@ -141,7 +149,7 @@ fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
             None => ranges.push((text, standing)),
         }
     }
-    let most = job.order.array.as_ref().and_then(|array| array.most);
+    let most = Some(job.max_parallel_tasks).filter(|most| *most > 0);
     for (text, (state, reason)) in ranges {
         let most = most.map_or_else(String::new, |most| format!("%{most}"));
         let ended = job.ended.filter(|_| !state.is_open());
@@ -203,18 +211,53 @@ impl Row {
         self.job.time_limit_ms.map(|ms| ms / 1_000)
     }
 
-    /// Code and signal, as `3:0`.
     /// Says why the task started again.
     pub fn system_comment(&self) -> Option<String> {
         self.task.restart_cause.map(|cause| format!("restarted because {cause}"))
     }
 
-    pub fn exit_code(&self) -> String {
-        let code = self.task.exit_code.filter(|_| self.state == State::Failed).unwrap_or(0);
-        match self.state {
-            State::Cancelled if self.task.started.is_some() => "0:15".to_owned(),
-            _ => format!("{code}:0"),
+    /// The exit of the job, as `sacct` has it.
+    pub fn exit(&self) -> Exit {
+        if matches!(self.state, State::Failed | State::OutOfMemory) {
+            self.script_exit()
+        } else {
+            Exit::default()
         }
+    }
+
+    pub fn script_exit(&self) -> Exit {
+        /// Slurm's number for the end by memory.
+        const OUT_OF_MEMORY: u8 = 125;
+        match (self.state, self.task.signal, self.task.exit_code) {
+            (State::OutOfMemory, ..) => Exit { code: 0, signal: OUT_OF_MEMORY },
+            (state, ..) if state.is_open() => Exit::default(),
+            (_, Some(signal), _) => Exit { code: 0, signal },
+            (State::Failed, _, None) => Exit::of_code(1),
+            (_, _, code) => Exit::of_code(code.map_or(0, |code| code.try_into().unwrap_or(1))),
+        }
+    }
+
+    pub fn hosts(&self) -> &[String] {
+        if self.task.hosts.is_empty() { self.task.host.as_slice() } else { &self.task.hosts }
+    }
+
+    pub fn host_list(&self) -> String {
+        hostlist::join(self.hosts().to_vec())
+    }
+
+    /// The cores on all of its hosts.
+    pub fn cpus(&self) -> u32 {
+        self.task.cores.unwrap_or(self.job.order.cpus).max(1)
+    }
+
+    /// The memory on all of its hosts.
+    pub fn memory_kib(&self) -> u64 {
+        self.job.memory_mib.saturating_mul(1_024 * u64::from(self.job.order.nodes.max(1)))
+    }
+
+    /// The ids of the job and the task in which it ran last, encoded for a path.
+    pub fn path_ids(&self) -> (String, String) {
+        (part(self.task.retry.as_ref().unwrap_or(&self.job.id)), part(&self.task.task))
     }
 
     /// File names with the patterns that are known by now.
@@ -224,7 +267,12 @@ impl Row {
             _ => None,
         };
         let path = crate::order::file_name(pattern, &self.job.order, self.job.number, index);
-        path.replace("%N", self.task.host.as_deref().unwrap_or("%N"))
+        let path = path.replace("%N", self.task.host.as_deref().unwrap_or("%N"));
+        if path.is_empty() {
+            path
+        } else {
+            std::path::Path::new(&self.job.order.work_dir).join(path).display().to_string()
+        }
     }
 }
 
@@ -242,7 +290,7 @@ pub mod tests {
         let order = json!({ "user": "anna", "cpus": 2, "nodes": 1, "array": { "min": 0, "max": 9, "step": 1, "count": 10, "most": 2 } });
         json!({
             "number": 12, "id": "fit-1", "name": "fit", "pool": "mine", "state": "active", "standing": "running",
-            "created": 1_798_000_000_000_u64, "cores": 2, "slurm": order,
+            "created": 1_798_000_000_000_u64, "maxParallelTasks": 2, "cores": 2, "slurm": order,
             "tasks": [
                 { "task": "10", "state": "running", "started": 1_798_000_050_000_u64, "host": "n1" },
                 { "task": "2", "state": "completed", "result": "exitCode", "exitCode": 3, "host": "n1",
@@ -263,7 +311,10 @@ pub mod tests {
         assert_eq!(told(false), ["12_[3,5-9%2] PD", "12_2 F", "12_10 R"]);
         assert_eq!(told(true)[..3], ["12_3 PD", "12_5 PD", "12_6 PD"]);
         let rows = queue(&json!([array()])).rows(false);
-        assert_eq!((rows[1].exit_code().as_str(), rows[1].elapsed(), rows[2].elapsed()), ("3:0", 2, 10));
+        assert_eq!(
+            (rows[1].exit().to_string().as_str(), rows[1].elapsed(), rows[2].elapsed()),
+            ("3:0", 2, 10)
+        );
         assert_eq!(rows[2].own_number(), 120_000_000_010);
     }
 

@@ -1,17 +1,19 @@
 //! `sacct`: what became of jobs. The cluster knows them as long as it keeps them, without a database.
 
-use crate::call::{self, Call, Command, End};
-use crate::columns::fit;
+use crate::call::{self, Call, Command};
 use crate::record::Row;
-use crate::squeue::{ask, covers, number, tres, uid};
+use crate::selection::{Selection, StepId};
+use crate::squeue::{Style, features, tres, uid};
 use crate::state::State;
-use crate::times::{self, Clock};
+use crate::steps::{self, Step};
+use crate::table::{self, Columns, Table};
+use crate::times;
 use crate::user;
-use lote_api::filter::{JobFilter, TaskDetail};
+use anyhow::Context;
+use lote_api::filter::TaskDetail;
 use lote_cli::clock;
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
-use lote_cli::submit::getopt::{OptionSpec, ignored, refused, same, works};
-use lote_terminal::output::one_line;
+use lote_cli::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
 use std::process::ExitCode;
 
 pub const COMMAND: Command = Command { name: "sacct", options: OPTIONS, operands: "" };
@@ -20,11 +22,17 @@ const OPTIONS: &[OptionSpec] = &[
     works("accounts", 'A', Value, "jobs of these accounts"),
     works("allocations", 'X', Nothing, "no lines for the steps of jobs"),
     works("allusers", 'a', Nothing, "jobs of all users"),
+    works("array", ' ', Nothing, "a line for each waiting task of an array"),
     works("brief", 'b', Nothing, "number, state and exit code"),
     ignored("clusters", 'M', Value, "there is one cluster"),
     refused("completion", 'c', Nothing, "there is no such file"),
     works("delimiter", ' ', Value, "stands between columns instead of `|`"),
-    ignored("duplicates", 'D', Nothing, "a job that ran again has one line"),
+    warns(
+        "duplicates",
+        'D',
+        Nothing,
+        "a job that ran again has one line; `lote inspect task` shows its runs",
+    ),
     works("endtime", 'E', Value, "jobs that were submitted before"),
     ignored("federation", ' ', Nothing, "there is one cluster"),
     refused("file", 'f', Value, "there is no such file"),
@@ -33,11 +41,11 @@ const OPTIONS: &[OptionSpec] = &[
     refused("group", 'g', Value, "--user has the users"),
     works("help", 'h', Nothing, "names the options that work"),
     works("helpformat", 'e', Nothing, "names the columns"),
-    works("jobs", 'j', Value, "jobs with these numbers"),
+    works("jobs", 'j', Value, "these jobs, tasks of arrays or steps"),
     ignored("local", 'L', Nothing, "there is one cluster"),
     works("long", 'l', Nothing, "more columns"),
     works("name", ' ', Value, "jobs with these names"),
-    ignored("noconvert", ' ', Nothing, "numbers have the usual units"),
+    works("noconvert", ' ', Nothing, "requested memory in M, and used memory in bytes"),
     works("nodelist", 'N', Value, "jobs on these hosts"),
     works("noheader", 'n', Nothing, "no lines above the jobs"),
     works("parsable", 'p', Nothing, "`|` behind each column"),
@@ -51,9 +59,9 @@ const OPTIONS: &[OptionSpec] = &[
         "jobs that had not ended before [default: today, or all if --jobs names them]",
     ),
     works("state", 's', Value, "jobs in these states"),
-    ignored("truncate", 'T', Nothing, "times are those of the jobs"),
+    works("truncate", 'T', Nothing, "cuts times to --starttime and --endtime"),
     same("uid", "user", Value),
-    ignored("units", ' ', Value, "memory is in K and M"),
+    works("units", ' ', Value, "memory in `K`, `M`, `G`, `T` or `P`"),
     works("usage", ' ', Nothing, "names the options that work"),
     works("user", 'u', Value, "jobs of these users [default: yours; for root, of all]"),
     ignored("use-local-uid", ' ', Nothing, "users are those of this machine"),
@@ -64,14 +72,11 @@ const OPTIONS: &[OptionSpec] = &[
     refused("yaml", ' ', Maybe, "`squeue --yaml` has it"),
 ];
 
-/// The names of the step that ran the script.
-const STEPS: [&str; 2] = ["0", "batch"];
 const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 const BRIEF: &str = "JobID,State,ExitCode";
 const LONG: &str = "JobID,JobName,Partition,User,Submit,Start,End,Elapsed,AllocCPUS,ReqMem,MaxRSS,TotalCPU,State,ExitCode,NodeList";
 
-/// All columns, with their widths.
-const COLUMNS: &[(&str, usize)] = &[
+const COLUMNS: Columns = &[
     ("Account", 10),
     ("AdminComment", 19),
     ("AllocCPUS", 10),
@@ -79,6 +84,9 @@ const COLUMNS: &[(&str, usize)] = &[
     ("AllocTRES", 10),
     ("AssocID", 7),
     ("AveCPU", 10),
+    ("AveDiskRead", 14),
+    ("AveDiskWrite", 14),
+    ("AvePages", 10),
     ("AveRSS", 10),
     ("AveVMSize", 10),
     ("BlockID", 16),
@@ -97,12 +105,13 @@ const COLUMNS: &[(&str, usize)] = &[
     ("Flags", 19),
     ("GID", 6),
     ("Group", 9),
-    ("JobID", 12),
-    ("JobIDRaw", 12),
+    ("JobID", -12),
+    ("JobIDRaw", -12),
     ("JobName", 10),
     ("Layout", 9),
     ("MaxDiskRead", 12),
     ("MaxDiskWrite", 12),
+    ("MaxPages", 8),
     ("MaxRSS", 10),
     ("MaxRSSNode", 10),
     ("MaxRSSTask", 10),
@@ -129,6 +138,7 @@ const COLUMNS: &[(&str, usize)] = &[
     ("Start", 19),
     ("State", 10),
     ("StdErr", 20),
+    ("StdIn", 20),
     ("StdOut", 20),
     ("Submit", 19),
     ("SubmitLine", 20),
@@ -136,259 +146,187 @@ const COLUMNS: &[(&str, usize)] = &[
     ("SystemComment", 15),
     ("SystemCPU", 10),
     ("Timelimit", 10),
+    ("TimelimitRaw", 12),
     ("TotalCPU", 10),
+    ("TRESUsageInAve", 14),
+    ("TRESUsageInMax", 14),
+    ("TRESUsageInTot", 14),
     ("UID", 6),
     ("User", 9),
+    ("UserCPU", 10),
+    ("WCKey", 10),
     ("WorkDir", 20),
 ];
 
-/// How columns are written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Style<'a> {
-    /// In widths, with lines under the names.
-    Table,
-    Parsable {
-        delimiter: &'a str,
-        ends: bool,
-    },
-}
-
-/// Lines there are.
-#[derive(Debug, Clone, Copy)]
-struct Shows {
-    header: bool,
-    jobs: bool,
-    steps: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Column {
-    name: &'static str,
-    width: usize,
-    is_left: bool,
-}
-
 pub fn main(words: &[String]) -> ExitCode {
-    call::end(COMMAND.read(words, false).and_then(|call| call::talk(list(call))))
+    COMMAND.run(words, list)
 }
 
-async fn list(call: Call) -> Result<String, End> {
-    let failed = |why: String| End::Failed(format!("sacct: {why}"));
+async fn list(call: Call) -> anyhow::Result<String> {
     if call.has("helpformat") {
-        return Ok(help_format());
+        return Ok(table::names(COLUMNS));
     }
-    let columns = columns(&call)?;
-    let states = call.get("state").map(State::list).transpose();
-    let states = states.map_err(|name| failed(format!("fatal: unknown job state: {name}")))?;
-    let mut jobs = call.all("jobs");
-    // Of steps, those of the script alone are known.
-    let is_of_steps = !jobs.is_empty() && jobs.iter().all(|job| job.contains('.'));
-    jobs.retain(|job| job.split_once('.').is_none_or(|(_, step)| STEPS.contains(&step)));
-    if is_of_steps && jobs.is_empty() {
-        return Ok(String::new());
-    }
-    let numbers = jobs.iter().map(|text| number(text).ok_or_else(|| text.clone()));
-    let numbers = numbers.collect::<Result<Vec<_>, _>>();
-    let mut numbers = numbers.map_err(|text| failed(format!("fatal: Bad job/step specified: {text}")))?;
+    let (mut table, style, mut selection) =
+        (new_table(&call)?, Style::of(&call)?, Selection::of_call(&call, [])?);
     let now = clock::wall().0;
     let time = |name: &str| {
-        let read = |text| {
-            times::read(text, now).ok_or_else(|| failed(format!("Invalid time specification: {text}")))
-        };
+        let read =
+            |text| times::read(text, now).with_context(|| format!("Invalid time specification: {text}"));
         call.get(name).map(read).transpose()
     };
-    let (since, until) = (time("starttime")?, time("endtime")?);
-    let since = since.or_else(|| if jobs.is_empty() { times::read("today", now) } else { None });
-    let client = call::client().map_err(|error| failed(format!("error: {}", call::said(&error))))?;
-    crate::elements::resolve(&client, &mut numbers).await?;
-    let (own, me) = (user::own().0, user::me(&client));
-    let users: Vec<String> = call.all("user").iter().map(|name| user::name(name)).collect();
-    let is_of_all = call.has("allusers") || !jobs.is_empty() || (own == 0 && users.is_empty());
-    let users = if users.is_empty() && !is_of_all { vec![me] } else { users };
-
-    let filter = JobFilter {
-        numbers: numbers.iter().map(|(job, _)| *job).collect(),
-        users,
-        names: call.all("name"),
-        pools: call.all("partition"),
-        since: since.unwrap_or(0),
-        ..JobFilter::default()
-    };
-    let queue = ask(&client, filter.with(TaskDetail::Usage)).await.map_err(|end| match end {
-        End::Failed(why) => failed(format!("error: {why}")),
-        end => end,
-    })?;
-    let mut rows = queue.rows(false);
-    rows.retain(|row| {
-        let is_wanted = |(job, index): &(u64, Option<String>)| {
-            *job == row.job.number && index.as_ref().is_none_or(|index| covers(row, index))
-        };
-        let order = &row.job.order;
-        let is_one_of = |name: &str, value: &str| {
-            let wanted = call.all(name);
-            wanted.is_empty() || wanted.iter().any(|wanted| wanted == value)
-        };
-        states.as_ref().is_none_or(|states| states.contains(&row.state))
-            && (numbers.is_empty() || numbers.iter().any(is_wanted))
-            && until.is_none_or(|until| row.job.created <= until)
-            && is_one_of("accounts", order.account.as_deref().unwrap_or_default())
-            && is_one_of("qos", order.qos.as_deref().unwrap_or("normal"))
-            && is_one_of("wckeys", order.wckey.as_deref().unwrap_or_default())
-            && is_one_of("nodelist", row.task.host.as_deref().unwrap_or_default())
-    });
-    let style = match (call.has("parsable2"), call.has("parsable")) {
-        (false, false) => Style::Table,
-        (is_bare, _) => Style::Parsable { delimiter: call.get("delimiter").unwrap_or("|"), ends: !is_bare },
-    };
-    let shows = Shows {
-        header: !call.has("noheader"),
-        jobs: !is_of_steps,
-        steps: is_of_steps || !call.has("allocations"),
-    };
-    Ok(table(&rows, &columns, style, shows, &Clock::of_environment()))
-}
-
-fn help_format() -> String {
-    let mut text = String::new();
-    for four in COLUMNS.chunks(4) {
-        let names: String = four.iter().map(|(name, _)| format!("{name:<20}")).collect();
-        text += names.trim_end();
-        text.push('\n');
+    let since = time("starttime")?.or_else(|| times::read("today", now).filter(|_| selection.ids.is_empty()));
+    let (since, until) = (since.unwrap_or(0), time("endtime")?.unwrap_or(u64::MAX));
+    let client = call::client()?;
+    let is_of_all = call.has("allusers") || !selection.ids.is_empty() || user::own().0 == 0;
+    if selection.filter.users.is_empty() && !is_of_all {
+        selection.filter.users = vec![user::me(&client)];
     }
-    text
+    selection.filter.since = since;
+    let queue = selection.queue(&client, TaskDetail::Usage).await?;
+    let mut rows = selection.rows(queue, call.has("array"));
+    rows.retain(|row| row.job.created <= until);
+    let shows_steps = !call.has("allocations") || selection.ids.iter().any(|id| id.step.is_some());
+    let steps = if shows_steps {
+        steps::of_rows(&client, &rows).await
+    } else {
+        rows.iter().map(steps::reported).collect()
+    };
+    for (mut row, mut steps) in rows.into_iter().zip(steps) {
+        if call.has("truncate") {
+            let of_job = [Some(&mut row.now), row.task.started.as_mut(), row.task.ended.as_mut()];
+            let of_steps =
+                steps.iter_mut().flat_map(|step| [Some(&mut step.record.started), step.ended.as_mut()]);
+            of_job.into_iter().chain(of_steps).flatten().for_each(|at| *at = since.max(*at).min(until));
+        }
+        if selection.has_step(&row, None) {
+            table.add(|name| of_job(&row, &steps, name, &style));
+        }
+        for step in steps.iter().filter(|step| shows_steps && selection.has_step(&row, Some(step.id))) {
+            table.add(|name| of_step(&row, step, name, &style));
+        }
+    }
+    Ok(table.text)
 }
 
-fn columns(call: &Call) -> Result<Vec<Column>, End> {
+fn new_table(call: &Call) -> anyhow::Result<Table> {
     let variable = std::env::var("SACCT_FORMAT").ok();
-    let formats = call.all("format");
-    let formats = match (call.has("brief"), call.has("long")) {
-        _ if !formats.is_empty() => formats.join(","),
-        (true, _) => BRIEF.to_owned(),
-        (_, true) => LONG.to_owned(),
-        _ => variable.unwrap_or_else(|| USUAL.to_owned()),
+    let usual = match (call.has("brief"), call.has("long")) {
+        (true, _) => BRIEF,
+        (_, true) => LONG,
+        _ => variable.as_deref().unwrap_or(USUAL),
     };
-    let one = |text: &str| {
-        let (name, width) = text.split_once('%').unwrap_or((text, ""));
-        let (is_left, digits) = width.strip_prefix('-').map_or((false, width), |digits| (true, digits));
-        let known = COLUMNS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-        // A name may be cut short.
-        let lower = name.to_lowercase();
-        let known =
-            known.or_else(|| COLUMNS.iter().find(|(known, _)| known.to_lowercase().starts_with(&lower)));
-        let (name, usual) = known
-            .filter(|_| !name.is_empty())
-            .ok_or_else(|| End::Failed(format!("sacct: error: Invalid field requested: \"{name}\"")))?;
-        Ok(Column { name, width: digits.parse().unwrap_or(*usual), is_left })
-    };
-    formats.split(',').map(|text| one(text.trim())).collect()
+    Table::new(call, COLUMNS, usual)
 }
 
-fn table(rows: &[Row], columns: &[Column], style: Style<'_>, shows: Shows, clock: &Clock) -> String {
-    let mut lines = Vec::new();
-    if shows.header {
-        lines.push(line(style, columns, |column| column.name.to_owned()));
-        if style == Style::Table {
-            lines.push(line(style, columns, |column| "-".repeat(column.width)));
-        }
-    }
-    for row in rows {
-        if shows.jobs {
-            lines.push(line(style, columns, |column| value(row, column.name, false, clock)));
-        }
-        if shows.steps && row.task.started.is_some() {
-            lines.push(line(style, columns, |column| value(row, column.name, true, clock)));
-        }
-    }
-    lines.concat()
-}
-
-fn line(style: Style<'_>, columns: &[Column], value: impl Fn(&Column) -> String) -> String {
-    let cells = columns.iter().map(|column| {
-        let cell = one_line(&value(column));
-        let is_cut = style == Style::Table && cell.chars().count() > column.width;
-        match (style, is_cut) {
-            (Style::Parsable { .. }, _) => cell,
-            // A mark says that there is more.
-            (_, true) => cell.chars().take(column.width.saturating_sub(1)).chain(['+', ' ']).collect(),
-            (_, false) => fit(&cell, column.width, !column.is_left) + " ",
-        }
-    });
-    let cells: Vec<String> = cells.collect();
-    match style {
-        Style::Table => cells.concat() + "\n",
-        Style::Parsable { delimiter, ends } => {
-            format!("{}{}\n", cells.join(delimiter), if ends { delimiter } else { "" })
-        }
-    }
-}
-
-/// `is_step`: of the step that ran the script.
-fn value(row: &Row, name: &str, is_step: bool, clock: &Clock) -> String {
-    let (job, order, task) = (&row.job, &row.job.order, &row.task);
-    let cpus = u64::from(order.cpus.max(1));
-    let time = |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| clock.write(at));
-    let of_job = |text: String| if is_step { String::new() } else { text };
-    let of_step = |text: String| if is_step { text } else { String::new() };
-    let label = |label: &Option<String>| label.clone().unwrap_or_default();
-    let memory = || task.peak_mib.map_or_else(String::new, |mib| format!("{}K", mib * 1_024));
-    let used = || times::long(task.cpu_ms.unwrap_or(0) / 1_000);
+/// The columns that jobs and steps work out in the same way.
+fn of_either(row: &Row, name: &str, (elapsed, cpus): (u64, u32), (cpu_ms, kernel_ms): (u64, u64)) -> String {
     match name {
-        "JobID" | "JobIDRaw" => format!("{}{}", row.id(), if is_step { ".batch" } else { "" }),
-        "JobName" => {
-            if is_step {
-                "batch".to_owned()
-            } else {
-                job.name.clone()
-            }
-        }
-        "Partition" => of_job(job.pool.clone()),
-        "Account" => label(&order.account),
-        "AllocCPUS" | "NCPUS" if task.started.is_none() => "0".to_owned(),
+        "Account" => row.job.order.account.clone().unwrap_or_default(),
         "AllocCPUS" | "NCPUS" | "ReqCPUS" => cpus.to_string(),
-        "AllocNodes" if task.started.is_none() => "0".to_owned(),
+        "Cluster" => "lote".to_owned(),
+        "CPUTime" => times::long(elapsed.saturating_mul(cpus.into())),
+        "CPUTimeRAW" => elapsed.saturating_mul(cpus.into()).to_string(),
+        "Elapsed" => times::long(elapsed),
+        "ElapsedRaw" => elapsed.to_string(),
+        "Suspended" => times::long(0),
+        "SystemCPU" => times::precise(kernel_ms),
+        "TotalCPU" => times::precise(cpu_ms),
+        "UserCPU" => times::precise(cpu_ms.saturating_sub(kernel_ms)),
+        _ => String::new(),
+    }
+}
+
+fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
+    let (job, order, task) = (&row.job, &row.job.order, &row.task);
+    let time = |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| style.clock.write(at));
+    let limit = |write: fn(u64) -> String| row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), write);
+    match name {
+        "JobID" | "JobIDRaw" => row.id(),
+        "JobName" => job.name.clone(),
+        "Partition" => job.pool.clone(),
+        "AllocCPUS" | "NCPUS" | "AllocNodes" if task.started.is_none() => "0".to_owned(),
         "AllocNodes" | "NNodes" | "ReqNodes" => order.nodes.max(1).to_string(),
         "AllocTRES" if task.started.is_none() => String::new(),
-        "AllocTRES" | "ReqTRES" => tres(row),
-        "State" if row.state == State::Cancelled && !is_step => format!("CANCELLED by {}", uid(row)),
+        "AllocTRES" | "ReqTRES" => tres(row, style.units),
+        "State" if row.state == State::Cancelled => format!("CANCELLED by {}", uid(row)),
         "State" => row.state.long().to_owned(),
-        "ExitCode" => row.exit_code(),
-        "DerivedExitCode" => of_job("0:0".to_owned()),
-        "Elapsed" => times::long(row.elapsed()),
-        "ElapsedRaw" => row.elapsed().to_string(),
-        "CPUTime" => times::long(row.elapsed() * cpus),
-        "CPUTimeRAW" => (row.elapsed() * cpus).to_string(),
-        "TotalCPU" => used(),
-        "SystemCPU" => "00:00:00".to_owned(),
-        "AveCPU" => of_step(used()),
-        "MaxRSS" | "AveRSS" => of_step(memory()),
-        "MaxRSSNode" => of_step(label(&task.host)),
-        "MaxRSSTask" => of_step("0".to_owned()),
-        "NTasks" => of_step("1".to_owned()),
+        "ExitCode" => row.exit().to_string(),
+        "DerivedExitCode" => {
+            let exits = steps.iter().filter(|step| step.id != StepId::Batch).map(|step| step.exit);
+            exits.max_by_key(|exit| exit.shell_code()).unwrap_or_default().to_string()
+        }
         "Submit" | "Eligible" => time(Some(job.created)),
+        "Start" if task.started.is_none() && !row.state.is_open() => "None".to_owned(),
         "Start" => time(task.started),
         "End" => time(task.ended),
         "Planned" | "Reserved" => {
-            of_job(times::long(task.started.unwrap_or(row.now).saturating_sub(job.created) / 1_000))
+            times::long(task.started.or(task.ended).unwrap_or(row.now).saturating_sub(job.created) / 1_000)
         }
-        "Suspended" => "00:00:00".to_owned(),
-        "Timelimit" => of_job(row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), times::long)),
-        "ReqMem" => of_job(if job.memory_mib > 0 { format!("{}M", job.memory_mib) } else { "0".to_owned() }),
-        "NodeList" => task.host.clone().unwrap_or_else(|| "None assigned".to_owned()),
-        "User" => of_job(job.user().to_owned()),
-        "UID" => of_job(uid(row).to_string()),
-        "GID" | "Group" => of_job(order.gid.to_string()),
-        "QOS" => of_job(order.qos.clone().unwrap_or_else(|| "normal".to_owned())),
-        "Priority" => of_job((job.priority + 1_000).to_string()),
-        "Comment" => of_job(label(&order.comment)),
-        "Restarts" => of_job(task.requeues.to_string()),
-        "SystemComment" => of_job(row.system_comment().unwrap_or_default()),
-        "Cluster" => "lote".to_owned(),
-        "Reason" => of_job(row.reason.text().to_owned()),
-        "WorkDir" => of_job(order.work_dir.clone()),
-        "SubmitLine" => of_job(order.command.clone()),
-        "StdOut" => of_job(row.path(&order.stdout)),
-        "StdErr" => of_job(row.path(order.stderr.as_ref().unwrap_or(&order.stdout))),
-        _ => String::new(),
+        "Timelimit" => limit(times::long),
+        "TimelimitRaw" => limit(|seconds| seconds.div_ceil(60).to_string()),
+        "ReqMem" => style.units.requested(row.memory_kib()),
+        "NodeList" if task.host.is_none() => "None assigned".to_owned(),
+        "NodeList" => row.host_list(),
+        "User" => job.user().to_owned(),
+        "UID" => uid(row).to_string(),
+        "GID" => order.gid.to_string(),
+        "Group" => user::group(order.gid),
+        "QOS" => order.qos.clone().unwrap_or_else(|| "normal".to_owned()),
+        "Priority" => (job.priority + crate::update::PRIORITY_BASE).to_string(),
+        "Comment" => order.comment.clone().unwrap_or_default(),
+        "Constraints" => features(row).replace("(null)", ""),
+        "WCKey" => order.wckey.clone().unwrap_or_default(),
+        "Restarts" => task.requeues.to_string(),
+        "SystemComment" => row.system_comment().unwrap_or_default(),
+        "Reason" => row.reason.text().to_owned(),
+        "WorkDir" => order.work_dir.clone(),
+        "SubmitLine" => order.command.clone(),
+        "StdIn" | "StdOut" | "StdErr" => crate::squeue::value(row, &name.to_lowercase(), style),
+        _ => of_either(row, name, (row.elapsed(), row.cpus()), steps::cpu_ms(row, steps)),
+    }
+}
+
+fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
+    let (record, peak) = (&step.record, step.peak_kib.map(|kib| style.units.measured(kib)));
+    let cpu = |tasks: u32| times::long(step.cpu_ms.0 / u64::from(tasks.max(1)) / 1_000);
+    // Only the largest process is measured, which says nothing of the mean or the sum of several tasks.
+    let usage = |cpu: Option<String>, has_memory: bool| {
+        let memory = peak.as_ref().filter(|_| has_memory).map(|peak| format!("mem={peak}"));
+        cpu.map(|cpu| format!("cpu={cpu}")).into_iter().chain(memory).collect::<Vec<_>>().join(",")
+    };
+    let is_one = record.tasks == 1;
+    match name {
+        "JobID" | "JobIDRaw" => step.id_in(row),
+        "JobName" => record.name.clone(),
+        "State" if record.end.is_some_and(|end| end.cause == crate::order::steps::StepCause::Cancelled) => {
+            format!("CANCELLED by {}", uid(row))
+        }
+        "State" => step.state.long().to_owned(),
+        "ExitCode" => step.exit.to_string(),
+        "AllocNodes" | "NNodes" | "ReqNodes" => record.nodes.to_string(),
+        "NTasks" => record.tasks.to_string(),
+        "NodeList" => record.hosts.clone(),
+        "AllocTRES" => {
+            let memory_kib = row.job.memory_mib.saturating_mul(1_024 * u64::from(record.nodes));
+            let gpus = if record.gpus > 0 { format!("gres/gpu={},", record.gpus) } else { String::new() };
+            format!(
+                "cpu={},{gpus}mem={},node={}",
+                record.cpus,
+                style.units.requested(memory_kib),
+                record.nodes
+            )
+        }
+        "Submit" | "Eligible" | "Start" => style.clock.write(record.started),
+        "End" => step.ended.map_or_else(|| "Unknown".to_owned(), |at| style.clock.write(at)),
+        "AveCPU" => cpu(record.tasks),
+        "MaxRSS" => peak.unwrap_or_default(),
+        "AveRSS" if is_one => peak.unwrap_or_default(),
+        "MaxRSSNode" if record.nodes == 1 => record.hosts.clone(),
+        "MaxRSSTask" if is_one => "0".to_owned(),
+        "TRESUsageInAve" => usage(Some(cpu(record.tasks)), is_one),
+        "TRESUsageInMax" => usage(is_one.then(|| cpu(1)), true),
+        "TRESUsageInTot" => usage(Some(cpu(1)), is_one),
+        _ => of_either(row, name, (step.elapsed(row.now), record.cpus), step.cpu_ms),
     }
 }
 
@@ -402,18 +340,14 @@ mod tests {
     fn printed(line: &str) -> String {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let call = COMMAND.read(&words, false).unwrap();
-        let style = match call.has("parsable2") || call.has("parsable") {
-            false => Style::Table,
-            true => Style::Parsable { delimiter: "|", ends: call.has("parsable") },
-        };
-        let shows = Shows { header: !call.has("noheader"), jobs: true, steps: !call.has("allocations") };
-        table(
-            &queue(&json!([array()])).rows(false),
-            &columns(&call).unwrap(),
-            style,
-            shows,
-            &Clock::default(),
-        )
+        let (mut table, style) = (new_table(&call).unwrap(), Style::default());
+        for row in queue(&json!([array()])).rows(false) {
+            table.add(|name| of_job(&row, &[], name, &style));
+            for step in steps::reported(&row).iter().filter(|_| !call.has("allocations")) {
+                table.add(|name| of_step(&row, step, name, &style));
+            }
+        }
+        table.text
     }
 
     #[test]
@@ -430,20 +364,20 @@ mod tests {
         assert_eq!(printed("-p -X -n -o elapsed,start").lines().next(), Some("00:00:00|Unknown|"));
         let table = printed("-X --format=jobid,state%20,jobname%2");
         assert_eq!(table.lines().nth(1), Some("------------ -------------------- -- "));
-        assert_eq!(table.lines().nth(3), Some("        12_2               FAILED f+ "));
+        assert_eq!(table.lines().nth(3), Some("12_2                       FAILED f+ "));
     }
 
     #[test]
     fn columns_that_there_are_not_are_an_error() {
         let call = COMMAND.read(&["-o".to_owned(), "JobID,Colour".to_owned()], false).unwrap();
         assert!(
-            matches!(columns(&call), Err(End::Failed(why)) if why.contains("Invalid field requested: \"Colour\""))
+            matches!(new_table(&call), Err(why) if why.to_string().contains("Invalid field requested: \"Colour\""))
         );
         // Snakemake takes this failure for a cluster without accounts.
         let words = ["-nu", "anna", "-o", "Account%256", "|", "tail", "-1"].map(str::to_owned);
         assert!(
-            matches!(COMMAND.read(&words, false), Err(End::Failed(why)) if why.contains("invalid option -- '1'"))
+            matches!(COMMAND.read(&words, false), Err(call::End::Failed(why)) if why.contains("invalid option -- '1'"))
         );
-        assert!(help_format().contains("JobIDRaw"));
+        assert!(table::names(COLUMNS).contains("JobIDRaw"));
     }
 }

@@ -1,26 +1,30 @@
-//! `scancel`: ends jobs and tasks of arrays.
+//! `scancel`: ends jobs, tasks of arrays and steps, or sends them a signal.
 
-use crate::call::{self, Call, Command, End};
+use crate::call::{self, Call, Command};
 use crate::record::{Part, Row};
-use crate::squeue::{ask, covers, number};
+use crate::selection::{Selection, StepId};
 use crate::state::State;
 use crate::user;
+use anyhow::{anyhow, bail, ensure};
 use lote_api::filter::{JobFilter, TaskDetail};
+use lote_api::running::Signal;
 use lote_cli::client::{Client, code_of, part};
 use lote_cli::job::runs::Latest;
+use lote_cli::job::signal;
 use lote_cli::submit::getopt::Takes::{Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_shared::model::SignalTarget;
 use serde_json::json;
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command { name: "scancel", options: OPTIONS, operands: "[JOB…]" };
+pub const COMMAND: Command = Command { name: "scancel", options: OPTIONS, operands: "[JOB[.STEP]…]" };
 
 const OPTIONS: &[OptionSpec] = &[
     works("account", 'A', Value, "jobs of this account"),
-    refused("batch", 'b', Nothing, "a job ends with all that it started"),
+    works("batch", 'b', Nothing, "the signal goes only to the script's shell"),
     ignored("clusters", 'M', Value, "there is one cluster"),
     ignored("ctld", ' ', Nothing, "the cluster knows the way"),
-    works("full", 'f', Nothing, "a job ends with all that it started in any case"),
+    works("full", 'f', Nothing, "the signal goes to all processes of the job"),
     works("help", ' ', Nothing, "names the options that work"),
     ignored("hurry", 'H', Nothing, "files are kept in any case"),
     refused("interactive", 'i', Nothing, "name the jobs, and look at them with squeue"),
@@ -33,7 +37,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("quiet", 'Q', Nothing, "says nothing of jobs that have ended"),
     refused("reservation", 'R', Value, "there are no reservations"),
     ignored("sibling", ' ', Value, "there is one cluster"),
-    works("signal", 's', Value, "`TERM`, `INT` and `KILL` end the job; others are refused"),
+    works("signal", 's', Value, "sends this signal to the job's steps; `KILL` cancels the job"),
     works("state", 't', Value, "jobs in this state"),
     works("usage", ' ', Nothing, "names the options that work"),
     works("user", 'u', Value, "jobs of this user"),
@@ -42,124 +46,104 @@ const OPTIONS: &[OptionSpec] = &[
     works("wckey", ' ', Value, "jobs with this"),
 ];
 
-/// Signals that end a program which does nothing about them, by names and numbers.
-const ENDING: [&str; 6] = ["TERM", "INT", "KILL", "15", "2", "9"];
-/// Options that say which jobs are meant, and that the coordinator's filter does not have.
-const ROW_CONDITIONS: [&str; 5] = ["account", "nodelist", "qos", "state", "wckey"];
+const KILL: u8 = 9;
 /// So many numbers fit into the body of one request.
 const NUMBERS_AT_ONCE: usize = 50_000;
 
 pub fn main(words: &[String]) -> ExitCode {
-    call::end(COMMAND.read(words, false).and_then(|call| call::talk(cancel(call))))
+    COMMAND.run(words, async |call| run(&call).await.map(|()| String::new()))
 }
 
-fn failed(why: impl std::fmt::Display) -> End {
-    End::Failed(format!("scancel: error: {why}"))
-}
-
-async fn cancel(call: Call) -> Result<String, End> {
-    if let Some(signal) = call.get("signal") {
-        let name = signal.to_uppercase();
-        if !ENDING.contains(&name.trim_start_matches("SIG")) {
-            return Err(failed(format!(
-                "signal {signal} cannot be sent to jobs, but TERM, INT and KILL, which end them; `sbatch --signal` has a job warned \
-                 before its time limit"
-            )));
-        }
-    }
-    let texts: Vec<&str> = call.operands.iter().flat_map(|word| split(word)).collect();
-    let numbers =
-        texts.iter().map(|text| number(text).ok_or_else(|| failed(format!("Invalid job id {text}"))));
-    let mut numbers = numbers.collect::<Result<Vec<_>, _>>()?;
-    let states = call.get("state").map(State::list).transpose();
-    let states = states.map_err(|name| failed(format!("Invalid job state specified: {name}")))?;
-    let client = call::client().map_err(|error| failed(call::said(&error)));
-    let user = if call.has("me") {
-        Some(client.as_ref().map_or_else(|_| user::own().1, user::me))
-    } else {
-        call.get("user").map(user::name)
-    };
-    if let Ok(client) = &client {
-        crate::elements::resolve(client, &mut numbers).await?;
-    }
-    let filter = JobFilter {
-        numbers: numbers.iter().map(|(job, _)| *job).collect(),
-        users: user.into_iter().collect(),
-        names: call.all("jobname"),
-        pools: call.all("partition"),
-        ..JobFilter::default()
-    };
+async fn run(call: &Call) -> anyhow::Result<()> {
+    let signal = call
+        .get("signal")
+        .map_or(Ok(KILL), signal::parse)
+        .map_err(|why| anyhow!("Unknown job signal: {why}"))?;
+    let mut selection = Selection::of_call(call, call.operands.iter().map(String::as_str))?;
     // An option with an empty value, as from a variable that is not set, must not select every job.
-    let has_row_condition = ROW_CONDITIONS.iter().any(|name| !call.all(name).is_empty());
-    if filter == JobFilter::default() && !has_row_condition {
-        return Err(failed("No job identification provided"));
+    let has_condition =
+        call.has("me") || selection.filter != JobFilter::default() || selection.has_row_condition();
+    ensure!(has_condition || !selection.ids.is_empty(), "No job identification provided");
+    let client = call::client()?;
+    if call.has("me") {
+        selection.filter.users = vec![user::me(&client)];
     }
-    let client = client?;
-    let has_index = numbers.iter().any(|(_, index)| index.is_some());
-    if !has_row_condition && !has_index && !call.has("state") && !call.has("verbose") {
-        return end_jobs(&client, filter).await.map(|()| String::new());
-    }
-    let query = JobFilter { open: true, ..filter }.with(TaskDetail::Open);
-    let queue = ask(&client, query).await.map_err(|end| match end {
-        End::Failed(why) => failed(why),
-        end => end,
-    })?;
-    let rows = queue.rows(true);
-    let is_one_of = |name: &str, value: Option<&str>| {
-        let wanted = call.all(name);
-        wanted.is_empty() || wanted.iter().any(|wanted| Some(wanted.as_str()) == value)
-    };
-    let passes = |row: &&Row| {
-        let order = &row.job.order;
-        row.state.is_open()
-            && states.as_ref().is_none_or(|states| states.contains(&row.state))
-            && is_one_of("account", order.account.as_deref())
-            && is_one_of("qos", Some(order.qos.as_deref().unwrap_or("normal")))
-            && is_one_of("wckey", order.wckey.as_deref())
-            && is_one_of("nodelist", row.task.host.as_deref())
-    };
-    let is_named = |row: &&Row| {
-        let is_it = |(job, index): &(u64, Option<String>)| {
-            *job == row.job.number && index.as_ref().is_none_or(|index| covers_any(row, index))
+    let steps: Vec<_> = selection.ids.extract_if(.., |id| id.step.is_some()).collect();
+    let mut results = Vec::new();
+    for id in &steps {
+        let to = match id.step {
+            Some(StepId::Number(step)) => SignalTarget::Step(step),
+            Some(StepId::Batch) => SignalTarget::Main,
+            _ => bail!("job {} has only the step `batch` and numbered ones", id.job),
         };
-        numbers.is_empty() || numbers.iter().any(is_it)
-    };
-    let meant: Vec<&Row> = rows.iter().filter(passes).filter(is_named).collect();
-    if call.has("verbose") {
-        for row in &meant {
-            eprintln!("scancel: Terminating job {}", row.id());
-        }
+        let mut one = selection.clone();
+        one.ids = vec![id.clone()];
+        results.push(send(&client, call, one, Signal { signal, to }).await);
     }
-    end(&client, &rows, &meant).await?;
-    Ok(String::new())
+    if steps.is_empty() || !selection.ids.is_empty() {
+        let to = match (call.has("full"), call.has("batch")) {
+            (true, _) => SignalTarget::All,
+            (_, true) => SignalTarget::Main,
+            _ => SignalTarget::Steps,
+        };
+        results.push(match signal {
+            KILL => cancel(&client, call, selection).await,
+            _ => send(&client, call, selection, Signal { signal, to }).await,
+        });
+    }
+    results.into_iter().collect()
 }
 
-/// `12,13_[1,2]` has two jobs.
-fn split(word: &str) -> Vec<&str> {
-    let (mut parts, mut begin, mut depth) = (Vec::new(), 0, 0_i32);
-    for (at, letter) in word.char_indices() {
-        match letter {
-            '[' => depth += 1,
-            ']' => depth -= 1,
-            ',' if depth == 0 => {
-                parts.push(&word[begin..at]);
-                begin = at + 1;
-            }
-            _ => {}
-        }
+async fn send(client: &Client, call: &Call, mut selection: Selection, signal: Signal) -> anyhow::Result<()> {
+    selection.filter.open = true;
+    let rows = selection.rows_once_started(client, TaskDetail::Open).await?;
+    let running: Vec<&Row> = rows.iter().filter(|row| row.state == State::Running).collect();
+    for row in running.iter().filter(|_| call.has("verbose")) {
+        eprintln!("scancel: Signal {} to job {}", signal.signal, row.id());
     }
-    parts.push(&word[begin..]);
-    parts.into_iter().filter(|part| !part.is_empty()).collect()
+    let tasks = running.iter().flat_map(|row| {
+        let tasks =
+            if row.part == Part::Whole { &row.job.tasks[..] } else { std::slice::from_ref(&row.task) };
+        tasks.iter().filter(|task| State::of_task(task).0 == State::Running).map(|task| (&**row.job, task))
+    });
+    let sent = signal::send(client, tasks, signal).await?;
+    for id in selection.ids.iter().filter(|id| !running.iter().any(|row| id.names(row))) {
+        let waits = rows.iter().any(|row| id.names(row) && row.state == State::Pending);
+        ensure!(
+            !waits,
+            "Kill job error on job id {}: Job is pending execution; without --signal it is cancelled",
+            id.job
+        );
+        ensure!(call.has("quiet"), "Kill job error on job id {}: Invalid job id specified", id.job);
+    }
+    match (signal.to, running.first()) {
+        _ if sent > 0 || call.has("quiet") => {}
+        (SignalTarget::Step(step), Some(row)) => {
+            bail!("Kill job error on job step id {}.{step}: Invalid job id specified", row.id())
+        }
+        (SignalTarget::Steps, Some(_)) => eprintln!(
+            "scancel: warning: no step runs, so no process got the signal; --batch and --full reach the script"
+        ),
+        _ => {}
+    }
+    Ok(())
 }
 
-/// `index` may have several: `1-3,7`.
-fn covers_any(row: &Row, index: &str) -> bool {
-    let Part::One(own) = row.part else { return covers(row, index) };
-    index.split(',').any(|range| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let ends = first.parse::<u64>().ok().zip(last.parse::<u64>().ok());
-        ends.is_some_and(|(first, last)| (first..=last).contains(&own))
-    })
+async fn cancel(client: &Client, call: &Call, mut selection: Selection) -> anyhow::Result<()> {
+    selection.resolve(client).await?;
+    if !selection.has_row_condition()
+        && selection.ids.iter().all(|id| id.tasks.is_empty())
+        && !call.has("verbose")
+    {
+        return end_jobs(client, selection.filter).await;
+    }
+    selection.filter.open = true;
+    let rows = selection.queue(client, TaskDetail::Open).await?.rows(true);
+    let meant: Vec<&Row> = rows.iter().filter(|row| row.state.is_open() && selection.passes(row)).collect();
+    for row in meant.iter().filter(|_| call.has("verbose")) {
+        eprintln!("scancel: Terminating job {}", row.id());
+    }
+    end(client, &rows, &meant).await
 }
 
 /// One that has ended by now is as it was wanted.
@@ -177,18 +161,18 @@ fn is_over(error: &anyhow::Error) -> bool {
 }
 
 /// Has the coordinator end all jobs of a filter.
-async fn end_jobs(client: &Client, filter: JobFilter) -> Result<(), End> {
-    let answer = client.cancel(filter).await.map_err(|error| failed(call::said(&error)))?;
+async fn end_jobs(client: &Client, filter: JobFilter) -> anyhow::Result<()> {
+    let answer = client.cancel(filter).await?;
     let mut lines = answer.reasons;
     let unnamed = answer.refused.saturating_sub(lines.len() as u64);
     if unnamed > 0 {
         lines.push(format!("{unnamed} more jobs were not cancelled"));
     }
-    if lines.is_empty() { Ok(()) } else { Err(failed(lines.join("\nscancel: error: "))) }
+    if lines.is_empty() { Ok(()) } else { Err(anyhow!(lines.join("\nscancel: error: "))) }
 }
 
 /// Ends whole jobs where all that is left of them is meant, and single tasks of the others. Rows come job by job.
-async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> Result<(), End> {
+async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> anyhow::Result<()> {
     let mut numbers = Vec::new();
     for tasks in meant.chunk_by(|one, other| one.job.number == other.job.number) {
         let job = &tasks[0].job;
@@ -198,7 +182,7 @@ async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> Result<(), End> {
             numbers.push(job.number);
             continue;
         }
-        let latest = Latest::of(client, &job.id).await.map_err(|error| failed(call::said(&error)))?;
+        let latest = Latest::of(client, &job.id).await?;
         for row in tasks {
             let Part::One(index) = row.part else { continue };
             let run = part(latest.run(&index.to_string()));
@@ -211,27 +195,9 @@ async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> Result<(), End> {
     Ok(())
 }
 
-fn done(answer: anyhow::Result<Vec<u8>>) -> Result<(), End> {
+fn done(answer: anyhow::Result<Vec<u8>>) -> anyhow::Result<()> {
     match answer {
-        Err(error) if !is_over(&error) => Err(failed(call::said(&error))),
+        Err(error) if !is_over(&error) => Err(error),
         _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::record::tests::{array, queue};
-
-    #[test]
-    fn jobs_are_named_as_squeue_shows_them() {
-        assert_eq!(split("12,13_[1,3-4],14_2"), ["12", "13_[1,3-4]", "14_2"]);
-        let rows = queue(&json!([array()])).rows(true);
-        let named = |index: &str| {
-            let meant = rows.iter().filter(|row| covers_any(row, index));
-            meant.map(Row::id).collect::<Vec<_>>().join(" ")
-        };
-        assert_eq!(named("3,5-6"), "12_3 12_5 12_6");
-        assert_eq!(named("10"), "12_10");
     }
 }

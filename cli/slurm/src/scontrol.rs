@@ -7,10 +7,11 @@ use crate::elements;
 use crate::hostlist;
 use crate::machines::Partitions;
 use crate::record::{Part, Row};
-use crate::squeue::{JOB_AGE_MS, ask, covers, features, number, tres, uid};
+use crate::selection::{Selection, split};
+use crate::squeue::{JOB_AGE_MS, Style, ask, covers, features, number, tres, uid, value};
 use crate::times::{self, Clock};
 use crate::update;
-use lote_api::filter::JobQuery;
+use lote_api::filter::{JobQuery, TaskDetail};
 use lote_api::retry::{Retry, Which};
 use lote_cli::client::{Client, code_of, part};
 use lote_cli::job;
@@ -57,7 +58,10 @@ pub const WORDS: &[(&str, &str)] = &[
     ("hold N", "keeps a job, or tasks of an array, from starting"),
     ("release N", "lifts the hold; a begin time and dependencies stay"),
     ("requeue N", "starts a job, or a task of an array, again; also after its end"),
+    ("requeuehold N", "holds a running job, and requeues it"),
     ("update JobId=N NAME=VALUE…", update::MEMBERS),
+    ("update NodeName=LIST State=DRAIN Reason=TEXT", "drains hosts; `State=RESUME` takes that back"),
+    ("write batch_script N [FILE]", "the job's script; `-` prints it"),
     ("ping", "whether the cluster answers"),
     ("version", "the release of Slurm whose commands these are like"),
 ];
@@ -76,36 +80,41 @@ fn failed(why: impl std::fmt::Display) -> End {
 }
 
 fn run(call: &Call) -> Result<String, End> {
-    let words: Vec<&str> = call.operands.iter().map(String::as_str).collect();
+    let words = spelled_out(&call.operands);
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let is_short = call.has("oneliner");
     match words.as_slice() {
         ["version"] => Ok(format!("slurm {VERSION}\n")),
         ["show", "config"] => Ok(config()),
         ["show", what, list @ ..] if begins(what, "hostnames") => hostnames(list),
-        ["show", "hostlist" | "hostlistsorted", names @ ..] => {
-            Ok(hostlist::join(expanded(&names.join(","))?) + "\n")
+        ["show", "hostlist", names @ ..] => Ok(hostlist::fold(&expanded(&names.join(","))?) + "\n"),
+        ["write", "batch_script", job, file @ ..] => call::talk(write_script(job, file.first().copied())),
+        ["create" | "delete", what, ..] if what.to_lowercase().starts_with("res") => {
+            Err(failed("reservations are not supported; `lote host drain --at` keeps a machine free"))
         }
+        ["show", "hostlistsorted", names @ ..] => Ok(hostlist::join(expanded(&names.join(","))?) + "\n"),
         ["show", what, ..] if begins(what, "reservations") => {
             Ok("No reservations in the system\n".to_owned())
         }
-        ["show", what, rest @ ..] if begins(what, "jobs") => {
+        ["show", what, rest @ ..] if begins(what, "jobs") || *what == "jobid" => {
             let wanted = rest.first().map(|text| text.trim_start_matches("JobId=").to_owned());
             call::talk(jobs(wanted, is_short))
         }
-        ["show", what, rest @ ..] if begins(what, "partitions") => {
+        ["show", what, rest @ ..] if begins(what, "partitions") || *what == "partitionname" => {
             call::talk(partitions(rest.first().map(|name| (*name).to_owned()), is_short))
         }
-        ["show", what, rest @ ..] if begins(what, "nodes") => {
+        ["show", what, rest @ ..] if begins(what, "nodes") || *what == "nodename" => {
             call::talk(nodes(rest.first().map(|name| (*name).to_owned()), is_short))
         }
         ["show", what, ..] => Err(failed(format!("invalid entity:{what} for keyword:show"))),
         ["ping"] => call::talk(async {
             let client = call::client().map_err(|error| failed(call::said(&error)))?;
-            Partitions::ask(&client).await.map(|_| "Slurmctld(primary) is UP\n".to_owned())
+            Ok(Partitions::ask(&client).await.map(|_| "Slurmctld(primary) is UP\n".to_owned())?)
         }),
-        [verb @ ("hold" | "uhold" | "release" | "requeue"), texts @ ..] if !texts.is_empty() => {
-            let texts: Vec<String> =
-                texts.iter().flat_map(|text| text.split(',')).map(str::to_owned).collect();
+        [verb @ ("hold" | "uhold" | "release" | "requeue" | "requeuehold"), texts @ ..]
+            if !texts.is_empty() =>
+        {
+            let texts: Vec<String> = texts.iter().flat_map(|text| split(text)).map(str::to_owned).collect();
             call::talk(change(verb, texts))
         }
         ["update", changes @ ..] if !changes.is_empty() => {
@@ -121,6 +130,43 @@ fn run(call: &Call) -> Result<String, End> {
     }
 }
 
+/// Writes `sho JobId=12` as `show jobid 12`.
+fn spelled_out(words: &[String]) -> Vec<String> {
+    let Some((verb, rest)) = words.split_first() else { return Vec::new() };
+    let verb = ["show", "update"]
+        .into_iter()
+        .find(|whole| begins(verb, whole))
+        .map_or_else(|| verb.to_lowercase(), str::to_owned);
+    match rest.split_first().filter(|_| verb == "show") {
+        Some((what, rest)) => {
+            let (what, name) =
+                what.split_once('=').map_or((&**what, None), |(what, name)| (what, Some(name.to_owned())));
+            [&[verb, what.to_lowercase()], name.as_slice(), rest].concat()
+        }
+        None => [&[verb], rest].concat(),
+    }
+}
+
+async fn write_script(id: &str, file: Option<&str>) -> Result<String, End> {
+    let client = connect().await?;
+    let job = Selection::of_ids([id])?.queue(&client, TaskDetail::Counts).await?.jobs.pop();
+    let job = job
+        .filter(|_| !id.is_empty())
+        .ok_or_else(|| failed("job script retrieval failed: Invalid job id specified"))?;
+    let script = client
+        .get(&lote_api::labels::script_path(&part(&job.id)))
+        .await?
+        .as_str()
+        .unwrap_or_default()
+        .to_owned();
+    if file == Some("-") {
+        return Ok(script);
+    }
+    let file = file.map_or_else(|| format!("slurm-{id}.sh"), str::to_owned);
+    std::fs::write(&file, script).map_err(|error| failed(format!("writing {file}: {error}")))?;
+    Ok(format!("batch script for job {id} written to {file}\n"))
+}
+
 /// Words may be cut short: `job`, `part`, `nodes`.
 fn begins(word: &str, whole: &str) -> bool {
     word.len() > 2 && whole.starts_with(&word.to_lowercase())
@@ -131,8 +177,10 @@ fn config() -> String {
     let pairs = [
         ("ClusterName", "lote".to_owned()),
         ("MaxArraySize", ARRAY_MAX.to_string()),
+        ("MaxJobCount", u32::MAX.to_string()),
         ("MinJobAge", format!("{} sec", JOB_AGE_MS / 1_000)),
         ("AccountingStorageType", "accounting_storage/none".to_owned()),
+        ("MpiDefault", "pmix".to_owned()),
         ("SLURM_VERSION", VERSION.to_owned()),
     ];
     pairs.iter().map(|(name, value)| format!("{name:<23} = {value}\n")).collect()
@@ -165,20 +213,16 @@ async fn connect() -> Result<Client, End> {
 
 async fn jobs(wanted: Option<String>, is_short: bool) -> Result<String, End> {
     let unknown = || End::Failed("slurm_load_jobs error: Invalid job id specified".to_owned());
-    let mut wanted = wanted.map(|text| number(&text).ok_or_else(unknown)).transpose()?;
-    let client = connect().await?;
-    elements::resolve(&client, wanted.as_mut_slice()).await?;
-    let query = JobQuery::numbers(wanted.iter().map(|(job, _)| *job));
-    let queue = ask(&client, query).await.map_err(|end| match end {
-        End::Failed(why) => End::Failed(format!("slurm_load_jobs error: {why}")),
-        end => end,
-    })?;
-    let mut rows = queue.rows(false);
-    if let Some((_, index)) = &wanted {
-        rows.retain(|row| index.as_ref().is_none_or(|index| covers(row, index)));
-        if rows.is_empty() {
-            return Err(unknown());
-        }
+    let mut selection = Selection::of_ids(wanted.as_deref()).map_err(|_| unknown())?;
+    // The signal that ended a job is on the disk, which is not read for a list of all jobs.
+    let detail = if wanted.is_some() { TaskDetail::Usage } else { TaskDetail::All };
+    let queue = selection.queue(&connect().await?, detail).await;
+    let rows = selection.rows(
+        queue.map_err(|error| End::Failed(format!("slurm_load_jobs error: {}", call::said(&error))))?,
+        false,
+    );
+    if wanted.is_some() && (rows.is_empty() || selection.ids.is_empty()) {
+        return Err(unknown());
     }
     if rows.is_empty() {
         return Ok("No jobs in the system\n".to_owned());
@@ -189,6 +233,8 @@ async fn jobs(wanted: Option<String>, is_short: bool) -> Result<String, End> {
 
 fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
     let (job, order) = (&row.job, &row.job.order);
+    let style = Style { clock: clock.clone(), ..Style::default() };
+    let field = |name: &str| value(row, name, &style);
     let time = |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| clock.write(at));
     let label = |label: &Option<String>| label.clone().unwrap_or_else(|| "(null)".to_owned());
     let list = |of: fn(&HostChoice) -> &Vec<String>| {
@@ -199,33 +245,36 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
     let mut first = vec![("JobId", row.own_number().to_string())];
     if let Some(index) = row.index() {
         first.extend([("ArrayJobId", job.number.to_string()), ("ArrayTaskId", index)]);
+        first.extend(
+            (job.max_parallel_tasks > 0).then(|| ("ArrayTaskThrottle", job.max_parallel_tasks.to_string())),
+        );
     }
     first.push(("JobName", job.name.clone()));
-    let memory = if job.memory_mib > 0 { format!("{}M", job.memory_mib) } else { "0".to_owned() };
+    let memory = if order.mem_per_cpu_mib.is_some() { "MinMemoryCPU" } else { "MinMemoryNode" };
     let mut lines = vec![
         first,
         vec![
             ("UserId", format!("{}({})", job.user(), uid(row))),
-            ("GroupId", format!("{0}({0})", order.gid)),
+            ("GroupId", format!("{}({})", field("groupname"), order.gid)),
             ("MCS_label", "N/A".to_owned()),
         ],
         vec![
             ("Priority", (job.priority + 1_000).to_string()),
-            ("Nice", "0".to_owned()),
+            ("Nice", field("nice")),
             ("Account", label(&order.account)),
             ("QOS", order.qos.clone().unwrap_or_else(|| "normal".to_owned())),
         ],
         vec![
             ("JobState", row.state.long().to_owned()),
             ("Reason", row.reason.text().to_owned()),
-            ("Dependency", crate::squeue::value(row, "dependency", clock)),
+            ("Dependency", field("dependency")),
         ],
         vec![
             ("Requeue", u8::from(!job.runs_once).to_string()),
             ("Restarts", row.task.requeues.to_string()),
             ("BatchFlag", "1".to_owned()),
             ("Reboot", "0".to_owned()),
-            ("ExitCode", row.exit_code()),
+            ("ExitCode", row.script_exit().to_string()),
         ],
         vec![
             ("RunTime", times::long(row.elapsed())),
@@ -241,23 +290,24 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
             ("ExcNodeList", list(|hosts| &hosts.except)),
             ("Features", features(row)),
         ],
-        vec![("NodeList", host.clone().unwrap_or_default())],
+        vec![("NodeList", row.host_list())],
     ];
     lines.extend(host.map(|host| vec![("BatchHost", host)]));
     lines.extend([
         vec![
             ("NumNodes", order.nodes.max(1).to_string()),
-            ("NumCPUs", order.cpus.max(1).to_string()),
-            ("NumTasks", order.ntasks.unwrap_or(1).to_string()),
+            ("NumCPUs", field("numcpus")),
+            ("NumTasks", field("numtasks")),
             ("CPUs/Task", order.cpus_per_task.unwrap_or(1).to_string()),
         ],
-        vec![("ReqTRES", tres(row))],
-        vec![("MinCPUsNode", order.cpus_per_task.unwrap_or(1).to_string()), ("MinMemoryNode", memory)],
+        vec![("ReqTRES", tres(row, style.units))],
+        vec![("AllocTRES", label(&row.task.started.map(|_| tres(row, style.units))))],
+        vec![("MinCPUsNode", order.cpus_per_task.unwrap_or(1).to_string()), (memory, field("minmemory"))],
         vec![("Command", order.command.clone())],
         vec![("WorkDir", order.work_dir.clone())],
         vec![("Comment", order.comment.clone().unwrap_or_default())],
         vec![("StdErr", row.path(order.stderr.as_ref().unwrap_or(&order.stdout)))],
-        vec![("StdIn", "/dev/null".to_owned())],
+        vec![("StdIn", field("stdin"))],
         vec![("StdOut", row.path(&order.stdout))],
     ]);
     lines.extend(row.system_comment().map(|comment| vec![("SystemComment", comment)]));
@@ -284,10 +334,13 @@ async fn partitions(wanted: Option<String>, is_short: bool) -> Result<String, En
                 ("Default", yes(all.usual() == Some(&partition.pool))),
                 ("QoS", "N/A".to_owned()),
             ],
-            vec![("DefaultTime", "NONE".to_owned()), ("Hidden", "NO".to_owned())],
+            vec![
+                ("DefaultTime", partition.default_time_s.map_or_else(|| "NONE".to_owned(), times::long)),
+                ("Hidden", "NO".to_owned()),
+            ],
             vec![
                 ("MaxNodes", if partition.takes_wide { "UNLIMITED" } else { "1" }.to_owned()),
-                ("MaxTime", "UNLIMITED".to_owned()),
+                ("MaxTime", partition.max_time_s.map_or_else(|| "UNLIMITED".to_owned(), times::long)),
                 ("MinNodes", "0".to_owned()),
             ],
             vec![("Nodes", hostlist::join(hosts.iter().map(|host| host.host.clone()).collect()))],
@@ -366,8 +419,13 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
         let rows: Vec<&Row> = rows.iter().filter(is_meant).collect();
         let Some(first) = rows.first() else { return Err(unknown(&text)) };
         let refuse = |error: anyhow::Error| End::Failed(format!("{} for job {text}", call::said(&error)));
+        if verb == "requeuehold" {
+            job::start::change(&client, &first.job.id, &StartChange::Hold(tasks.clone()))
+                .await
+                .map_err(refuse)?;
+        }
         match verb {
-            "requeue" => {
+            "requeue" | "requeuehold" => {
                 // A task that asks for itself may have begun a moment ago, which the cluster hears later.
                 let is_alone = rows.len() == 1;
                 let latest = Latest::of(&client, &first.job.id).await.map_err(refuse)?;
@@ -430,7 +488,7 @@ mod tests {
         let clock = Clock::default();
         let text = block(&of_job(&rows[1], &clock), false);
         for expected in [
-            "JobId=120000000002 ArrayJobId=12 ArrayTaskId=2 JobName=fit\n",
+            "JobId=120000000002 ArrayJobId=12 ArrayTaskId=2 ArrayTaskThrottle=2 JobName=fit\n",
             "JobState=FAILED Reason=NonZeroExitCode",
             "ExitCode=3:0\n",
             "RunTime=00:00:02 TimeLimit=UNLIMITED",

@@ -4,7 +4,7 @@ use crate::call::{self, Call, Command, End};
 use crate::columns::{self, Piece};
 use crate::hostlist;
 use crate::machines::{Host, Partition, Partitions};
-use crate::times::Clock;
+use crate::times::{self, Clock};
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
 use std::collections::BTreeSet;
@@ -15,8 +15,8 @@ pub const COMMAND: Command = Command { name: "sinfo", options: OPTIONS, operands
 const OPTIONS: &[OptionSpec] = &[
     ignored("all", 'a', Nothing, "no partition is hidden"),
     ignored("clusters", 'M', Value, "there is one cluster"),
-    ignored("dead", 'd', Nothing, "--states has the states"),
-    ignored("exact", 'e', Nothing, "nodes with the same values stand together"),
+    works("dead", 'd', Nothing, "nodes that do not respond"),
+    works("exact", 'e', Nothing, "as without it: only nodes with the same values stand together"),
     ignored("federation", ' ', Nothing, "there is one cluster"),
     works("format", 'o', Value, "fields by their letters"),
     works("Format", 'O', Value, "fields by their names"),
@@ -32,8 +32,8 @@ const OPTIONS: &[OptionSpec] = &[
     works("nodes", 'n', Value, "these nodes"),
     works("noheader", 'h', Nothing, "no first line"),
     works("partition", 'p', Value, "these partitions"),
-    ignored("responding", 'r', Nothing, "--states has the states"),
-    ignored("sort", 'S', Value, "partitions and nodes come by their names"),
+    works("responding", 'r', Nothing, "nodes that respond"),
+    works("sort", 'S', Value, "by these fields, as in `P,-m`"),
     works("states", 't', Value, "nodes in these states"),
     works("summarize", 's', Nothing, "a line for each partition, with the numbers of its nodes"),
     refused("reservation", 'T', Nothing, "there are no reservations"),
@@ -85,8 +85,8 @@ const FIELDS: &[(char, &[&str], &str)] = &[
     ('v', &["version"], "VERSION"),
 ];
 
-/// A name of `-O` that has no letter.
-const GRES_USED: Field = ("gresused", "GRES_USED");
+/// Names of `-O` that have no letter.
+const NAMED: [Field; 2] = [("allocmem", "ALLOCMEM"), ("gresused", "GRES_USED")];
 
 type Field = (&'static str, &'static str);
 
@@ -98,7 +98,7 @@ fn by_name(name: &str) -> Option<Field> {
     let name = name.to_lowercase();
     let lettered = FIELDS.iter().find(|(_, names, _)| names.contains(&name.as_str()));
     let lettered = lettered.map(|(_, names, header)| (names[0], *header));
-    lettered.or(Some(GRES_USED).filter(|(own, _)| *own == name))
+    lettered.or(NAMED.into_iter().find(|(own, _)| *own == name))
 }
 
 /// Nodes of a partition that are shown together.
@@ -117,11 +117,8 @@ async fn list(call: Call) -> Result<String, End> {
     let failed = |why: String| End::Failed(format!("sinfo: error: {why}"));
     let pieces = pieces(&call)?;
     let client = call::client().map_err(|error| failed(call::said(&error)))?;
-    let partitions = Partitions::ask(&client).await.map_err(|end| match end {
-        End::Failed(why) => failed(why),
-        end => end,
-    })?;
-    Ok(table(&partitions, &call, &pieces))
+    let partitions = Partitions::ask(&client).await.map_err(|error| failed(call::said(&error)))?;
+    table(&partitions, &call, &pieces).map_err(failed)
 }
 
 fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
@@ -142,10 +139,10 @@ fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
     columns::of_format(format, by_letter).map_err(|letter| wrong(letter.to_string()))
 }
 
-fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> String {
-    let (wanted, names, states) = (call.all("partition"), call.all("nodes"), call.all("states"));
-    let names: Vec<String> =
-        names.iter().flat_map(|name| hostlist::expand(name).unwrap_or_default()).collect();
+fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Result<String, String> {
+    let (wanted, list, states) =
+        (call.all("partition"), call.get("nodes").unwrap_or_default(), call.all("states"));
+    let names = hostlist::expand(list).ok_or_else(|| format!("Invalid node name specified: {list}"))?;
     let has = |name: &str| {
         pieces.iter().any(|piece| matches!(piece, Piece::Field { field: (own, _), .. } if *own == name))
     };
@@ -161,6 +158,7 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Strin
         let begin = groups.len();
         let is_wanted = |host: &&Host| {
             (names.is_empty() || names.contains(&host.host))
+                && !call.has(if host.state() == "down" { "responding" } else { "dead" })
                 && (!call.has("list-reasons") || host.outage.is_some())
                 && (states.is_empty()
                     || states.iter().any(|state| {
@@ -168,13 +166,17 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Strin
                         state == "all" || host.state() == state || host.state_compact() == state
                     }))
         };
-        for host in partition.hosts.iter().filter(is_wanted) {
+        let mut hosts: Vec<&Host> = partition.hosts.iter().filter(is_wanted).collect();
+        hosts.sort_by_key(|host| hostlist::sort_key(&host.host));
+        for host in hosts {
             let fits = |group: &&mut Group<'_>| {
                 let other = group.hosts[0];
                 !is_by_host
                     && (!is_by_state || other.state() == host.state())
                     && (!(has("reason") || has("timestamp")) || other.outage == host.outage)
-                    && (!has("gres") || other.gpus == host.gpus)
+                    && (!has("gres") || other.gres() == host.gres())
+                    && (!has("gresused") || (other.gres(), other.free_gpus) == (host.gres(), host.free_gpus))
+                    && (!(has("allocmem") || has("freemem")) || other.free_memory_mib == host.free_memory_mib)
                     && (!has("features") || other.labels == host.labels)
                     && (!has("cpus") || other.cores == host.cores)
                     && (!has("memory") || other.memory_mib == host.memory_mib)
@@ -188,6 +190,10 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Strin
             groups.push(Group { partition, is_usual, hosts: vec![] });
         }
     }
+    let order = call.get("sort").unwrap_or(if call.has("Node") { "N" } else { "" });
+    let field = |key: &str| key.parse().map_or_else(|_| by_name(key), by_letter);
+    columns::sort(&mut groups, order, field, |group, (name, _)| value(group, name))
+        .map_err(|key| format!("Invalid sort specification: {key}"))?;
     let mut text = String::new();
     if !call.has("noheader") {
         text += &columns::line(pieces, |(_, header)| (*header).to_owned());
@@ -202,7 +208,7 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Strin
             text.push('\n');
         }
     }
-    text
+    Ok(text)
 }
 
 fn value(group: &Group<'_>, name: &str) -> String {
@@ -215,8 +221,8 @@ fn value(group: &Group<'_>, name: &str) -> String {
         "partition" => format!("{}{}", group.partition.pool, if group.is_usual { "*" } else { "" }),
         "partitionname" => group.partition.pool.clone(),
         "available" => if group.partition.state == "active" { "up" } else { "down" }.to_owned(),
-        "time" => "infinite".to_owned(),
-        "defaulttime" => "n/a".to_owned(),
+        "time" => group.partition.max_time_s.map_or_else(|| "infinite".to_owned(), times::short),
+        "defaulttime" => group.partition.default_time_s.map_or_else(|| "n/a".to_owned(), times::short),
         "nodes" => hosts().count().to_string(),
         "statecompact" => first.map_or("n/a", |host| host.state_compact()).to_owned(),
         "statelong" => first.map_or("n/a", |host| host.state()).to_owned(),
@@ -226,14 +232,11 @@ fn value(group: &Group<'_>, name: &str) -> String {
         "gres" => first.map_or_else(|| "(null)".to_owned(), |host| host.gres()),
         "gresused" => first.map_or_else(
             || "(null)".to_owned(),
-            |host| {
-                if host.gpus > 0 {
-                    format!("gpu:{}", host.gpus.saturating_sub(host.free_gpus))
-                } else {
-                    host.gres()
-                }
-            },
+            |host| host.gres_of(host.gpus.saturating_sub(host.free_gpus)),
         ),
+        "allocmem" => {
+            first.map_or(0, |host| host.memory_mib.saturating_sub(host.free_memory_mib)).to_string()
+        }
         "cpus" => first.map_or(0, |host| host.cores).to_string(),
         "memory" => first.map_or(0, |host| host.memory_mib).to_string(),
         "freemem" => first.map_or(0, |host| host.free_memory_mib).to_string(),
@@ -252,7 +255,7 @@ fn value(group: &Group<'_>, name: &str) -> String {
         "socketcorethread" => format!("1:{}:1", first.map_or(0, |host| host.cores)),
         "cores" => first.map_or(0, |host| host.cores).to_string(),
         "priorityjobfactor" | "weight" | "sockets" | "threads" => "1".to_owned(),
-        "size" => "1".to_owned(),
+        "size" => if group.partition.takes_wide { "1-infinite" } else { "1" }.to_owned(),
         "features" => first.map_or_else(|| "(null)".to_owned(), |host| host.features()),
         "reason" => outage.map_or("none", |outage| &outage.reason).to_owned(),
         "timestamp" => {
@@ -273,7 +276,7 @@ mod tests {
     fn printed(line: &str) -> String {
         let words: Vec<String> = line.split_whitespace().map(|word| word.replace('~', " ")).collect();
         let call = COMMAND.read(&words, false).unwrap();
-        table(&partitions(), &call, &pieces(&call).unwrap())
+        table(&partitions(), &call, &pieces(&call).unwrap()).unwrap()
     }
 
     #[test]
@@ -288,7 +291,7 @@ mod tests {
             printed("").lines().nth(1).map(str::trim_end),
             Some("gpu*         up   infinite      1    mix n2")
         );
-        assert_eq!(printed("-hN -o %N|%t|%c|%P"), "n2|mix|8|gpu*\nn1|idle|8|machine\nn2|idle|8|machine\n");
+        assert_eq!(printed("-hN -o %N|%t|%c|%P"), "n1|idle|8|machine\nn2|mix|8|gpu*\nn2|idle|8|machine\n");
         assert_eq!(printed("-h -n n1 -o %P"), "machine\n");
     }
 }

@@ -1,14 +1,18 @@
 //! `squeue`: jobs that wait or run, and those that have ended if they are asked for.
 
+mod of_steps;
+
 use crate::call::{self, Call, Command, End};
 use crate::columns::{self, Piece};
-use crate::elements::{self, JobAndIndex};
+use crate::elements::JobAndIndex;
 use crate::order::job_of;
 use crate::record::{Queue, Row};
+use crate::selection::{Selection, admits};
 use crate::state::State;
+use crate::table::Units;
 use crate::times::{self, Clock};
 use crate::user;
-use lote_api::filter::{JobFilter, JobQuery, TaskDetail};
+use lote_api::filter::{JobQuery, TaskDetail};
 use lote_cli::client::Client;
 use lote_cli::clock;
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
@@ -38,17 +42,17 @@ const OPTIONS: &[OptionSpec] = &[
     works("long", 'l', Nothing, "long states, and the time limit"),
     works("me", ' ', Nothing, "your jobs"),
     works("name", 'n', Value, "jobs with these names"),
-    ignored("noconvert", ' ', Nothing, "memory is in MB"),
+    works("noconvert", ' ', Nothing, "memory is in M"),
     works("nodelist", 'w', Value, "jobs on these hosts"),
     works("noheader", 'h', Nothing, "no first line"),
-    ignored("notme", ' ', Nothing, "--user has the users"),
+    works("notme", ' ', Nothing, "the jobs of all others"),
     ignored("only-job-state", ' ', Nothing, "the answer has all in any case"),
     works("partition", 'p', Value, "jobs of these partitions"),
     ignored("priority", 'P', Nothing, "a job has one line for all of its partitions"),
     works("qos", 'q', Value, "jobs with these"),
     refused("reservation", 'R', Value, "there are no reservations"),
     ignored("sibling", ' ', Nothing, "there is one cluster"),
-    ignored("sort", 'S', Value, "jobs come by their numbers"),
+    works("sort", 'S', Value, "by these fields, as in `P,-i`; without it, by number"),
     works(
         "start",
         ' ',
@@ -59,9 +63,9 @@ const OPTIONS: &[OptionSpec] = &[
         "states",
         't',
         Value,
-        "jobs in these states, or `all`; without --jobs and --name ended ones of the last hour",
+        "jobs in these states, or `all`; without --name, ended ones of the last five minutes",
     ),
-    refused("steps", 's', Value, "steps are known in their job alone"),
+    works("steps", 's', Maybe, "the running steps of jobs"),
     works("usage", ' ', Nothing, "names the options that work"),
     works("user", 'u', Value, "jobs of these users"),
     ignored("verbose", 'v', Nothing, "errors have their reason"),
@@ -69,22 +73,22 @@ const OPTIONS: &[OptionSpec] = &[
     works("yaml", ' ', Maybe, "the same as --json, which YAML includes"),
 ];
 
-/// How long ended jobs are shown unless their numbers or names are given. `sacct` has the others.
-pub const JOB_AGE_MS: u64 = 60 * 60 * 1_000;
+/// How long ended jobs are shown unless their name is given: Slurm's `MinJobAge`. `sacct` has the others.
+pub const JOB_AGE_MS: u64 = 5 * 60 * 1_000;
 
 const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
-const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %R";
+const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
 const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 
 /// Letter, names of `-O`, header.
 const FIELDS: &[(char, &[&str], &str)] = &[
-    ('i', &["jobarrayid"], "JOBID"),
+    ('i', &["jobarrayid", "stepid"], "JOBID"),
     ('A', &["jobid"], "JOBID"),
     ('F', &["arrayjobid"], "ARRAY_JOB_ID"),
     ('K', &["arraytaskid"], "ARRAY_TASK_ID"),
     ('t', &["statecompact"], "ST"),
     ('T', &["state"], "STATE"),
-    ('j', &["name"], "NAME"),
+    ('j', &["name", "stepname"], "NAME"),
     ('u', &["username"], "USER"),
     ('U', &["userid"], "UID"),
     ('g', &["groupname"], "GROUP"),
@@ -120,6 +124,15 @@ const FIELDS: &[(char, &[&str], &str)] = &[
     ('f', &["feature"], "FEATURES"),
     ('W', &["licenses"], "LICENSES"),
     ('h', &["oversubscribe"], "OVER_SUBSCRIBE"),
+    ('y', &["nice"], "NICE"),
+    ('Y', &["schednodes"], "SCHEDNODES"),
+    ('v', &["reservation"], "RESERVATION"),
+    ('z', &["sct"], "S:C:T"),
+    ('H', &["sockets"], "SOCKETS_PER_NODE"),
+    ('I', &["cores"], "CORES_PER_SOCKET"),
+    ('J', &["threads"], "THREADS_PER_CORE"),
+    ('O', &["contiguous"], "CONTIGUOUS"),
+    ('X', &["corespec"], "CORE_SPEC"),
 ];
 
 /// Names of `-O` that have no letter.
@@ -129,23 +142,21 @@ const NAMED: &[(&str, &str)] = &[
     ("allocsid", "ALLOC_SID"),
     ("cluster", "CLUSTER"),
     ("cpus-per-task", "CPUS_PER_TASK"),
-    ("cores", "CORES"),
     ("exit_code", "EXIT_CODE"),
-    ("nice", "NICE"),
     ("ntpercore", "NTPERCORE"),
     ("ntpernode", "NTPERNODE"),
     ("ntpersocket", "NTPERSOCKET"),
     ("numtasks", "TASKS"),
     ("pendingtime", "PENDING_TIME"),
     ("requeue", "REQUEUE"),
-    ("reservation", "RESERVATION"),
     ("restartcnt", "RESTART_COUNT"),
-    ("schednodes", "SCHEDNODES"),
-    ("sct", "S:C:T"),
     ("stderr", "STDERR"),
     ("stdout", "STDOUT"),
     ("stdin", "STDIN"),
+    ("tres", "TRES_ALLOC"),
     ("tres-alloc", "TRES_ALLOC"),
+    ("tres-per-job", "TRES_PER_JOB"),
+    ("tres-per-task", "TRES_PER_TASK"),
 ];
 
 /// A field by its main name, with its header.
@@ -162,6 +173,19 @@ fn by_name(name: &str) -> Option<Field> {
     lettered.or_else(|| NAMED.iter().find(|(own, _)| *own == name).copied())
 }
 
+/// How times and amounts of memory are written.
+#[derive(Debug, Default)]
+pub struct Style {
+    pub clock: Clock,
+    pub units: Units,
+}
+
+impl Style {
+    pub fn of(call: &Call) -> anyhow::Result<Style> {
+        Ok(Style { clock: Clock::of_environment(), units: Units::of(call)? })
+    }
+}
+
 pub fn main(words: &[String]) -> ExitCode {
     call::end(COMMAND.read(words, false).and_then(|call| call::talk(list(call))))
 }
@@ -171,7 +195,7 @@ pub async fn ask(client: &Client, query: JobQuery) -> Result<Queue, End> {
     Ok(client.jobs(query).await?.into())
 }
 
-/// The numbers in `12`, `12_3` and `12_[4-9]`, and the long numbers of tasks. [`elements::resolve`] finds the short ones.
+/// The numbers in `12`, `12_3` and `12_[4-9]`, and the long numbers of tasks. [`crate::elements::resolve`] finds the short ones.
 pub fn number(text: &str) -> Option<JobAndIndex> {
     let (number, index) = text.split_once(['_', '.']).map_or((text, None), |(job, rest)| (job, Some(rest)));
     let (job, own) = job_of(number.parse().ok()?);
@@ -180,73 +204,84 @@ pub fn number(text: &str) -> Option<JobAndIndex> {
     Some((job, own.map(|own| own.to_string()).or(index)))
 }
 
-async fn list(call: Call) -> Result<String, End> {
-    let failed = |why: &str| End::Failed(format!("slurm_load_jobs error: {why}"));
-    let states = match call.get("states") {
-        Some(states) => Some(State::list(states).map_err(|name| {
-            End::Failed(format!("Invalid job state specified: {name}\nValid job states include: PENDING,RUNNING,COMPLETED,FAILED"))
-        })?),
-        None => call.has("start").then(|| vec![State::Pending]),
-    };
-    let pieces = pieces(&call)?;
-    let jobs = call.all("jobs");
-    let mut numbers = Vec::new();
-    for text in &jobs {
-        numbers.push(number(text).ok_or_else(|| End::Failed(format!("Invalid job id: {text}")))?);
+const VARIABLES: [(&str, &str); 6] = [
+    ("SQUEUE_ACCOUNT", "account"),
+    ("SQUEUE_NAMES", "name"),
+    ("SQUEUE_PARTITION", "partition"),
+    ("SQUEUE_SORT", "sort"),
+    ("SQUEUE_STATES", "states"),
+    ("SQUEUE_USERS", "user"),
+];
+
+async fn list(mut call: Call) -> Result<String, End> {
+    let failed = |error: anyhow::Error| End::Failed(format!("slurm_load_jobs error: {}", call::said(&error)));
+    let wrong = |error: anyhow::Error| End::Failed(format!("squeue: error: {error}"));
+    call.add_defaults(&VARIABLES, crate::step::environment::variable);
+    let (pieces, style) = (pieces(&call)?, Style::of(&call)?);
+    let ids = call.get("steps").into_iter().chain(call.operands.iter().map(String::as_str));
+    let mut selection = Selection::of_call(&call, ids).map_err(wrong)?;
+    if call.has("start") {
+        selection.states.get_or_insert(vec![State::Pending]);
     }
-    let client = call::client().map_err(|error| failed(&call::said(&error)))?;
-    elements::resolve(&client, &mut numbers).await?;
-    let users = match call.has("me") {
-        true => vec![user::me(&client)],
-        false => call.all("user").iter().map(|name| user::name(name)).collect(),
-    };
-    let names = call.all("name");
-    let is_recent_only = names.len() != 1;
-    let shows_ended = states.as_ref().is_some_and(|states| states.iter().any(|state| !state.is_open()));
-    let filter = match numbers.is_empty() {
-        true => JobFilter {
-            users: users.clone(),
-            names,
-            pools: call.all("partition"),
-            open: states.is_none(),
-            since: if is_recent_only { clock::wall().0.saturating_sub(JOB_AGE_MS) } else { 0 },
-            ..JobFilter::default()
-        },
-        // Without other conditions, so that an empty answer means an unknown job.
-        false => JobFilter { numbers: numbers.iter().map(|(job, _)| *job).collect(), ..JobFilter::default() },
-    };
-    let query = filter.with(if shows_ended { TaskDetail::All } else { TaskDetail::Open });
-    let queue = ask(&client, query).await.map_err(|end| match end {
-        End::Failed(why) => failed(&why),
-        end => end,
-    })?;
+    let client = call::client().map_err(failed)?;
+    let me = (call.has("me") || call.has("notme")).then(|| user::me(&client));
+    if call.has("me") {
+        selection.filter.users = me.iter().cloned().collect();
+    }
+    let mut rows = rows(&client, &mut selection, &call).await.map_err(failed)?;
+    rows.retain(|row| !call.has("notme") || me.as_deref() != Some(row.job.user()));
+    let field = |key: &str| key.parse().map_or_else(|_| by_name(key), by_letter);
+    columns::sort(&mut rows, call.get("sort").unwrap_or_default(), field, |row, (name, _)| {
+        sort_value(row, name)
+    })
+    .map_err(|key| wrong(anyhow::anyhow!("Invalid sort specification: {key}")))?;
+    Ok(match call.has("steps") {
+        true => of_steps::table(&client, &selection, &rows, (&call, &pieces, &style)).await,
+        false if call.has("json") || call.has("yaml") => json(&rows),
+        false => table(&rows, &pieces, !call.has("noheader"), &style),
+    })
+}
+
+async fn rows(client: &Client, selection: &mut Selection, call: &Call) -> anyhow::Result<Vec<Row>> {
+    if call.has("steps") {
+        (selection.filter.open, selection.states) = (true, Some(vec![State::Running]));
+        return selection.rows_once_started(client, TaskDetail::Open).await;
+    }
+    let shows_ended = selection.states.iter().flatten().any(|state| !state.is_open());
+    let wanted = std::mem::take(&mut selection.filter);
+    // Numbers go without other conditions, so that an empty answer means an unknown job.
+    if selection.ids.is_empty() {
+        let since = if wanted.names.len() == 1 { 0 } else { clock::wall().0.saturating_sub(JOB_AGE_MS) };
+        selection.filter =
+            lote_api::filter::JobFilter { open: selection.states.is_none(), since, ..wanted.clone() };
+    }
+    let mut queue =
+        selection.queue(client, if shows_ended { TaskDetail::All } else { TaskDetail::Open }).await?;
+    if !selection.ids.is_empty() {
+        queue.jobs.retain(|job| job.ended.is_none_or(|at| at + JOB_AGE_MS > queue.now));
+    }
     // Programs take this for the end of the job; with two numbers there is no error.
-    if jobs.len() == 1 && queue.jobs.is_empty() {
-        return Err(failed("Invalid job id specified"));
-    }
-    let mut rows = queue.rows(call.has("array"));
+    anyhow::ensure!(selection.ids.len() != 1 || !queue.jobs.is_empty(), "Invalid job id specified");
+    let mut rows = selection.rows(queue, call.has("array"));
     rows.retain(|row| {
-        let is_wanted = |(job, index): &(u64, Option<String>)| {
-            *job == row.job.number && index.as_ref().is_none_or(|index| covers(row, index))
-        };
-        let order = &row.job.order;
-        let is_one_of = |name: &str, value: &str| {
-            let wanted = call.all(name);
-            wanted.is_empty() || wanted.iter().any(|wanted| wanted == value)
-        };
-        states.as_ref().map_or(row.state.is_open(), |states| states.contains(&row.state))
-            && (numbers.is_empty() || numbers.iter().any(is_wanted))
-            && (users.is_empty() || users.iter().any(|user| user == row.job.user()))
-            && is_one_of("name", &row.job.name)
-            && is_one_of("partition", &row.job.pool)
-            && is_one_of("account", order.account.as_deref().unwrap_or_default())
-            && is_one_of("qos", order.qos.as_deref().unwrap_or("normal"))
-            && is_one_of("nodelist", row.task.host.as_deref().unwrap_or_default())
+        (selection.states.is_some() || row.state.is_open())
+            && admits(&wanted.users, row.job.user())
+            && admits(&wanted.names, &row.job.name)
+            && admits(&wanted.pools, &row.job.pool)
     });
-    if call.has("json") || call.has("yaml") {
-        return Ok(json(&rows));
+    Ok(rows)
+}
+
+/// Durations and amounts are sorted by their size, whatever their unit.
+fn sort_value(row: &Row, name: &str) -> String {
+    match name {
+        "timeused" => row.elapsed().to_string(),
+        "timelimit" => row.limit_s().unwrap_or(u64::MAX).to_string(),
+        "timeleft" => row.limit_s().map_or(u64::MAX, |limit| limit.saturating_sub(row.elapsed())).to_string(),
+        "starttime" => row.start().unwrap_or(u64::MAX).to_string(),
+        "endtime" => row.end().unwrap_or(u64::MAX).to_string(),
+        _ => value(row, name, &Style { units: Units::Raw, ..Style::default() }),
     }
-    Ok(table(&rows, &pieces, !call.has("noheader"), &Clock::of_environment()))
 }
 
 /// Whether a row is of this task of its array.
@@ -263,11 +298,14 @@ pub fn covers(row: &Row, index: &str) -> bool {
 }
 
 fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
-    if let Some(format) = call.get("Format") {
+    let variable = std::env::var("SQUEUE_FORMAT2").ok().filter(|_| !call.has("long") && !call.has("format"));
+    if let Some(format) = call.get("Format").or(variable.as_deref()) {
         return columns::of_names(format, by_name)
             .map_err(|name| End::Failed(format!("squeue: error: Invalid job format specification: {name}")));
     }
-    let usual = if call.has("start") {
+    let usual = if call.has("steps") {
+        of_steps::USUAL
+    } else if call.has("start") {
         START
     } else if call.has("long") {
         LONG
@@ -276,28 +314,31 @@ fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
     };
     let variable = std::env::var("SQUEUE_FORMAT").ok().filter(|_| !call.has("long"));
     let format = call.get("format").or(variable.as_deref()).unwrap_or(usual);
-    columns::of_format(format, by_letter)
+    let all: Vec<String> = FIELDS.iter().map(|(letter, ..)| format!("%{letter}")).collect();
+    columns::of_format(&format.replace("%all", &all.join("|")), by_letter)
         .map_err(|letter| End::Failed(format!("squeue: error: Invalid job format specification: {letter}")))
 }
 
-fn table(rows: &[Row], pieces: &[Piece<Field>], has_header: bool, clock: &Clock) -> String {
+fn table(rows: &[Row], pieces: &[Piece<Field>], has_header: bool, style: &Style) -> String {
     let mut text = String::new();
     if has_header {
         text += &columns::line(pieces, |(_, header)| (*header).to_owned());
         text.push('\n');
     }
     for row in rows {
-        text += &columns::line(pieces, |(name, _)| value(row, name, clock));
+        text += &columns::line(pieces, |(name, _)| value(row, name, style));
         text.push('\n');
     }
     text
 }
 
-pub fn value(row: &Row, name: &str, clock: &Clock) -> String {
+pub fn value(row: &Row, name: &str, style: &Style) -> String {
     let (job, order) = (&row.job, &row.job.order);
     let none = || "(null)".to_owned();
     let label = |label: &Option<String>| label.clone().unwrap_or_else(none);
-    let time = |at: Option<u64>| at.map_or_else(|| "N/A".to_owned(), |at| clock.write(at));
+    let time = |at: Option<u64>| at.map_or_else(|| "N/A".to_owned(), |at| style.clock.write(at));
+    let gpus =
+        |asked: Option<&str>| asked.map_or_else(|| "N/A".to_owned(), |asked| format!("gres/gpu:{asked}"));
     let reason = || row.reason.text().to_owned();
     match name {
         "jobarrayid" => row.id(),
@@ -309,7 +350,8 @@ pub fn value(row: &Row, name: &str, clock: &Clock) -> String {
         "name" => job.name.clone(),
         "username" => job.user().to_owned(),
         "userid" => uid(row).to_string(),
-        "groupname" | "groupid" => order.gid.to_string(),
+        "groupname" => user::group(order.gid),
+        "groupid" => order.gid.to_string(),
         "partition" => job.pool.clone(),
         "timeused" => times::short(row.elapsed()),
         "timelimit" => row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), times::short),
@@ -322,22 +364,25 @@ pub fn value(row: &Row, name: &str, clock: &Clock) -> String {
         "submittime" => time(Some(job.created)),
         "endtime" => time(row.end()),
         "numnodes" => order.nodes.max(1).to_string(),
-        "numcpus" => order.cpus.max(1).to_string(),
+        "numcpus" => row.cpus().to_string(),
         "mincpus" | "cpus-per-task" => order.cpus_per_task.unwrap_or(1).to_string(),
         "minmemory" => {
-            if job.memory_mib > 0 {
-                format!("{}M", job.memory_mib)
-            } else {
-                "0".to_owned()
-            }
+            style.units.requested(order.mem_per_cpu_mib.unwrap_or(job.memory_mib).saturating_mul(1_024))
         }
-        "mintmpdisk" | "nice" => "0".to_owned(),
-        "nodelist" => row.task.host.clone().unwrap_or_default(),
+        "nice" => order.rare().nice.to_string(),
+        "schednodes" | "reservation" => none(),
+        "sockets" | "cores" | "threads" => "*".to_owned(),
+        "sct" => "*:*:*".to_owned(),
+        "tres-per-job" => gpus(order.gpus_asked.as_deref()),
+        "tres-per-task" => gpus(order.rare().gpus_per_task.as_deref()),
+        "ntpernode" => order.ntasks_per_node.unwrap_or(0).to_string(),
+        "mintmpdisk" | "contiguous" => "0".to_owned(),
+        "nodelist" => row.host_list(),
         "batchhost" => row.task.host.clone().unwrap_or_else(|| "n/a".to_owned()),
         "reason" => reason(),
         // Where it runs, or why it does not.
         "reasonlist" => match &row.task.host {
-            Some(host) if row.state != State::Pending => host.clone(),
+            Some(_) if row.state != State::Pending => row.host_list(),
             _ => format!("({})", reason()),
         },
         "account" => label(&order.account),
@@ -366,9 +411,9 @@ pub fn value(row: &Row, name: &str, clock: &Clock) -> String {
         "reqnodes" => job.hosts.as_ref().map_or_else(String::new, |hosts| hosts.names.join(",")),
         "excnodes" => job.hosts.as_ref().map_or_else(String::new, |hosts| hosts.except.join(",")),
         "feature" => features(row),
-        "oversubscribe" => "OK".to_owned(),
-        "numtasks" => order.ntasks.unwrap_or(1).to_string(),
-        "exit_code" => row.exit_code().split(':').next().unwrap_or_default().to_owned(),
+        "oversubscribe" => if order.is_exclusive { "NO" } else { "OK" }.to_owned(),
+        "numtasks" => order.ntasks.unwrap_or(order.nodes.max(1)).to_string(),
+        "exit_code" => row.exit().shell_code().to_string(),
         "pendingtime" => {
             (row.task.started.unwrap_or(row.now).saturating_sub(job.created) / 1_000).to_string()
         }
@@ -378,8 +423,8 @@ pub fn value(row: &Row, name: &str, clock: &Clock) -> String {
         "cluster" => "lote".to_owned(),
         "stdout" => row.path(&order.stdout),
         "stderr" => row.path(order.stderr.as_ref().unwrap_or(&order.stdout)),
-        "stdin" => "/dev/null".to_owned(),
-        "tres-alloc" => tres(row),
+        "stdin" => row.path(order.rare().stdin.as_deref().unwrap_or("/dev/null")),
+        "tres" | "tres-alloc" => tres(row, style.units),
         _ => "N/A".to_owned(),
     }
 }
@@ -394,13 +439,16 @@ pub fn uid(row: &Row) -> u32 {
     row.job.owner.as_deref().and_then(user::number).unwrap_or(row.job.order.uid)
 }
 
-/// `cpu=2,mem=4096M,node=1,billing=2,gres/gpu=1`
-pub fn tres(row: &Row) -> String {
-    let (job, order) = (&row.job, &row.job.order);
-    let cpus = order.cpus.max(1);
-    let memory = if job.memory_mib > 0 { format!("mem={}M,", job.memory_mib) } else { String::new() };
-    let gpus = if job.gpus > 0 { format!(",gres/gpu={}", job.gpus) } else { String::new() };
-    format!("cpu={cpus},{memory}node={},billing={cpus}{gpus}", order.nodes.max(1))
+/// `cpu=2,mem=4G,node=1,billing=2,gres/gpu=1`
+pub fn tres(row: &Row, units: Units) -> String {
+    let (cpus, nodes, gpus) = (row.cpus(), row.job.order.nodes.max(1), row.job.gpus);
+    let memory = if row.memory_kib() > 0 {
+        format!("mem={},", units.requested(row.memory_kib()))
+    } else {
+        String::new()
+    };
+    let gpus = if gpus > 0 { format!(",gres/gpu={}", gpus.saturating_mul(nodes)) } else { String::new() };
+    format!("cpu={cpus},{memory}node={nodes},billing={cpus}{gpus}")
 }
 
 /// As far as programs read it: TorchX, crew.
@@ -411,16 +459,12 @@ fn json(rows: &[Row]) -> String {
     };
     let jobs = rows.iter().map(|row| {
         let (job, order) = (&row.job, &row.job.order);
-        let host = row.task.host.clone().unwrap_or_default();
-        let cores = order.cpus.max(1);
-        let nodes = match host.is_empty() {
-            true => vec![],
-            false => vec![json!({
-                "name": host,
-                "cpus": { "count": cores, "used": cores },
-                "memory": { "used": 0, "allocated": job.memory_mib },
-            })],
+        let (host, cores) = (row.host_list(), row.cpus());
+        let each = cores / order.nodes.max(1);
+        let of_node = |name| {
+            json!({ "name": name, "cpus": { "count": each, "used": each }, "memory": { "used": 0, "allocated": job.memory_mib } })
         };
+        let nodes: Vec<_> = row.hosts().iter().map(of_node).collect();
         json!({
             "job_id": row.own_number(),
             "array_job_id": { "set": true, "infinite": false, "number": if row.index().is_some() { job.number } else { 0 } },
@@ -460,7 +504,7 @@ mod tests {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let call = COMMAND.read(&words, false).unwrap();
         let rows = queue(&json!([array()])).rows(call.has("array"));
-        table(&rows, &pieces(&call).unwrap(), !call.has("noheader"), &Clock::default())
+        table(&rows, &pieces(&call).unwrap(), !call.has("noheader"), &Style::default())
     }
 
     #[test]

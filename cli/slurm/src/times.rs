@@ -53,6 +53,15 @@ pub fn long(seconds: u64) -> String {
     format!("{days}{hours:02}:{minutes:02}:{left:02}")
 }
 
+/// Processor time: `00:01.250`, or as [`long`] from an hour on.
+pub fn precise(ms: u64) -> String {
+    if ms == 0 || ms >= 3_600_000 {
+        long(ms / 1_000)
+    } else {
+        format!("{:02}:{:02}.{:03}", ms / 60_000, ms / 1_000 % 60, ms % 1_000)
+    }
+}
+
 fn parts(seconds: u64) -> (u64, u64, u64, u64) {
     (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
 }
@@ -77,6 +86,17 @@ pub fn read(text: &str, now: u64) -> Option<u64> {
     // In the hour that there is twice, the first one.
     let at = Local.from_local_datetime(&naive).earliest()?;
     u64::try_from(at.timestamp_millis()).ok()
+}
+
+/// Like [`read`], but a time of day that is over means tomorrow, as for `--begin`.
+pub fn read_coming(text: &str, now: u64) -> Option<u64> {
+    const DAY_MS: u64 = 86_400_000;
+    let is_time_of_day = ["midnight", "noon"].contains(&text.to_lowercase().as_str())
+        || (text.contains(':') && !text.contains(['T', '/', '-']));
+    match read(text, now)? {
+        at if at < now && is_time_of_day => read(text, now + DAY_MS),
+        at => Some(at),
+    }
 }
 
 fn written(text: &str, today: NaiveDate) -> Option<NaiveDateTime> {
@@ -154,6 +174,7 @@ mod tests {
         let midnight = read("today", now).unwrap();
         assert_eq!(read(day, now), Some(midnight));
         assert_eq!(read(&format!("{day}T10:30"), now), read("10:30", now));
+        assert_eq!(read_coming("00:00", now), read("tomorrow", now));
         for wrong in ["", "soon", "now-2moons", "2026-13-01", "25:00"] {
             assert_eq!(read(wrong, now), None, "{wrong}");
         }

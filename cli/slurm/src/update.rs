@@ -1,4 +1,4 @@
-//! `scontrol update JobId=N NAME=VALUE…`: changes of a job that waits or runs.
+//! `scontrol update JobId=N NAME=VALUE…`: changes a job that waits or runs. With `NodeName=` it drains or resumes hosts.
 
 use crate::call::End;
 use crate::choice;
@@ -16,13 +16,14 @@ use lote_cli::job;
 use lote_cli::submit::sbatch::seconds;
 use lote_shared::model::{HostChoice, Timestamp};
 use lote_shared::spec::StartChange;
+use lote_shared::typed::Memory;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// One command changes the time limit of at most this many unfinished tasks, because it must update each task separately.
 const TASKS_MAX: usize = 1_000;
 /// A priority here is this much below Slurm's.
-const PRIORITY_BASE: i64 = 1_000;
+pub const PRIORITY_BASE: i64 = 1_000;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOKS_MAX: u32 = 200;
 /// How long a job is kept from starting while it moves to another pool.
@@ -30,7 +31,8 @@ const PAUSE_MS: u64 = 60_000;
 
 /// What may be changed, and what the manual says of it.
 pub const MEMBERS: &str = "TimeLimit, Priority, Partition, Dependency, StartTime, ArrayTaskThrottle, Features, ReqNodeList, ExcNodeList, \
-                           Comment, Account, QOS";
+                           Comment, Account, QOS, JobName, Nice; before the start also MinMemoryNode, MinMemoryCPU, MinCPUsNode, \
+                           NumCPUs, CPUsPerTask";
 
 /// One change. Pure.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,12 +46,22 @@ enum Change {
     Hosts(String),
     Except(String),
     Label(Label),
+    /// The cores of the whole job.
+    Cpus(u32),
+    /// So many seconds more, or less.
+    MoreTime(i64),
 }
 
 fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
     let wrong = || format!("Invalid {name} specification: {value}");
+    let count = || value.parse::<u32>().ok().filter(|count| *count > 0).ok_or_else(wrong);
     let text = || Some(value.to_owned()).filter(|text| !text.is_empty());
     Ok(match name.to_lowercase().as_str() {
+        "timelimit+" => Change::MoreTime(seconds(value).ok_or_else(wrong)?.cast_signed()),
+        "timelimit-" => Change::MoreTime(-seconds(value).ok_or_else(wrong)?.cast_signed()),
+        "timelimit" if value.starts_with(['+', '-']) => {
+            return read_change(&format!("{name}{}", &value[..1]), &value[1..], now);
+        }
         "timelimit" => Change::TimeLimit(Some(seconds(value).ok_or_else(wrong)?).filter(|limit| *limit > 0)),
         "priority" => match value.parse::<i64>() {
             Ok(priority @ 1..=2_000) => Change::Priority(priority - PRIORITY_BASE),
@@ -63,7 +75,7 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
             Change::Start(StartChange::After { jobs, any })
         }
         "starttime" | "eligibletime" => {
-            let at = times::read(value, now).ok_or_else(wrong)?;
+            let at = times::read_coming(value, now).ok_or_else(wrong)?;
             Change::Start(StartChange::NotBefore((at > now).then_some(Timestamp(at))))
         }
         "arraytaskthrottle" => {
@@ -76,8 +88,13 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
         "comment" => Change::Label(Label::Comment(text())),
         "account" => Change::Label(Label::Account(text())),
         "qos" => Change::Label(Label::Qos(text())),
-        "jobname" | "name" => return Err("a job keeps its name here".to_owned()),
-        "nodename" => return Err("`lote host drain` and `lote host resume` change hosts".to_owned()),
+        "jobname" | "name" => Change::Label(Label::Name(value.to_owned())),
+        "nice" => Change::Label(Label::Nice(crate::sbatch::rare::nice(value)?)),
+        "minmemorynode" => Change::Label(Label::MemoryPerNode(value.parse::<Memory>()?.mib())),
+        "minmemorycpu" => Change::Label(Label::MemoryPerCpu(value.parse::<Memory>()?.mib())),
+        "mincpusnode" => Change::Label(Label::CpusPerNode(count()?)),
+        "cpuspertask" => Change::Label(Label::CpusPerTask(count()?)),
+        "numcpus" => Change::Cpus(count()?),
         "partitionname" => return Err("`lote pool` changes partitions".to_owned()),
         _ => {
             return Err(format!(
@@ -111,7 +128,37 @@ fn failed(why: impl std::fmt::Display) -> End {
     End::Failed(format!("scontrol: error: {why}"))
 }
 
+/// `NodeName=n[1-2] State=DRAIN Reason=fans`
+async fn update_nodes(words: &[&str]) -> Result<(), End> {
+    let (mut list, mut state, mut reason) = ("", String::new(), None);
+    for word in words {
+        let (name, value) = word.split_once('=').unwrap_or((word, ""));
+        match name.to_lowercase().as_str() {
+            "node" | "nodename" => list = value,
+            "state" => state = value.to_uppercase(),
+            "reason" => reason = Some(value),
+            _ => return Err(failed(format!("{name} of a node cannot change here; State and Reason can"))),
+        }
+    }
+    let reason = match state.as_str() {
+        "DRAIN" => Some(reason.ok_or_else(|| failed("You must specify a reason when draining a node"))?),
+        "RESUME" | "UNDRAIN" | "IDLE" => None,
+        _ => return Err(failed(format!("State={state} is not supported; write DRAIN or RESUME"))),
+    };
+    let hosts = crate::hostlist::expand(list).filter(|hosts| !hosts.is_empty());
+    for host in hosts.ok_or_else(|| failed(format!("Invalid node name specified: {list}")))? {
+        lote_cli::set_drain(&host, reason).await.map_err(|error| failed(crate::call::said(&error)))?;
+    }
+    Ok(())
+}
+
 pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
+    if words
+        .iter()
+        .any(|word| ["node=", "nodename="].iter().any(|start| word.to_lowercase().starts_with(start)))
+    {
+        return update_nodes(words).await;
+    }
     let (text, changes) = read(words, clock::wall().0).map_err(failed)?;
     let unknown = || End::Failed(format!("Invalid job id specified for job {text}"));
     let (job, index) = elements::resolve_one(client, number(&text).ok_or_else(unknown)?).await?;
@@ -121,13 +168,29 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
     if rows.iter().all(|row| !row.state.is_open()) {
         return Err(End::Failed(format!("Job has already finished for job {text}")));
     }
-    if index.is_some() && changes.iter().any(|change| !matches!(change, Change::TimeLimit(_))) {
+    if index.is_some()
+        && changes.iter().any(|change| !matches!(change, Change::TimeLimit(_) | Change::MoreTime(_)))
+    {
         return Err(failed(format!("of a task TimeLimit alone can change: scontrol update JobId={job}")));
     }
     let mut hosts = first.job.hosts.clone().unwrap_or_default();
     for change in changes {
         let done = match change {
             Change::TimeLimit(limit) => limit_time(client, &rows, limit).await,
+            Change::MoreTime(more) => match first
+                .limit_s()
+                .and_then(|limit| limit.checked_add_signed(more))
+                .filter(|limit| *limit > 0)
+            {
+                None => {
+                    Err(failed("the job has no time limit, or none would be left; write the whole TimeLimit"))
+                }
+                limit => limit_time(client, &rows, limit).await,
+            },
+            Change::Cpus(all) => {
+                let each = Label::CpusPerNode(all.div_ceil(first.job.order.nodes.max(1)));
+                of_job(client, &rows, Change::Label(each), &mut hosts).await
+            }
             change => of_job(client, &rows, change, &mut hosts).await,
         };
         done.map_err(|end| match end {
@@ -167,7 +230,7 @@ async fn of_job(client: &Client, rows: &[Row], change: Change, hosts: &mut HostC
         choice::read(constraint, names, except).map(Option::unwrap_or_default).map_err(failed)
     };
     let body = match change {
-        Change::TimeLimit(_) => return Ok(()),
+        Change::TimeLimit(_) | Change::MoreTime(_) | Change::Cpus(_) => return Ok(()),
         Change::Priority(priority) => json!({ "priority": priority }),
         Change::Parallel(most) => json!({ "maxParallelTasks": most }),
         Change::Partition(pool) => return move_to(client, rows, &pool).await,
@@ -261,11 +324,9 @@ mod tests {
         for (words, why) in [
             (&["JobId=1"][..], "No changes"),
             (&["TimeLimit=5"], "No job is named"),
-            (&["JobId=1", "JobName=x"], "keeps its name"),
             (&["JobId=1", "NumNodes=2"], "NumNodes has no equal"),
             (&["JobId=1", "Priority=9999"], "1 to 2000"),
             (&["JobId=1", "TimeLimit=soon"], "Invalid TimeLimit"),
-            (&["NodeName=n1", "State=DRAIN"], "`lote host drain`"),
             (&["JobId=1", "x"], "Invalid input: x"),
         ] {
             assert!(read(words, now).unwrap_err().contains(why), "{words:?}");

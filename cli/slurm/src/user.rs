@@ -39,6 +39,11 @@ pub fn name(text: &str) -> String {
     by_number.unwrap_or_else(|| text.to_owned())
 }
 
+pub fn group(gid: u32) -> String {
+    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+    named(&groups, gid).map_or_else(|| gid.to_string(), str::to_owned)
+}
+
 pub fn number(name: &str) -> Option<u32> {
     numbered(&users(), name)
 }

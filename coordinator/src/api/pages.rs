@@ -5,7 +5,8 @@ use super::management;
 use super::native::{
     self, Ops, account, applications, arrays, audit, backup, events, failures, following, identity, inspect,
     jobs, labels, links, logins, measured, members, nodes, partitions, people, pool_rules, queue, resources,
-    results, retention, retry, roster, start, status, storage, submission, submit, tunnels, upgrade, usage,
+    results, retention, retry, roster, signals, start, status, storage, submission, submit, tunnels, upgrade,
+    usage,
 };
 use super::versions;
 use crate::console::{self, Console};
@@ -57,6 +58,7 @@ impl Pages {
         people::service(config);
         roster::service(config);
         measured::service(config);
+        signals::service(config);
         logins::service(config, self.passes.clone());
         submission::service(config);
         submit::service(config);

@@ -127,9 +127,9 @@ impl MessageBuilder {
                 None => Part::Whole,
             };
             if spec.is_person_optional && !engine.read(|cluster| users::runs_people(cluster, node)) {
-spec.user_identity = UserIdentity::default();
-}
-let Some(identity) = engine.read(|cluster| users::meant(cluster, node, &spec.user_identity))
+                spec.user_identity = UserIdentity::default();
+            }
+            let Some(identity) = engine.read(|cluster| users::meant(cluster, node, &spec.user_identity))
             else {
                 tracing::warn!(
                     task = %one.launch, %node,

@@ -6,5 +6,6 @@ pub mod measured;
 pub mod people;
 pub mod pools;
 pub mod retry;
+pub mod running;
 pub mod submission;
 pub mod views;

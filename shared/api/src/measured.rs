@@ -19,7 +19,7 @@ impl MachineUse {
     /// One line for the processes, and one for each GPU.
     pub fn lines(&self) -> Vec<String> {
         let machine = &self.machine;
-        let Some(LiveUse { cpu_percent, memory_mib, gpus }) = &self.used else {
+        let Some(LiveUse { cpu_percent, memory_mib, gpus, .. }) = &self.used else {
             return vec![format!("{machine}: not measured: {}", self.failure.as_deref().unwrap_or_default())];
         };
         let own =

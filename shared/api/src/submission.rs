@@ -55,6 +55,8 @@ pub struct Submission {
     pub start: StartConditions,
 
     pub time_limit_s: Option<u64>,
+    /// The job ends this long after its submission, whether it has started or not.
+    pub deadline_s: Option<u64>,
     pub warning: Option<WarnBefore>,
     /// −1 retries a task until it succeeds.
     pub retries: i32,
@@ -123,6 +125,9 @@ pub struct Notification {
     pub command: Vec<String>,
     /// Variables in addition to those of the submitted job.
     pub environment: Vec<EnvironmentSetting>,
+    /// The command's worker sends the mail about an array from `sbatch`.
+    #[serde(default)]
+    pub is_mail: bool,
 }
 
 impl Notification {

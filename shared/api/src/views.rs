@@ -5,6 +5,7 @@
 use crate::filter::Cursor;
 use lote_types::model::{HostChoice, JobState, RestartCause, TaskState};
 use lote_types::spec::StartConditions;
+use lote_types::spec::slurm::steps::ReportedSteps;
 use lote_types::spec::slurm::{Array, Order};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -40,12 +41,18 @@ impl JobList {
             {
                 earlier.tasks.append(&mut job.tasks);
                 earlier.waiting.append(&mut job.waiting);
+                job.starting.append(&mut earlier.starting);
                 let omitted = earlier.omitted + job.omitted;
                 job = JobView { tasks: earlier.tasks, waiting: earlier.waiting, omitted, ..job };
             }
             self.jobs.insert(job.number, job);
         }
         page.next
+    }
+
+    /// The tasks of [`JobView::starting`] with their jobs.
+    pub fn starting(&self) -> impl Iterator<Item = (&JobView, u64)> {
+        self.jobs.values().flat_map(|job| job.starting.iter().map(move |task| (job, *task)))
     }
 
     /// The jobs in the order of their numbers.
@@ -114,6 +121,9 @@ pub struct JobView {
     /// The tasks that have started, were ended, or have an id that is no number.
     pub tasks: Vec<TaskView>,
     pub waiting: Vec<WaitingTasks>,
+    /// The tasks that a node has got, and whose command may or may not have started.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub starting: Vec<u64>,
     /// The number of ended tasks that the query asked to leave out.
     pub omitted: u64,
 }
@@ -131,6 +141,15 @@ pub struct TaskView {
     pub result: Option<FailureCause>,
     pub exit_code: Option<i32>,
     pub host: Option<String>,
+    /// All hosts of a multi-node task.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
+    /// The cores of a task that has whole machines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cores: Option<u32>,
+    /// The id of the retry in which the task ran last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry: Option<String>,
     pub started: Option<u64>,
     pub ended: Option<u64>,
     /// How often the task has started again, for any reason.
@@ -138,10 +157,19 @@ pub struct TaskView {
     /// Why the previous run ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restart_cause: Option<RestartCause>,
-    /// This and `cpu_ms` are looked up only if the query asks for them.
+    /// This and the following fields are looked up only if the query asks for them.
     #[serde(rename = "peakMiB")]
     pub peak_mib: Option<u64>,
     pub cpu_ms: Option<u64>,
+    /// The part of `cpu_ms` that was spent in the kernel.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kernel_ms: Option<u64>,
+    /// The signal that ended the task's main process.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signal: Option<u8>,
+    /// The steps of an ended task, if the caller may read the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub steps: Option<ReportedSteps>,
 }
 
 /// Tasks with consecutive numbers that wait for the same reason.

@@ -7,6 +7,7 @@
 mod ending;
 mod launching;
 mod seating;
+mod slurm;
 mod watching;
 
 pub use super::kept::{AttemptName, SavedAttempt, key, parse_key};
@@ -27,10 +28,10 @@ use actix::{
 };
 use futures::FutureExt;
 use lote_shared::model::{
-    Assignment, AttemptOutcome, AttemptRef, Container, FailureInfo, OutputFile, OutputTo, Producer,
+    Assignment, AttemptOutcome, AttemptRef, Container, FailureInfo, Others, OutputFile, OutputTo, Producer,
     ResourceFile, ResourceSource, UserIdentity, WarnBefore, signal_number,
 };
-use lote_shared::protocol::host::Part;
+use lote_shared::protocol::host::{KillReason, Part};
 use lote_shared::spec::StartTask;
 use lote_shared::spec::process::Process;
 use std::collections::VecDeque;
@@ -55,6 +56,10 @@ impl AttemptSubject {
         work.launch.spec.assignment.as_deref()
     }
 
+    fn is_of_slurm(&self) -> bool {
+        self.assignment().is_some_and(|assignment| assignment.is_of_slurm)
+    }
+
     fn job_owner(&self) -> Option<&lote_shared::model::Owner> {
         self.assignment()?.owner.as_ref()
     }
@@ -76,6 +81,8 @@ pub struct Done {
     pub survivors: u32,
     /// The output line that explains the attempt's failure; no text if the outcome already names the reason.
     pub said: Option<String>,
+    /// The last properties of the attempt's result, which are reported before its end.
+    pub result: Option<Others>,
 }
 
 /// A progress message from a running attempt to its node.
@@ -129,6 +136,7 @@ pub struct AttemptActor {
     said: String,
     /// The step of its setup at which the process exited.
     failed_step: Option<traces::SetupStep>,
+    killed: Option<KillReason>,
     transfer: Option<SpawnHandle>,
     tick: Option<SpawnHandle>,
     done: bool,
@@ -205,6 +213,7 @@ impl AttemptActor {
             first,
             said: String::new(),
             failed_step: None,
+            killed: None,
             transfer,
             tick,
             done: false,
@@ -225,6 +234,9 @@ impl AttemptActor {
     /// Passes an input to the state machine. After a failure it first examines the attempt's files, on another thread, because opening a
     /// task's file may block.
     fn hear(&mut self, input: Input, ctx: &mut Context<Self>) {
+        if let Input::Kill(reason) = input {
+            self.killed = Some(reason);
+        }
         if !traces::are_wanted(&input) {
             let input = self.look_for_container(input, "");
             return self.step(input, ctx);
@@ -384,6 +396,7 @@ impl AttemptActor {
                 Effect::Launch => match self.launch() {
                     Ok((spawn, options)) => {
                         self.host.ask_keeper(self.host.keeper_knows.spawn(spawn, options));
+                        self.mail_start();
                         self.watch_terminal();
                         self.watch_mark(ctx);
                         self.watch_container(ctx);
@@ -557,7 +570,7 @@ fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
             wall_clock_ms: work.launch.wall_clock_ms,
             last_try: work.launch.last_try,
             has_more_memory_to_come: work.launch.grant.has_more_to_come,
-            grace_ms: host.grace_ms,
+            grace_ms: if subject.is_of_slurm() { host.slurm_grace_ms } else { host.grace_ms },
             warn_before_ms: warning(work).map(|warning| u64::from(warning.seconds) * 1_000),
             warns_of_requeue: work
                 .launch

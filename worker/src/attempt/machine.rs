@@ -194,6 +194,10 @@ impl AttemptMachine {
         }
     }
 
+    pub fn wall_clock_ms(&self) -> Option<u64> {
+        self.plan.wall_clock_ms
+    }
+
     /// When a [`Input::Tick`] is wanted.
     pub fn next_tick_ms(&self) -> Option<u64> {
         match self.step {

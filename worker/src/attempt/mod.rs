@@ -22,6 +22,7 @@ mod laying;
 mod login;
 pub mod machine;
 pub(crate) mod mounts;
+mod notices;
 mod output;
 pub mod own;
 pub mod packages;

@@ -4,11 +4,13 @@
 //! First by us with the rights of that user, so that a task whose files cannot be opened fails with the reason.
 //! Then by a shell round the command, since the keeper makes the files of the task's directory alone.
 
+use crate::beneath::open_without_magic;
 use crate::users::User;
 use crate::users::rights::acting_in;
 use lote_shared::model::{FailureInfo, OutputTo};
+use rustix::fs::OFlags;
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
@@ -58,6 +60,15 @@ pub fn read(path: &str, user: Option<&User>) -> io::Result<File> {
     options.read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);
     let file = as_user(user, || options.open(path))?;
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::ErrorKind::InvalidInput.into()) }
+}
+
+/// Adds a line to an output file that exists. A path like `/dev/stderr` would name the worker's own stream, and is refused.
+pub fn append(path: &str, user: Option<&User>, line: &str) -> io::Result<()> {
+    as_user(user, || {
+        let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::NONBLOCK | OFlags::NOCTTY;
+        let mut file = File::from(open_without_magic(path.as_ref(), flags)?);
+        if file.metadata()?.is_file() { file.write_all(line.as_bytes()) } else { Ok(()) }
+    })
 }
 
 fn as_user<T>(user: Option<&User>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {

@@ -23,9 +23,12 @@ pub struct Place<'a> {
 }
 
 /// The options of a job from `sbatch` that starts without `lote slurm inside`, which takes longer than a short job. That command is needed to
-/// learn the other machines of a job, and to ignore a signal.
+/// learn the other machines of a job, to ignore a signal, and to open `--input`.
 fn direct_order(process: &Process) -> Option<&Order> {
-    process.slurm.as_deref().filter(|order| order.nodes <= 1 && order.steps_signal.is_none())
+    process
+        .slurm
+        .as_deref()
+        .filter(|order| order.nodes <= 1 && order.steps_signal.is_none() && order.rare().stdin.is_none())
 }
 
 /// Gives such a job Slurm's variables. The new process adds its own id.

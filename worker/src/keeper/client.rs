@@ -101,6 +101,11 @@ pub struct Link {
 }
 
 impl Link {
+    #[cfg(test)]
+    pub fn closed() -> Link {
+        Link { requests: mpsc::channel(1).0 }
+    }
+
     /// Hands a request over. An error means the connection is as good as gone.
     pub fn send(&self, request: Request) -> Result<(), Error> {
         self.requests.try_send(request).map_err(|_| Error::Gone)

@@ -22,6 +22,8 @@ pub(super) const THREADS: usize = 2;
 pub struct Measured {
     pub cpu_percent: u32,
     pub memory_mib: u64,
+    pub cpu_ms: u64,
+    pub peak_kib: u64,
 }
 
 /// Asks the keeper in `directory` what these attempts use together. Blocking; the error is for people.
@@ -61,7 +63,8 @@ fn measure(keeper: &Keeper, keys: &[String]) -> Option<Measured> {
     let cpu_percent = (cpu_ms.saturating_sub(cpu_before_ms) * 100).checked_div(now_ms - before_ms)?;
     let of_groups: Option<u64> = keys.iter().map(|key| keeper.groups.as_ref()?.memory_mib(key)).sum();
     let memory_mib = of_groups.unwrap_or_else(|| meter::taken_mib(&processes));
-    Some(Measured { cpu_percent: cpu_percent.try_into().ok()?, memory_mib })
+    let peak_kib = processes.iter().map(|process| meter::status_kib(*process, &["VmHWM"])).max()?;
+    Some(Measured { cpu_percent: cpu_percent.try_into().ok()?, memory_mib, cpu_ms, peak_kib })
 }
 
 fn processes_of(keeper: &Keeper, keys: &[String]) -> Vec<u32> {

@@ -8,7 +8,6 @@
 //! gigabyte. So the meter measures PSS ("weighs") only for attempts that could be over their limit, each on its own thread. The longer a
 //! measurement takes, the less often it is repeated.
 
-use super::table::Ending;
 use super::wire::Cause;
 use super::{Keeper, State, manners, sys, tree, warden};
 use parking_lot::Mutex;
@@ -58,6 +57,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
     loop {
         let mut limited: Vec<(String, u64)> = {
             let mut state = keeper.lock();
+            keeper.end_over_memory(&mut state);
             loop {
                 let watched = state.table.entries.iter().filter(|(_, entry)| entry.ending.is_none());
                 let limited: Vec<_> =
@@ -82,8 +82,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
         let mut pause = *PAUSE_MS.end();
         for (key, limit_mib) in limited {
             let found = members.by_key.remove(&key).unwrap_or_default();
-            let found: Vec<u32> = found.into_iter().map(|(process, _)| process).collect();
-            let most_mib = most_mib(&found);
+            let most_mib = most_mib(&ids(&found));
             pause = pause.min(match most_mib <= limit_mib {
                 true => pause_ms(limit_mib - most_mib, 0),
                 false => {
@@ -109,22 +108,54 @@ impl Keeper {
             return false;
         };
         if is_over && entry.ending.as_ref().is_none_or(|ending| ending.cause == Cause::Itself) {
-            entry.ending = Some(Ending::new(Cause::Memory { used_mib: limit_mib, limit_mib }, 0));
-            self.warden.notify_one();
+            entry
+                .over_memory
+                .get_or_insert((sys::boottime_ms(), Cause::Memory { used_mib: limit_mib, limit_mib }));
+            self.end_over_memory(state);
         }
         true
     }
+
+    /// Ends the attempts that have exceeded their memory, once their grace is over.
+    fn end_over_memory(&self, state: &mut State) {
+        let now_ms = sys::boottime_ms();
+        let due = state.table.entries.iter().filter_map(|(key, entry)| {
+            let (since_ms, cause) = entry.over_memory?;
+            (now_ms >= since_ms.saturating_add(entry.memory_grace_ms)).then(|| (key.clone(), cause))
+        });
+        for (key, cause) in due.collect::<Vec<_>>() {
+            state.table.end(&key, cause, 0);
+            self.warden.notify_one();
+        }
+    }
 }
 
-fn weigh(keeper: Arc<Keeper>, weighed: Weighed, key: String, processes: Vec<u32>, limit_mib: u64) {
+fn ids(processes: &[(u32, tree::Process)]) -> Vec<u32> {
+    processes.iter().map(|(id, _)| *id).collect()
+}
+
+fn weigh(
+    keeper: Arc<Keeper>,
+    weighed: Weighed,
+    key: String,
+    processes: Vec<(u32, tree::Process)>,
+    limit_mib: u64,
+) {
     let (all, name) = (Arc::clone(&weighed), key.clone());
     let work = move || {
         manners::run_behind();
         let began_ms = sys::boottime_ms();
-        let used_mib = taken_mib(&processes);
+        let used_mib = taken_mib(&ids(&processes));
         if used_mib > limit_mib {
-            keeper.lock().table.end(&key, Cause::Memory { used_mib, limit_mib }, 0);
-            keeper.warden.notify_one();
+            let largest = processes.iter().max_by_key(|(id, _)| all_kib(*id));
+            let mut state = keeper.lock();
+            if let Some(entry) = state.table.entries.get_mut(&key) {
+                entry.over_memory.get_or_insert((began_ms, Cause::Memory { used_mib, limit_mib }));
+                if let Some((id, process)) = largest.filter(|_| entry.memory_grace_ms > 0) {
+                    tree::signal(*id, process, rustix::process::Signal::KILL);
+                }
+            }
+            keeper.end_over_memory(&mut state);
         }
         let now_ms = sys::boottime_ms();
         let pause = pause_ms(limit_mib.saturating_sub(used_mib), now_ms - began_ms);
@@ -156,8 +187,12 @@ pub(super) fn taken_mib(processes: &[u32]) -> u64 {
 }
 
 fn all_kib(process: u32) -> u64 {
+    status_kib(process, &["RssAnon", "RssShmem", "VmSwap"])
+}
+
+pub(super) fn status_kib(process: u32, fields: &[&str]) -> u64 {
     let text = std::fs::read(format!("/proc/{process}/status")).unwrap_or_default();
-    sum_kib(&text, &["RssAnon", "RssShmem", "VmSwap"]).unwrap_or(0)
+    sum_kib(&text, fields).unwrap_or(0)
 }
 
 /// Sums KiB values and rounds up to whole MiB.

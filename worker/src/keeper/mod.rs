@@ -25,6 +25,7 @@ pub mod client;
 pub(crate) mod cores;
 mod devices;
 mod groups;
+pub mod guests;
 mod mains;
 mod manners;
 pub mod measure;
@@ -61,7 +62,7 @@ use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -200,8 +201,10 @@ pub fn run(directory: &Path) -> Result<(), Error> {
         table.exited.insert(exit.key.clone(), (exit, Vec::new()));
     }
     let listener = listen(directory, SOCKET).map_err(context("listen on the socket"))?;
-    let of_terminals = listen(directory, terminals::SOCKET).map_err(context("listen on the socket"))?;
+    let of_terminals =
+        Arc::new(listen(directory, terminals::SOCKET).map_err(context("listen on the socket"))?);
     let of_measures = Arc::new(listen(directory, measure::SOCKET).map_err(context("listen on the socket"))?);
+    let of_guests = Arc::new(listen(directory, guests::SOCKET).map_err(context("listen on the socket"))?);
     let groups = Groups::open(&id, &directory.join("groups"));
     private_tmp::clear(directory);
     let keeper = Arc::new(Keeper {
@@ -262,16 +265,16 @@ pub fn run(directory: &Path) -> Result<(), Error> {
         };
         thread::Builder::new().name("accept".into()).spawn(accept).map_err(context("start a thread"))?;
     }
-    {
-        let keeper = Arc::clone(&keeper);
-        let serve = move || terminals::serve(&keeper, &of_terminals);
-        thread::Builder::new().name("terminals".into()).spawn(serve).map_err(context("start a thread"))?;
-    }
+    let serve = |name: &str, listener: &Arc<UnixListener>, body: fn(&Arc<Keeper>, &UnixListener)| {
+        let (keeper, listener) = (Arc::clone(&keeper), Arc::clone(listener));
+        let body = move || body(&keeper, &listener);
+        thread::Builder::new().name(name.to_owned()).spawn(body).map_err(context("start a thread"))
+    };
+    serve("terminals", &of_terminals, |keeper, listener| terminals::serve(keeper, listener))?;
     for _ in 0..measure::THREADS {
-        let (keeper, listener) = (Arc::clone(&keeper), Arc::clone(&of_measures));
-        let serve = move || measure::serve(&keeper, &listener);
-        thread::Builder::new().name("measure".into()).spawn(serve).map_err(context("start a thread"))?;
+        serve("measure", &of_measures, measure::serve)?;
     }
+    serve("guests", &of_guests, guests::serve)?;
     keeper.run_reaper();
     keeper.close_groups();
     let _ = std::fs::remove_file(directory.join(SOCKET));
@@ -360,6 +363,7 @@ impl Keeper {
 
     /// The main process of `key` was reaped.
     fn main_ended(&self, state: &mut State, key: &str, orphans: bool, now_ms: u64) {
+        let orphans = orphans || state.table.entries.get(key).is_some_and(|entry| entry.has_guests);
         let ends_all = state.table.entries.get(key).is_some_and(|e| !e.leave_children || e.ending.is_some());
         if orphans && !ends_all {
             if let Some(exit) = state.table.linger(key, now_ms) {
@@ -601,6 +605,7 @@ impl Keeper {
             (entry.memory_mib, entry.spared_until_ms) =
                 (conditions.terms.memory_mib, conditions.spared_until_ms);
             entry.shared_cores = conditions.confinement.shares_cores.then(|| conditions.terms.cores.clone());
+            entry.memory_grace_ms = conditions.memory_grace_ms;
             entry.has_private_tmp = conditions.confinement.private_tmp.is_some();
         }
         if conditions.confinement.shares_cores {

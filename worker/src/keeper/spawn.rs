@@ -36,10 +36,12 @@ pub struct Conditions {
     pub terminal: Option<Ends>,
     /// With a setup, the process looks for its program itself.
     pub setup: Option<Box<Setup>>,
-    /// These two are as in [`Options`](super::start::Options).
+    /// These are as in [`Options`](super::start::Options).
     pub wrapped: Option<String>,
     pub spared_until_ms: Option<u64>,
     pub confinement: Confinement,
+    pub memory_grace_ms: u64,
+    pub guest_command: Option<Vec<String>>,
     /// See [`sys::Image::mounts`].
     pub mounts: Option<File>,
     /// See [`sys::Image::born`].
@@ -52,7 +54,7 @@ pub fn spawn(
     request: &Spawn,
     conditions: &Conditions,
     marker: &str,
-    null: &File,
+    input: &File,
     group: Option<&File>,
 ) -> Result<u32, Failure> {
     let Conditions { credentials, terms, is_bound, terminal, setup, wrapped, born, mounts, .. } = conditions;
@@ -107,7 +109,7 @@ pub fn spawn(
         arguments: &arguments,
         environment: &environment,
         directory: &text(request.directory.as_bytes())?,
-        stdin: terminal.map_or(null.as_fd(), AsFd::as_fd),
+        stdin: terminal.map_or(input.as_fd(), AsFd::as_fd),
         stdout: terminal.map_or(stdout.as_fd(), AsFd::as_fd),
         stderr: terminal.map_or(stderr.as_fd(), AsFd::as_fd),
         has_terminal: terminal.is_some(),

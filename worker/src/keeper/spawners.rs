@@ -1,5 +1,6 @@
 //! The threads that start processes. One stands still while the file server of a program does, so stuck threads get successors.
 
+use super::guests::Template;
 use super::mains::Main;
 use super::spawn::{Conditions, Failure};
 use super::wire::SpawnError;
@@ -92,7 +93,9 @@ impl Keeper {
             let marker = format!("{}/{}", self.id, request.key);
             let from_ms = sys::boottime_ms();
             let (keeper, key) = (Arc::clone(self), request.key.clone());
+            let (request, mut guest_template) = (Arc::new(request), None);
             let started = self.confine(&key, &mut conditions).and_then(|group| {
+                guest_template = Template::of(&request, &conditions, group.clone()).map(Arc::new);
                 self.starters.start(conditions, move |conditions| {
                     spawn::spawn(&request, conditions, &marker, &keeper.null, group.as_deref())
                 })
@@ -102,6 +105,9 @@ impl Keeper {
             }
             let now_ms = sys::boottime_ms();
             let mut state = self.lock();
+            if let Some(entry) = state.table.entries.get_mut(&key) {
+                entry.guest_template = guest_template;
+            }
             match started {
                 Ok(process) => {
                     if let Some(orphans) = state.table.spawned(&key, process, now_ms) {

@@ -34,6 +34,10 @@ pub struct Options {
     /// The attempt outlives the lease. After this time of the boot clock, its time limit, it does so only while a worker is connected.
     pub spared_until_ms: Option<u64>,
     pub confinement: Confinement,
+    /// Over its memory the attempt loses its largest process, and the others have this time to report that. 0: all are killed.
+    pub memory_grace_ms: u64,
+    /// The command of the attempt's [guests](super::guests), if it takes any.
+    pub guest_command: Option<Vec<String>>,
 }
 
 /// What keeps an attempt away from the parts of the machine that others have.
@@ -123,6 +127,8 @@ impl Asked {
                  wrapped,
                  spared_until_ms,
                  confinement,
+                 memory_grace_ms,
+                 guest_command,
              }| {
                 let is_bound =
                     is_bound || (!is_person && more.credentials.is_some_and(|other| is_own(other.user)));
@@ -142,6 +148,8 @@ impl Asked {
                         born: None,
                         confinement,
                         mounts: None,
+                        memory_grace_ms,
+                        guest_command,
                     },
                 ))
             },

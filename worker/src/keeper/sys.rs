@@ -81,7 +81,7 @@ impl Ended {
     /// it and shows it in `lote inspect task` by its name.
     pub fn members(&self) -> String {
         let signal = libc::WIFSIGNALED(self.status).then(|| libc::WTERMSIG(self.status));
-        let members = signal.map(|signal| serde_json::json!({ "signal": signal }));
+        let members = signal.map(|signal| serde_json::json!({ lote_shared::model::ENDING_SIGNAL: signal }));
         members.map(|members| members.to_string()).unwrap_or_default()
     }
 }

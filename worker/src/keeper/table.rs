@@ -25,7 +25,7 @@ impl Ending {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Entry {
     pub context: Vec<u8>,
     /// `None` while the process is being started.
@@ -49,6 +49,12 @@ pub struct Entry {
     /// The cores on which an attempt without cores of its own runs now.
     pub shared_cores: Option<Vec<u32>>,
     pub has_private_tmp: bool,
+    /// See [`Options::memory_grace_ms`](super::start::Options::memory_grace_ms).
+    pub memory_grace_ms: u64,
+    /// When the attempt first exceeded its memory, and by how much.
+    pub over_memory: Option<(u64, Cause)>,
+    pub guest_template: Option<std::sync::Arc<super::guests::Template>>,
+    pub has_guests: bool,
 }
 
 /// How a child of the keeper ended.
@@ -109,21 +115,7 @@ impl Table {
         if self.shutdown.is_some() || self.entries.contains_key(key) || self.exited.contains_key(key) {
             return false;
         }
-        let entry = Entry {
-            context,
-            main: None,
-            started_ms: now_ms,
-            main_exit: None,
-            ending: None,
-            after: None,
-            closing: None,
-            leave_children,
-            memory_mib: None,
-            lingering: false,
-            spared_until_ms: None,
-            shared_cores: None,
-            has_private_tmp: false,
-        };
+        let entry = Entry { context, started_ms: now_ms, leave_children, ..Entry::default() };
         self.entries.insert(key.to_owned(), entry);
         self.starting += 1;
         true
@@ -233,7 +225,10 @@ impl Table {
         let exit = Exit {
             key: key.to_owned(),
             exit_code,
-            cause: entry.closing.or(entry.ending.map(|ending| ending.cause)).unwrap_or(Cause::Itself),
+            cause: match entry.closing.or(entry.ending.map(|ending| ending.cause)) {
+                None | Some(Cause::Itself) => entry.over_memory.map_or(Cause::Itself, |(_, cause)| cause),
+                Some(cause) => cause,
+            },
             started_ms: entry.started_ms,
             ended_ms,
             survivors,
@@ -249,20 +244,13 @@ impl Table {
         let started_ms = self.entries.get(key)?.started_ms;
         let exit = self.finish(key, 0, now_ms);
         let entry = Entry {
-            context: Vec::new(),
             // The id may be used again by another process.
             main: Some(0),
             started_ms,
             main_exit: Some((0, now_ms)),
-            ending: None,
-            after: None,
-            closing: None,
             leave_children: true,
-            memory_mib: None,
             lingering: true,
-            spared_until_ms: None,
-            shared_cores: None,
-            has_private_tmp: false,
+            ..Entry::default()
         };
         self.entries.insert(key.to_owned(), entry);
         exit

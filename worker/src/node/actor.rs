@@ -238,7 +238,7 @@ impl NodeActor {
             }
             None => {
                 let (name, outcome) = (AttemptName::Task(attempt), unnameable());
-                ctx.notify(Done { name, outcome, survivors: 0, said: Some(String::new()) });
+                ctx.notify(Done { result: None, name, outcome, survivors: 0, said: Some(String::new()) });
             }
         }
     }
@@ -274,7 +274,10 @@ impl NodeActor {
         ctx.spawn(work.into_actor(self).map(|result, actor, ctx| {
             if result.is_ok() {
                 let (root, packs) = (actor.context.layout.root.clone(), Arc::clone(&actor.packs));
-                actor.roots.insert(actor.node(), Served { root, packs, log: actor.log.clone() });
+                actor.roots.insert(
+                    actor.node(),
+                    Served { root, packs, log: actor.log.clone(), keeper: actor.host.keeper.clone() },
+                );
             }
             let result = result.map_err(|error| NodeError {
                 code: "NodeDirectoriesFailed".into(),
@@ -518,6 +521,9 @@ impl Handler<Done> for NodeActor {
                 self.attempts.remove(&attempt);
                 self.log.ended(self.host.clock.now().time, attempt, &done.outcome);
                 self.look_at_disk(ctx);
+                if let Some(members) = done.result {
+                    self.step(ctx, |m, now| m.on_last_result(now, attempt, &members));
+                }
                 done.said.into_iter().for_each(|line| self.machine.on_said(attempt, line));
                 self.step(ctx, |m, now| m.on_attempt_ended(now, attempt, done.outcome, done.survivors));
             }

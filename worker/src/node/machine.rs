@@ -425,6 +425,7 @@ impl NodeMachine {
         survivors: u32,
     ) -> Vec<Effect> {
         let Some(running) = self.running.remove(&attempt) else { return Vec::new() };
+        self.gathered.results.remove(&attempt);
         self.slots_held -= u32::from(running.slots);
         if !self.starts_due.remove(&(running.started.ms + SHORT_TASK_MS, attempt)) {
             self.starts_due.retain(|(_, due)| *due != attempt);

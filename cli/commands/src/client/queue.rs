@@ -5,7 +5,30 @@ use anyhow::{Context, anyhow};
 use lote_api::filter::{CANCEL_PATH, Cancellation, Cancelled, JOBS_PATH, JobFilter, JobQuery};
 use lote_api::views::JobList;
 
+/// A worker reports the start of a task up to 250 ms late.
+const START_LOOKS: usize = 20;
+const START_LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);
+
 impl Client {
+    /// Like [`Client::jobs`], but waits a moment for the reports of tasks that are starting, if they matter to the caller.
+    pub async fn jobs_once_started(
+        &self,
+        query: JobQuery,
+        matters: impl Fn(&lote_api::views::JobView, u64) -> bool,
+    ) -> anyhow::Result<JobList> {
+        let mut list = self.jobs(query.clone()).await?;
+        let first = list.starting().filter(|(job, task)| matters(job, *task));
+        let awaited: std::collections::BTreeSet<_> = first.map(|(job, task)| (job.number, task)).collect();
+        for _ in 0..START_LOOKS {
+            if !list.starting().any(|(job, task)| awaited.contains(&(job.number, task))) {
+                break;
+            }
+            tokio::time::sleep(START_LOOK_EVERY).await;
+            list = self.jobs(query.clone()).await?;
+        }
+        Ok(list)
+    }
+
     /// All jobs of a query, however many pages they take.
     pub async fn jobs(&self, mut query: JobQuery) -> anyhow::Result<JobList> {
         let mut list = JobList::default();

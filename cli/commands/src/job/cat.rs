@@ -17,7 +17,7 @@ const SAY_WHY_AFTER: Duration = Duration::from_secs(3);
 /// How long the cluster may have no news.
 const NEWS_WAIT_S: u32 = 20;
 /// How long a task that a user has ended may still write.
-const LAST_WORDS: Duration = Duration::from_secs(10);
+const LAST_WORDS: Duration = Duration::from_millis(lote_shared::spec::slurm::GRACE_MS + 5_000);
 /// How often the last read of a completed task's output is tried. The task's worker may be looking for a new leader.
 const LAST_READS_MAX: u32 = 100;
 

@@ -7,6 +7,7 @@ pub mod retention;
 pub mod retry;
 pub mod runs;
 pub mod several;
+pub mod signal;
 pub mod start;
 pub mod tasks;
 pub mod used;
@@ -69,6 +70,8 @@ pub enum Job {
     Retry(retry::Retry),
     /// End jobs, or some tasks of one; records and files are kept.
     Cancel(several::Cancel),
+    /// Send a signal to the running tasks of a job.
+    Signal(signal::Signal),
     /// Change a job's priority and limits, and who may see what is in it.
     Set {
         /// Id of the job
@@ -138,6 +141,7 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
             Job::List(list) => list::main(&list).await?,
             Job::Tasks(tasks) => tasks::main(&tasks).await?,
             Job::Failures { job, common } => why::show(&common, &job).await?,
+            Job::Signal(signal) => signal::main(&signal).await?,
             Job::Cat(cat) => cat::main(&cat).await?,
             Job::Retry(retry) => return retry::main(&retry).await,
             Job::Cancel(cancel) => return several::cancel(&cancel).await,

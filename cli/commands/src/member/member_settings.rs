@@ -4,6 +4,7 @@ use crate::member::settings::{self, read_file};
 use anyhow::{Context, bail, ensure};
 use lote_coordinator::data::upkeep;
 use lote_shared::network::{Multiaddr, multiaddr};
+use lote_shared::spec::slurm;
 use lote_worker::hooks::Hooks;
 use lote_worker::users::TaskUsers;
 use serde::Deserialize;
@@ -108,7 +109,7 @@ pub struct WorkerArguments {
     /// Find other members on the local network by multicast, if addresses have changed
     #[arg(long, env = "LOTE_DISCOVER", value_parser = clap::builder::BoolishValueParser::new())]
     pub discover: bool,
-    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5]
+    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for jobs from Slurm's commands]
     #[arg(long, env = "LOTE_GRACE_SECONDS")]
     pub grace_seconds: Option<u64>,
     /// Size of the cache of downloaded files, in MiB [default: a tenth of the disk, 1024 to 20480]
@@ -217,6 +218,7 @@ pub struct WorkerSettings {
     pub advertise: Option<String>,
     pub discover: bool,
     pub grace_ms: u64,
+    pub slurm_grace_ms: u64,
     pub cache_mib: Option<u64>,
     pub upload_mbit: Option<u64>,
     pub download_mbit: Option<u64>,
@@ -320,6 +322,10 @@ impl WorkerArguments {
             p2p_bind: self.p2p_bind.or(file.p2p_bind),
             advertise: self.advertise.or(file.advertise),
             discover: self.discover || file.discover.unwrap_or(false),
+            slurm_grace_ms: self
+                .grace_seconds
+                .or(file.grace_seconds)
+                .map_or(slurm::GRACE_MS, |seconds| seconds.saturating_mul(1000)),
             grace_ms: self.grace_seconds.or(file.grace_seconds).unwrap_or(5).saturating_mul(1000),
             cache_mib: self.cache_size.or(file.cache_size),
             upload_mbit: self.upload_mbit.or(file.upload_mbit),

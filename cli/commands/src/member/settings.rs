@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use lote_coordinator::data::upkeep;
+use lote_shared::spec::slurm;
 use lote_worker::users::TaskUsers;
 use serde::Deserialize;
 use std::ffi::OsString;
@@ -59,7 +60,7 @@ pub struct UpArguments {
     /// Seconds that a worker may be silent before its tasks run elsewhere, 2 to 3600 [default: 60]
     #[arg(long, env = "LOTE_LEASE_SECONDS")]
     pub lease_seconds: Option<u64>,
-    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5]
+    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for jobs from Slurm's commands]
     #[arg(long, env = "LOTE_GRACE_SECONDS")]
     pub grace_seconds: Option<u64>,
     /// Seconds before the content of deleted files is removed from disk; use less than 600 only for tests [default: 3600]
@@ -127,6 +128,7 @@ pub struct UpSettings {
     pub p2p_port: u16,
     pub lease_ms: u64,
     pub grace_ms: u64,
+    pub slurm_grace_ms: u64,
     /// How chunks are looked after.
     pub storage: upkeep::Settings,
     pub task_users: Option<TaskUsers>,
@@ -157,6 +159,10 @@ impl UpArguments {
                 .or(file.lease_seconds)
                 .unwrap_or(DEFAULT_LEASE_SECONDS)
                 .saturating_mul(1000),
+            slurm_grace_ms: self
+                .grace_seconds
+                .or(file.grace_seconds)
+                .map_or(slurm::GRACE_MS, |seconds| seconds.saturating_mul(1000)),
             grace_ms: self
                 .grace_seconds
                 .or(file.grace_seconds)
@@ -192,6 +198,7 @@ impl UpSettings {
             p2p_port: 0,
             lease_ms: DEFAULT_LEASE_SECONDS * 1000,
             grace_ms: DEFAULT_GRACE_SECONDS * 1000,
+            slurm_grace_ms: slurm::GRACE_MS,
             storage: upkeep::Settings::default(),
             // Its folder is the user's own and gone in a minute.
             task_users: Some(TaskUsers::Worker),

@@ -174,6 +174,7 @@ impl Cluster {
             );
             config.identity = Some(identity);
             config.grace = cluster.grace;
+            config.slurm_grace_ms = settings.slurm_grace_ms;
             config.shares = machine.clone();
             config.task_users = Some(task_users);
             config.serves_root = true;

@@ -74,6 +74,7 @@ pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> a
     config.address = address(&settings, &config.coordinators);
     let bind = settings.p2p_bind.unwrap_or_else(|| any_port(&config.address));
     config.listen = vec![multiaddr(&bind.ip().to_string(), bind.port())];
+    config.slurm_grace_ms = settings.slurm_grace_ms;
     config.grace = Duration::from_millis(settings.grace_ms);
     config.identity = Some(identity);
     config.discover = settings.discover;

@@ -346,6 +346,13 @@ async fn trust(common: &Common, host: &str, is_trusted: bool) -> anyhow::Result<
     Ok(())
 }
 
+/// Drains a host of the default cluster for this reason; `None` resumes it.
+pub async fn set_drain(host: &str, reason: Option<&str>) -> anyhow::Result<()> {
+    let body =
+        reason.map_or(json!({ "begins": false }), |reason| json!({ "begins": true, "reason": reason }));
+    maintain(&crate::submit::batch::usual(), host, &body).await.map(drop)
+}
+
 async fn maintain(common: &Common, host: &str, body: &Value) -> anyhow::Result<(Client, String, Value)> {
     let client = client(common)?;
     let mut found = client.get("/lote/members").await?;

@@ -1,6 +1,6 @@
 //! `lote forward`: a port of the machine of a running task answers here.
 
-use crate::client::socket::{Received, next_of};
+use crate::client::socket::{Received, Receiver, Sender, next_of};
 use crate::client::{Client, part, refused};
 use crate::job;
 use crate::shell::typed;
@@ -66,7 +66,7 @@ pub async fn main(forward: &Forward) -> anyhow::Result<()> {
         let mut typed = typed();
         let typed = futures::stream::poll_fn(move |context| typed.poll_recv(context));
         let read = StreamReader::new(typed.map(|piece| Ok::<Bytes, io::Error>(piece.into())));
-        return carry(&client, &path, read, tokio::io::stdout()).await;
+        return carry(client.socket(&path).await?, read, tokio::io::stdout()).await;
     }
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *here)).await.with_context(|| {
         format!(
@@ -82,7 +82,7 @@ pub async fn main(forward: &Forward) -> anyhow::Result<()> {
         tokio::spawn(async move {
             let _ = connection.set_nodelay(true);
             let (read, write) = connection.into_split();
-            if let Err(error) = carry(&client, &path, read, write).await {
+            if let Err(error) = async { carry(client.socket(&path).await?, read, write).await }.await {
                 eprintln!("lote: {}", refused::text(&error));
             }
         });
@@ -90,13 +90,11 @@ pub async fn main(forward: &Forward) -> anyhow::Result<()> {
 }
 
 /// Carries bytes in both directions until the task's side ends.
-async fn carry(
-    client: &Client,
-    path: &str,
+pub async fn carry(
+    (mut sender, mut receiver): (Sender, Receiver),
     mut read: impl AsyncRead + Unpin,
     mut write: impl AsyncWrite + Unpin,
 ) -> anyhow::Result<()> {
-    let (mut sender, mut receiver) = client.socket(path).await?;
     let sends = async {
         loop {
             let mut block = BytesMut::with_capacity(BLOCK_BYTES);

@@ -3,7 +3,7 @@
 pub mod forward;
 mod terminal;
 
-pub use terminal::{Here, typed};
+pub use terminal::{Here, Raw, typed};
 
 use crate::client::socket::{Received, Receiver, Sender, next_of};
 use crate::client::{Client, code_of, part};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
-use terminal::{Escape, Raw};
+use terminal::Escape;
 use tokio::io::AsyncWriteExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};

@@ -4,7 +4,7 @@ use super::Submit;
 use super::place::PlaceOptions;
 use crate::client::Client;
 use crate::common;
-use lote_api::submission::Submission;
+use lote_api::submission::{Notification, Submission};
 use lote_shared::model::{EnvironmentSetting, HostChoice, OutputTo, WarnBefore};
 use lote_shared::spec::StartConditions;
 use lote_shared::spec::process::Limit;
@@ -34,22 +34,31 @@ pub struct Batch {
     pub takes_node: bool,
     /// The job is checked and not submitted.
     pub is_test: bool,
+    /// The standard input of `srun`, which the task finds as a file.
+    pub input: Option<Vec<u8>>,
+    pub priority: i16,
+    /// The command ends the job if it has not started within this time.
+    pub patience: Option<std::time::Duration>,
+    /// See [`Submission::deadline_s`].
+    pub deadline_s: Option<u64>,
+    /// A further job sends the mail about the end of this array.
+    pub mails_summary: bool,
     /// Known when the job is there.
     pub number: OnceLock<u64>,
 }
 
 impl Submit {
     /// A script, of which the rest is to be filled in.
-    pub fn of_batch(script: String, place: PlaceOptions) -> Submit {
+    pub fn of_batch(script: Vec<u8>, place: PlaceOptions) -> Submit {
         let mut submit = usual::<Submit>();
-        submit.input = Some(script.into_bytes());
+        submit.input = Some(script);
         submit.place = place;
         submit
     }
 }
 
 /// What comes of no options.
-fn usual<A: clap::Args>() -> A {
+pub(crate) fn usual<A: clap::Args>() -> A {
     let typed = A::augment_args(clap::Command::new("lote")).get_matches_from(["lote"]);
     A::from_arg_matches(&typed).unwrap_or_else(|error| error.exit())
 }
@@ -80,6 +89,10 @@ impl Batch {
         submission.warning.clone_from(&self.warning);
         submission.hosts.clone_from(&self.hosts);
         submission.start = self.start.clone();
+        (submission.priority, submission.deadline_s) = (self.priority, self.deadline_s);
+        let mail =
+            || Notification { command: vec!["/bin/true".to_owned()], environment: Vec::new(), is_mail: true };
+        submission.notification = self.mails_summary.then(mail);
         submission.dry_run = self.is_test;
     }
 }

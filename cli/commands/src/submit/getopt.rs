@@ -16,6 +16,8 @@ pub enum Does {
     Works,
     /// The result is the same without it.
     Nothing,
+    /// It is accepted without its effect, which may change a result. The command always says so.
+    Warns,
     Refused,
     /// Another name of this one.
     Same(&'static str),
@@ -44,6 +46,10 @@ pub const fn works(name: &'static str, letter: char, takes: Takes, note: &'stati
 
 pub const fn ignored(name: &'static str, letter: char, takes: Takes, note: &'static str) -> OptionSpec {
     known(name, letter, takes, Does::Nothing, note)
+}
+
+pub const fn warns(name: &'static str, letter: char, takes: Takes, note: &'static str) -> OptionSpec {
+    known(name, letter, takes, Does::Warns, note)
 }
 
 pub const fn refused(name: &'static str, letter: char, takes: Takes, note: &'static str) -> OptionSpec {
@@ -93,6 +99,20 @@ pub fn read(table: &'static [OptionSpec], words: &[String], stops: bool) -> Vec<
     parts
 }
 
+/// Names a character that only looks like a hyphen or a blank; empty if the word has none.
+pub fn pasted_letter(word: &str) -> String {
+    let named = word.chars().find_map(|letter| match letter {
+        '\u{2010}'..='\u{2015}' | '\u{2212}' => Some((letter, "a typographic dash", "hyphens")),
+        '\u{a0}' | '\u{2000}'..='\u{200b}' | '\u{202f}' => {
+            Some((letter, "a no-break or other special space", "a plain blank"))
+        }
+        _ => None,
+    });
+    named.map_or_else(String::new, |(letter, name, instead)| {
+        format!("; it has {name} (U+{:04X}), so type {instead} there", u32::from(letter))
+    })
+}
+
 /// Its usual name.
 fn name(option: &OptionSpec) -> &'static str {
     if let Does::Same(name) = option.does { name } else { option.name }
@@ -129,7 +149,7 @@ fn find(table: &'static [OptionSpec], begin: &str) -> Result<&'static OptionSpec
     }
     let candidates: Vec<&OptionSpec> = table.iter().filter(|option| option.name.starts_with(begin)).collect();
     match candidates.as_slice() {
-        [] => Err(format!("unrecognized option '--{begin}'")),
+        [] => Err(format!("unrecognized option '--{begin}'{}", pasted_letter(begin))),
         [first, others @ ..] if others.iter().all(|other| name(other) == name(first)) => Ok(first),
         all => {
             let names: Vec<String> = all.iter().map(|option| format!("'--{}'", option.name)).collect();

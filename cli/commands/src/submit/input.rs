@@ -155,7 +155,7 @@ pub fn is_unsent(program: &str, words: usize) -> bool {
 }
 
 /// Whether something comes by it in a moment, be it the end.
-fn begins() -> bool {
+pub fn begins() -> bool {
     let input = std::io::stdin();
     let mut ready = [PollFd::from_borrowed_fd(input.as_fd(), PollFlags::IN)];
     poll(&mut ready, Some(&BEGINS_WITHIN)).is_ok_and(|count| count > 0)

@@ -5,7 +5,7 @@ pub mod batch;
 pub mod env_file;
 pub mod files;
 pub mod getopt;
-mod input;
+pub mod input;
 pub mod lists;
 pub mod notify;
 pub mod output;

@@ -41,5 +41,9 @@ pub fn of_job(notify: &str, other: &str) -> anyhow::Result<Notification> {
         true => (POST, vec![EnvironmentSetting { name: VARIABLE.to_owned(), value: quoted(notify)? }]),
         false => (notify, Vec::new()),
     };
-    Ok(Notification { command: ["/bin/sh", "-c", script].map(str::to_owned).into(), environment })
+    Ok(Notification {
+        is_mail: false,
+        command: ["/bin/sh", "-c", script].map(str::to_owned).into(),
+        environment,
+    })
 }

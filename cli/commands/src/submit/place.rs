@@ -71,10 +71,10 @@ impl PlaceOptions {
     /// `ALL`, `NONE`, `NAME` and `NAME=VALUE`, as `sbatch --export` has them; what was typed counts before that.
     pub fn export<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
         for name in names {
-            match name {
+            match name.to_uppercase().as_str() {
                 "ALL" => self.export_all = true,
                 "" | "NONE" | "NIL" => {}
-                variable => self.variables.insert(0, variable.to_owned()),
+                _ => self.variables.insert(0, name.to_owned()),
             }
         }
     }

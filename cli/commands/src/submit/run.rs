@@ -8,6 +8,7 @@ use crate::job;
 use crate::job::collect;
 use crate::member::stop::Ends;
 use anyhow::{bail, ensure};
+use lote_api::filter::{JobFilter, TaskDetail};
 use lote_coordinator::clock;
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
@@ -27,7 +28,7 @@ pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
     slurm::pass_over(&mut submit);
     let begun = clock::wall();
     let client = client(&submit.common)?;
-    let task = match attend(&client, &mut submit).await? {
+    let task = match attend(&client, &mut submit, |_| {}).await? {
         ControlFlow::Continue(task) => task,
         ControlFlow::Break(code) => return Ok(code),
     };
@@ -38,17 +39,17 @@ pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
 }
 
 /// Makes the job, and prints what its task writes until that has ended; gives the task, or the code of who was told to end it.
-pub async fn attend(client: &Client, submit: &mut Submit) -> anyhow::Result<ControlFlow<ExitCode, Value>> {
-    let job = submit.id.get_or_insert_with(new_name).clone();
-    // From here on there may be something to end.
-    let mut ends = Ends::listen()?;
-    tokio::select! {
-        made = make(client, submit) => drop(made?),
-        code = ends.next() => {
-            end(client, &job).await?;
-            return Ok(ControlFlow::Break(ExitCode::from(code)));
-        }
-    }
+/// For a job from Slurm's commands, `begins` is called when the task has started.
+pub async fn attend(
+    client: &Client,
+    submit: &mut Submit,
+    begins: impl FnOnce(&Submit),
+) -> anyhow::Result<ControlFlow<ExitCode, Value>> {
+    let (job, mut ends) = match begin(client, submit).await? {
+        ControlFlow::Continue(begun) => begun,
+        ControlFlow::Break(code) => return Ok(ControlFlow::Break(code)),
+    };
+    begins(submit);
     let mut printed = pin!(job::cat::print(client, &job, "1"));
     tokio::select! {
         task = &mut printed => Ok(ControlFlow::Continue(task?)),
@@ -62,6 +63,49 @@ pub async fn attend(client: &Client, submit: &mut Submit) -> anyhow::Result<Cont
             Ok(ControlFlow::Break(ExitCode::from(code)))
         }
     }
+}
+
+/// Makes the job, and waits for its start if it has a terminal or is from Slurm's commands. Gives the job's id and the signals that end
+/// this command; or the exit code, if one of them came first.
+pub async fn begin(
+    client: &Client,
+    submit: &mut Submit,
+) -> anyhow::Result<ControlFlow<ExitCode, (String, Ends)>> {
+    let job = submit.id.get_or_insert_with(new_name).clone();
+    // From here on there may be something to end.
+    let mut ends = Ends::listen()?;
+    let started = async {
+        make(client, submit).await?;
+        if let Some(patience) = submit.batch.as_ref().and_then(|batch| batch.patience)
+            && tokio::time::timeout(patience, job::cat::started(client, &job, "1")).await.is_err()
+        {
+            let query = JobFilter { ids: vec![job.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
+            if client
+                .jobs(query)
+                .await?
+                .into_jobs()
+                .any(|job| !job.waiting.is_empty() && job.starting.is_empty())
+            {
+                end(client, &job).await?;
+                bail!(
+                    "Unable to allocate resources: the job cannot start within {} s (--immediate)",
+                    patience.as_secs()
+                );
+            }
+        }
+        if submit.terminal.is_some() || submit.batch.is_some() {
+            job::cat::started(client, &job, "1").await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        started = started => started?,
+        code = ends.next() => {
+            end(client, &job).await?;
+            return Ok(ControlFlow::Break(ExitCode::from(code)));
+        }
+    }
+    Ok(ControlFlow::Continue((job, ends)))
 }
 
 /// Ends the job, if it has come to one.

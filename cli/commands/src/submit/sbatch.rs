@@ -1,7 +1,7 @@
 //! The options of `sbatch`, as they stand in the `#SBATCH` lines of a script. Pure; what becomes of them is for others to say.
 
 use super::getopt::Takes::{Maybe, Nothing, Value};
-use super::getopt::{self, OptionSpec, Part, ignored, refused, same, works};
+use super::getopt::{self, OptionSpec, Part, ignored, refused, same, warns, works};
 
 /// An option of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,8 +44,12 @@ pub const OPTIONS: &[OptionSpec] = &[
     ignored("core-spec", 'S', Value, "no cores are set apart"),
     ignored("cores-per-socket", ' ', Value, "cores are cores"),
     ignored("cpu-freq", ' ', Value, "the host decides"),
+    // These abbreviations were unique in release 8974e15.
+    same("cpus", "cpus-per-task", Value),
+    same("cpus-per", "cpus-per-task", Value),
+    works("cpus-per-gpu", ' ', Value, "times the number of GPUs"),
     works("cpus-per-task", 'c', Value, "cores reserved for each of the job's tasks"),
-    refused("deadline", ' ', Value, "--time limits the job"),
+    works("deadline", ' ', Value, "the job ends at this time, whether it waits or runs"),
     ignored("delay-boot", ' ', Value, "hosts are not switched off"),
     works(
         "dependency",
@@ -53,7 +57,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         Value,
         "`after`, `afterok`, `afternotok`, `afterany`, `aftercorr` and `singleton`, of jobs or of tasks of arrays; all (`,`) or any (`?`); no delays",
     ),
-    ignored("distribution", 'm', Value, "tasks are spread evenly, in blocks"),
+    works("distribution", 'm', Value, "the default for the job's steps"),
     works("error", 'e', Value, "the file for errors; without it they go to that of --output"),
     works("exclude", 'x', Value, "hosts where it does not run"),
     works("exclusive", ' ', Maybe, "a machine to itself"),
@@ -74,8 +78,8 @@ pub const OPTIONS: &[OptionSpec] = &[
     works("help", 'h', Nothing, "names this table"),
     ignored("hint", ' ', Value, "cores are cores"),
     works("hold", 'H', Nothing, "waits for `scontrol release`"),
-    ignored("ignore-pbs", ' ', Nothing, "`#PBS` lines are comments"),
-    refused("input", 'i', Value, "have the script read the file: `exec < FILE`"),
+    works("ignore-pbs", ' ', Nothing, "no warning about `#PBS` lines, which are never followed"),
+    works("input", 'i', Value, "the script's standard input, with the patterns of --output"),
     works("job-name", 'J', Value, "need not be unique"),
     works(
         "kill-on-invalid-dep",
@@ -84,36 +88,51 @@ pub const OPTIONS: &[OptionSpec] = &[
         "`no` lets a job wait whose dependency has failed; without it, the job is cancelled",
     ),
     works("licenses", 'L', Value, "one of each limit of `lote limit set`"),
-    ignored("mail-type", ' ', Value, "no mail is sent; `lote job submit --notify` runs a command"),
-    ignored("mail-user", ' ', Value, "no mail is sent"),
+    works(
+        "mail-type",
+        ' ',
+        Value,
+        "`BEGIN`, `END`, `FAIL`, `REQUEUE`, `TIME_LIMIT`, `ALL`, `ARRAY_TASKS`; the job's worker runs `sendmail`",
+    ),
+    works("mail-user", ' ', Value, "the addresses; without it, your user name"),
     ignored("mcs-label", ' ', Value, "the cluster's own rights hold"),
-    works("mem", ' ', Value, "memory of the job; a task that takes more is ended"),
+    works("mem", ' ', Value, "memory on each host; 0 is no limit"),
     ignored("mem-bind", ' ', Value, "the host decides"),
     works("mem-per-cpu", ' ', Value, "times the number of cores"),
     works("mem-per-gpu", ' ', Value, "times the number of GPUs"),
     works("mincpus", ' ', Value, "cores that the job has at least"),
     ignored("network", ' ', Value, "the host decides"),
-    ignored("nice", ' ', Maybe, "jobs of one owner run in turn"),
-    ignored("no-kill", 'k', Maybe, "a job that loses a host starts again"),
+    works("nice", ' ', Maybe, "lowers the job's priority; 100 without a value"),
+    warns("no-kill", 'k', Maybe, "a job that loses a host starts again"),
     works("no-requeue", ' ', Nothing, "a job that loses its host ends as `NODE_FAIL`"),
     refused("nodefile", 'F', Value, "--partition names a pool"),
-    works("nodelist", 'w', Value, "the host where it runs, or several of which one is taken"),
+    works(
+        "nodelist",
+        'w',
+        Value,
+        "the job takes all of these hosts, or as many of them as --nodes or --ntasks say",
+    ),
     works("nodes", 'N', Value, "so many machines; the script runs on the first"),
     works("ntasks", 'n', Value, "the script runs once, with the cores of all tasks"),
     ignored("ntasks-per-core", ' ', Value, "cores are cores"),
-    refused("ntasks-per-gpu", ' ', Value, "--ntasks has the number"),
+    works("ntasks-per-gpu", ' ', Value, "gives the number of tasks, or of GPUs"),
     works("ntasks-per-node", ' ', Value, "tasks on each host"),
     ignored("ntasks-per-socket", ' ', Value, "cores are cores"),
-    ignored("oom-kill-step", ' ', Maybe, "a job that takes too much memory is ended"),
+    warns(
+        "oom-kill-step",
+        ' ',
+        Maybe,
+        "a job over its memory loses its largest process, and ends after the grace time",
+    ),
     works("open-mode", ' ', Value, "`append` keeps what the output file has"),
     works("output", 'o', Value, "with the patterns `%A %a %j %x %u %N %%`, and zeros as in `%4a`"),
-    ignored("overcommit", 'O', Nothing, "cores are reserved"),
+    works("overcommit", 'O', Nothing, "the tasks of each host share the cores of one task"),
     ignored("oversubscribe", 's', Nothing, "cores are reserved"),
     works("parsable", ' ', Nothing, "prints the number alone"),
     works("partition", 'p', Value, "a pool, or the first of several that exists"),
     ignored("power", ' ', Value, "the host decides"),
     ignored("prefer", ' ', Value, "--constraint chooses hosts"),
-    ignored("priority", ' ', Value, "jobs of one owner run in turn"),
+    works("priority", ' ', Value, "1 to 2000, or `TOP`; the default is 1000, and only operators get more"),
     ignored("profile", ' ', Value, "usage is measured all the time"),
     works(
         "propagate",
@@ -130,7 +149,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     ignored("segment", ' ', Value, "hosts have no order"),
     works("signal", ' ', Value, "`[B:]SIGNAL[@SECONDS]`, before the time limit"),
     ignored("sockets-per-node", ' ', Value, "cores are cores"),
-    ignored("spread-job", ' ', Nothing, "a job takes whole hosts if it takes several"),
+    warns("spread-job", ' ', Nothing, "--nodes sets the number of hosts"),
     ignored("stepmgr", ' ', Nothing, "steps run without a manager"),
     ignored("switches", ' ', Value, "the network is not known"),
     same("tasks-per-node", "ntasks-per-node", Value),
@@ -158,7 +177,9 @@ pub const OPTIONS: &[OptionSpec] = &[
 pub fn directives(script: &str) -> Vec<Directive> {
     let mut all = Vec::new();
     for (line, text) in head(script) {
-        if let Some(text) = text.strip_prefix(SLURM).filter(|text| text.starts_with(char::is_whitespace)) {
+        let is_options = |text: &&str| text.starts_with(|c: char| c.is_whitespace() || c == '-');
+        if let Some(text) = text.strip_prefix(SLURM).filter(is_options) {
+            let text = without_remark(text);
             // A quote that is not closed ends with the line.
             let words = shell_words::split(text)
                 .unwrap_or_else(|_| text.split_whitespace().map(str::to_owned).collect());
@@ -166,6 +187,22 @@ pub fn directives(script: &str) -> Vec<Directive> {
         }
     }
     all
+}
+
+/// Unlike in a shell, a `#` begins a remark in the middle of a word too.
+fn without_remark(text: &str) -> &str {
+    let (mut quote, mut is_escaped) = (None, false);
+    for (at, letter) in text.char_indices() {
+        match (letter, quote) {
+            _ if is_escaped => is_escaped = false,
+            ('\\', None | Some('"')) => is_escaped = true,
+            ('#', None) => return &text[..at],
+            ('"' | '\'', None) => quote = Some(letter),
+            (letter, Some(open)) if letter == open => quote = None,
+            _ => {}
+        }
+    }
+    text
 }
 
 /// The first line of a script that another batch system than Slurm would follow.
@@ -180,7 +217,7 @@ pub fn of_others(script: &str) -> Option<(usize, &str)> {
 /// The lines before the first command.
 fn head(script: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = (1..).zip(script.lines());
-    lines.take_while(|(_, line)| line.trim().is_empty() || line.starts_with('#'))
+    lines.take_while(|(_, line)| line.trim().is_empty() || line.trim_start().starts_with('#'))
 }
 
 /// The options in these words; what `sbatch` does not know is there as it was written.
@@ -198,7 +235,7 @@ fn options(words: &[String]) -> impl Iterator<Item = (String, String)> {
 
 /// Minutes, or `MINUTES:SECONDS`, `HOURS:MINUTES:SECONDS`, `DAYS-HOURS[:MINUTES[:SECONDS]]`, in seconds; 0 is no limit.
 pub fn seconds(text: &str) -> Option<u64> {
-    if ["UNLIMITED", "INFINITE"].iter().any(|none| text.eq_ignore_ascii_case(none)) {
+    if ["UNLIMITED", "INFINITE", "-1"].iter().any(|none| text.eq_ignore_ascii_case(none)) {
         return Some(0);
     }
     let number = |text: &str| text.parse::<u64>().ok().filter(|number| *number < 1 << 32);

@@ -1,7 +1,7 @@
 //! `lote shell`: a task with a terminal, which is this one.
 
-use super::run::end;
-use super::{Submit, lists, make, named};
+use super::run::begin;
+use super::{Submit, lists, named};
 use crate::client::Client;
 use crate::common::client;
 use crate::job;
@@ -9,6 +9,7 @@ use crate::member::stop::Ends;
 use crate::shell::{Here, Leaving, TASK, stay};
 use anyhow::ensure;
 use lote_shared::model::{Terminal, TerminalSize};
+use std::ops::ControlFlow;
 use std::process::ExitCode;
 
 /// Goes where the user stands, if the machine has that folder, and starts the shell of whom the task runs as.
@@ -58,21 +59,11 @@ pub async fn open(
     let size = TerminalSize { rows: here.rows, columns: here.columns };
     submit.terminal = Some(Terminal { size, term: here.term });
     let name = submit.batch.as_ref().map_or("shell", |batch| batch.order.name.as_str());
-    let job = submit.id.clone().unwrap_or_else(|| named(name));
-    submit.id = Some(job.clone());
-    // From here on there may be something to end.
-    let mut ends = Ends::listen()?;
-    let started = async {
-        make(client, submit).await?;
-        job::cat::started(client, &job, TASK).await
+    submit.id.get_or_insert_with(|| named(name));
+    let (job, mut ends) = match begin(client, submit).await? {
+        ControlFlow::Continue(begun) => begun,
+        ControlFlow::Break(code) => return Ok(code),
     };
-    tokio::select! {
-        started = started => drop(started?),
-        code = ends.next() => {
-            end(client, &job).await?;
-            return Ok(ExitCode::from(code));
-        }
-    }
     begins(submit);
     // Slurm gives the machines back as soon as the terminal is gone.
     let leaving = if submit.batch.is_some() { Leaving::EndsJob } else { Leaving::KeepsJob };

@@ -14,6 +14,7 @@ use anyhow::{Context, anyhow, bail};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
+use std::num::NonZeroU32;
 use std::str::FromStr;
 
 /// As much of a script is read; its options are at the beginning.
@@ -61,6 +62,11 @@ impl Lines {
         found
     }
 
+    /// The value that counts for an option, which stays.
+    pub fn value(&self, option: &str) -> Option<&str> {
+        self.0.iter().rfind(|line| line.option == option).map(|line| line.value.as_str())
+    }
+
     pub fn parsed<T: FromStr<Err: ToString>>(&mut self, option: &str) -> anyhow::Result<Option<T>> {
         self.take(option).map(|line| line.parsed(&line.value)).transpose()
     }
@@ -74,9 +80,11 @@ impl Lines {
             && submit.each.is_none()
             && super::lists::of_words(&submit.command)?.is_none()
         {
-            let (numbers, most) = line.value.split_once('%').unwrap_or((&line.value, ""));
-            submit.array = Some(line.parsed::<Numbers>(numbers)?);
-            if !most.is_empty() && submit.max_parallel.is_none() {
+            let value = line.value.replace(['[', ']'], "");
+            let (numbers, most) = value.split_once('%').unwrap_or((&value, ""));
+            submit.array =
+                Some(Numbers::of_overlapping(numbers).map_err(|why| anyhow!("{}: {why}", line.at()))?);
+            if !["", "0"].contains(&most) && submit.max_parallel.is_none() {
                 submit.max_parallel = Some(line.parsed(most)?);
             }
         }
@@ -208,15 +216,8 @@ fn of_machine(
     asked.tasks = lines.parsed("ntasks")?.or(per_node);
     asked.cores = lines.parsed("cpus-per-task")?;
     let on_each = per_node.filter(|_| nodes > 1).or(asked.tasks.map(|tasks| tasks.div_ceil(nodes)));
-    let tasks = on_each.unwrap_or(1).max(1);
-    let cores = asked.cores.or(asked.tasks.map(|_| 1)).map(|cores| cores.saturating_mul(tasks));
+    let mut tasks = on_each.unwrap_or(1).max(1);
     let wants = &mut submit.wants;
-    wants.cores = wants.cores.or(cores.filter(|cores| *cores > 0));
-    let for_each = lines.parsed::<Memory>("mem-per-cpu")?;
-    let for_each = for_each.map(|memory| memory.times(wants.cores.unwrap_or(1)));
-    // 0 is all that a machine has, which is what tasks have that ask for none.
-    lines.0.retain(|line| line.option != "mem" || line.value != "0");
-    wants.memory = wants.memory.or(lines.parsed("mem")?).or(for_each);
     for option in ["gpus", "gpus-per-node", "gpus-per-task", "gres"] {
         let Some(line) = lines.take(option) else { continue };
         let value = match option {
@@ -236,6 +237,31 @@ fn of_machine(
             wants.gpus = Some(Gpus { count, of_type: Some(kind.to_owned()).filter(|kind| !kind.is_empty()) });
         }
     }
+    if let Some(line) = lines.take("ntasks-per-gpu") {
+        let each = line.parsed::<NonZeroU32>(&line.value)?.get();
+        match (wants.gpu_count(), asked.tasks) {
+            (Some(gpus), None) => {
+                tasks = gpus.saturating_mul(each);
+                asked.tasks = Some(tasks.saturating_mul(nodes));
+            }
+            (None, Some(_)) => wants.gpus = Some(Gpus { count: tasks.div_ceil(each), of_type: None }),
+            (Some(gpus), Some(_)) if gpus == tasks.div_ceil(each) => {}
+            _ => bail!("{} needs either a number of GPUs or a number of tasks", line.at()),
+        }
+    }
+    let with_cores = if lines.take("overcommit").is_some() { 1 } else { tasks };
+    let of_tasks = asked.cores.or(asked.tasks.map(|_| 1)).map(|cores| cores.saturating_mul(with_cores));
+    let of_gpus = lines.parsed::<u32>("cpus-per-gpu")?.zip(wants.gpu_count());
+    let cores = of_tasks.max(of_gpus.map(|(each, gpus)| each.saturating_mul(gpus)));
+    wants.cores = wants.cores.or(cores.filter(|cores| *cores > 0));
+    // 0 is all that a machine has, which is what tasks have that ask for none.
+    for option in ["mem", "mem-per-cpu", "mem-per-gpu"] {
+        let line = lines.take(option);
+        lines.0.extend(line.filter(|line| line.value.trim_end_matches(char::is_alphabetic) != "0"));
+    }
+    let for_each = lines.parsed::<Memory>("mem-per-cpu")?;
+    let for_each = for_each.map(|memory| memory.times(wants.cores.unwrap_or(1)));
+    wants.memory = wants.memory.or(lines.parsed("mem")?).or(for_each);
     if let Some(memory) = lines.parsed::<Memory>("mem-per-gpu")? {
         wants.memory = wants.memory.or(Some(memory.times(wants.gpu_count().unwrap_or(1))));
     }
@@ -246,7 +272,7 @@ fn of_machine(
 }
 
 /// Kind and number in `2`, `a100:2`, `:2`, `:a100:2(S:0)`; one if there is no number.
-fn gpus(text: &str) -> Option<(&str, u32)> {
+pub fn gpus(text: &str) -> Option<(&str, u32)> {
     let text = text.split('(').next()?.trim_start_matches(':');
     if text.contains(',') {
         return None;

@@ -35,9 +35,16 @@ pub fn decoded(bytes: &[u8]) -> anyhow::Result<String> {
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-/// A script as it is sent: what is no text stays as it is.
+/// A script as it is sent. One in another encoding stays as it is, except for the line ends of Windows.
 pub fn of_script(bytes: Vec<u8>) -> Vec<u8> {
-    decoded(&bytes).map_or(bytes, String::into_bytes)
+    let lines = || bytes.split(|byte| *byte == b'\n');
+    match decoded(&bytes) {
+        Ok(text) => text.into_bytes(),
+        Err(_) if bytes.starts_with(b"#!") && lines().next().is_some_and(|first| first.ends_with(b"\r")) => {
+            lines().map(|line| line.strip_suffix(b"\r").unwrap_or(line)).collect::<Vec<_>>().join(&b'\n')
+        }
+        Err(_) => bytes,
+    }
 }
 
 /// Whether no kernel will find the program that the first line names.

@@ -32,6 +32,9 @@ impl What {
             let script = text::of_script(submit.input.clone().unwrap_or_default());
             let start = if script.starts_with(b"#!") { Start::Script } else { Start::ShellScript };
             files.add_text(SCRIPT_FILE, script);
+            if let Some(input) = submit.batch.as_ref().and_then(|batch| batch.input.clone()) {
+                files.add_text(INPUT_FILE, input);
+            }
             let command = submit
                 .batch
                 .as_ref()

@@ -1,15 +1,16 @@
-//! What a job for Slurm needs where it runs: its variables, and `srun`.
+//! Starts the script of a job: its variables, its input, and its other machines.
 
 pub mod hosts;
-mod signals;
-pub mod srun;
 
 use crate::order::variables::{self, Here};
 use crate::order::{self, Order};
+use crate::step::environment::variable;
+use crate::step::{job, sys};
 use anyhow::{Context, bail};
 use lote_cli::clock;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 /// `lote slurm inside PROGRAM ARGUMENT…`: becomes the program of a job, in the environment that Slurm gives it. The worker
@@ -30,27 +31,52 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     let order: Order =
         serde_json::from_str(&text).with_context(|| format!("reading the variable {}", order::VARIABLE))?;
     // It is for steps, whose `srun` gives it back to them.
-    order.steps_signal.iter().try_for_each(|signal| signals::ignore(signal)).context("--signal")?;
+    order.steps_signal.iter().try_for_each(|signal| sys::ignore(signal)).context("--signal")?;
     let mut command = Command::new(program);
     command.args(arguments);
     // Those of the place where it was submitted may be of another job.
-    for (name, _) in std::env::vars_os().filter(|(name, _)| variables::is_of_a_job(&name.to_string_lossy())) {
-        command.env_remove(name);
+    for (name, value) in std::env::vars_os() {
+        let (text, value) = (name.to_string_lossy(), value.to_string_lossy());
+        if variables::is_of_a_job(&text) || (order.nodes > 1 && variables::is_for_one_node(&text, &value)) {
+            command.env_remove(&name);
+        }
     }
     let here = Here {
         host: host(),
-        hosts: hosts::members().into_iter().map(|member| member.host).collect(),
+        hosts: hosts::members().into_iter().map(|member| member.node.host).collect(),
         now_s: clock::wall().0 / 1_000,
         process: std::process::id(),
         ..Here::read(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()))
     };
     command.envs(variables::of_job(&order, &here));
+    // A guest's input is the socket to its launcher.
+    let is_script = Path::new(program).ends_with(lote_shared::spec::process::SCRIPT_FILE);
+    if let Some(pattern) = order.rare().stdin.as_ref().filter(|_| is_script) {
+        let path = order::file_name(pattern, &order, order.number, order.index(&here.task))
+            .replace("%N", &here.host);
+        command.stdin(std::fs::File::open(&path).with_context(|| format!("--input {path}"))?);
+    }
+    if order.nodes > 1 && is_script {
+        command.envs(path_with_srun()?.map(|path| ("PATH", path)));
+    }
     let error = command.exec();
     Err(error).with_context(|| format!("{} cannot run", program.display()))
 }
 
+/// `mpirun` reaches other machines through the `srun` on its `PATH`. Returns a longer `PATH` if the job's has none.
+fn path_with_srun() -> anyhow::Result<Option<String>> {
+    let path = variable("PATH").unwrap_or_default();
+    if std::env::split_paths(&path).any(|folder| folder.join("srun").is_file()) {
+        return Ok(None);
+    }
+    let links =
+        PathBuf::from(variable(job::DIRECTORY).context("the job has no directory")?).join("slurm-commands");
+    crate::install::place(&links, &std::env::current_exe()?)?;
+    Ok(Some(format!("{path}:{}", links.display())))
+}
+
 /// The name by which the cluster knows this machine.
-fn host() -> String {
+pub fn host() -> String {
     let own = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
     std::env::var("LOTE_HOST").unwrap_or_else(|_| own())
 }

@@ -9,6 +9,7 @@ use lote_types::model::{
 };
 use lote_types::protocol::host::{LeaderMessage, Part, SharedJobData, TaskChunk, TaskLaunch};
 use lote_types::spec::TaskSpec;
+use lote_types::spec::slurm::Order;
 
 /// Environment variables that hold the directory and the working directory of the job's preparation task.
 const PREPARATION_SETTINGS: [&str; 2] = ["AZ_BATCH_JOB_PREP_DIR", "AZ_BATCH_JOB_PREP_WORKING_DIR"];
@@ -36,6 +37,8 @@ pub struct AttemptLaunch {
     restarts: u32,
     /// `None` for a worker of a release.
     assignment: Option<Box<Assignment>>,
+    /// The job's order, if `scontrol update` has changed its size.
+    resized: Option<Box<Order>>,
     /// The spec of a job preparation or release task; `None` for an ordinary task, whose spec the caller reads from the store.
     pub spec: Option<TaskSpec>,
     /// For a multi-node task: the attempt of the whole task, and the data for this node.
@@ -96,6 +99,11 @@ impl LaunchBatch {
                 let (name, value) = (RESTARTS.to_owned(), one.restarts.to_string());
                 spec.environment.retain(|setting| setting.name != name);
                 spec.environment.push(EnvironmentSetting { name, value });
+            }
+            if let Some(resized) = &one.resized
+                && let Some(order) = spec.process.as_mut().and_then(|process| process.slurm.as_deref_mut())
+            {
+                *order = std::mem::take(order).with_size_of(resized);
             }
             spec.assignment = one.assignment;
             let key = (one.job, one.is_preparation);
@@ -174,6 +182,7 @@ fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Opt
         retention_ms: task.constraints.retention.as_limit_ms(),
         last_try: task.constraints.is_last_try(task.retry_count),
         grant: cluster.grant_of(task.key, task.last_node),
+        resized: cluster.job(task.job)?.spec.slurm.as_ref().filter(|order| order.rare().is_resized).cloned(),
         restarts,
         assignment: task.last_node.and_then(|node| assignment(cluster, task, node, restarts)),
         spec: None,
@@ -216,6 +225,7 @@ fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<As
         owner: cluster.exact_owner(job),
         private_tmp: pool.rules.private_tmp,
         gpus,
+        is_of_slurm: spec.slurm.is_some(),
         forbids_containers,
         ..Assignment::default()
     })
@@ -235,6 +245,7 @@ fn subtask_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunc
         last_try: true,
         grant: cluster.grant_of(task.key, Some(subtask.node)),
         restarts: 0,
+        resized: None,
         assignment: assignment(cluster, task, subtask.node, 0),
         spec: None,
         member: Some((task.attempt_ref(), GangMember::of(cluster, task, Some(subtask.number))?)),
@@ -266,6 +277,7 @@ fn chore_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch>
         last_try: true,
         grant: Grant::default(),
         restarts: 0,
+        resized: None,
         assignment: assignment_of_job(cluster, chore.job, chore.node).map(Box::new),
         spec: Some(spec),
         member: None,

@@ -251,7 +251,11 @@ impl Action {
             Action::JobsMake { jobs } if jobs.iter().any(|job| has_process(job.tasks.specs())) => {
                 ClusterVersion::V11
             }
-            Action::JobPatch { patch, .. } if patch.slurm.is_some() => ClusterVersion::V11,
+            Action::JobPatch { patch, .. }
+                if patch.slurm.is_some() || patch.display_name.is_some() || patch.request.is_some() =>
+            {
+                ClusterVersion::V11
+            }
             Action::JobAdd { spec } if is_new(spec) => ClusterVersion::V11,
             Action::JobsMake { jobs } if jobs.iter().any(|job| is_new(&job.spec)) => ClusterVersion::V11,
             Action::ApplicationChange { change: PackageChange::Make, .. }

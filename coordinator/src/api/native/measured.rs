@@ -140,7 +140,7 @@ fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error
     Ok(used)
 }
 
-fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T> {
+pub(super) fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T> {
     codec::decode(ROW_VERSION, &engine.cold(key).ok()??, codec::LIMIT_DEFAULT).ok()
 }
 

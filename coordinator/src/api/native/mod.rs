@@ -29,6 +29,7 @@ pub mod results;
 pub mod retention;
 pub mod retry;
 pub mod roster;
+pub mod signals;
 pub mod start;
 pub mod status;
 pub mod storage;

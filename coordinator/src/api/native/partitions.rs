@@ -69,6 +69,8 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Value> {
             "state": pool.state.as_str(),
             "slotsPerNode": pool.spec.task_slots_per_node,
             "isDefault": cluster.default_pool(pool.account).is_some_and(|default| default.key == pool.key),
+            "defaultTimeS": pool.spec.rules.default_time_s,
+            "maxTimeS": pool.spec.rules.max_time_s,
             "ofMachines": pool.spec.follows_machines,
             "takesWide": pool.spec.takes_multi_node_tasks(),
         });
@@ -109,6 +111,7 @@ fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Value> {
         "freeCores": free.cores,
         "freeMemoryMiB": free.memory_mib,
         "freeGpus": free.gpus,
+        "sendsMail": host.capacity.labels.iter().any(|(name, _)| name == lote_shared::spec::slurm::mail::LABEL),
         "labels": host.capacity.said().collect::<Vec<_>>(),
         "outage": outage(cluster, host).map(|(since, reason)| json!({ "since": since.0, "reason": reason })),
     }))

@@ -6,6 +6,7 @@
 mod cancel;
 mod search;
 
+use super::measured::row;
 use super::{inspect, refuse};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages};
@@ -14,13 +15,15 @@ use crate::clock;
 use crate::engine::Engine;
 use crate::scheduling::Forecast;
 use crate::state::query::WaitReason;
-use crate::state::{Cluster, Ending, JobRecord, Obstacle, ROW_VERSION, TaskPlace, TaskRecord, keys};
+use crate::state::{Cluster, Ending, JobRecord, Obstacle, TaskPlace, TaskRecord, keys};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::filter::{CANCEL_PATH, Cursor, JOBS_PATH, JobQuery, TaskDetail};
 use lote_api::views::{FailureCause, JobPage, JobView, TaskView, WaitCause, WaitingTasks};
-use lote_shared::model::{AccountId, Attempt, FailureInfo, JobKey, TaskId, TaskKey, TaskState, Usage};
-use lote_shared::protocol::codec;
+use lote_shared::model::{
+    AccountId, Attempt, ENDING_SIGNAL, FailureInfo, JobKey, Others, TaskId, TaskKey, TaskState, Usage,
+};
+use lote_shared::spec::slurm::steps::ReportedSteps;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -32,7 +35,8 @@ const JOBS_MAX: usize = 1_000;
 const ROWS_MAX: usize = 10_000;
 /// The same if each task's usage is read from the disk.
 const USAGE_ROWS_MAX: usize = 2_000;
-const ROW_BYTES_MAX: u64 = 4_096;
+/// Maximum number of steps of one job on a page. The caller reads further ones from their machines.
+const STEP_ROWS_MAX: usize = 50_000;
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -89,15 +93,16 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
                 view.starts_at = start.map(|at| at.0).or(view.starts_at);
                 view.is_behind = forecast.is_behind(cluster, job);
             }
-            Some((job.key, view))
+            Some((job.key, view, caller.may_read(cluster, job.id.as_str())))
         };
-        let Some((key, mut job)) = engine.read(look) else { continue };
+        let Some((key, mut job, may_read)) = engine.read(look) else { continue };
         page.continues |= place.task.is_some();
         let mut seen = place.task.as_deref().and_then(|id| TaskId::new(id).ok());
         if query.tasks != TaskDetail::Counts {
             seen = add_tasks(engine, (caller.account, key), &mut job, query.tasks, (seen, room)).await;
         }
-        room = room.saturating_sub(job.tasks.len() + job.waiting.len());
+        job.tasks.iter_mut().filter(|_| !may_read).for_each(|task| task.steps = None);
+        room = room.saturating_sub(job.tasks.iter().map(rows_of).sum::<usize>() + job.waiting.len());
         page.jobs.push(job);
         if seen.is_some() || (room == 0 && places.peek().is_some()) {
             page.next = Some(Cursor {
@@ -153,6 +158,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
         failed: counts.failed,
         tasks: Vec::new(),
         waiting: Vec::new(),
+        starting: Vec::new(),
         omitted: 0,
     }
 }
@@ -185,6 +191,9 @@ async fn add_tasks(
         let mut tasks =
             cluster.tasks_of(job, after.as_ref()).map(|task| cluster.latest_of(job, task)).peekable();
         while let Some(task) = tasks.next() {
+            if matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Coordinating { .. }) {
+                view.starting.extend(number_of(task).map(u64::from));
+            }
             match (number_of(task), task.state()) {
                 (Some(number), TaskState::Active) if task.ending.is_none() => {
                     let is_usual = task.place == TaskPlace::Ready;
@@ -214,22 +223,36 @@ async fn add_tasks(
     looking.await;
     view.waiting = waiting.0.into_values().collect();
     if detail == TaskDetail::Usage {
+        let mut rows = 0;
         for (task, (key, attempt)) in view.tasks.iter_mut().zip(attempts) {
-            (task.peak_mib, task.cpu_ms) = used(engine, account, key, attempt);
+            add_usage(task, engine, account, key, attempt);
+            rows += rows_of(task);
+            if rows > STEP_ROWS_MAX && task.steps.is_some() {
+                task.steps = Some(ReportedSteps::OnlyInLog);
+            }
         }
     }
     seen
 }
 
-/// The peak memory and processor time of an attempt, as far as its host has reported them.
-fn used(engine: &Engine, account: AccountId, task: TaskKey, attempt: Attempt) -> (Option<u64>, Option<u64>) {
-    let row = |key: keys::RowKey| engine.cold(&key).ok().flatten();
-    let peak = row(keys::peak(account, task, attempt));
-    let peak = peak.and_then(|row| codec::decode::<(Attempt, u32)>(ROW_VERSION, &row, ROW_BYTES_MAX).ok());
-    let usage = row(keys::usage(account, task, attempt));
-    let usage = usage.and_then(|row| codec::decode::<Usage>(ROW_VERSION, &row, ROW_BYTES_MAX).ok());
-    let peak = peak.filter(|(of, _)| *of == attempt).map(|(_, mib)| mib);
-    (peak.map(u64::from), usage.map(|usage| usage.user_ms.saturating_add(usage.kernel_ms)))
+fn rows_of(task: &TaskView) -> usize {
+    match &task.steps {
+        Some(ReportedSteps::All(steps)) => 1 + steps.len(),
+        _ => 1,
+    }
+}
+
+/// Adds the details of an attempt that its host has reported.
+fn add_usage(view: &mut TaskView, engine: &Engine, account: AccountId, task: TaskKey, attempt: Attempt) {
+    let peak = row::<(Attempt, u32)>(engine, &keys::peak(account, task, attempt));
+    view.peak_mib = peak.filter(|(of, _)| *of == attempt).map(|(_, mib)| mib.into());
+    let usage = row::<Usage>(engine, &keys::usage(account, task, attempt));
+    view.cpu_ms = usage.map(|usage| usage.user_ms.saturating_add(usage.kernel_ms));
+    view.kernel_ms = usage.map(|usage| usage.kernel_ms);
+    let result = row::<(Attempt, Others)>(engine, &keys::result(account, task, attempt));
+    if let Some((_, result)) = result.filter(|(of, _)| *of == attempt) {
+        (view.signal, view.steps) = (result.get(ENDING_SIGNAL), result.get(ReportedSteps::MEMBER));
+    }
 }
 
 /// Ranges of waiting tasks by their first numbers. Tasks arrive in the order of their names, `10` before `2`, and are merged at once, so
@@ -255,10 +278,17 @@ impl Ranges {
 
 fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
     let node = task.last_node.filter(|_| task.state() != TaskState::Active);
-    let host = node.and_then(|node| {
+    let host_name = |node| {
         let host = cluster.node(node).and_then(|node| cluster.host(node.host));
-        host.map(|host| host.name.clone()).or_else(|| Some(inspect::node_name(cluster, node)))
-    });
+        host.map_or_else(|| inspect::node_name(cluster, node), |host| host.name.clone())
+    };
+    let (host, job) = (node.map(host_name), cluster.job(task.job));
+    let others =
+        cluster.subtasks_of(task.key).filter(|subtask| node.is_some_and(|first| first != subtask.node));
+    let nodes: Vec<_> = node.into_iter().chain(others.map(|subtask| subtask.node)).collect();
+    let is_exclusive =
+        job.and_then(|job| job.spec.request.as_ref()).is_some_and(|demand| demand.is_exclusive);
+    let cores_on = |node: &_| cluster.grant_of(task.key, Some(*node)).resources.cores;
     let is_over = task.state() == TaskState::Completed;
     let failure = task.failure.as_deref();
     TaskView {
@@ -272,8 +302,10 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
         ended: task.ended.filter(|_| is_over).map(|at| at.0),
         requeues: cluster.restart_count(task),
         restart_cause: cluster.restart_cause(task.key),
-        peak_mib: None,
-        cpu_ms: None,
+        hosts: nodes.iter().filter(|_| nodes.len() > 1).map(|node| host_name(*node)).collect(),
+        cores: (is_exclusive && node.is_some()).then(|| nodes.iter().map(cores_on).sum()),
+        retry: job.filter(|job| job.spec.retry_of.is_some()).map(|job| job.id.to_string()),
+        ..TaskView::default()
     }
 }
 

@@ -1,5 +1,5 @@
-//! `/lote/jobs/{job}/tasks/{task}/terminal` and `…/ports/{port}`: WebSockets to a running task, for `lote shell` and `lote forward`. Signed
-//! like a Batch request.
+//! `/lote/jobs/{job}/tasks/{task}/terminal`, `…/guest` and `…/ports/{port}`: WebSockets to a running task, for `lote shell`,
+//! `srun --jobid` and `lote forward`. Signed like a Batch request.
 //!
 //! Binary messages carry the data; an empty message means that the client has finished writing. In text messages the client reports its
 //! terminal size (`{"rows": 24, "columns": 80}`) and how many terminal bytes it has displayed (`{"seen": 70000}`); the terminal pauses when
@@ -11,7 +11,8 @@ mod open;
 
 pub use open::OpenTunnels;
 
-use super::refuse;
+use super::people::VouchedRequest;
+use super::{refuse, signals};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::Right;
@@ -25,7 +26,8 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::{Bytes, BytesMut};
 use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt, TryStreamExt};
-use lote_shared::model::{AccountId, Terminal, TerminalSize, Timestamp};
+use lote_api::running::guest_path;
+use lote_shared::model::{AccountId, Terminal, TerminalSize, Timestamp, UserIdentity};
 use lote_shared::network::Stream;
 use lote_shared::protocol::tunnel::{BLOCK_MAX, Frame, Request, To};
 use serde::Deserialize;
@@ -55,6 +57,7 @@ pub fn service(config: &mut web::ServiceConfig, hosts: Arc<HostFiles>) {
     config
         .app_data(web::Data::from(hosts))
         .page(For::May(Right::Change), Method::GET, "/lote/jobs/{job}/tasks/{task}/terminal", terminal)
+        .page(For::May(Right::Change), Method::GET, &guest_path("{job}", "{task}"), guest)
         .page(For::May(Right::Change), Method::GET, "/lote/jobs/{job}/tasks/{task}/ports/{port}", port);
 }
 
@@ -94,6 +97,46 @@ async fn port(
     answer(&caller, &request, payload, (&api, &hosts), (&job, &task), To::Port(port)).await
 }
 
+async fn guest(
+    caller: Caller,
+    request: HttpRequest,
+    path: web::Path<(String, String)>,
+    payload: web::Payload,
+    api: web::Data<BatchApi>,
+    hosts: web::Data<HostFiles>,
+) -> HttpResponse {
+    answer(&caller, &request, payload, (&api, &hosts), (&path.0, &path.1), To::Guest).await
+}
+
+#[derive(Debug, Deserialize)]
+struct GuestQuery {
+    /// A [`VouchedRequest`] as JSON.
+    voucher: String,
+}
+
+/// The right to change a job is not enough to run a program as its person.
+fn check_guest(
+    api: &BatchApi,
+    caller: &Caller,
+    request: &HttpRequest,
+    tunnel: &Request,
+) -> Result<(), Error> {
+    let spec = api.engine.task_spec(caller.account, tunnel.attempt.task)?.ok_or(Code::TaskNotFound)?;
+    let UserIdentity::Person(owner) = spec.user_identity else { return Ok(()) };
+    let query = web::Query::<GuestQuery>::from_query(request.query_string()).ok();
+    let vouched = query.and_then(|query| serde_json::from_str::<VouchedRequest>(&query.voucher).ok());
+    if let Some(vouched) = vouched.filter(|vouched| vouched.request == request.path()) {
+        let person = vouched.person(api, &api.engine.read(|cluster| caller.who(cluster)))?;
+        if (person.user, &person.name) == (owner.user, &owner.name) {
+            return Ok(());
+        }
+    }
+    Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
+        "The job runs as `{}`. Only that person starts a step in it, from a machine with a trusted worker.",
+        owner.name
+    )))
+}
+
 async fn answer(
     caller: &Caller,
     request: &HttpRequest,
@@ -125,16 +168,19 @@ async fn open(
     let mut response = ws::handshake(request.head()).map_err(no_socket)?;
     let revoked = revoked(request.clone(), api.clone(), (api.clock)());
     api.engine.linearize().await?;
-    let request = api.engine.read(|cluster| place(cluster, account, task, to))?;
+    let tunnel = api.engine.read(|cluster| place(cluster, account, task, to))?;
+    if to == To::Guest {
+        check_guest(api, caller, request, &tunnel)?;
+    }
     if let To::Terminal { .. } = to
-        && let Some(spec) = api.engine.task_spec(account, request.attempt.task)?
+        && let Some(spec) = api.engine.task_spec(account, tunnel.attempt.task)?
         && Terminal::of(&spec.others).is_none()
     {
         let why = "The task has no terminal; `lote job cat` shows what it writes.";
         return Err(Error::new(Code::ResourceNotFound).because(why));
     }
     let not_now = |why: String| Error::new(Code::OperationInvalidForCurrentState).because(sentence(&why));
-    let (from, stream) = hosts.reach(&request).await.map_err(not_now)?;
+    let (from, stream) = hosts.reach(&tunnel).await.map_err(not_now)?;
     let (sender, messages) = mpsc::channel(WAITING_MAX);
     actix_web::rt::spawn(async move {
         tokio::select! {
@@ -169,6 +215,9 @@ fn sentence(why: &str) -> String {
 /// Builds the tunnel request for the node where a task runs. A terminal's last output stays available briefly after the task ends.
 fn place(cluster: &Cluster, account: AccountId, (job, id): (&str, &str), to: To) -> Result<Request, Error> {
     let task = lookup::task(cluster, account, job, id)?;
+    if to == To::Guest {
+        signals::reachable_node(cluster, &task.record)?;
+    }
     let is_over = matches!(task.record.place, TaskPlace::Completed { .. });
     let node =
         task.place.and_then(|place| place.key).filter(|_| !is_over || matches!(to, To::Terminal { .. }));

@@ -125,6 +125,9 @@ pub struct Assignment {
     /// See [`PoolRules::private_tmp`](super::PoolRules::private_tmp).
     #[serde(skip_serializing_if = "is_default")]
     pub private_tmp: bool,
+    /// The job is from Slurm's commands.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_of_slurm: bool,
 }
 
 /// The GPUs that a task is offered if it has asked for none.

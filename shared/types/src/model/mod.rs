@@ -72,4 +72,4 @@ pub use terminal::{Terminal, TerminalSize};
 pub use time::Timestamp;
 pub use usage::{GPU_PERCENT, GpuUse, LiveUse, NOTABLE_RUN_MS, Usage};
 pub use user::{AutoUserScope, ElevationLevel, Person, USER_LABEL, USERS_LABEL, UserAccount, UserIdentity};
-pub use warning::{WarnBefore, signal_number};
+pub use warning::{ENDING_SIGNAL, SignalTarget, WarnBefore, signal_number};

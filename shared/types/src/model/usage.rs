@@ -45,6 +45,11 @@ pub struct LiveUse {
     pub cpu_percent: u32,
     #[serde(rename = "memoryMiB")]
     pub memory_mib: u64,
+    /// The processor time so far.
+    pub cpu_ms: u64,
+    /// The peak memory of the largest process that is still running.
+    #[serde(rename = "peakKiB")]
+    pub peak_kib: u64,
     pub gpus: Vec<GpuUse>,
 }
 

@@ -18,6 +18,21 @@ pub fn signal_number(text: &str) -> Option<i32> {
     known.map(|(number, _)| number)
 }
 
+/// The member of an attempt's result that has the signal which ended its main process.
+pub const ENDING_SIGNAL: &str = "signal";
+
+/// The processes of a task that get a signal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum SignalTarget {
+    All,
+    /// The process that the command line starts.
+    Main,
+    /// The tasks of all steps of `srun`.
+    Steps,
+    Step(u64),
+}
+
 /// Member `warnBefore` of a task: a signal before its wall clock ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

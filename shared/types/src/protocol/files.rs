@@ -4,7 +4,7 @@
 //! announced number of raw bytes after it. Paths are relative to the node's root, `/`-separated, and are checked
 //! again by the host: nothing outside the root is ever opened, links that leave it are not followed.
 
-use crate::model::{AttemptRef, LiveUse, NodeKey, TaskKey, Timestamp};
+use crate::model::{AttemptRef, LiveUse, NodeKey, SignalTarget, TaskKey, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -56,6 +56,13 @@ pub enum Operation {
     Measure {
         task: TaskKey,
         attempts: Vec<AttemptRef>,
+    },
+    /// Sends a signal to an attempt, whose task has this directory. Since protocol 11.
+    Signal {
+        attempt: AttemptRef,
+        directory: String,
+        signal: u8,
+        to: SignalTarget,
     },
 }
 
@@ -113,6 +120,8 @@ pub enum Response {
     },
     LoginDone,
     Measured(LiveUse),
+    /// False if the signal was for steps, and none of them runs.
+    Signalled(bool),
 }
 
 /// Why a file operation was refused. Each variant maps to an API error response.

@@ -1,4 +1,4 @@
-//! Bytes to and from a task, through a substream of its host's connection: the task's terminal, or a port of its machine.
+//! Bytes to and from a task, through a substream of its host's connection: the task's terminal, a new process in it, or a port of its machine.
 //!
 //! The caller writes one [`Request`] frame, and the host answers with one [`Answer`] frame. After [`Answer::Open`] both write
 //! [`Frame`]s. An end mark of the host says that nothing more will come.
@@ -25,6 +25,8 @@ pub enum To {
     },
     /// A TCP port of the machine's own address.
     Port(u16),
+    /// A new process in a job from Slurm's commands, which starts a step for `srun --jobid`. Since protocol 11.
+    Guest,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,8 +3,8 @@
 use super::slurm::Order;
 use super::{AutoPool, JobSpec, PoolSpec, ScheduleSpec, StartTask, is_default};
 use crate::model::{
-    AllTasksAction, FillType, IfCutOff, JobConstraints, JobOrder, MetadataItem, Others, PackageReference,
-    PoolId, PoolRules, Recurrence,
+    AllTasksAction, Demand, FillType, IfCutOff, JobConstraints, JobOrder, MetadataItem, Others,
+    PackageReference, PoolId, PoolRules, Recurrence,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -83,9 +83,14 @@ pub struct JobPatch {
     pub on_all_tasks_complete: Option<AllTasksAction>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Option<Vec<MetadataItem>>,
-    /// Since cluster version 11.
+    /// This and the next two fields exist since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub display_name: Option<String>,
+    /// Only while no task of the job is on a node.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub request: Option<Box<Demand>>,
     /// Raw JSON properties, merged into the job's one by one: see [`Others::merge`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub others: Option<Others>,

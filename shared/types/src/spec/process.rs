@@ -55,6 +55,9 @@ pub struct Process {
     /// Set for a script from `sbatch`, `srun` or `salloc`, which then starts with Slurm's variables.
     #[serde(skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,
+    /// Set for the task that follows this array, so that its worker mails the array's result.
+    #[serde(skip_serializing_if = "is_default")]
+    pub mails_about: Option<Box<Order>>,
 }
 
 /// What the task's command line starts. For a script, the first word is only its name, and the other words are its arguments.
@@ -135,7 +138,7 @@ impl Process {
     pub fn output_of(&self, id: &str) -> Option<OutputTo> {
         let to = self.output.clone()?;
         let Some(order) = &self.slurm else { return Some(to) };
-        let index = order.array.as_ref().and_then(|_| id.parse().ok());
+        let index = order.index(id);
         let folder = Path::new(self.folder.as_deref().unwrap_or("/"));
         let name = |pattern: String| slurm::file_name(&pattern, order, order.number, index);
         Some(to.map(|pattern| folder.join(name(pattern)).display().to_string()))
@@ -172,6 +175,9 @@ impl Process {
             self.sums.as_ref().is_none_or(|sums| is_hash(&sums.hash)),
             "the files' hash is no SHA-256 hash",
         )?;
+        let mut mails =
+            self.slurm.iter().chain(&self.mails_about).filter_map(|order| order.rare().mail.as_ref());
+        mails.try_for_each(slurm::mail::Mail::check)?;
         ensure(self.umask.is_none_or(|umask| umask <= 0o777), "the umask must be at most 0777")?;
         let is_function = |EnvironmentSetting { name, value }: &EnvironmentSetting| {
             name.starts_with(FUNCTION_PREFIX) && !name.contains(['=', '\0']) && !value.contains('\0')

@@ -1,11 +1,14 @@
 //! The options of a job from `sbatch`, `srun` or `salloc`, as its own processes and Slurm's other commands need them.
 
+pub mod mail;
+pub mod steps;
 pub mod variables;
 
 use crate::model::Resources;
 use crate::typed::patterns;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
+use std::sync::LazyLock;
 
 /// The variable of a task that has its [`Order`] as JSON.
 pub const VARIABLE: &str = "LOTE_SLURM";
@@ -68,54 +71,87 @@ pub struct Order {
     pub comment: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wckey: Option<String>,
+    /// Boxed, because a coordinator holds the orders of all jobs in memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rare: Option<Box<RareOptions>>,
+}
+
+/// The options that most jobs lack. Since cluster version 11.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RareOptions {
+    /// The script's standard input, with the patterns of [`Order::stdout`].
+    pub stdin: Option<String>,
+    pub gpus_per_node: Option<String>,
+    pub gpus_per_task: Option<String>,
+    pub ntasks_per_gpu: Option<u32>,
+    pub cpus_per_gpu: Option<u32>,
+    pub mem_per_gpu_mib: Option<u64>,
+    pub distribution: Option<String>,
+    pub overcommits: bool,
+    /// The value of `--export`, if it is `NONE` or `NIL`.
+    pub export: Option<String>,
+    pub nice: i32,
+    pub mail: Option<mail::Mail>,
+    /// The job's cores or memory have changed since its tasks were stored.
+    pub is_resized: bool,
+}
+
+impl RareOptions {
+    /// Whether the job has an option that release 8974e15 refused, and that its workers would pass over.
+    pub fn needs_version_11(&self) -> bool {
+        self.stdin.is_some() || self.ntasks_per_gpu.is_some()
+    }
 }
 
 impl Order {
     /// The part that every person may see: the job's name and account, and what it asks for.
     #[must_use]
     pub fn outline(&self) -> Order {
-        let Order {
-            name,
-            user,
-            uid,
-            gid,
-            partition,
-            array,
-            nodes,
-            ntasks,
-            ntasks_per_node,
-            cpus_per_task,
-            cpus,
-            is_exclusive,
-            mem_per_node_mib,
-            mem_per_cpu_mib,
-            gpus,
-            gpus_asked,
-            time_limit_s,
-            account,
-            ..
-        } = self.clone();
         Order {
-            name,
-            user,
-            uid,
-            gid,
-            partition,
-            array,
-            nodes,
-            ntasks,
-            ntasks_per_node,
-            cpus_per_task,
-            cpus,
-            is_exclusive,
-            mem_per_node_mib,
-            mem_per_cpu_mib,
-            gpus,
-            gpus_asked,
-            time_limit_s,
-            account,
+            name: self.name.clone(),
+            user: self.user.clone(),
+            uid: self.uid,
+            gid: self.gid,
+            partition: self.partition.clone(),
+            array: self.array.clone(),
+            nodes: self.nodes,
+            ntasks: self.ntasks,
+            ntasks_per_node: self.ntasks_per_node,
+            is_exclusive: self.is_exclusive,
+            gpus: self.gpus,
+            gpus_asked: self.gpus_asked.clone(),
+            time_limit_s: self.time_limit_s,
+            account: self.account.clone(),
+            rare: self
+                .rare
+                .as_ref()
+                .map(|rare| Box::new(RareOptions { nice: rare.nice, ..RareOptions::default() })),
             ..Order::default()
         }
+        .with_size_of(self)
+    }
+
+    /// Takes the cores and the memory of another order.
+    #[must_use]
+    pub fn with_size_of(self, other: &Order) -> Order {
+        let Order { cpus, cpus_per_task, mem_per_node_mib, mem_per_cpu_mib, .. } = *other;
+        Order { cpus, cpus_per_task, mem_per_node_mib, mem_per_cpu_mib, ..self }
+    }
+
+    pub fn rare(&self) -> &RareOptions {
+        static NONE: LazyLock<RareOptions> = LazyLock::new(RareOptions::default);
+        self.rare.as_deref().unwrap_or(&NONE)
+    }
+
+    /// The index of the task with this id, if the job is an array.
+    pub fn index(&self, task: &str) -> Option<u64> {
+        self.array.as_ref().and_then(|_| task.parse().ok())
+    }
+
+    /// `12` or `12_3`.
+    pub fn id(&self, task: &str) -> String {
+        self.index(task).map_or_else(|| self.number.to_string(), |index| format!("{}_{index}", self.number))
     }
 
     /// What Slurm's commands show for a job that they did not submit.
@@ -133,6 +169,22 @@ impl Order {
         });
         short.unwrap_or_else(|| job.saturating_mul(OF_TASKS).saturating_add(index))
     }
+}
+
+/// The time between SIGTERM and SIGKILL, unless the worker was given another.
+pub const GRACE_MS: u64 = 30_000;
+
+/// The priority of a job with this `--nice`. There are far fewer priorities than nice values, so large values are compressed.
+pub fn priority_of_nice(nice: i32) -> i16 {
+    const LINEAR: u32 = 500;
+    let size = nice.unsigned_abs();
+    let size = match (size / LINEAR).checked_ilog2() {
+        None => size,
+        // Each doubling takes 20 priorities.
+        Some(doublings) => LINEAR + 20 * doublings + ((size >> doublings) - LINEAR) / 25,
+    };
+    let size = i16::try_from(size).unwrap_or(i16::MAX);
+    if nice < 0 { size } else { -size }
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -226,6 +278,12 @@ mod tests {
         }
         assert_eq!(file_name("%A_%3a", &order, 12, Some(7)), "12_007");
         assert_eq!(file_name("%j", &order, 12, Some(7)), "120000000007");
+    }
+
+    #[test]
+    fn a_nicer_job_has_a_lower_priority() {
+        let nices = [-5, 0, 100, 999, 1_000, 5_000, 10_000, i32::MAX];
+        assert_eq!(nices.map(priority_of_nice), [5, 0, -100, -519, -520, -565, -585, -940]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! What people type, in commands and in forms, and how it is read.
 
 pub mod duration;
+pub mod hostlist;
 pub mod lists;
 mod memory;
 pub mod moment;

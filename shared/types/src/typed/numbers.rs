@@ -69,6 +69,24 @@ pub struct Numbers {
 }
 
 impl Numbers {
+    /// Like `parse`, but a number may be in several ranges, as Slurm allows.
+    pub fn of_overlapping(text: &str) -> Result<Numbers, String> {
+        const LISTED_MAX: u64 = 1_000_000;
+        text.parse().or_else(|error| {
+            let ranges = text.split(',').map(str::parse).collect::<Result<Vec<Range>, String>>()?;
+            if ranges.iter().map(|range| range.count()).sum::<u64>() > LISTED_MAX {
+                return Err(error);
+            }
+            let mut all: Vec<u64> = ranges.into_iter().flat_map(Range::numbers).collect();
+            all.sort();
+            let runs = all.chunk_by(|one, next| next - one <= 1);
+            Ok(Numbers {
+                ranges: runs.map(|run| Range { first: run[0], last: run[run.len() - 1], step: 1 }).collect(),
+                width: 0,
+            })
+        })
+    }
+
     pub fn count(&self) -> u64 {
         self.ranges.iter().map(|range| range.count()).sum()
     }

@@ -271,6 +271,8 @@ impl JobPatch {
             on_all_tasks_complete: self.on_all_tasks_complete,
             metadata: self.metadata,
             slurm: None,
+            display_name: None,
+            request: None,
             others: self.echo,
         }
     }

@@ -4,7 +4,8 @@ use super::{AttemptActor, AttemptSubject, Done};
 use crate::attempt::traces::SetupStep;
 use crate::hooks::Hook;
 use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
-use lote_shared::model::{AttemptOutcome, SetupFailure, SetupLack};
+use futures::future::OptionFuture;
+use lote_shared::model::{AttemptOutcome, Others, SetupFailure, SetupLack};
 use lote_shared::protocol::host::Part;
 use std::sync::Arc;
 
@@ -32,14 +33,19 @@ impl AttemptActor {
             }
         }
         let outcome = self.look_at_setup(outcome);
-        match self.run_hook(Hook::Epilog) {
-            None => self.report(outcome, survivors, ctx),
-            Some(epilog) => {
-                ctx.spawn(
-                    epilog.into_actor(self).map(move |_, actor, ctx| actor.report(outcome, survivors, ctx)),
-                );
-            }
+        let (closing, epilog) = (self.close_slurm_job(&outcome), self.run_hook(Hook::Epilog));
+        if closing.is_none() && epilog.is_none() {
+            return self.report(outcome, survivors, None, ctx);
         }
+        let work = async {
+            let result = OptionFuture::from(closing).await;
+            OptionFuture::from(epilog).await;
+            result
+        };
+        ctx.spawn(
+            work.into_actor(self)
+                .map(move |result, actor, ctx| actor.report(outcome, survivors, result, ctx)),
+        );
     }
 
     /// Tells an exit in the setup from an exit of the task's program, and remembers the folder in which a program ran.
@@ -62,7 +68,13 @@ impl AttemptActor {
         AttemptOutcome::SetupFailed(Box::new(SetupFailure { exit_code, upload, reason, lack }))
     }
 
-    fn report(&mut self, outcome: AttemptOutcome, survivors: u32, ctx: &mut Context<Self>) {
+    fn report(
+        &mut self,
+        outcome: AttemptOutcome,
+        survivors: u32,
+        result: Option<Others>,
+        ctx: &mut Context<Self>,
+    ) {
         // Release the reserved resources before the leader learns of the end and assigns them to another attempt.
         self.seat = None;
         let said = match outcome {
@@ -81,7 +93,7 @@ impl AttemptActor {
             | AttemptOutcome::OverMemory { .. }
             | AttemptOutcome::Lost { .. } => Some(String::new()),
         };
-        self.parent.done.do_send(Done { name: self.name, outcome, survivors, said });
+        self.parent.done.do_send(Done { name: self.name, outcome, survivors, said, result });
         ctx.stop();
     }
 }

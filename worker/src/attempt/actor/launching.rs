@@ -111,7 +111,9 @@ impl AttemptActor {
     /// The terminal that replaces the attempt's output files, if the task asks for one.
     pub(super) fn terminal(&self) -> Option<Terminal> {
         match &self.subject {
-            AttemptSubject::Task(work) if work.launch.part == Part::Whole && !self.is_in_container() => {
+            AttemptSubject::Task(work)
+                if !matches!(work.launch.part, Part::Coordination { .. }) && !self.is_in_container() =>
+            {
                 Terminal::of(&work.launch.spec.others)
             }
             _ => None,
@@ -256,6 +258,8 @@ impl AttemptActor {
                 terminal,
                 setup,
                 wrapped,
+                memory_grace_ms: if self.subject.is_of_slurm() { self.host.slurm_grace_ms } else { 0 },
+                guest_command: self.guest_command(),
                 spared_until_ms: self.spared_until_ms(),
                 confinement: self.confinement().map_err(|why| failed(&why))?,
             },

@@ -16,6 +16,8 @@ pub(super) struct PendingFacts {
     measured: BTreeMap<AttemptRef, AttemptFacts>,
     due_ms: u64,
     failures: Vec<(AttemptRef, AttemptFacts)>,
+    /// All properties of each running attempt's result so far, because a later report replaces an earlier one.
+    pub results: BTreeMap<AttemptRef, Others>,
 }
 
 impl PendingFacts {
@@ -54,8 +56,24 @@ impl NodeMachine {
 
     /// Records additional properties of an attempt's result.
     pub fn on_result(&mut self, now: Now, attempt: AttemptRef, members: Others) -> Vec<Effect> {
-        self.gathered.of(now, attempt).others.get_or_insert_default().merge(&members);
+        self.add_result(now, attempt, &members);
         self.out(now, Vec::new())
+    }
+
+    /// Like `on_result`, but reports them at once, so that a user who sees the attempt's end finds them.
+    pub fn on_last_result(&mut self, now: Now, attempt: AttemptRef, members: &Others) -> Vec<Effect> {
+        self.add_result(now, attempt, members);
+        self.gathered.due_ms = now.ms;
+        self.out(now, Vec::new())
+    }
+
+    fn add_result(&mut self, now: Now, attempt: AttemptRef, members: &Others) {
+        let mut all = self.gathered.results.remove(&attempt).unwrap_or_default();
+        all.merge(members);
+        self.gathered.of(now, attempt).others.get_or_insert_default().merge(&all);
+        if self.running.contains_key(&attempt) {
+            self.gathered.results.insert(attempt, all);
+        }
     }
 
     /// Sends the batched attempt details that are due. Call it after sending the start and end reports.

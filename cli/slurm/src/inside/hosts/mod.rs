@@ -4,11 +4,14 @@
 //! the task ends.
 
 mod agent;
-pub mod wire;
+mod handshake;
 
-pub use agent::Start;
+pub use agent::connect;
 
+use crate::step::environment::own_resources;
+use crate::step::layout::Node;
 use anyhow::{Context, bail};
+use lote_shared::typed::hostlist::sort_key;
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::os::fd::OwnedFd;
@@ -27,7 +30,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// A host of the job, and where its agent listens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    pub host: String,
+    pub node: Node,
     pub agent: SocketAddr,
 }
 
@@ -42,10 +45,11 @@ pub fn members() -> Vec<Member> {
 }
 
 /// `None`: the word is no command of this module.
-pub fn main(name: &str) -> Option<ExitCode> {
+pub fn main(name: &str, words: &[String]) -> Option<ExitCode> {
     let done = match name {
         GATHER => gather(),
         AGENT => agent::serve(),
+        "part" => crate::step::part::main(words.first().map(String::as_str)),
         _ => return None,
     };
     Some(match done {
@@ -58,7 +62,7 @@ pub fn main(name: &str) -> Option<ExitCode> {
 }
 
 fn gather() -> anyhow::Result<()> {
-    let key = wire::key()?;
+    let key = handshake::key()?;
     let set = |name: &str| std::env::var(name).with_context(|| format!("{name} is not set"));
     let count = set("AZ_BATCH_NODE_LIST")?.split(';').count();
     let meeting = set("AZ_BATCH_MASTER_NODE")?;
@@ -67,7 +71,8 @@ fn gather() -> anyhow::Result<()> {
     let mut agent = Command::new(std::env::current_exe()?);
     agent.args(["slurm", AGENT]).stdin(OwnedFd::from(listener)).stdout(Stdio::null());
     agent.spawn().context("starting the agent of this host")?;
-    let own = (super::host(), port);
+    let (cores, gpus) = own_resources();
+    let own = (Node { host: super::host(), cores, gpus }, port);
     if set("AZ_BATCH_IS_CURRENT_NODE_MASTER")? == "true" {
         let (_, port) = meeting.rsplit_once(':').context("AZ_BATCH_MASTER_NODE has no port")?;
         let port: u16 = port.parse()?;
@@ -82,7 +87,7 @@ fn gather() -> anyhow::Result<()> {
     loop {
         let address = meeting.to_socket_addrs()?.next().context("AZ_BATCH_MASTER_NODE has no address")?;
         match TcpStream::connect_timeout(&address, Duration::from_secs(5)) {
-            Ok(stream) => return wire::ask(&stream, &key, &own),
+            Ok(stream) => return handshake::ask(&stream, &key, &own),
             Err(error) if begin.elapsed() > GATHERED_WITHIN => {
                 return Err(error)
                     .with_context(|| format!("meeting the first host of this job at {meeting}"));
@@ -96,7 +101,7 @@ fn gather() -> anyhow::Result<()> {
 fn meet(
     listener: &TcpListener,
     key: &[u8; 32],
-    (host, port): (String, u16),
+    (node, port): (Node, u16),
     count: usize,
 ) -> anyhow::Result<Vec<Member>> {
     let mut others: Vec<Member> = Vec::new();
@@ -112,13 +117,15 @@ fn meet(
             Err(_) => bail!("{} of the {count} hosts of this job have not come", count - 1 - others.len()),
         };
         stream.set_nonblocking(false)?;
-        match wire::hear::<(String, u16)>(stream, key) {
-            Ok(((host, port), _)) => others.push(Member { host, agent: SocketAddr::new(from.ip(), port) }),
+        match handshake::hear::<(Node, u16)>(&stream, key) {
+            Ok((node, port)) => others.push(Member { node, agent: SocketAddr::new(from.ip(), port) }),
             Err(error) => eprintln!("lote: {from} is no host of this job: {error:#}"),
         }
     }
-    others.sort_by(|one, other| (&one.host, one.agent).cmp(&(&other.host, other.agent)));
-    let own = Member { host, agent: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port) };
+    others.sort_by(|one, other| {
+        (sort_key(&one.node.host), one.agent).cmp(&(sort_key(&other.node.host), other.agent))
+    });
+    let own = Member { node, agent: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port) };
     Ok([vec![own], others].concat())
 }
 
@@ -130,15 +137,18 @@ mod tests {
     fn the_first_host_learns_where_the_others_are() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
+        let node = |host: &str| Node { host: host.to_owned(), ..Node::default() };
         // Once all hosts have come, nothing more is heard, so the stranger comes before the last one.
         let others = std::thread::spawn(move || {
             for (key, host, port) in [(1, "n3", 3_u16), (2, "stranger", 9), (1, "n1", 1)] {
-                wire::ask(&TcpStream::connect(address).unwrap(), &[key; 32], &(host, port)).unwrap();
+                handshake::ask(&TcpStream::connect(address).unwrap(), &[key; 32], &(node(host), port))
+                    .unwrap();
             }
         });
-        let members = meet(&listener, &[1; 32], ("n2".to_owned(), 2), 3).unwrap();
+        let members = meet(&listener, &[1; 32], (node("n2"), 2), 3).unwrap();
         others.join().unwrap();
-        let told: Vec<_> = members.iter().map(|member| (member.host.as_str(), member.agent.port())).collect();
+        let told: Vec<_> =
+            members.iter().map(|member| (member.node.host.as_str(), member.agent.port())).collect();
         assert_eq!(told, [("n2", 2), ("n1", 1), ("n3", 3)]);
     }
 }

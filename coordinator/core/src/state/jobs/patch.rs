@@ -62,6 +62,18 @@ impl Cluster {
             record.spec.patched(&JobPatch { pool: patch.pool.clone().filter(|_| moves), ..patch.clone() });
         people::keep_owner(&record.spec, &mut spec);
         let changes_auto_pool = spec.auto_pool != record.spec.auto_pool;
+        if let Some(request) = &patch.request {
+            // A task's claim is given back by the job's demand, which must be the one that it was taken by.
+            if self.jobs.get(&key).is_some_and(|job| job.used_slots > 0 || job.record.counts.completed() > 0)
+            {
+                return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
+                    .because("only a job that has not started can ask for other resources"));
+            }
+            spec.request = Some(self.read_request(request)?);
+        }
+        if let Some(name) = &patch.display_name {
+            self.rename_job(key, name);
+        }
         let version = self.next_version(step);
         let becomes_automatic = patch.on_all_tasks_complete == Some(AllTasksAction::TerminateJob);
         // A submitter's last step lets the job end with its tasks.

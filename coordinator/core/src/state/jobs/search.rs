@@ -60,6 +60,16 @@ impl JobSearchIndex {
 }
 
 impl Cluster {
+    /// Changes a job's display name in its record and in the index. The caller stores the record.
+    pub(super) fn rename_job(&mut self, key: JobKey, name: &str) {
+        let Some(job) = self.jobs.get_mut(&key) else { return };
+        let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
+        let end = Some(end_of(&job.record));
+        account.groups.note((&job.record, &job.owner), end, None);
+        job.record.spec_mut().display_name = Some(name.to_owned());
+        account.groups.note((&job.record, &job.owner), None, end);
+    }
+
     /// A job's display name, or its id if it has none.
     pub fn job_name(&self, key: JobKey) -> Option<&str> {
         self.jobs.get(&key).map(|job| name(&job.record))

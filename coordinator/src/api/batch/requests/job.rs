@@ -87,6 +87,8 @@ pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
     let (pool, auto_pool) = split(pool_info(&mut job)?);
     Ok(JobPatch {
         slurm: None,
+        display_name: None,
+        request: None,
         priority: priority(&mut job)?,
         max_parallel_tasks: max_parallel_tasks(&mut job)?,
         allow_task_preemption: job.boolean("allowTaskPreemption"),
@@ -107,6 +109,8 @@ pub fn put(bytes: &[u8]) -> Result<JobPatch, Error> {
     let (pool, auto_pool) = split(Some(pool));
     Ok(JobPatch {
         slurm: None,
+        display_name: None,
+        request: None,
         priority: Some(priority(&mut job)?.unwrap_or(0)),
         max_parallel_tasks: Some(max_parallel_tasks(&mut job)?.unwrap_or(-1)),
         allow_task_preemption: Some(job.boolean("allowTaskPreemption").unwrap_or(false)),

@@ -17,6 +17,7 @@ use lote_shared::model::{
     MetadataItem, NOTIFY_METADATA, Person, ResourceSource, TaskConstraints, TaskId, Terminal, WarnBefore,
 };
 use lote_shared::spec::process::Process;
+use lote_shared::spec::slurm::mail::Event;
 use lote_shared::spec::{JobSpec, TaskSpec};
 use lote_shared::typed::numbers::Range;
 use lote_shared::typed::shell;
@@ -37,8 +38,8 @@ const WIDTH_MAX: usize = 64;
 const NOTIFICATION_RETRIES: i32 = 5;
 /// The version of the hosts' protocol from which on workers run Slurm's scripts, terminals and warning signals: release 8974e15.
 const SLURM_PROTOCOL: u32 = 10;
-/// The version from which on workers give a multi-node task's own command the cores and GPUs of its subtask.
-const SHARED_SEATS_PROTOCOL: u32 = 11;
+/// The version from which on workers run today's steps across machines, and follow `--input` and `--ntasks-per-gpu`.
+const STEPS_PROTOCOL: u32 = 11;
 /// Joins the nodes of a job from `sbatch --nodes`.
 const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
 
@@ -64,12 +65,27 @@ impl<'a> Specs<'a> {
         let (job, task) = parse(submission, who, person)?;
         let notification = submission.notification.as_ref().map(|wanted| {
             let Process { folder, umask, functions, checks_tmpdir, .. } = submission.process.clone();
+            let mails_about = submission.process.slurm.clone().filter(|_| wanted.is_mail);
+            let mail = mails_about.as_ref().and_then(|order| order.rare().mail.as_ref());
+            let end = if mail.is_some_and(|mail| !mail.is_for_any(&[Event::End])) {
+                JobEnd::Failed
+            } else {
+                JobEnd::Any
+            };
             let own = Submission {
+                name: wanted.is_mail.then(|| "mail".to_owned()),
                 id: Notification::id(&submission.id),
                 pool: submission.pool.clone(),
                 priority: submission.priority,
                 command: wanted.command.clone(),
-                process: Process { folder, umask, functions, checks_tmpdir, ..Process::default() },
+                process: Process {
+                    folder,
+                    umask,
+                    functions,
+                    checks_tmpdir,
+                    mails_about,
+                    ..Process::default()
+                },
                 environment: submission.environment.clone(),
                 retries: NOTIFICATION_RETRIES,
                 is_person_optional: submission.is_person_optional,
@@ -80,7 +96,7 @@ impl<'a> Specs<'a> {
             spec.metadata
                 .push(MetadataItem { name: NOTIFY_METADATA.to_owned(), value: submission.id.clone() });
             task.spec.environment.extend(wanted.environment.iter().cloned());
-            let after = vec![(job.id.clone(), JobEnd::Any)];
+            let after = vec![(job.id.clone(), end)];
             Ok::<_, Error>(WholeJob { spec, after, tasks: FirstTasks::Few(vec![task]) })
         });
         let notification = notification.transpose()?;
@@ -247,9 +263,12 @@ fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<
             "a job that must not run twice cannot have retries",
         ));
     }
-    let (job, task) = bodies(submission, person.is_some());
+    let (job, mut task) = bodies(submission, person.is_some());
+    // The Batch interface has no terminal for a multi-instance task, which `salloc --nodes` needs.
+    let terminal = (submission.nodes() > 1).then(|| task[Terminal::MEMBER].take());
     let mut job = job::add(job.to_string().as_bytes())?;
     let mut task = task::add(task.to_string().as_bytes())?;
+    terminal.into_iter().for_each(|terminal| task.spec.others.set(Terminal::MEMBER, terminal));
     access::take(who, &mut job)?;
     job.request = submission.request.clone().map(Box::new);
     job.slurm.clone_from(&process.slurm);
@@ -257,8 +276,8 @@ fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<
     if process.slurm.is_some() || submission.terminal.is_some() || submission.warning.is_some() {
         job.worker_protocol = SLURM_PROTOCOL;
     }
-    if submission.nodes() > 1 && submission.request.is_some() {
-        job.worker_protocol = SHARED_SEATS_PROTOCOL;
+    if submission.nodes() > 1 || process.slurm.as_ref().is_some_and(|order| order.rare().needs_version_11()) {
+        job.worker_protocol = STEPS_PROTOCOL;
     }
     let is_preemptible = submission.request.as_ref().is_some_and(|demand| demand.is_preemptible);
     let process =
@@ -287,6 +306,7 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
         "commonEnvironmentSettings": of_job.filter(|all| !all.is_empty()),
         "metadata": metadata,
         "hosts": submission.hosts,
+        "constraints": submission.deadline_s.map(|seconds| json!({ "maxWallClockTime": format!("PT{seconds}S") })),
         "share": submission.share.then_some(true),
         "keep": submission.keep.then_some(true),
     });

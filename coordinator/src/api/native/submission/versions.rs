@@ -38,6 +38,12 @@ pub(super) async fn submit(
     if submission.request.as_ref().is_some_and(|demand| !demand.is_released()) {
         return Err(not_yet("A GPU type, a whole machine or a preemptible job", version));
     }
+    if submission.process.slurm.as_ref().is_some_and(|order| order.rare().needs_version_11()) {
+        return Err(not_yet("A job with --input or --ntasks-per-gpu", version));
+    }
+    if submission.terminal.is_some() && submission.nodes() > 1 {
+        return Err(not_yet("A terminal for a job on several nodes", version));
+    }
     if submission.if_cut_off == Some(IfCutOff::Run) {
         return Err(not_yet("A job that keeps running when its worker is cut off", version));
     }

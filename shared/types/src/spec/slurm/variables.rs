@@ -1,17 +1,22 @@
 //! The environment of a job, as Slurm has it. Some variables are there only if their option was given: programs take that for an answer.
 
 use super::Order;
+use crate::typed::hostlist;
 
 /// The variable with the id of the script's process.
 pub const PROCESS_ID: &str = "SLURM_TASK_PID";
 /// The value of `TMPDIR` for a job that has none.
 pub const TMPDIR: &str = "/tmp";
-/// What users set for Slurm's commands, and not Slurm for a job.
-const OF_USERS: [&str; 4] = ["SLURM_CONF", "SLURM_EXIT_ERROR", "SLURM_EXPORT_ENV", "SLURM_TIME_FORMAT"];
+/// The names that describe a job or a step begin with `SLURM_` and one of these. Others, such as `SLURM_TMPDIR`, are the user's.
+const OF_JOBS: &str = "ARRAY_ CLUSTER_NAME CPUS_ DISTRIBUTION GPUS GTIDS JOB LAUNCH_ LOCALID MEM_PER_ NNODES NODE NPROCS NTASKS \
+                       OVERCOMMIT PROCID RESTART_COUNT SRUN_ STEP SUBMIT_ TASK";
+/// Begins the names of the variables that one `srun` leaves for another.
+pub const OF_SRUN: &str = "LOTE_STEP_";
 /// Slurm gives a job without a limit a year.
 const LIMIT_S: u64 = 365 * 86_400;
-/// What else has them is set by its user.
-const USUAL: [(&str, &str); 3] = [("OMPI_MCA_plm", "^slurm"), ("PRTE_MCA_plm", "^slurm"), ("TMPDIR", TMPDIR)];
+/// Defaults, which the user's own values replace. On one node `mpirun` needs no `srun`, which may be missing from the `PATH`.
+const USUAL: [(&str, &str); 3] = [("TMPDIR", TMPDIR), ("OMPI_MCA_plm", NO_SRUN), ("PRTE_MCA_plm", NO_SRUN)];
+const NO_SRUN: &str = "^slurm";
 
 /// What is known where the job runs.
 #[derive(Debug, Clone, Default)]
@@ -65,7 +70,20 @@ pub fn per_node(counts: &[u32]) -> String {
 
 /// Whether a variable tells of a job, and so not of the next one.
 pub fn is_of_a_job(name: &str) -> bool {
-    name.starts_with("SLURM_") && !OF_USERS.contains(&name)
+    match name.strip_prefix("SLURM_") {
+        Some(rest) => OF_JOBS.split(' ').any(|start| rest.starts_with(start)),
+        None => name.starts_with(OF_SRUN) || is_of_a_rank(name),
+    }
+}
+
+/// Whether a variable leads a rank of MPI to its process manager.
+pub fn is_of_a_rank(name: &str) -> bool {
+    name.starts_with("PMI_") || (name.starts_with("PMIX_") && !name.starts_with("PMIX_MCA_"))
+}
+
+/// Whether a variable is a default that only a job on one node gets.
+pub fn is_for_one_node(name: &str, value: &str) -> bool {
+    value == NO_SRUN && USUAL.contains(&(name, value))
 }
 
 /// The variables of the script.
@@ -77,7 +95,7 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
         true => (here.cores.max(1), u32::try_from(here.gpus.len()).ok()),
         false => ((order.cpus / nodes).max(1), order.gpus),
     };
-    let hosts = if here.hosts.is_empty() { here.host.clone() } else { here.hosts.join(",") };
+    let hosts = if here.hosts.is_empty() { here.host.clone() } else { hostlist::fold(&here.hosts) };
     let asked = order.ntasks.or(order.ntasks_per_node.map(|tasks| tasks.saturating_mul(nodes)));
     let number = |number: u32| number.to_string();
     let mut all = vec![
@@ -124,6 +142,15 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
     add("SLURM_NTASKS_PER_NODE", order.ntasks_per_node.map(number));
     add("SLURM_MEM_PER_NODE", order.mem_per_node_mib.map(|mib| mib.to_string()));
     add("SLURM_MEM_PER_CPU", order.mem_per_cpu_mib.map(|mib| mib.to_string()));
+    let rare = order.rare();
+    add("SLURM_GPUS_PER_NODE", rare.gpus_per_node.clone());
+    add("SLURM_GPUS_PER_TASK", rare.gpus_per_task.clone());
+    add("SLURM_NTASKS_PER_GPU", rare.ntasks_per_gpu.map(number));
+    add("SLURM_CPUS_PER_GPU", rare.cpus_per_gpu.map(number));
+    add("SLURM_MEM_PER_GPU", rare.mem_per_gpu_mib.map(|mib| mib.to_string()));
+    add("SLURM_DISTRIBUTION", rare.distribution.clone());
+    add("SLURM_OVERCOMMIT", rare.overcommits.then(|| number(1)));
+    add("SLURM_EXPORT_ENV", rare.export.clone());
     add("SLURM_JOB_ACCOUNT", order.account.clone());
     add("SLURM_JOB_QOS", order.qos.clone());
     add("SLURM_RESTART_COUNT", Some(here.restarts).filter(|count| *count > 0).map(|count| count.to_string()));
@@ -133,6 +160,7 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
         add("SLURM_GPUS", order.gpus_asked.clone());
     }
     let usual = USUAL.into_iter().filter(|(name, _)| !here.set.contains(name));
+    let usual = usual.filter(|(name, value)| nodes == 1 || !is_for_one_node(name, value));
     all.extend(usual.map(|(name, value)| (name, value.to_owned())));
     all
 }
@@ -147,6 +175,7 @@ mod tests {
         let all = of_job(order, here);
         let set: BTreeMap<_, _> = all.iter().cloned().collect();
         assert_eq!(set.len(), all.len(), "each once");
+        assert_eq!(set.keys().find(|name| name.starts_with("SLURM_") && !is_of_a_job(name)), None);
         set
     }
 
@@ -223,6 +252,6 @@ mod tests {
     #[test]
     fn variables_of_another_job_are_known() {
         assert!(is_of_a_job("SLURM_PROCID") && is_of_a_job("SLURM_STEP_ID"));
-        assert!(!is_of_a_job("SLURM_TIME_FORMAT") && !is_of_a_job("SBATCH_ACCOUNT"));
+        assert!(!is_of_a_job("SLURM_TMPDIR") && !is_of_a_job("SBATCH_ACCOUNT"));
     }
 }

@@ -1,0 +1,29 @@
+//! The readers of options, as `tests/fuzz` calls them.
+
+use crate::sbatch::{self, Draft, Kind, Script};
+use crate::selection::Selection;
+use crate::srun::{self, request::Request};
+use crate::step::layout::Node;
+
+/// Reads the words as ids of jobs, and as the options of `sbatch` and of `srun`.
+pub fn read_options(words: &[String]) {
+    let _ = Selection::of_ids(words.iter().map(String::as_str));
+    let lines =
+        sbatch::COMMAND.read(words, true).and_then(|call| sbatch::lines(&call, "", std::iter::empty()));
+    let draft = lines
+        .and_then(|lines| Draft::read(Script::of_words("", "", vec![]), lines, Kind::Files, "/".as_ref()));
+    let _ = draft.and_then(|draft| draft.on(1 + words.len() as u32 % 3));
+
+    let nodes: Vec<Node> = (1..=3).map(|n| Node { host: format!("n{n}"), cores: 2 * n, gpus: n }).collect();
+    if let Ok(call) = srun::COMMAND.read(&[words, &["program".to_owned()]].concat(), true)
+        && let Ok(Request { demand, .. }) = Request::read(call, |_| None)
+        && let Ok(shape) = demand.shape(&nodes)
+    {
+        let claims = shape.place(&nodes, &[]).unwrap_or_default();
+        assert!(!shape.parts.is_empty() && shape.parts.iter().all(|part| (*part as usize) < claims.len()));
+        for claim in &claims {
+            let node = &nodes[claim.node];
+            assert!(demand.gpus_of_task(node, claim, 5).iter().flatten().all(|gpu| *gpu < node.gpus));
+        }
+    }
+}

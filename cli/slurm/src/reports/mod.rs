@@ -1,0 +1,54 @@
+//! The commands that only report: views of usage, fair shares and limits in Slurm's words.
+
+pub mod sacctmgr;
+pub mod seff;
+pub mod sprio;
+pub mod sshare;
+pub mod sstat;
+
+use lote_cli::client::Client;
+use lote_cli::submit::getopt::Takes::{Nothing, Value};
+use lote_cli::submit::getopt::{OptionSpec, works};
+use serde::Deserialize;
+
+const FORMAT: OptionSpec = works("format", 'o', Value, "the columns");
+const HELP: OptionSpec = works("help", ' ', Nothing, "names the options that work");
+const NO_HEADER: OptionSpec = works("noheader", 'n', Nothing, "no header");
+const PARSABLE: OptionSpec = works("parsable", 'p', Nothing, "`|` behind each column");
+const PARSABLE_2: OptionSpec = works("parsable2", 'P', Nothing, "`|` between columns");
+const VERSION: OptionSpec =
+    works("version", 'V', Nothing, "the release of Slurm whose commands these are like");
+
+/// The recent usage by which people take turns.
+#[derive(Debug, Deserialize)]
+struct Shares {
+    people: Vec<Share>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Share {
+    /// `None` for the jobs that were submitted with a key.
+    person: Option<String>,
+    core_seconds: u64,
+}
+
+impl Shares {
+    async fn ask(client: &Client) -> anyhow::Result<Shares> {
+        Ok(serde_json::from_value(client.get("/lote/turns").await?)?)
+    }
+
+    fn used_by(&self, person: Option<&str>) -> u64 {
+        self.people
+            .iter()
+            .find(|share| share.person.as_deref() == person)
+            .map_or(0, |share| share.core_seconds)
+    }
+
+    /// The person's rank, as in Slurm: 1 for the person who has used least, and less for each one behind.
+    fn factor(&self, person: Option<&str>) -> f64 {
+        let used = self.used_by(person);
+        1.0 - self.people.iter().filter(|share| share.core_seconds < used).count() as f64
+            / self.people.len().max(1) as f64
+    }
+}

@@ -1,0 +1,89 @@
+//! `seff`: how much of its cores and memory an ended job has used.
+
+use super::{HELP, VERSION};
+use crate::call::{self, Call, Command};
+use crate::record::Row;
+use crate::selection::Selection;
+use crate::steps::{self, Step};
+use crate::{times, user};
+use anyhow::ensure;
+use lote_api::filter::TaskDetail;
+use lote_terminal::output::one_line;
+use std::process::ExitCode;
+
+pub const COMMAND: Command = Command { name: "seff", options: &[HELP, VERSION], operands: "JOB" };
+
+pub fn main(words: &[String]) -> ExitCode {
+    COMMAND.run(words, report)
+}
+
+async fn report(call: Call) -> anyhow::Result<String> {
+    let mut selection = Selection::of_ids(call.operands.iter().map(String::as_str))?;
+    ensure!(!selection.ids.is_empty(), "name a job: seff 12");
+    let client = call::client()?;
+    let queue = selection.queue(&client, TaskDetail::Usage).await?;
+    let rows = selection.rows(queue, false);
+    ensure!(!rows.is_empty(), "Job not found.");
+    let steps = steps::of_rows(&client, &rows).await;
+    Ok(rows
+        .iter()
+        .zip(steps)
+        .map(|(row, steps)| lines(row, &steps).join("\n") + "\n")
+        .collect::<Vec<_>>()
+        .join("\n"))
+}
+
+fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
+    let (task, nodes) = (&row.task, row.job.order.nodes.max(1));
+    let code = if row.state.is_open() { String::new() } else { format!(" (exit code {})", row.exit().code) };
+    let mut lines = vec![
+        format!("Job ID: {}", row.id()),
+        "Cluster: lote".to_owned(),
+        format!("User/Group: {}/{}", one_line(row.job.user()), user::group(row.job.order.gid)),
+        format!("State: {}{code}", row.state.long()),
+        format!("Nodes: {nodes}"),
+        format!("Cores per node: {}", row.cpus() / nodes),
+    ];
+    let (Some(started), Some(ended), Some(_)) = (task.started, task.ended, task.cpu_ms) else {
+        lines.push(
+            "Efficiency not available: the job's usage is not reported. sstat measures a running job."
+                .to_owned(),
+        );
+        return lines;
+    };
+    let percent = |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64;
+    let (cpu_ms, core_ms) =
+        (steps::cpu_ms(row, steps).0, ended.saturating_sub(started) * u64::from(row.cpus()));
+    lines.extend([
+        format!("CPU Utilized: {}", times::long(cpu_ms / 1_000)),
+        format!(
+            "CPU Efficiency: {:.2}% of {} core-walltime",
+            percent(cpu_ms, core_ms),
+            times::long(core_ms / 1_000)
+        ),
+        format!("Job Wall-clock time: {}", times::long(row.elapsed())),
+    ]);
+    let largest = steps
+        .iter()
+        .filter_map(|step| Some((step.peak_kib?.saturating_mul(step.record.tasks.into()), step.record.tasks)))
+        .max();
+    let Some((used_kib, tasks)) = largest else {
+        lines.push("Memory Utilized: too little to measure".to_owned());
+        return lines;
+    };
+    let times = if tasks > 1 { format!(", times {tasks} tasks") } else { String::new() };
+    lines.push(format!("Memory Utilized: {} (the largest process{times})", amount(used_kib)));
+    if row.memory_kib() > 0 {
+        lines.push(format!(
+            "Memory Efficiency: {:.2}% of {}",
+            percent(used_kib, row.memory_kib()),
+            amount(row.memory_kib())
+        ));
+    }
+    lines
+}
+
+fn amount(kib: u64) -> String {
+    let mib = kib as f64 / 1_024.0;
+    if mib < 1_024.0 { format!("{mib:.2} MB") } else { format!("{:.2} GB", mib / 1_024.0) }
+}

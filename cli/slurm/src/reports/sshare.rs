@@ -1,0 +1,67 @@
+//! `sshare`: the recent usage of each person, which decides their turn.
+
+use super::{FORMAT, HELP, NO_HEADER, PARSABLE, PARSABLE_2, Shares, VERSION};
+use crate::call::{self, Call, Command};
+use crate::table::{Columns, Table};
+use crate::user;
+use lote_cli::submit::getopt::Takes::{Nothing, Value};
+use lote_cli::submit::getopt::{ignored, refused, works};
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+
+pub const COMMAND: Command = Command {
+    name: "sshare",
+    options: &[
+        refused("accounts", 'A', Value, "people have shares, and accounts have none"),
+        works("all", 'a', Nothing, "all people"),
+        FORMAT,
+        HELP,
+        ignored("long", 'l', Nothing, "there are no more columns"),
+        NO_HEADER,
+        PARSABLE,
+        PARSABLE_2,
+        works("users", 'u', Value, "these people [default: you]"),
+        works("Users", 'U', Nothing, "as without it: only people have lines"),
+        VERSION,
+    ],
+    operands: "",
+};
+
+const COLUMNS: Columns = &[
+    ("Account", -20),
+    ("User", 10),
+    ("RawShares", 10),
+    ("NormShares", 11),
+    ("RawUsage", 11),
+    ("EffectvUsage", 13),
+    ("FairShare", 10),
+];
+
+pub fn main(words: &[String]) -> ExitCode {
+    COMMAND.run(words, report)
+}
+
+async fn report(call: Call) -> anyhow::Result<String> {
+    let (mut table, client) = (Table::new(&call, COLUMNS, "ALL")?, call::client()?);
+    let shares = Shares::ask(&client).await?;
+    let everyone: BTreeSet<_> =
+        shares.people.iter().map(|share| share.person.clone()).chain([client.person()]).collect();
+    let shown = match call.all("users") {
+        named if !named.is_empty() => named.iter().map(|name| Some(user::name(name))).collect(),
+        _ if call.has("all") => everyone.clone(),
+        _ => BTreeSet::from([client.person()]),
+    };
+    let total: u64 = shares.people.iter().map(|share| share.core_seconds).sum();
+    for person in shown.iter().map(Option::as_deref) {
+        table.add(|name| match name {
+            "User" => person.unwrap_or("(key)").to_owned(),
+            "RawShares" => "1".to_owned(),
+            "NormShares" => format!("{:.6}", 1.0 / everyone.len() as f64),
+            "RawUsage" => shares.used_by(person).to_string(),
+            "EffectvUsage" => format!("{:.6}", shares.used_by(person) as f64 / total.max(1) as f64),
+            "FairShare" => format!("{:.6}", shares.factor(person)),
+            _ => String::new(),
+        });
+    }
+    Ok(table.text)
+}

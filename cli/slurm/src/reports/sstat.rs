@@ -1,0 +1,107 @@
+//! `sstat`: the processor time and memory of running jobs. Workers measure a job as a whole, so its one line covers all of its steps.
+
+use super::{FORMAT, HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
+use crate::call::{self, Call, Command};
+use crate::selection::{Selection, StepId};
+use crate::state::State;
+use crate::table::{self, Columns, Table, Units};
+use crate::times;
+use anyhow::{Context, ensure};
+use lote_api::filter::TaskDetail;
+use lote_api::measured::MachineUse;
+use lote_cli::submit::getopt::Takes::{Nothing, Value};
+use lote_cli::submit::getopt::{same, works};
+use std::process::ExitCode;
+
+pub const COMMAND: Command = Command {
+    name: "sstat",
+    options: &[
+        works("allsteps", 'a', Nothing, "as without it: the line `N.batch` covers all steps on all nodes"),
+        same("fields", "format", Value),
+        FORMAT,
+        HELP,
+        works("helpformat", 'e', Nothing, "names the columns"),
+        works("jobs", 'j', Value, "jobs with these numbers"),
+        works("noconvert", ' ', Nothing, "memory in bytes"),
+        NO_HEADER,
+        PARSABLE,
+        PARSABLE_2,
+        VERSION,
+    ],
+    operands: "[JOB…]",
+};
+
+const USUAL: &str = "JobID,MaxRSS,MaxRSSNode,AveRSS,AveCPU,NTasks";
+/// Those that are not measured stay empty.
+const COLUMNS: Columns = &[
+    ("AveCPU", 10),
+    ("AveDiskRead", 12),
+    ("AveDiskWrite", 12),
+    ("AvePages", 10),
+    ("AveRSS", 10),
+    ("AveVMSize", 10),
+    ("JobID", -12),
+    ("MaxDiskRead", 12),
+    ("MaxDiskWrite", 12),
+    ("MaxPages", 8),
+    ("MaxRSS", 10),
+    ("MaxRSSNode", 10),
+    ("MaxRSSTask", 10),
+    ("MaxVMSize", 10),
+    ("MinCPU", 10),
+    ("NodeList", 20),
+    ("NTasks", 8),
+    ("TRESUsageInAve", 14),
+    ("TRESUsageInTot", 14),
+];
+
+pub fn main(words: &[String]) -> ExitCode {
+    COMMAND.run(words, report)
+}
+
+async fn report(call: Call) -> anyhow::Result<String> {
+    if call.has("helpformat") {
+        return Ok(table::names(COLUMNS));
+    }
+    let (mut table, units) = (Table::new(&call, COLUMNS, USUAL)?, Units::of(&call)?);
+    let mut selection = Selection::of_call(&call, call.operands.iter().map(String::as_str))?;
+    ensure!(!selection.ids.is_empty(), "name a job: sstat -j 12");
+    for id in &selection.ids {
+        ensure!(
+            id.step.is_none_or(|step| step == StepId::Batch),
+            "a running job is measured as a whole: sstat -j {}",
+            id.job
+        );
+    }
+    selection.states = Some(vec![State::Running]);
+    let client = call::client()?;
+    let rows = selection.rows_once_started(&client, TaskDetail::Open).await?;
+    for id in selection.ids.iter().filter(|id| !rows.iter().any(|row| id.names(row))) {
+        eprintln!("sstat: error: no steps running for job {}; sacct and seff show ended jobs", id.job);
+    }
+    for row in &rows {
+        let (job, task) = row.path_ids();
+        let machines: Vec<MachineUse> =
+            serde_json::from_value(client.get(&format!("/lote/jobs/{job}/tasks/{task}/use")).await?)?;
+        let (mut cpu_ms, mut memory_kib, mut largest) = (0, 0, (0, ""));
+        for machine in &machines {
+            let used = machine.used.as_ref().with_context(|| machine.lines().concat())?;
+            (cpu_ms, memory_kib) = (cpu_ms + used.cpu_ms, memory_kib + used.memory_mib * 1_024);
+            largest = largest.max((used.peak_kib, &machine.machine));
+        }
+        table.add(|name| match name {
+            "JobID" => format!("{}.batch", row.id()),
+            "AveCPU" | "MinCPU" => times::long(cpu_ms / 1_000),
+            "AveRSS" => units.measured(memory_kib),
+            "MaxRSS" => units.measured(largest.0),
+            "MaxRSSNode" => largest.1.to_owned(),
+            "NodeList" => row.host_list(),
+            "NTasks" => "1".to_owned(),
+            "TRESUsageInAve" | "TRESUsageInTot" => {
+                format!("cpu={},mem={}", times::long(cpu_ms / 1_000), units.measured(memory_kib))
+            }
+            _ => String::new(),
+        });
+    }
+    Ok(table.text)
+}

@@ -1,0 +1,85 @@
+//! Reads the options that most jobs lack: mail, priority, deadline, and the defaults for steps. Pure.
+
+use crate::order::mail::{Event, Mail};
+use crate::order::{RareOptions, priority_of_nice};
+use crate::step::layout::Distribution;
+use crate::times;
+use crate::update::PRIORITY_BASE;
+use lote_cli::submit::sbatch::seconds;
+use lote_cli::submit::slurm::Lines;
+use lote_shared::typed::Memory;
+
+pub fn read(lines: &Lines, user: &str, warnings: &mut Vec<String>) -> Result<RareOptions, String> {
+    let text = |option: &str| lines.value(option).filter(|value| !value.is_empty()).map(str::to_owned);
+    // The reader of the job's size refuses wrong numbers.
+    let number = |option: &str| lines.value(option)?.parse().ok();
+    lines.value("distribution").map(str::parse::<Distribution>).transpose()?;
+    Ok(RareOptions {
+        stdin: text("input").filter(|path| !["none", "/dev/null"].contains(&path.as_str())),
+        gpus_per_node: text("gpus-per-node"),
+        gpus_per_task: text("gpus-per-task"),
+        ntasks_per_gpu: number("ntasks-per-gpu"),
+        cpus_per_gpu: number("cpus-per-gpu"),
+        mem_per_gpu_mib: lines.value("mem-per-gpu").and_then(|text| text.parse().ok()).map(Memory::mib),
+        distribution: text("distribution"),
+        overcommits: lines.value("overcommit").is_some(),
+        // Other lists may hold secrets.
+        export: text("export").map(|list| list.to_uppercase()).filter(|list| list == "NONE" || list == "NIL"),
+        nice: lines.value("nice").map_or(Ok(0), nice)?,
+        mail: mail(lines, user, warnings),
+        is_resized: false,
+    })
+}
+
+pub fn nice(text: &str) -> Result<i32, String> {
+    if text.is_empty() { Ok(100) } else { text.parse().map_err(|_| format!("Invalid nice value: {text}")) }
+}
+
+/// Templates are full of placeholders for addresses, so a wrong value costs only the mail.
+fn mail(lines: &Lines, user: &str, warnings: &mut Vec<String>) -> Option<Mail> {
+    let to = lines.value("mail-user").filter(|to| !to.is_empty()).unwrap_or(user);
+    let mut mail = Mail { to: to.split(',').map(|one| one.trim().to_owned()).collect(), ..Mail::default() };
+    // Several of these options add up.
+    for kind in
+        lines.0.iter().filter(|line| line.option == "mail-type").flat_map(|line| line.value.split(','))
+    {
+        match kind.trim().to_uppercase().as_str() {
+            "" | "STAGE_OUT" => {}
+            "NONE" => mail.events.clear(),
+            "ALL" => mail.events.extend([Event::Begin, Event::End, Event::Fail, Event::Requeue]),
+            "BEGIN" => mail.events.push(Event::Begin),
+            "END" => mail.events.push(Event::End),
+            "FAIL" => mail.events.push(Event::Fail),
+            "REQUEUE" => mail.events.push(Event::Requeue),
+            "TIME_LIMIT" => mail.events.push(Event::TimeLimit),
+            "ARRAY_TASKS" => mail.is_for_each_task = true,
+            _ => warnings.push(format!(
+                "no mail is sent for --mail-type={kind}; BEGIN, END, FAIL, REQUEUE and TIME_LIMIT have one"
+            )),
+        }
+    }
+    mail.events.first()?;
+    mail.check().map_err(|why| warnings.push(format!("no mail is sent: {why}"))).ok()?;
+    Some(mail)
+}
+
+pub fn priority(lines: &Lines, nice: i32) -> Result<i16, String> {
+    let Some(text) = lines.value("priority") else { return Ok(priority_of_nice(nice)) };
+    let asked = if text.eq_ignore_ascii_case("top") { Ok(u32::MAX) } else { text.parse() };
+    let asked = asked.map_err(|_| format!("Invalid --priority specification: {text}"))?;
+    Ok((i64::from(asked) - PRIORITY_BASE).min(PRIORITY_BASE) as i16)
+}
+
+/// The seconds that are left until `--deadline`.
+pub fn deadline_s(lines: &Lines, now: u64) -> Result<Option<u64>, String> {
+    let Some(text) = lines.value("deadline") else { return Ok(None) };
+    let at =
+        times::read_coming(text, now).ok_or_else(|| format!("Invalid --deadline specification: {text}"))?;
+    let needed_s = lines.value("time-min").or(lines.value("time")).and_then(seconds).unwrap_or(0);
+    match at.saturating_sub(now) / 1_000 {
+        left_s if left_s < needed_s.max(1) => {
+            Err(format!("the job cannot end before its --deadline={text}; give a later one, or less --time"))
+        }
+        left_s => Ok(Some(left_s)),
+    }
+}

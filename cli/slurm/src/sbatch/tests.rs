@@ -1,0 +1,100 @@
+//! Tests of the jobs that the options of `sbatch` describe.
+
+use super::*;
+
+/// The order that comes of these words, lines of a script and variables.
+fn ordered(words: &str, script: &str, variables: &[(&str, &str)]) -> Result<(Order, Submit), String> {
+    let said = |end| match end {
+        End::Printed(text) | End::Failed(text) => text,
+    };
+    let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
+    let call = COMMAND.read(&words, true).map_err(said)?;
+    let text = format!("#!/bin/sh\n{script}\n");
+    let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let lines = lines(&call, &text, variables).map_err(said)?;
+    let draft =
+        Draft::read(Script::of_words("run.sh", "", vec![]), lines, Kind::Files, Path::new("/home/anna"))
+            .map_err(said)?;
+    draft.on(draft.order.nodes).map_err(said)
+}
+
+#[test]
+fn the_command_line_counts_before_variables_and_those_before_the_script() {
+    let script = "#SBATCH --job-name=a --comment=b --mem=1G -c2\n#SBATCH --account=c";
+    let variables = [("SBATCH_COMMENT", "B"), ("SBATCH_ACCOUNT", "C"), ("SBATCH_TIMELIMIT", "10")];
+    let (order, submit) = ordered("-A CC --mem-per-cpu 512M", script, &variables).unwrap();
+    let labels = [order.name.as_str(), order.comment.as_deref().unwrap(), order.account.as_deref().unwrap()];
+    assert_eq!(labels, ["a", "B", "CC"]);
+    assert_eq!((order.cpus, order.mem_per_cpu_mib, order.mem_per_node_mib), (2, Some(512), None));
+    assert_eq!(
+        (order.time_limit_s, submit.wants.memory.map(|memory| memory.mib())),
+        (Some(600), Some(1_024))
+    );
+    assert_eq!(order.stdout, "slurm-%j.out");
+}
+
+#[test]
+fn a_job_on_several_hosts_has_its_cores_on_each() {
+    for (words, expected) in [
+        ("-N2", (2, 1, 2, None)),
+        ("-N2 -n4 -c3", (2, 6, 12, Some(4))),
+        ("-N 3-5 --ntasks-per-node=2", (3, 2, 6, Some(6))),
+        ("-n4", (1, 4, 4, Some(4))),
+        ("-n10 -O", (1, 1, 1, Some(10))),
+        ("-w n[2-3]", (2, 1, 2, None)),
+        ("-w n2,n3 -n1", (1, 1, 1, Some(1))),
+        ("-G2 --ntasks-per-gpu=2", (1, 4, 4, Some(4))),
+        ("-N2 -G4 --cpus-per-gpu=3", (2, 6, 12, None)),
+    ] {
+        let (order, submit) = ordered(words, "", &[]).unwrap();
+        let told = (order.nodes, submit.wants.cores.unwrap(), order.cpus, order.ntasks);
+        assert_eq!(told, expected, "{words}");
+    }
+}
+
+#[test]
+fn output_goes_where_the_user_wants_it() {
+    let wishes = |line: &str| {
+        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        let call = COMMAND.read(&words, true).unwrap();
+        Wishes::take(&mut lines(&call, "", std::iter::empty()).unwrap(), Kind::Files).unwrap()
+    };
+    let (order, _) = ordered("-a 0-3%2 -D out --error /dev/null", "", &[]).unwrap();
+    let line = "--signal=B:SIGUSR2@90 --open-mode=append --export=NONE,A='x,y'";
+    let script = Script::of_words("x", "", vec![]);
+    let made = batch(order.clone(), &script, &wishes(line));
+    let (stdout, stderr) = (Some("slurm-%A_%a.out".to_owned()), Some("/dev/null".to_owned()));
+    assert_eq!(made.output, Some(OutputTo { stdout, stderr, append: true }));
+    assert_eq!(made.order.work_dir, "/home/anna/out");
+    assert_eq!(made.warning.map(|warning| (warning.seconds, warning.shell_only)), Some((90, true)));
+    assert_eq!(wishes(line).exports, ["NONE", "A=x,y"]);
+    let limits = ["", "--propagate=NONE", "--propagate=stack,NOFILE"].map(|line| wishes(line).limits.len());
+    assert_eq!(limits, [10, 0, 2]);
+    assert_eq!(
+        order.array,
+        Some(Array { first_number: 0, min: 0, max: 3, step: 1, count: 4, most: Some(2) })
+    );
+}
+
+#[test]
+fn what_would_change_results_is_refused() {
+    for (words, script, why) in [
+        ("", "#SBATCH --constraint=a*2", "`*` has no equal here"),
+        ("--what", "", "unrecognized option '--what'"),
+        ("", "#SBATCH -N1\n#SBATCH --what=1", "line 3 of the script: unrecognized option 'what'"),
+        ("", "#SBATCH hetjob", "submit a job for each"),
+        ("--gres=fpga:1", "", "GPUs alone are counted"),
+        ("--propagate=HEAP", "", "`HEAP` is no limit"),
+        ("-Ntwo", "", "Invalid numeric value"),
+        ("", "#SBATCH \u{2013}mem=1G", "a typographic dash (U+2013)"),
+        ("--deadline=now+1minute -t5", "", "cannot end before"),
+        ("--begin=soon", "", "Invalid --begin"),
+        ("--signal=@3", "", "write it like USR1@120"),
+        ("--time=soon", "", "no time that sbatch knows"),
+    ] {
+        let said = ordered(words, script, &[]).map(|(order, _)| order).unwrap_err();
+        assert!(said.contains(why), "{said}");
+    }
+    assert!(ordered("-N1 --nodes=1-4 --gres=none --begin now --mail-type=END", "", &[]).is_ok());
+    assert!(ordered("--begin=tomorrow --hold", "", &[]).is_ok());
+}

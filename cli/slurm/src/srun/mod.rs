@@ -1,0 +1,39 @@
+//! `srun`: runs a step in the job that it is in, in another job, or in a new one.
+
+mod options;
+mod outside;
+mod relay;
+pub mod request;
+
+pub use options::COMMAND;
+pub use outside::take_input;
+
+use crate::call::{self, Call, End};
+use crate::step::environment::variable;
+use crate::step::job::{FIRST_AGENT, Job};
+use request::Request;
+use std::process::ExitCode;
+
+pub fn main(words: &[String]) -> ExitCode {
+    COMMAND.read(words, true).and_then(run).unwrap_or_else(|end| call::end(Err(end)))
+}
+
+fn failed(why: impl std::fmt::Display) -> End {
+    End::Failed(format!("srun: error: {why}"))
+}
+
+fn run(call: Call) -> Result<ExitCode, End> {
+    if call.get("mpi") == Some("list") {
+        return Err(End::Printed("MPI plugin types are...\n\tnone\n\tpmi2\n\tpmix\n".to_owned()));
+    }
+    let request = Request::read(call.clone(), variable).map_err(failed)?;
+    let wanted = call.get("jobid").map(str::to_owned).or_else(|| variable("SLURM_JOB_ID"));
+    let own = Job::find().filter(|job| wanted.as_ref().is_none_or(|id| job.has_id(id)));
+    let code = match (own, variable(FIRST_AGENT), wanted) {
+        (Some(job), None, _) => crate::step::run(&request, &job),
+        (Some(_), Some(agent), _) => relay::to_first_machine(&call, &agent),
+        (None, _, Some(id)) => relay::into_job(&call, &id),
+        (None, _, None) => return outside::run(call, &request),
+    };
+    code.map(ExitCode::from).map_err(|error| failed(call::said(&error)))
+}

@@ -1,0 +1,83 @@
+//! `srun` where there is no job yet: it submits one for this step, prints what the step writes, and ends as it does.
+
+use super::request::{Request, Stream};
+use super::{COMMAND, failed};
+use crate::call::{Call, End};
+use crate::interactive::{Allocation, Mode};
+use crate::sbatch::Script;
+use crate::step::environment::variable;
+use crate::step::launcher::terminal_size;
+use lote_cli::submit::input::{self, Input};
+use std::process::ExitCode;
+
+/// The same command in the job, where it starts the step.
+const STEP: &str = "exec \"$LOTE_PROGRAM\" slurm srun \"$@\"";
+/// Options that are for the step. Those of the second list are for the job as well.
+const OF_STEPS: [&str; 13] = [
+    "disable-status",
+    "error",
+    "gpu-bind",
+    "input",
+    "kill-on-bad-exit",
+    "label",
+    "mpi",
+    "multi-prog",
+    "open-mode",
+    "output",
+    "preserve-env",
+    "pty",
+    "wait",
+];
+const OF_BOTH: [&str; 4] = ["cpus-per-task", "gpus-per-task", "ntasks", "ntasks-per-node"];
+const VARIABLES: [(&str, &str); 5] = [
+    ("SLURM_ACCOUNT", "account"),
+    ("SLURM_CONSTRAINT", "constraint"),
+    ("SLURM_PARTITION", "partition"),
+    ("SLURM_QOS", "qos"),
+    ("SLURM_TIMELIMIT", "time"),
+];
+
+pub fn run(mut call: Call, request: &Request) -> Result<ExitCode, End> {
+    call.add_defaults(&VARIABLES, variable);
+    let is_of_step = |name: &str| OF_STEPS.contains(&name) || OF_BOTH.contains(&name);
+    let mut script = Script::of_words("srun", STEP, COMMAND.words(&call.clone().only(is_of_step)));
+    script.name = request.command[0].rsplit('/').next().unwrap_or_default().to_owned();
+    let mode = match request.input {
+        _ if request.wants_terminal && terminal_size().is_some() => Mode::Terminal,
+        Stream::None | Stream::File(_) => Mode::Command(None),
+        _ => Mode::Command(
+            take_input(call.has("input"), "srun", "--input=all sends it, and --input=none is silent")
+                .map_err(failed)?,
+        ),
+    };
+    Allocation { command: "srun", call: call.only(|name| !OF_STEPS.contains(&name)), script, mode }.run()
+}
+
+/// Reads the input that is meant for the step. It travels with the job, so it outlasts a lost coordinator and a requeue.
+pub fn take_input(is_asked_for: bool, command: &str, remedy: &str) -> anyhow::Result<Option<Vec<u8>>> {
+    let why_not = match input::find() {
+        _ if is_asked_for => return input::read().map(Some),
+        Input::Own => return input::read().map(Some),
+        Input::Offered if input::begins() => return input::read().map(Some),
+        Input::Offered => "nothing comes by standard input",
+        _ if terminal_size().is_some()
+            || !rustix::io::ioctl_fionread(std::io::stdin()).is_ok_and(|bytes| bytes > 0) =>
+        {
+            return Ok(None);
+        }
+        _ => "standard input belongs to the script around this command",
+    };
+    eprintln!("{command}: warning: the program gets no input, because {why_not}; {remedy}");
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_names_are_options() {
+        let mut names = OF_STEPS.iter().chain(&OF_BOTH).chain(VARIABLES.iter().map(|(_, option)| option));
+        assert_eq!(names.find(|name| !COMMAND.follows(name)), None);
+    }
+}

@@ -1,0 +1,101 @@
+//! Has an `srun` on a job's first machine run a step, and lends that `srun` our streams, terminal and signals.
+
+use crate::call::{self, Call};
+use crate::inside::hosts;
+use crate::selection::Selection;
+use crate::state::State;
+use crate::step::course::{Course, Rules};
+use crate::step::environment::{Variables, capture};
+use crate::step::launcher::{Connected, Launcher, terminal_size};
+use crate::step::streams;
+use crate::step::sys::Signals;
+use crate::step::wire::{Launch, Route, Task};
+use anyhow::{Context, anyhow, bail};
+use lote_api::filter::TaskDetail;
+use lote_api::running::guest_path;
+use lote_cli::client::{Client, part};
+use lote_cli::shell::forward::carry;
+use lote_cli::submit::person::Person;
+use lote_cli::submit::place::PlaceOptions;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+
+/// From one of the job's other machines. The ledger of its steps is on the first.
+pub fn to_first_machine(call: &Call, agent: &str) -> anyhow::Result<u8> {
+    let launch = launch(call, std::env::vars_os().collect())?;
+    let socket = hosts::connect(agent, &launch).context("reaching the job's first machine")?;
+    follow(Signals::hold(), agent.to_owned(), socket, launch)
+}
+
+/// From outside the job, through a coordinator.
+pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
+    let (path, variables) = lote_cli::block_on_one(async {
+        let client = call::client()?;
+        // As with `sbatch`, the keys of the cluster stay here.
+        let variables =
+            PlaceOptions::of_batch(".".into(), ["ALL"].into_iter()).environment(&client.secret())?;
+        anyhow::Ok((path_to(&client, id).await?, variables))
+    })??;
+    let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+    let launch = Launch { is_from_outside: true, ..launch(call, variables)? };
+    let (signals, host) = (Signals::hold(), format!("job {id}"));
+    lote_cli::block_on_one(async {
+        let socket = call::client()?.socket(&path).await?;
+        let (ours, theirs) = UnixStream::pair()?;
+        theirs.set_nonblocking(true)?;
+        let (read, write) = tokio::net::UnixStream::from_std(theirs)?.into_split();
+        let mut step = tokio::task::spawn_blocking(move || follow(signals, host, ours.into(), launch));
+        tokio::select! {
+            code = &mut step => code?,
+            // The launcher reports a connection that ends too early.
+            _ = carry(socket, read, write) => step.await?,
+        }
+    })?
+}
+
+async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
+    let refused = |why: &str| anyhow!("Unable to confirm allocation for job {id}: {why}");
+    let unknown = || refused("Invalid job id specified; check --jobid and SLURM_JOB_ID");
+    let rows =
+        Selection::of_ids([id]).map_err(|_| unknown())?.rows_once_started(client, TaskDetail::Open).await?;
+    let running: Vec<_> = rows.iter().filter(|row| row.state == State::Running).collect();
+    let (job, task) = match (&running[..], rows.first()) {
+        ([row], _) => row.path_ids(),
+        ([one, ..], _) => {
+            bail!(refused(&format!("several of its tasks run; name one, such as {}", one.id())))
+        }
+        (_, Some(row)) => bail!(refused(&format!("it is {}", row.state.long()))),
+        (_, None) => bail!(unknown()),
+    };
+    let path = guest_path(&job, &task);
+    // The coordinator says whether the job needs a voucher.
+    Ok(match Person::find(client).await.ok().flatten() {
+        Some(person) => format!("{path}?voucher={}", part(&person.vouched(path.clone()).await?.to_string())),
+        None => path,
+    })
+}
+
+fn launch(call: &Call, variables: Variables) -> anyhow::Result<Launch> {
+    let mut folder = std::env::current_dir().context("getcwd failed")?;
+    folder.extend(call.get("chdir"));
+    // Options without an effect have been named here.
+    let words = super::COMMAND.words(
+        &call.clone().only(|name| !["jobid", "chdir"].contains(&name) && super::COMMAND.follows(name)),
+    );
+    let task = Task {
+        command: ["lote", "slurm", "srun"].map(str::to_owned).into_iter().chain(words).collect(),
+        terminal: terminal_size().filter(|_| call.has("pty")),
+        input: if call.get("input") == Some("none") { Route::Null } else { Route::Launcher },
+        outputs: [Route::Launcher, Route::Launcher],
+        ..Task::default()
+    };
+    Ok(Launch { tasks: vec![task], ..capture(variables, folder) })
+}
+
+fn follow(signals: Signals, host: String, socket: OwnedFd, launch: Launch) -> anyhow::Result<u8> {
+    let course =
+        Course::new(String::new(), Rules { is_relay: true, ..Rules::default() }, [host.clone()].into_iter());
+    let launcher =
+        Launcher { course, signals, signal_pipe: None, outputs: [streams::own(false)?, streams::own(true)?] };
+    Ok(launcher.run(vec![Connected { host, is_local: false, socket, launch }])?.exit.shell_code())
+}

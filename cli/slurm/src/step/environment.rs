@@ -1,0 +1,128 @@
+//! The surroundings that a step takes from its `srun`, and those that it takes from each machine.
+
+use super::wire::Launch;
+use crate::order::variables::{OF_SRUN, TMPDIR, is_of_a_job, is_of_a_rank};
+use lote_shared::spec::process::Limit;
+use lote_worker::keeper::MARKER;
+use lote_worker::keeper::setup::resource;
+use rustix::fs::Mode;
+use rustix::process::{Rlimit, getrlimit, setrlimit, umask};
+use rustix::thread::{CpuSet, sched_setaffinity};
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+
+const CUDA: &str = "CUDA_VISIBLE_DEVICES";
+const ROCR: &str = "ROCR_VISIBLE_DEVICES";
+const GPUS: &str = "LOTE_GPUS";
+const CORES: &str = "LOTE_CORES";
+const OF_MACHINE: [&str; 9] =
+    [CUDA, ROCR, GPUS, CORES, MARKER, "CUDA_DEVICE_ORDER", "HOSTNAME", "LOTE_HOST", "LOTE_PROGRAM"];
+
+pub type Variables = BTreeMap<OsString, OsString>;
+
+/// A variable of this process, unless it is empty.
+pub fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn list(name: &str) -> Vec<String> {
+    variable(name).iter().flat_map(|list| list.split(',')).map(str::to_owned).collect()
+}
+
+/// The numbers of cores and GPUs that this process may hand out.
+pub fn own_resources() -> (u32, u32) {
+    let visible = if std::env::var_os(CUDA).is_some() { CUDA } else { GPUS };
+    (list(CORES).len() as u32, list(visible).len() as u32)
+}
+
+fn is_of_machine(name: &str) -> bool {
+    name.starts_with("AZ_BATCH_") || OF_MACHINE.contains(&name)
+}
+
+/// A launch without tasks that has these variables, and the umask and limits of this process.
+pub fn capture(mut variables: Variables, folder: PathBuf) -> Launch {
+    variables.retain(|name, _| {
+        !name
+            .to_str()
+            .is_some_and(|name| is_of_machine(name) || is_of_a_rank(name) || name.starts_with(OF_SRUN))
+    });
+    let own = umask(Mode::RWXG | Mode::RWXO);
+    umask(own);
+    let limits = Limit::ALL.map(|(limit, _)| (limit, getrlimit(resource(limit)).current)).into();
+    Launch {
+        environment: variables.into_iter().collect(),
+        folder,
+        umask: own.bits(),
+        limits,
+        ..Launch::default()
+    }
+}
+
+/// The variables of this process that `--export` lets through.
+pub fn exported(exports: &[String]) -> Variables {
+    let passes = |name: &OsStr| {
+        name.as_encoded_bytes().starts_with(b"SLURM_")
+            || exports.iter().any(|export| export == "ALL" || name == export.as_str())
+    };
+    let set = exports
+        .iter()
+        .filter_map(|export| export.split_once('='))
+        .map(|(name, value)| (name.into(), value.into()));
+    std::env::vars_os().filter(|(name, _)| passes(name)).chain(set).collect()
+}
+
+/// Gives this thread the surroundings of a launch, for its tasks to inherit. Returns their variables.
+pub fn enter(launch: &Launch) -> Variables {
+    umask(Mode::from_bits_truncate(launch.umask));
+    for (limit, wanted) in &launch.limits {
+        let maximum = getrlimit(resource(*limit)).maximum;
+        let _ = setrlimit(
+            resource(*limit),
+            Rlimit { current: wanted.iter().copied().chain(maximum).min(), maximum },
+        );
+    }
+    let is_own = |name: &OsStr| {
+        name.to_str().is_some_and(|name| is_of_machine(name) || (launch.is_from_outside && is_of_a_job(name)))
+    };
+    let sent = launch.environment.iter().filter(|(name, _)| !is_own(name)).cloned();
+    let mut all: Variables = sent.chain(std::env::vars_os().filter(|(name, _)| is_own(name))).collect();
+    if let Some(folder) = all.get_mut(OsStr::new("TMPDIR")).filter(|folder| !Path::new(folder).is_dir()) {
+        *folder = TMPDIR.into();
+    }
+    if let Some(cores) =
+        launch.cores.as_ref().map(|indexes| pick(CORES, indexes)).filter(|cores| !cores.is_empty())
+    {
+        let mut set = CpuSet::new();
+        cores
+            .split(',')
+            .filter_map(|core| core.parse().ok())
+            .filter(|core| *core < CpuSet::MAX_CPU)
+            .for_each(|core| set.set(core));
+        // The tasks keep all cores of the job if the kernel refuses these.
+        let _ = sched_setaffinity(None, &set);
+        all.insert(CORES.into(), cores.into());
+    }
+    all
+}
+
+fn pick(name: &str, indexes: &[u32]) -> String {
+    let all = list(name);
+    indexes.iter().filter_map(|index| all.get(*index as usize).cloned()).collect::<Vec<_>>().join(",")
+}
+
+/// The variables that show a task these GPUs of the job; `None`: all of them.
+pub fn of_gpus(indexes: Option<&[u32]>) -> Vec<(&'static str, String)> {
+    let Some(indexes) = indexes else {
+        return variable(GPUS).map(|all| ("SLURM_STEP_GPUS", all)).into_iter().collect();
+    };
+    let mut all = vec![(GPUS, pick(GPUS, indexes)), ("SLURM_STEP_GPUS", pick(GPUS, indexes))];
+    if variable(ROCR).is_some() {
+        // HIP applies CUDA's variable to the GPUs that AMD's variable has left.
+        let from_zero: Vec<String> = (0..indexes.len()).map(|index| index.to_string()).collect();
+        all.extend([(ROCR, pick(ROCR, indexes)), (CUDA, from_zero.join(","))]);
+    } else {
+        all.push((CUDA, pick(if variable(CUDA).is_some() { CUDA } else { GPUS }, indexes)));
+    }
+    all
+}

@@ -1,0 +1,63 @@
+//! The job in which `srun` runs, as its variables and files describe it.
+
+use super::environment::{own_resources, variable};
+use super::layout::Node;
+use crate::inside::{self, hosts};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+/// The variable with the task's directory.
+pub const DIRECTORY: &str = "AZ_BATCH_TASK_DIR";
+/// On the job's other machines, the variable with the address of the first machine's agent.
+pub const FIRST_AGENT: &str = "LOTE_STEP_FIRST_AGENT";
+
+#[derive(Debug, Default)]
+pub struct Job {
+    pub id: String,
+    /// The number of the array, and the task's index.
+    pub array: Option<(String, String)>,
+    pub name: String,
+    pub user: String,
+    pub directory: PathBuf,
+    /// The address of the first machine.
+    pub address: String,
+    pub nodes: Vec<Node>,
+    /// The agent of each node; empty if the job has one node.
+    pub agents: Vec<SocketAddr>,
+}
+
+impl Job {
+    /// Any task of Lote will do, because scripts that were submitted in another way call `srun` too.
+    pub fn find() -> Option<Job> {
+        let directory = PathBuf::from(variable(DIRECTORY)?);
+        let id = variable("SLURM_JOB_ID").or_else(|| variable("AZ_BATCH_JOB_ID"))?;
+        let of_machine = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
+        let cores =
+            variable("SLURM_CPUS_ON_NODE").and_then(|cores| cores.parse().ok()).unwrap_or_else(of_machine);
+        let members = hosts::members();
+        // In a pool of Azure's sizes a node has no cores of its own.
+        let others = members.iter().skip(1).map(|member| match member.node.cores {
+            0 => Node { cores, ..member.node.clone() },
+            _ => member.node.clone(),
+        });
+        let addresses = variable("AZ_BATCH_NODE_LIST").unwrap_or_else(|| "127.0.0.1".to_owned());
+        Some(Job {
+            array: variable("SLURM_ARRAY_JOB_ID").zip(variable("SLURM_ARRAY_TASK_ID")),
+            name: variable("SLURM_JOB_NAME").unwrap_or_else(|| id.clone()),
+            user: crate::user::own().1,
+            address: addresses.split(';').next()?.to_owned(),
+            nodes: [Node { host: inside::host(), cores, gpus: own_resources().1 }]
+                .into_iter()
+                .chain(others)
+                .collect(),
+            agents: members.iter().map(|member| member.agent).collect(),
+            directory,
+            id,
+        })
+    }
+
+    pub fn has_id(&self, id: &str) -> bool {
+        self.id == id
+            || self.array.as_ref().is_some_and(|(job, index)| job == id || format!("{job}_{index}") == id)
+    }
+}

@@ -1,0 +1,317 @@
+//! Decides on which machines, cores and GPUs of its job a step runs. Pure.
+
+use crate::order::variables::spread;
+use serde::{Deserialize, Serialize};
+use std::num::NonZeroU32;
+use std::str::FromStr;
+
+/// Maximum number of tasks in a step, and on one machine.
+const TASKS_MAX: u32 = 65_536;
+const TASKS_PER_NODE_MAX: u32 = 4_096;
+const NO_NODES: &str = "Requested node configuration is not available";
+
+/// The job's share of one machine.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Node {
+    pub host: String,
+    pub cores: u32,
+    pub gpus: u32,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Gpus {
+    /// The step sees all GPUs of the job, and keeps none from other steps.
+    #[default]
+    Shared,
+    Total(u32),
+    PerNode(u32),
+    PerTask(u32),
+}
+
+/// Each group of so many tasks on a node sees the next so many of the step's GPUs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Binding {
+    pub tasks: u32,
+    pub gpus: u32,
+}
+
+/// The order in which ranks go to nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Distribution {
+    #[default]
+    Block,
+    /// So many ranks to each node in turn.
+    Plane(NonZeroU32),
+    /// The list of hosts names the node of each rank.
+    Arbitrary,
+}
+
+impl FromStr for Distribution {
+    type Err = String;
+
+    /// The parts behind the first concern sockets and cores, and change only the speed.
+    fn from_str(text: &str) -> Result<Distribution, String> {
+        match text.to_lowercase().split([':', ',']).next().unwrap_or_default() {
+            "" | "*" | "block" | "pack" | "nopack" => Some(Distribution::Block),
+            "cyclic" => Some(Distribution::Plane(NonZeroU32::MIN)),
+            "arbitrary" => Some(Distribution::Arbitrary),
+            other => other.strip_prefix("plane=").and_then(|size| size.parse().ok()).map(Distribution::Plane),
+        }
+        .ok_or_else(|| {
+            format!("Invalid --distribution specification: {text}; write block, cyclic, plane=N or arbitrary")
+        })
+    }
+}
+
+/// The resources that a step asks for. All counts of tasks, nodes and cores are above 0.
+#[derive(Debug, Clone, Default)]
+pub struct Demand {
+    pub tasks: Option<u32>,
+    pub tasks_per_node: Option<u32>,
+    pub tasks_per_gpu: Option<u32>,
+    /// The least and the most.
+    pub nodes: Option<(u32, u32)>,
+    pub hosts: Vec<String>,
+    pub except: Vec<String>,
+    /// The step leaves out so many of the job's first nodes.
+    pub relative: usize,
+    pub cores_per_task: Option<u32>,
+    pub cores_per_gpu: Option<u32>,
+    /// The job's own values, which are the defaults.
+    pub job_tasks: Option<u32>,
+    pub job_cores_per_task: Option<u32>,
+    pub gpus: Gpus,
+    pub binding: Option<Binding>,
+    pub distribution: Distribution,
+    /// The step shares cores and GPUs with all others.
+    pub overlaps: bool,
+    /// The step shares cores with all others.
+    pub overcommits: bool,
+}
+
+/// The cores and GPUs that a step has on one node, as indexes into those of the job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    pub node: usize,
+    pub cores: Vec<u32>,
+    pub gpus: Vec<u32>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Need {
+    cores: u32,
+    gpus: u32,
+}
+
+/// A step before its nodes are chosen. A part is the share of one node.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Shape {
+    /// The part of each rank.
+    pub parts: Vec<u32>,
+    needs: Vec<Need>,
+    candidates: Vec<usize>,
+    /// The tasks ask for more cores than the job has, and share those.
+    pub lacks_cores: bool,
+}
+
+impl Demand {
+    /// Refuses a step that the job could never run.
+    pub fn shape(&self, nodes: &[Node]) -> Result<Shape, String> {
+        let candidates = self.candidates(nodes)?;
+        let parts = self.parts(nodes, &candidates)?;
+        let counts = counts(&parts);
+        if let Some(count) = counts.iter().find(|count| **count > TASKS_PER_NODE_MAX) {
+            return Err(format!("{count} tasks on one node; a step has at most {TASKS_PER_NODE_MAX}"));
+        }
+        let most_cores = candidates.iter().map(|node| nodes[*node].cores).max().unwrap_or(0);
+        let need = |(part, tasks): (usize, &u32)| {
+            let gpus = match self.gpus {
+                Gpus::Shared => self.tasks_per_gpu.map_or(0, |each| tasks.div_ceil(each)),
+                Gpus::Total(all) => spread(all, counts.len() as u32)[part],
+                Gpus::PerNode(each) => each,
+                Gpus::PerTask(each) => each.saturating_mul(*tasks),
+            };
+            let usual = self.job_cores_per_task.filter(|each| each.saturating_mul(*tasks) <= most_cores);
+            let cores = self.cores_per_task.or(usual).unwrap_or(1).saturating_mul(*tasks);
+            let cores = cores.max(self.cores_per_gpu.unwrap_or(0).saturating_mul(gpus));
+            Need { cores: if self.overcommits || self.overlaps { 0 } else { cores }, gpus }
+        };
+        let needs: Vec<Need> = counts.iter().enumerate().map(need).collect();
+        let lacks_cores = needs.iter().any(|need| need.cores > most_cores);
+        let shape = Shape { parts, needs, candidates, lacks_cores };
+        if shape.place(nodes, &[]).is_none() {
+            let wanted = shape.needs.iter().map(|need| need.gpus).max().unwrap_or(0);
+            let has = shape.candidates.iter().map(|node| nodes[*node].gpus).min().unwrap_or(0);
+            return Err(format!(
+                "Invalid generic resource (gres) specification: {wanted} GPUs on a node where the job has {has}"
+            ));
+        }
+        Ok(shape)
+    }
+
+    fn candidates(&self, nodes: &[Node]) -> Result<Vec<usize>, String> {
+        let mut named = Vec::new();
+        for host in &self.hosts {
+            let node =
+                index_of(nodes, host).ok_or_else(|| format!("{NO_NODES}: {host} is not of this job"))?;
+            if !named.contains(&node) {
+                named.push(node);
+            }
+        }
+        let mut all = if named.is_empty() { (self.relative..nodes.len()).collect() } else { named };
+        all.retain(|node| !self.except.contains(&nodes[*node].host));
+        all.sort_unstable();
+        match self.nodes.map_or(1, |(least, _)| least as usize) {
+            least if least > all.len() => Err(format!(
+                "{NO_NODES}: {least} nodes are more than the job has for this step ({})",
+                all.len()
+            )),
+            _ => Ok(all),
+        }
+    }
+
+    fn parts(&self, nodes: &[Node], candidates: &[usize]) -> Result<Vec<u32>, String> {
+        let size = match self.distribution {
+            Distribution::Arbitrary => return self.listed_parts(nodes, candidates),
+            Distribution::Block => TASKS_MAX,
+            Distribution::Plane(size) => size.get(),
+        };
+        let filled = self.tasks.zip(self.tasks_per_node).map(|(tasks, each)| tasks.div_ceil(each));
+        let mut width =
+            self.nodes.map(|(_, most)| most).or(filled).unwrap_or(u32::MAX).min(candidates.len() as u32);
+        let gpus = match self.gpus {
+            Gpus::Total(all @ 1..) => {
+                width = width.min(all);
+                Some(all)
+            }
+            Gpus::PerNode(each @ 1..) => Some(each.saturating_mul(width)),
+            _ => None,
+        };
+        let of_nodes = self.tasks_per_node.map(|each| each.saturating_mul(width));
+        let of_gpus = self.tasks_per_gpu.zip(gpus).map(|(each, gpus)| each.saturating_mul(gpus));
+        let tasks = self.tasks.or(of_nodes).or(of_gpus).or(self.job_tasks).unwrap_or(width);
+        if tasks > TASKS_MAX {
+            return Err(format!("{tasks} tasks; a step has at most {TASKS_MAX}"));
+        }
+        let (mut left, mut parts) = (spread(tasks, width.min(tasks)), Vec::new());
+        while parts.len() < tasks as usize {
+            for (part, left) in (0..).zip(&mut left) {
+                let now = size.min(*left);
+                parts.extend(std::iter::repeat_n(part, now as usize));
+                *left -= now;
+            }
+        }
+        Ok(parts)
+    }
+
+    fn listed_parts(&self, nodes: &[Node], candidates: &[usize]) -> Result<Vec<u32>, String> {
+        let part = |host: &String| Some(candidates.binary_search(&index_of(nodes, host)?).ok()? as u32);
+        let parts: Vec<u32> = self.hosts.iter().filter_map(part).collect();
+        match !parts.is_empty() && self.tasks.is_none_or(|tasks| tasks as usize == parts.len()) {
+            true => Ok(parts),
+            false => Err("--distribution=arbitrary needs a --nodelist with the node of each task".to_owned()),
+        }
+    }
+
+    /// The GPUs that a step may use on a node; `None`: all of the job's.
+    pub fn gpus_of_part(&self, claim: &Claim) -> Option<Vec<u32>> {
+        (self.gpus != Gpus::Shared || !claim.gpus.is_empty()).then(|| claim.gpus.clone())
+    }
+
+    /// The same for the task with the index `local` on that node.
+    pub fn gpus_of_task(&self, node: &Node, claim: &Claim, local: usize) -> Option<Vec<u32>> {
+        let Some(Binding { tasks, gpus }) = self.binding else { return self.gpus_of_part(claim) };
+        let all = self.gpus_of_part(claim).unwrap_or_else(|| (0..node.gpus).collect());
+        let each = all.len().min(gpus as usize);
+        Some(all.iter().cycle().skip(local / tasks as usize * each).take(each).copied().collect())
+    }
+}
+
+fn index_of(nodes: &[Node], host: &str) -> Option<usize> {
+    nodes.iter().position(|node| node.host == host || host == "localhost")
+}
+
+/// The number of ranks in each part.
+pub fn counts(parts: &[u32]) -> Vec<u32> {
+    let mut counts = vec![0; parts.iter().max().map_or(0, |last| *last as usize + 1)];
+    parts.iter().for_each(|part| counts[*part as usize] += 1);
+    counts
+}
+
+impl Shape {
+    /// A claim for each part, on the least busy nodes; `None` while other steps have taken too much.
+    pub fn place(&self, nodes: &[Node], taken: &[Claim]) -> Option<Vec<Claim>> {
+        let on = |node: usize| taken.iter().filter(move |claim| claim.node == node);
+        let claim = |node: usize, need: &Need| {
+            let free = |all: u32, count: u32, of: fn(&Claim) -> &Vec<u32>| {
+                let free = (0..all).filter(|index| on(node).all(|claim| !of(claim).contains(index)));
+                Some(free.take(count as usize).collect::<Vec<u32>>())
+                    .filter(|free| free.len() == count as usize)
+            };
+            let Node { cores, gpus, .. } = nodes[node];
+            let cores = free(cores, need.cores.min(cores), |claim| &claim.cores)?;
+            Some(Claim { node, cores, gpus: free(gpus, need.gpus, |claim| &claim.gpus)? })
+        };
+        let mut chosen = self.candidates.clone();
+        chosen.sort_by_cached_key(|node| {
+            let unfit = self.needs.first().and_then(|need| claim(*node, need)).is_none();
+            (unfit, on(*node).map(|claim| claim.cores.len().max(1)).sum::<usize>())
+        });
+        chosen.truncate(self.needs.len());
+        chosen.sort_unstable();
+        chosen.into_iter().zip(&self.needs).map(|(node, need)| claim(node, need)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::srun::request::tests::read;
+
+    fn nodes() -> Vec<Node> {
+        (1..=3).map(|n| Node { host: format!("n{n}"), cores: 2, gpus: 2 }).collect()
+    }
+
+    fn shape(words: &str) -> Result<Shape, String> {
+        read(&format!("{words} program"))?.demand.shape(&nodes())
+    }
+
+    #[test]
+    fn ranks_go_to_the_nodes_that_slurm_chooses() {
+        for (words, expected) in [
+            ("", "112233"),
+            ("-n2", "12"),
+            ("-N2 -n3", "112"),
+            ("-n4 --ntasks-per-node=2", "1122"),
+            ("--ntasks-per-node=1", "123"),
+            ("-m cyclic:block", "123123"),
+            ("-O -N2 -n6 -m plane=2", "112212"),
+            ("-n2 -w n[2-3]", "23"),
+            ("-n1 -x n1", "2"),
+            ("-N1 -n1 -r2", "3"),
+            ("-m arbitrary -w n3,n1,n3", "313"),
+            ("-G2 --ntasks-per-gpu=2", "1122"),
+        ] {
+            let shape = shape(words).unwrap();
+            let claims = shape.place(&nodes(), &[]).unwrap();
+            let found: String =
+                shape.parts.iter().map(|part| (claims[*part as usize].node + 1).to_string()).collect();
+            assert_eq!(found, expected, "{words}");
+        }
+        for (words, why) in
+            [("-N4", "more than the job has"), ("-w n9", "n9 is not of this job"), ("--gres=gpu:3", "3 GPUs")]
+        {
+            assert!(shape(words).unwrap_err().contains(why), "{words}");
+        }
+    }
+
+    #[test]
+    fn steps_spread_and_never_share_a_gpu() {
+        let (shape, mut taken) = (shape("-n1 -O --gpus=1").unwrap(), Vec::new());
+        while let Some(claims) = shape.place(&nodes(), &taken) {
+            taken.extend(claims);
+        }
+        let gpus: Vec<_> = taken.iter().map(|claim| (claim.node, claim.gpus[0])).collect();
+        assert_eq!(gpus, [(0, 0), (1, 0), (2, 0), (0, 1), (1, 1), (2, 1)]);
+    }
+}

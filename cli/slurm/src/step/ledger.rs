@@ -1,0 +1,132 @@
+//! The files that the steps of a job share on its first machine: their numbers, claims, records and signal pipes.
+//!
+//! A step holds a lock on the file of its claims, so the kernel gives its cores and GPUs back however it ends.
+
+use super::layout::{Claim, Node, Shape};
+use crate::order::steps::{self, StepRecord};
+use rustix::fs::{CWD, FileType, Mode, mknodat};
+use std::fs::{self, File, OpenOptions};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CLAIMS: &str = "claims";
+
+/// A running step's place in the ledger, until it is dropped.
+#[derive(Debug)]
+pub struct Entry {
+    pub number: u64,
+    pub claims: Vec<Claim>,
+    task_directory: PathBuf,
+    lock: Option<(PathBuf, File)>,
+}
+
+impl Entry {
+    /// Waits for room, unless the step overlaps others. `None`: there was no room within `patience`.
+    pub fn take(
+        task_directory: &Path,
+        (shape, nodes): (&Shape, &[Node]),
+        overlaps: bool,
+        patience: Option<Duration>,
+    ) -> io::Result<Option<Entry>> {
+        let (folder, begun) = (task_directory.join(steps::FOLDER), Instant::now());
+        fs::create_dir_all(&folder)?;
+        // A loop may start thousands of equal steps. One of them looks for room, and the others sleep.
+        let mut hasher = DefaultHasher::new();
+        shape.hash(&mut hasher);
+        let queue = folder.join(format!("{:x}.queue", hasher.finish()));
+        let _turn = (!overlaps && patience.is_none()).then(|| locked(&queue)).transpose()?;
+        loop {
+            let counter = locked(&folder.join("steps"))?;
+            let taken = if overlaps { Vec::new() } else { taken(&folder)? };
+            if let Some(claims) = shape.place(nodes, &taken) {
+                let number: u64 = io::read_to_string(&counter)?.trim().parse().unwrap_or(0);
+                counter.write_all_at((number + 1).to_string().as_bytes(), 0)?;
+                let mut entry =
+                    Entry { number, claims, task_directory: task_directory.to_owned(), lock: None };
+                if !overlaps {
+                    let path = folder.join(format!("{number}.{CLAIMS}"));
+                    let mut file = locked(&path)?;
+                    file.write_all(&serde_json::to_vec(&entry.claims)?)?;
+                    entry.lock = Some((path, file));
+                }
+                return Ok(Some(entry));
+            }
+            drop(counter);
+            if patience.is_some_and(|patience| begun.elapsed() >= patience) {
+                return Ok(None);
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+    }
+
+    /// Makes the pipe of [`steps::signal_pipe`]. It is open for writing too, so that reading never ends.
+    pub fn signal_pipe(&self) -> io::Result<File> {
+        let path = self.task_directory.join(steps::signal_pipe(self.number));
+        mknodat(CWD, &path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
+        OpenOptions::new().read(true).write(true).open(path)
+    }
+
+    pub fn record(&self, record: &StepRecord) -> io::Result<()> {
+        let mut log =
+            OpenOptions::new().append(true).create(true).open(self.task_directory.join(steps::LOG))?;
+        log.write_all((serde_json::to_string(record)? + "\n").as_bytes())
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(self.task_directory.join(steps::signal_pipe(self.number)));
+        if let Some((path, _)) = &self.lock {
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
+fn locked(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+    file.lock()?;
+    Ok(file)
+}
+
+/// The claims of all running steps.
+fn taken(folder: &Path) -> io::Result<Vec<Claim>> {
+    let mut all = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.extension().is_none_or(|end| end != CLAIMS) {
+            continue;
+        }
+        match File::open(&path) {
+            Ok(file) if file.try_lock().is_ok() => drop(fs::remove_file(path)),
+            Ok(file) => all.extend(serde_json::from_reader::<_, Vec<Claim>>(io::BufReader::new(file))?),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::step::layout::Demand;
+
+    #[test]
+    fn a_core_is_free_again_when_its_step_is_killed() {
+        let (folder, nodes) = (tempfile::tempdir().unwrap(), [Node { cores: 2, ..Node::default() }]);
+        let shape = Demand::default().shape(&nodes).unwrap();
+        let take =
+            |overlaps| Entry::take(folder.path(), (&shape, &nodes), overlaps, Some(Duration::ZERO)).unwrap();
+        let (_first, mut second) = (take(false).unwrap(), take(false).unwrap());
+        assert!(take(false).is_none());
+        assert_eq!(take(true).unwrap().number, 2);
+        // The file stays, without its lock.
+        second.lock = None;
+        assert_eq!(take(false).unwrap().claims[0].cores, [1]);
+    }
+}

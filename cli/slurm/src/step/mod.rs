@@ -1,0 +1,103 @@
+//! A step: a program that `srun` runs as several tasks, on the cores and GPUs of its job. No coordinator takes part.
+//!
+//! ```text
+//! layout ─► ledger ─► plan ─► launcher ◄─ wire ─► part on each machine ─► tasks
+//! (where)   (waits)   (what)  course, mpi
+//! ```
+
+pub mod course;
+pub mod environment;
+pub mod job;
+pub mod launcher;
+pub mod layout;
+mod ledger;
+pub mod mpi;
+pub mod part;
+mod plan;
+mod programs;
+pub mod streams;
+pub mod sys;
+pub mod wire;
+
+use crate::inside::hosts;
+use crate::order::steps::{StepEnd, StepRecord};
+use crate::srun::request::Request;
+use anyhow::{Context, anyhow};
+use course::Course;
+use job::Job;
+use launcher::{Connected, Launcher, terminal_size};
+use ledger::Entry;
+use lote_cli::clock;
+use plan::Plan;
+use std::os::unix::net::UnixStream;
+use sys::Signals;
+
+/// Runs a step from the job's first machine, and returns its exit code.
+pub fn run(request: &Request, job: &Job) -> anyhow::Result<u8> {
+    let refused = |why: &str| anyhow!("Unable to create step for job {}: {why}", job.id);
+    let shape = request.demand.shape(&job.nodes).map_err(|why| refused(&why))?;
+    if shape.lacks_cores {
+        eprintln!(
+            "srun: warning: the step asks for more cores than job {} has, so its tasks share them; --overcommit says so",
+            job.id
+        );
+    }
+    let mut folder = std::env::current_dir().context("getcwd failed")?;
+    folder.extend(&request.folder);
+    let commands = programs::of_ranks(request, shape.parts.len(), &folder)?;
+    let in_ledger = || format!("keeping the job's steps in {}", job.directory.display());
+    let entry = Entry::take(&job.directory, (&shape, &job.nodes), request.demand.overlaps, request.patience);
+    let entry = entry
+        .with_context(in_ledger)?
+        .ok_or_else(|| refused("Requested nodes are busy; --overlap shares them"))?;
+    let signals = Signals::hold();
+    let plan = Plan {
+        request,
+        job,
+        number: entry.number,
+        parts: &shape.parts,
+        claims: &entry.claims,
+        commands,
+        template: environment::capture(environment::exported(&request.exports), folder),
+        terminal: terminal_size(),
+        now: clock::wall().0,
+    };
+    let output = |is_error: bool| match plan.common_file(&request.outputs[usize::from(is_error)]) {
+        Some(path) => streams::create(&path, !request.appends),
+        None => streams::own(is_error),
+    };
+    let launcher = Launcher {
+        course: Course::new(
+            plan.id(),
+            request.rules,
+            shape.parts.iter().map(|part| plan.host(*part).to_owned()),
+        ),
+        signals,
+        signal_pipe: Some(entry.signal_pipe().with_context(in_ledger)?),
+        outputs: [output(false)?, output(true)?],
+    };
+    let parts = (0..entry.claims.len() as u32).map(|part| connect(&plan, part)).collect::<Result<_, _>>()?;
+    let record = plan.record();
+    entry.record(&record).with_context(in_ledger)?;
+    let end = launcher.run(parts).context("starting the step")?;
+    if let Err(error) =
+        entry.record(&StepRecord { end: Some(StepEnd { at: clock::wall().0, ..end }), ..record })
+    {
+        eprintln!("srun: warning: sacct will lack the end of step {}: {error}", plan.id());
+    }
+    Ok(end.exit.shell_code())
+}
+
+fn connect(plan: &Plan<'_>, part: u32) -> anyhow::Result<Connected> {
+    let (launch, host, node) =
+        (plan.launch(part), plan.host(part).to_owned(), plan.claims[part as usize].node);
+    let socket = if node == 0 {
+        let (ours, theirs) = UnixStream::pair()?;
+        // The launcher reports a part that fails.
+        std::thread::Builder::new().spawn(move || part::serve(theirs.into(), None))?;
+        ours.into()
+    } else {
+        hosts::connect(plan.job.agents[node], &launch).with_context(|| format!("reaching {host}"))?
+    };
+    Ok(Connected { host, is_local: node == 0, socket, launch })
+}

@@ -1,0 +1,87 @@
+//! Lets the tasks of a step form one program of MPI. Each task is offered both protocols, and its library takes the one that it knows.
+
+pub mod pmi;
+pub mod pmix;
+
+use super::wire::{Fence, FromPart, TaskEvent, ToPart};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// All ranks of a step, as one part sees them.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct World {
+    /// Differs between steps.
+    pub name: String,
+    /// The part of each rank, and the host of each part.
+    pub parts: Vec<u32>,
+    pub hosts: Vec<String>,
+    pub own_part: u32,
+}
+
+impl World {
+    pub fn ranks_of(&self, part: u32) -> impl Iterator<Item = u32> {
+        (0..).zip(&self.parts).filter(move |(_, own)| **own == part).map(|(rank, _)| rank)
+    }
+}
+
+pub enum Reply {
+    ToPart(usize, ToPart),
+    /// At most one for each message.
+    Task(u32, TaskEvent),
+}
+
+/// The launcher's side of both protocols. Pure.
+pub struct Exchange {
+    parts: Vec<u32>,
+    pmi: pmi::Server,
+    /// The data of open fences, by their ranks and by the part that sent it.
+    fences: BTreeMap<(Vec<u32>, usize), VecDeque<Vec<u8>>>,
+}
+
+impl Exchange {
+    pub fn new(world: &World) -> Exchange {
+        Exchange {
+            parts: world.parts.clone(),
+            pmi: pmi::Server::new(&world.name, &world.parts),
+            fences: BTreeMap::new(),
+        }
+    }
+
+    pub fn on(&mut self, from: usize, message: FromPart) -> Vec<Reply> {
+        match message {
+            FromPart::Pmi { rank, line } if (rank as usize) < self.parts.len() => {
+                let reply = |effect| match effect {
+                    pmi::Effect::Answer(rank, line) => {
+                        Reply::ToPart(self.parts[rank as usize] as usize, ToPart::Pmi { rank, line })
+                    }
+                    pmi::Effect::Joined => Reply::Task(rank, TaskEvent::Joined),
+                    pmi::Effect::Finalized => Reply::Task(rank, TaskEvent::Finalized),
+                    pmi::Effect::Abort(code) => Reply::Task(rank, aborted(code)),
+                    pmi::Effect::Refuse(why) => Reply::Task(rank, TaskEvent::Aborted(1, why)),
+                };
+                self.pmi.handle(rank, &line).into_iter().map(reply).collect()
+            }
+            FromPart::Fence(fence) => self.enter_fence(from, fence),
+            _ => Vec::new(),
+        }
+    }
+
+    fn enter_fence(&mut self, from: usize, Fence { ranks, data }: Fence) -> Vec<Reply> {
+        self.fences.entry((ranks.clone(), from)).or_default().push_back(data);
+        let meant =
+            (0..).zip(&self.parts).filter(|(rank, _)| ranks.is_empty() || ranks.binary_search(rank).is_ok());
+        let parts: BTreeSet<usize> = meant.map(|(_, part)| *part as usize).collect();
+        let keys: Vec<_> = parts.iter().map(|part| (ranks.clone(), *part)).collect();
+        if !keys.iter().all(|key| self.fences.contains_key(key)) {
+            return Vec::new();
+        }
+        let data = keys.iter().filter_map(|key| self.fences.get_mut(key)?.pop_front()).flatten().collect();
+        self.fences.retain(|_, open| !open.is_empty());
+        let whole = Fence { ranks, data };
+        parts.into_iter().map(|part| Reply::ToPart(part, ToPart::Fence(whole.clone()))).collect()
+    }
+}
+
+fn aborted(code: u8) -> TaskEvent {
+    TaskEvent::Aborted(code, format!("called MPI_Abort with code {code}"))
+}

@@ -1,0 +1,271 @@
+//! Runs the tasks that a step has on one machine: in `srun` itself on the job's first machine, and as `lote slurm part` elsewhere.
+
+use super::environment::{self, Variables};
+use super::mpi::{World, pmi, pmix};
+use super::streams::{self, Framing, ToLauncher};
+use super::sys::{self, Signals};
+use super::wire::{self, FromPart, Launch, Outbox, Route, Task, TaskEvent, ToPart};
+use crate::order::{GRACE_MS, steps};
+use anyhow::{bail, ensure};
+use lote_worker::keeper::terminals::{Ends, resize};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process_group, setrlimit};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::sync_channel;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+/// The most descriptors that this process holds for one task.
+const FILES_PER_TASK: u64 = 8;
+
+/// `lote slurm part [HASH]`, whose standard input is the socket to the launcher. With a hash it takes only the launch that has it.
+pub fn main(hash: Option<&str>) -> anyhow::Result<()> {
+    // The signal that ends a job must not end this process, which carries the last output of the tasks.
+    Signals::hold();
+    serve(io::stdin().as_fd().try_clone_to_owned()?, hash)
+}
+
+/// Returns when the launcher has closed the connection and the tasks have ended.
+pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
+    let (launcher, mut messages) = wire::split(socket)?;
+    let Some(ToPart::Launch(launch)) = messages.next() else { bail!("srun has sent no step") };
+    if let Some(hash) = hash {
+        ensure!(launch.hash()? == hash, "the step was changed on its way");
+    }
+    let mut starter = Starter::new(&launch, &launcher);
+    for task in &launch.tasks {
+        if let Err(error) = starter.start(task) {
+            // As in Slurm, the number of the error is the exit code.
+            let code =
+                error.downcast_ref().and_then(io::Error::raw_os_error).and_then(|code| code.try_into().ok());
+            launcher.send(FromPart::Task(
+                task.rank,
+                TaskEvent::NotStarted(code.unwrap_or(1), format!("{error:#}")),
+            ));
+        }
+    }
+    let Tasks { groups, waiters, copiers, readers, pmi, terminal, have_ended, pmix_folder } = starter.tasks;
+    let input = streams::feed(readers, Arc::clone(&launcher))?;
+    let signal = {
+        // The ids of groups that have ended may be given to other processes.
+        let have_ended = Arc::clone(&have_ended);
+        move |signal| {
+            for group in groups.iter().filter(|_| !have_ended.load(Ordering::SeqCst)) {
+                let _ = kill_process_group(*group, signal);
+            }
+        }
+    };
+    let ((done, is_done), signal_rest) = (sync_channel::<()>(0), signal.clone());
+    thread::Builder::new().spawn(move || {
+        waiters.into_iter().for_each(|waiter| drop(waiter.join()));
+        signal_rest(Signal::KILL);
+        have_ended.store(true, Ordering::SeqCst);
+        copiers.into_iter().for_each(|copier| drop(copier.join()));
+        pmix_folder.into_iter().for_each(|folder| drop(std::fs::remove_dir_all(folder)));
+        launcher.send(FromPart::Done);
+        drop(done);
+    })?;
+    // Failures here mean that a task has ended, which the launcher hears anyway.
+    for message in messages {
+        match message {
+            ToPart::Launch(_) => {}
+            ToPart::Input(piece) => drop(input.send(piece)),
+            ToPart::Signal(number) => Signal::from_named_raw(number).into_iter().for_each(&signal),
+            ToPart::Resize(size) => {
+                drop(terminal.as_ref().map(|terminal| resize(terminal, size.rows, size.columns)))
+            }
+            ToPart::Pmi { rank, line } => {
+                drop(pmi.get(&rank).map(|socket| (&**socket).write_all((line + "\n").as_bytes())))
+            }
+            ToPart::Fence(fence) => pmix::leave_fence(fence),
+        }
+    }
+    signal(if terminal.is_some() { Signal::HUP } else { Signal::TERM });
+    let _ = is_done.recv_timeout(Duration::from_millis(GRACE_MS));
+    signal(Signal::KILL);
+    Ok(())
+}
+
+/// The handles of the tasks that have started.
+#[derive(Default)]
+struct Tasks {
+    groups: Vec<Pid>,
+    waiters: Vec<JoinHandle<()>>,
+    copiers: Vec<JoinHandle<()>>,
+    /// The inputs that come from the launcher.
+    readers: Vec<File>,
+    pmi: BTreeMap<u32, Arc<UnixStream>>,
+    terminal: Option<Arc<OwnedFd>>,
+    have_ended: Arc<AtomicBool>,
+    pmix_folder: Option<PathBuf>,
+}
+
+struct Starter<'a> {
+    launch: &'a Launch,
+    launcher: &'a Arc<Outbox<FromPart>>,
+    variables: Variables,
+    pmix: Option<pmix::Server>,
+    emptied: BTreeSet<PathBuf>,
+    tasks: Tasks,
+}
+
+impl<'a> Starter<'a> {
+    fn new(launch: &'a Launch, launcher: &'a Arc<Outbox<FromPart>>) -> Starter<'a> {
+        let variables = environment::enter(launch);
+        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        if current.is_some_and(|files| files < (launch.tasks.len() as u64 + 4) * FILES_PER_TASK) {
+            let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+        }
+        let mut starter = Starter {
+            launch,
+            launcher,
+            variables,
+            pmix: None,
+            emptied: BTreeSet::new(),
+            tasks: Tasks::default(),
+        };
+        if let Some(Err(error)) = launch.world.as_ref().map(|world| starter.start_pmix(world)) {
+            let line = format!(
+                "srun: warning: Open MPI cannot start on {}, because libpmix fails: {error:#}\n",
+                crate::inside::host()
+            );
+            launcher.send(FromPart::Output { is_error: true, bytes: line.into_bytes() });
+        }
+        starter
+    }
+
+    fn start_pmix(&mut self, world: &World) -> anyhow::Result<()> {
+        let variable = |name: &str| self.variables.get(OsStr::new(name)).map(PathBuf::from);
+        let folder =
+            variable(super::job::DIRECTORY).unwrap_or_default().join(steps::FOLDER).join(&world.name);
+        self.pmix =
+            pmix::Server::start(world, self.tasks.pmix_folder.insert(folder), self.launcher, variable)?;
+        Ok(())
+    }
+
+    fn start(&mut self, task: &Task) -> anyhow::Result<()> {
+        let (folder, rank) = (&self.launch.folder, task.rank);
+        ensure!(folder.is_dir(), "this machine has no folder {}; --chdir names another", folder.display());
+        let Some((name, arguments)) = task.command.split_first() else { bail!("the task has no command") };
+        let mut command = Command::new(task.program.clone().map_or_else(std::env::current_exe, Ok)?);
+        command.arg0(name).args(arguments).current_dir(folder).env_clear().envs(&self.variables);
+        command.envs(environment::of_gpus(task.gpus.as_deref())).envs(task.variables.iter().cloned());
+        self.connect_streams(task, &mut command)?;
+        let pmi =
+            self.launch.world.as_ref().map(|world| self.offer_mpi(world, rank, &mut command)).transpose()?;
+        sys::prepare(&mut command, task.terminal.is_some(), pmi.as_ref().map(AsRawFd::as_raw_fd));
+        let child = command
+            .spawn()
+            .map_err(|error| anyhow::Error::new(error).context(format!("execve(): {name}")))?;
+        self.tasks.groups.push(Pid::from_child(&child));
+        let launcher = Arc::clone(self.launcher);
+        let wait = move || launcher.send(FromPart::Task(rank, TaskEvent::Ended(sys::wait(&child))));
+        self.tasks.waiters.push(thread::Builder::new().spawn(wait)?);
+        Ok(())
+    }
+
+    /// Returns the task's end of its socket for PMI-1.
+    fn offer_mpi(&mut self, world: &World, rank: u32, command: &mut Command) -> anyhow::Result<OwnedFd> {
+        // Scripts use the descriptors up to 9 for their own files.
+        const FIRST_FREE: RawFd = 10;
+        let (ours, theirs) = UnixStream::pair()?;
+        let (ours, theirs) = (Arc::new(ours), rustix::io::fcntl_dupfd_cloexec(theirs, FIRST_FREE)?);
+        command.env("PMI_FD", theirs.as_raw_fd().to_string());
+        command.env("PMI_RANK", rank.to_string()).env("PMI_SIZE", world.parts.len().to_string());
+        if let Some(server) = &self.pmix {
+            command.envs(server.admit(rank)?);
+            // MPICH 5 refuses to choose between the two protocols.
+            let defaults = [("MPIR_CVAR_PMI_VERSION", "1")];
+            command.envs(
+                defaults.into_iter().filter(|(name, _)| !self.variables.contains_key(OsStr::new(name))),
+            );
+        }
+        self.tasks.pmi.insert(rank, Arc::clone(&ours));
+        let launcher = Arc::clone(self.launcher);
+        thread::Builder::new().spawn(move || {
+            let (mut requests, mut line) = (BufReader::new(&*ours), Vec::new());
+            while let Ok(1..) = requests.by_ref().take(pmi::LINE_MAX as u64).read_until(b'\n', &mut line) {
+                launcher.send(FromPart::Pmi { rank, line: String::from_utf8_lossy(&line).into_owned() });
+                line.clear();
+            }
+        })?;
+        Ok(theirs)
+    }
+
+    fn connect_streams(&mut self, task: &Task, command: &mut Command) -> io::Result<()> {
+        if let Some(size) = task.terminal {
+            let Ends { ours, theirs } = Ends::open(size.rows, size.columns)?;
+            command.stdin(theirs.try_clone()?).stdout(theirs.try_clone()?).stderr(theirs);
+            self.tasks.readers.push(ours.try_clone()?.into());
+            self.copy(task.rank, ours.try_clone()?, self.to_launcher(false), Framing::AsItComes)?;
+            self.tasks.terminal = Some(ours);
+            return Ok(());
+        }
+        command.stdin(match &task.input {
+            Route::Null => Stdio::null(),
+            Route::Inherited => Stdio::inherit(),
+            Route::File { path, .. } => {
+                File::open(path).map_err(|error| streams::named(path, &error))?.into()
+            }
+            Route::Launcher => {
+                let (theirs, ours) = io::pipe()?;
+                self.tasks.readers.push(OwnedFd::from(ours).into());
+                theirs.into()
+            }
+        });
+        command.stdout(self.output(task, false)?).stderr(self.output(task, true)?);
+        Ok(())
+    }
+
+    fn output(&mut self, task: &Task, is_error: bool) -> io::Result<Stdio> {
+        let file = match &task.outputs[usize::from(is_error)] {
+            Route::Null => return Ok(Stdio::null()),
+            Route::Inherited => Some(streams::own(is_error)?),
+            Route::File { path, is_emptied } => {
+                Some(streams::create(path, *is_emptied && self.emptied.insert(path.clone()))?)
+            }
+            Route::Launcher => None,
+        };
+        let label = self.launch.label_width.map(|width| Framing::Labelled(format!("{:width$}: ", task.rank)));
+        let to = match file {
+            Some(file) if label.is_none() => return Ok(file.into()),
+            Some(file) => Box::new(file),
+            None => self.to_launcher(is_error),
+        };
+        let (ours, theirs) = io::pipe()?;
+        self.copy(task.rank, ours.into(), to, label.unwrap_or(Framing::Lines))?;
+        Ok(theirs.into())
+    }
+
+    fn to_launcher(&self, is_error: bool) -> Box<dyn Write + Send> {
+        Box::new(ToLauncher { outbox: Arc::clone(self.launcher), is_error })
+    }
+
+    fn copy(
+        &mut self,
+        rank: u32,
+        from: OwnedFd,
+        to: Box<dyn Write + Send>,
+        framing: Framing,
+    ) -> io::Result<()> {
+        let (launcher, have_ended) = (Arc::clone(self.launcher), Arc::clone(&self.tasks.have_ended));
+        self.tasks.copiers.push(thread::Builder::new().spawn(move || {
+            if let Err(error) = streams::copy(from.into(), to, &framing, &have_ended) {
+                launcher.send(FromPart::Task(
+                    rank,
+                    TaskEvent::Aborted(1, format!("its output cannot be written: {error}")),
+                ));
+            }
+        })?);
+        Ok(())
+    }
+}

@@ -1,0 +1,218 @@
+//! Turns a step that has its place into the launch of each part. Pure.
+
+use super::job::{FIRST_AGENT, Job};
+use super::layout::{Claim, counts};
+use super::mpi::World;
+use super::wire::{Launch, Route, Task};
+use crate::order::steps::StepRecord;
+use crate::order::variables::per_node;
+use crate::srun::request::{Request, Stream};
+use lote_shared::model::TerminalSize;
+use lote_shared::typed::{hostlist, patterns};
+use std::path::PathBuf;
+
+const NAME_MAX: usize = 200;
+
+pub struct Plan<'a> {
+    pub request: &'a Request,
+    pub job: &'a Job,
+    pub number: u64,
+    /// The part of each rank, and the claim of each part.
+    pub parts: &'a [u32],
+    pub claims: &'a [Claim],
+    /// The program and the words of each rank.
+    pub commands: Vec<(PathBuf, Vec<String>)>,
+    /// The surroundings of all parts.
+    pub template: Launch,
+    /// The size of the launcher's terminal, if that is its input.
+    pub terminal: Option<TerminalSize>,
+    pub now: u64,
+}
+
+impl Plan<'_> {
+    pub fn id(&self) -> String {
+        format!("{}.{}", self.job.id, self.number)
+    }
+
+    pub fn host(&self, part: u32) -> &str {
+        &self.job.nodes[self.claims[part as usize].node].host
+    }
+
+    fn hosts(&self) -> Vec<String> {
+        (0..self.claims.len() as u32).map(|part| self.host(part).to_owned()).collect()
+    }
+
+    /// The cores to which a part is bound.
+    fn cores(&self, claim: &Claim) -> Option<Vec<u32>> {
+        (self.request.is_exact && !claim.cores.is_empty()).then(|| claim.cores.clone())
+    }
+
+    /// The numbers of cores and GPUs that a part may use.
+    fn size(&self, claim: &Claim) -> (u32, u32) {
+        let node = &self.job.nodes[claim.node];
+        let cores = self.cores(claim).map_or(node.cores, |cores| cores.len() as u32);
+        (cores, self.request.demand.gpus_of_part(claim).map_or(node.gpus, |gpus| gpus.len() as u32))
+    }
+
+    pub fn record(&self) -> StepRecord {
+        let program = self.request.command[0].rsplit('/').next().unwrap_or_default();
+        StepRecord {
+            number: self.number,
+            name: self.request.name.as_deref().unwrap_or(program).chars().take(NAME_MAX).collect(),
+            hosts: hostlist::fold(&self.hosts()),
+            nodes: self.claims.len() as u32,
+            tasks: self.parts.len() as u32,
+            cpus: self.claims.iter().map(|claim| self.size(claim).0).sum(),
+            gpus: self.claims.iter().map(|claim| self.size(claim).1).sum(),
+            started: self.now,
+            end: None,
+        }
+    }
+
+    pub fn launch(&self, part: u32) -> Launch {
+        let (request, claim) = (self.request, &self.claims[part as usize]);
+        let name = format!("lote.{}.{}", self.id(), self.now);
+        let world = World { name, parts: self.parts.to_vec(), hosts: self.hosts(), own_part: part };
+        let ranks: Vec<u32> = world.ranks_of(part).collect();
+        let mut launch = Launch {
+            tasks: ranks.iter().enumerate().map(|(local, rank)| self.task(*rank, local)).collect(),
+            cores: self.cores(claim),
+            label_width: request.is_labelled.then(|| (self.parts.len() - 1).to_string().len()),
+            world: request.offers_mpi.then_some(world),
+            ..self.template.clone()
+        };
+        launch.environment.extend(
+            self.variables(part, &ranks).into_iter().map(|(name, value)| (name.into(), value.into())),
+        );
+        launch
+    }
+
+    fn task(&self, rank: u32, local: usize) -> Task {
+        let (request, claim) = (self.request, &self.claims[self.parts[rank as usize] as usize]);
+        let (program, command) = self.commands[rank as usize].clone();
+        // These may name variables of the machine, which the part would replace.
+        let exports = request.exports.iter().filter_map(|export| export.split_once('='));
+        let own = [("SLURM_PROCID", rank.to_string()), ("SLURM_LOCALID", local.to_string())];
+        let variables = exports.map(|(name, value)| (name, value.to_owned())).chain(own);
+        let task = Task {
+            rank,
+            program: Some(program),
+            command,
+            variables: variables.map(|(name, value)| (name.to_owned(), value)).collect(),
+            gpus: request.demand.gpus_of_task(&self.job.nodes[claim.node], claim, local),
+            ..Task::default()
+        };
+        match self.terminal.filter(|_| request.wants_terminal) {
+            // The steps that are typed there hand out the GPUs of all tasks.
+            Some(size) if rank == 0 => Task {
+                terminal: Some(size),
+                input: Route::Launcher,
+                gpus: request.demand.gpus_of_part(claim),
+                ..task
+            },
+            Some(_) => task,
+            None => {
+                let outputs =
+                    request.outputs.each_ref().map(|stream| self.output(stream, rank, claim.node == 0));
+                Task { input: self.input(rank, claim.node == 0), outputs, ..task }
+            }
+        }
+    }
+
+    fn input(&self, rank: u32, is_local: bool) -> Route {
+        match &self.request.input {
+            Stream::File(pattern) => Route::File { path: self.path_of(pattern, rank), is_emptied: false },
+            stream if !stream.is_own_for(rank) => Route::Null,
+            Stream::All if self.parts.len() > 1 => Route::Launcher,
+            // A task is not in the terminal's foreground, so it cannot read there.
+            _ if is_local && self.terminal.is_none() => Route::Inherited,
+            _ => Route::Launcher,
+        }
+    }
+
+    fn output(&self, stream: &Stream, rank: u32, is_local: bool) -> Route {
+        match (stream, self.common_file(stream)) {
+            (_, Some(path)) if is_local => Route::File { path, is_emptied: false },
+            (_, Some(_)) => Route::Launcher,
+            (Stream::File(pattern), None) => {
+                Route::File { path: self.path_of(pattern, rank), is_emptied: !self.request.appends }
+            }
+            _ if !stream.is_own_for(rank) => Route::Null,
+            _ if is_local && !self.request.is_labelled => Route::Inherited,
+            _ => Route::Launcher,
+        }
+    }
+
+    /// The file that all tasks share. Only the first machine writes to it, because appending from several is not safe on NFS.
+    pub fn common_file(&self, stream: &Stream) -> Option<PathBuf> {
+        let Stream::File(pattern) = stream else { return None };
+        Some(self.path(pattern, 0, 0, "a")).filter(|path| *path == self.path(pattern, 1, 1, "b"))
+    }
+
+    fn path_of(&self, pattern: &str, rank: u32) -> PathBuf {
+        let part = self.parts[rank as usize];
+        self.path(pattern, rank, part, self.host(part))
+    }
+
+    fn path(&self, pattern: &str, rank: u32, part: u32, host: &str) -> PathBuf {
+        let Job { id, array, name, user, .. } = self.job;
+        self.template.folder.join(patterns::fill(pattern, |letter| {
+            Some(match letter {
+                'j' => id.clone(),
+                'J' => self.id(),
+                's' => self.number.to_string(),
+                't' => rank.to_string(),
+                'n' => part.to_string(),
+                'N' => host.to_owned(),
+                'x' => name.clone(),
+                'u' => user.clone(),
+                'A' => array.as_ref().map_or(id, |(job, _)| job).clone(),
+                'a' => array.as_ref().map_or("4294967294", |(_, index)| index).to_owned(),
+                _ => return None,
+            })
+        }))
+    }
+
+    /// The variables that the tasks of a part have in common.
+    fn variables(&self, part: u32, ranks: &[u32]) -> Vec<(&'static str, String)> {
+        let (request, job, claim) = (self.request, self.job, &self.claims[part as usize]);
+        let (tasks, nodes, counts) =
+            (self.parts.len().to_string(), self.claims.len().to_string(), per_node(&counts(self.parts)));
+        let (cores, gpus) = self.size(claim);
+        let mut all = vec![
+            ("SLURMD_NODENAME", self.host(part).to_owned()),
+            ("SLURM_CPUS_ON_NODE", cores.to_string()),
+            ("SLURM_GTIDS", ranks.iter().map(u32::to_string).collect::<Vec<_>>().join(",")),
+            ("SLURM_LAUNCH_NODE_IPADDR", job.address.clone()),
+            ("SLURM_NODEID", part.to_string()),
+            ("SLURM_SRUN_COMM_HOST", job.address.clone()),
+            ("SLURM_STEPID", self.number.to_string()),
+            ("SLURM_STEP_ID", self.number.to_string()),
+            ("SLURM_STEP_NODELIST", hostlist::fold(&self.hosts())),
+            ("SLURM_STEP_NUM_NODES", nodes.clone()),
+            ("SLURM_STEP_NUM_TASKS", tasks.clone()),
+            ("SLURM_STEP_TASKS_PER_NODE", counts.clone()),
+        ];
+        if !request.keeps_job_sizes {
+            all.extend([
+                ("SLURM_NNODES", nodes),
+                ("SLURM_NPROCS", tasks.clone()),
+                ("SLURM_NTASKS", tasks),
+                ("SLURM_TASKS_PER_NODE", counts),
+            ]);
+        }
+        let mut add = |name, value: Option<String>| all.extend(value.map(|value| (name, value)));
+        add("SLURM_JOB_NAME", request.name.clone());
+        add("SLURM_CPUS_PER_TASK", request.demand.cores_per_task.map(|cores| cores.to_string()));
+        add("SLURM_NTASKS_PER_NODE", request.demand.tasks_per_node.map(|tasks| tasks.to_string()));
+        add("SLURM_GPUS_ON_NODE", (job.nodes[claim.node].gpus > 0).then(|| gpus.to_string()));
+        add(
+            FIRST_AGENT,
+            job.agents
+                .first()
+                .filter(|_| claim.node > 0)
+                .map(|agent| format!("{}:{}", job.address, agent.port())),
+        );
+        all
+    }
+}

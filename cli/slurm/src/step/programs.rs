@@ -1,0 +1,88 @@
+//! Finds the program and the words of each rank, also in the file of `--multi-prog`.
+
+use crate::srun::request::Request;
+use anyhow::{Context, anyhow};
+use lote_shared::typed::numbers::Range;
+use std::path::{Path, PathBuf};
+
+pub fn of_ranks(
+    request: &Request,
+    tasks: usize,
+    folder: &Path,
+) -> anyhow::Result<Vec<(PathBuf, Vec<String>)>> {
+    let with_program = |words: Vec<String>| (find(&words[0], folder), words);
+    if !request.is_multi_prog {
+        return Ok(vec![with_program(request.command.clone()); tasks]);
+    }
+    let (file, more) = (&request.command[0], &request.command[1..]);
+    let commands = read(&lote_cli::submit::text::read(file.as_ref())?, tasks)
+        .with_context(|| format!("--multi-prog {file}"))?;
+    Ok(commands.into_iter().map(|words| with_program([&words, more].concat())).collect())
+}
+
+/// Each line has ranks or `*`, and a command. There `%t` is the rank, and `%o` its place among those of the line.
+fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
+    let mut commands = vec![None; tasks];
+    for line in text.replace("\\\n", "").lines() {
+        let words = shell_words::split(line).with_context(|| format!("`{line}`"))?;
+        let Some((ranks, command)) = words.split_first() else { continue };
+        anyhow::ensure!(!command.is_empty(), "`{line}` names no program");
+        let ranks: Vec<usize> = match ranks.as_str() {
+            "*" => (0..tasks).filter(|rank| commands[*rank].is_none()).collect(),
+            list => {
+                let ranges = list.split(',').map(str::parse).collect::<Result<Vec<Range>, _>>();
+                let ranks =
+                    ranges.map_err(|why| anyhow!("`{line}`: {why}"))?.into_iter().flat_map(Range::numbers);
+                ranks.take(tasks + 1).map(|rank| rank as usize).collect()
+            }
+        };
+        for (offset, rank) in ranks.into_iter().enumerate() {
+            let fill =
+                |word: &String| word.replace("%t", &rank.to_string()).replace("%o", &offset.to_string());
+            let free = commands.get_mut(rank).filter(|command| command.is_none());
+            *free.with_context(|| {
+                format!("task {rank} is named twice, or is not among the step's {tasks} (--ntasks)")
+            })? = Some(command.iter().map(fill).collect());
+        }
+    }
+    commands
+        .into_iter()
+        .enumerate()
+        .map(|(rank, command)| command.with_context(|| format!("no line is for task {rank}")))
+        .collect()
+}
+
+/// Looks on our own `PATH`, as the step may have none, and then in the step's folder.
+fn find(program: &str, folder: &Path) -> PathBuf {
+    if program.contains('/') {
+        return folder.join(program);
+    }
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let mut found =
+        std::env::split_paths(&path).chain([PathBuf::new()]).map(|place| folder.join(place).join(program));
+    let can_run =
+        |path: &PathBuf| path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok();
+    found.find(can_run).unwrap_or_else(|| program.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_rank_has_one_line() {
+        let commands = read("# ranks\n1,3 a %t:%o\n\n* b 'x y'\n", 4).unwrap();
+        assert_eq!(
+            commands.iter().map(|words| words.join("|")).collect::<Vec<_>>(),
+            ["b|x y", "a|1:0", "b|x y", "a|3:1"]
+        );
+        for (text, why) in [
+            ("0 a", "no line is for task 1"),
+            ("0-2 a", "task 2"),
+            ("0-1 a\n1 b", "task 1"),
+            ("*", "no program"),
+        ] {
+            assert!(read(text, 2).unwrap_err().to_string().contains(why), "{text}");
+        }
+    }
+}

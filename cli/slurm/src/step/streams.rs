@@ -1,0 +1,154 @@
+//! Carries the input and output of the tasks on one machine.
+
+use super::wire::{BLOCK_BYTES, FromPart, Outbox};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread;
+
+/// The beginning of a line waits so long for its end, so that the lines of several tasks do not mix.
+const LINE_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
+/// Often only rank 0 reads. It can be so many pieces of input ahead of the others.
+const PIECES_AHEAD_MAX: usize = 256;
+/// More than a pipe holds. A daemon that a task has left may write on for ever.
+const READS_AFTER_END_MAX: u32 = 256;
+
+/// A copy of this process's standard output or error.
+pub fn own(is_error: bool) -> io::Result<File> {
+    Ok(if is_error {
+        io::stderr().as_fd().try_clone_to_owned()?
+    } else {
+        io::stdout().as_fd().try_clone_to_owned()?
+    }
+    .into())
+}
+
+/// Opens an output file for appending, and makes its folder.
+pub fn create(path: &Path, is_emptied: bool) -> io::Result<File> {
+    let open = || {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        let file = OpenOptions::new().append(true).create(true).open(path)?;
+        if is_emptied && file.metadata()?.is_file() {
+            file.set_len(0)?;
+        }
+        Ok(file)
+    };
+    open().map_err(|error| named(path, &error))
+}
+
+pub fn named(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("Could not open file {}: {error}", path.display()))
+}
+
+/// Writes to a stream of the launcher.
+pub struct ToLauncher {
+    pub outbox: Arc<Outbox<FromPart>>,
+    pub is_error: bool,
+}
+
+impl Write for ToLauncher {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.outbox.send(FromPart::Output { is_error: self.is_error, bytes: bytes.to_vec() });
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// How a task's output is cut into pieces.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Framing {
+    AsItComes,
+    Lines,
+    /// Each line begins with this text.
+    Labelled(String),
+}
+
+/// Copies a task's output until it ends, or pauses after the end of all tasks.
+pub fn copy(
+    mut from: File,
+    mut to: impl Write,
+    framing: &Framing,
+    have_ended: &AtomicBool,
+) -> io::Result<()> {
+    let (mut block, mut held, mut late_reads) = (vec![0; BLOCK_BYTES], Vec::new(), 0);
+    loop {
+        late_reads += u32::from(have_ended.load(Ordering::SeqCst));
+        let is_ready =
+            rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&from, PollFlags::IN)], Some(&LINE_WITHIN)))?
+                > 0;
+        // A terminal ends with an error.
+        let length = if is_ready { from.read(&mut block).unwrap_or(0) } else { 0 };
+        held.extend_from_slice(&block[..length]);
+        let is_over = (length == 0 && (is_ready || late_reads > 0)) || late_reads > READS_AFTER_END_MAX;
+        let end = match (framing, held.iter().rposition(|byte| *byte == b'\n')) {
+            _ if is_over => held.len(),
+            (Framing::AsItComes, _) => held.len(),
+            (Framing::Lines, _) if !is_ready => held.len(),
+            (_, Some(last)) => last + 1,
+            (_, None) => {
+                if held.len() >= BLOCK_BYTES {
+                    held.len()
+                } else {
+                    0
+                }
+            }
+        };
+        match framing {
+            Framing::Labelled(label) => to.write_all(&labelled(label, &held[..end]))?,
+            _ => to.write_all(&held[..end])?,
+        }
+        held.drain(..end);
+        if is_over {
+            return Ok(());
+        }
+    }
+}
+
+fn labelled(label: &str, text: &[u8]) -> Vec<u8> {
+    let lines = text.split_inclusive(|byte| *byte == b'\n');
+    lines
+        .flat_map(|line| [label.as_bytes(), line.strip_suffix(b"\n").unwrap_or(line), b"\n"])
+        .flatten()
+        .copied()
+        .collect()
+}
+
+/// Returns the queue whose pieces all `readers` get. An empty piece closes their input.
+pub fn feed(readers: Vec<File>, launcher: Arc<Outbox<FromPart>>) -> io::Result<SyncSender<Vec<u8>>> {
+    let mut queues = Vec::new();
+    for mut reader in readers {
+        let (queue, pieces) = sync_channel::<Arc<Vec<u8>>>(PIECES_AHEAD_MAX);
+        thread::Builder::new().spawn(move || pieces.iter().try_for_each(|piece| reader.write_all(&piece)))?;
+        queues.push(queue);
+    }
+    let (queue, pieces) = sync_channel::<Vec<u8>>(1);
+    thread::Builder::new().spawn(move || {
+        for piece in pieces.iter().take_while(|piece| !piece.is_empty()).map(Arc::new) {
+            queues.retain(|queue| queue.send(Arc::clone(&piece)).is_ok());
+            launcher.send(FromPart::InputTaken);
+        }
+    })?;
+    Ok(queue)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_have_their_label_and_a_daemon_does_not_hold_the_step() {
+        let (from, mut daemon) = io::pipe().unwrap();
+        daemon.write_all(b"one\n\ntwo").unwrap();
+        let (from, mut copied) = (std::os::fd::OwnedFd::from(from).into(), Vec::new());
+        copy(from, &mut copied, &Framing::Labelled(" 3: ".to_owned()), &AtomicBool::new(true)).unwrap();
+        assert_eq!(copied, b" 3: one\n 3: \n 3: two\n");
+    }
+}

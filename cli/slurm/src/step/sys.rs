@@ -1,0 +1,115 @@
+//! The system calls that steps need and `std` lacks: signals with their sender, the set-up of a task's process, and its usage.
+
+#![allow(unsafe_code)]
+
+use anyhow::Context;
+use lote_shared::model::signal_number;
+use lote_shared::spec::slurm::steps::{Exit, StepEnd};
+use rustix::process::Signal;
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::RawFd;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command};
+
+/// Has this process and those that it starts ignore a signal.
+pub fn ignore(name: &str) -> anyhow::Result<()> {
+    let signal = signal_number(name).with_context(|| format!("there is no signal `{name}`"))?;
+    // SAFETY: a plain system call; no handler is set.
+    match unsafe { libc::signal(signal, libc::SIG_IGN) } {
+        libc::SIG_ERR => Err(io::Error::last_os_error()).with_context(|| format!("ignoring {name}")),
+        _ => Ok(()),
+    }
+}
+
+/// A signal that came, and the process that sent it; 0: the kernel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Came {
+    pub signal: i32,
+    pub sender: i32,
+}
+
+/// Lets a task lead its own process group, inherit the descriptor `kept`, and die with the thread that starts it.
+pub fn prepare(command: &mut Command, has_terminal: bool, kept: Option<RawFd>) {
+    // SAFETY: only system calls that are safe after a fork, on the child's own signal set and descriptors.
+    unsafe {
+        command.pre_exec(move || {
+            if has_terminal {
+                rustix::process::setsid()?;
+                rustix::process::ioctl_tiocsctty(std::os::fd::BorrowedFd::borrow_raw(0))?;
+            } else {
+                rustix::process::setpgid(None, None)?;
+            }
+            if let Some(kept) = kept {
+                libc::fcntl(kept, libc::F_SETFD, 0);
+            }
+            let mut none = MaybeUninit::uninit();
+            libc::sigemptyset(none.as_mut_ptr());
+            libc::pthread_sigmask(libc::SIG_SETMASK, none.as_ptr(), std::ptr::null_mut());
+            Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?)
+        });
+    }
+}
+
+/// Waits for a task, and returns its exit and its usage.
+pub fn wait(child: &Child) -> StepEnd {
+    let (mut status, mut usage) = (0, MaybeUninit::<libc::rusage>::zeroed());
+    // SAFETY: places for the answers; zeroes are a valid `rusage`.
+    let usage = unsafe {
+        while libc::wait4(child.id().cast_signed(), &raw mut status, 0, usage.as_mut_ptr()) < 0 {
+            if io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
+                return StepEnd { exit: Exit::of_code(1), ..StepEnd::default() };
+            }
+        }
+        usage.assume_init()
+    };
+    let byte = |number: i32| number.to_le_bytes()[0];
+    let ms = |time: libc::timeval| time.tv_sec.unsigned_abs() * 1_000 + time.tv_usec.unsigned_abs() / 1_000;
+    StepEnd {
+        exit: Exit { code: byte(libc::WEXITSTATUS(status)), signal: byte(libc::WTERMSIG(status)) },
+        user_ms: ms(usage.ru_utime),
+        kernel_ms: ms(usage.ru_stime),
+        peak_kib: usage.ru_maxrss.unsigned_abs(),
+        ..StepEnd::default()
+    }
+}
+
+/// The signals that `srun` passes on or acts upon. With `TTIN` held, an `srun` in the background has no input, and is not stopped.
+const HELD: &str = "HUP INT QUIT USR1 USR2 ALRM TERM CHLD URG XCPU VTALRM PROF IO PWR WINCH TTIN";
+
+/// Signals that wait until they are asked for.
+#[derive(Debug)]
+pub struct Signals(libc::sigset_t);
+
+impl Signals {
+    /// Call this before other threads are started.
+    pub fn hold() -> Signals {
+        let (mut set, signals) = (MaybeUninit::uninit(), HELD.split(' ').filter_map(signal_number));
+        // SAFETY: `sigemptyset` initialises the set; the other calls are on valid numbers and that set.
+        unsafe {
+            libc::sigemptyset(set.as_mut_ptr());
+            for signal in signals.clone() {
+                libc::sigaddset(set.as_mut_ptr(), signal);
+            }
+            libc::pthread_sigmask(libc::SIG_BLOCK, set.as_ptr(), std::ptr::null_mut());
+            // Tasks would inherit that a signal is ignored.
+            for signal in signals {
+                libc::signal(signal, libc::SIG_DFL);
+            }
+            Signals(set.assume_init())
+        }
+    }
+
+    pub fn next(&self) -> Came {
+        loop {
+            let mut found = MaybeUninit::<libc::siginfo_t>::zeroed();
+            // SAFETY: a valid set, and a place for the answer, for which zeroes are valid.
+            unsafe {
+                let signal = libc::sigwaitinfo(&raw const self.0, found.as_mut_ptr());
+                if signal > 0 && signal != libc::SIGCHLD {
+                    return Came { signal, sender: found.assume_init().si_pid() };
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The messages between `srun`, the launcher of a step, and the step's part on each machine.
+
+use super::mpi::World;
+use lote_shared::model::TerminalSize;
+use lote_shared::spec::process::Limit;
+use lote_shared::spec::slurm::steps::StepEnd;
+use lote_worker::keeper::wire::{encode, read_frame, write_frame};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, BufReader};
+use std::marker::PhantomData;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Maximum size of a piece of input or output.
+pub const BLOCK_BYTES: usize = 64 * 1024;
+
+/// The processes that one machine starts.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Launch {
+    pub tasks: Vec<Task>,
+    /// The part adds the variables that describe its machine.
+    pub environment: Vec<(OsString, OsString)>,
+    /// The launcher is outside the job, so the part adds the job's variables too.
+    pub is_from_outside: bool,
+    pub folder: PathBuf,
+    pub umask: u32,
+    pub limits: Vec<(Limit, Option<u64>)>,
+    /// Indexes into the job's cores on this machine; `None`: all of them.
+    pub cores: Option<Vec<u32>>,
+    /// Each line of output begins with its task's rank, at this width.
+    pub label_width: Option<usize>,
+    pub world: Option<World>,
+}
+
+impl Launch {
+    /// The value that a launcher signs.
+    pub fn hash(&self) -> anyhow::Result<String> {
+        Ok(blake3::hash(&encode(&[self])?).to_string())
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Task {
+    pub rank: u32,
+    /// `None`: `lote` itself.
+    pub program: Option<PathBuf>,
+    /// The first word is the program's name.
+    pub command: Vec<String>,
+    pub variables: Vec<(String, String)>,
+    /// Indexes into the job's GPUs on this machine; `None`: all of them.
+    pub gpus: Option<Vec<u32>>,
+    /// A new terminal of this size replaces the three streams, and leads to the launcher.
+    pub terminal: Option<TerminalSize>,
+    pub input: Route,
+    pub outputs: [Route; 2],
+}
+
+/// The other end of a task's stream.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Route {
+    #[default]
+    Null,
+    /// The stream of the part's own process.
+    Inherited,
+    Launcher,
+    File {
+        path: PathBuf,
+        is_emptied: bool,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum ToPart {
+    Launch(Box<Launch>),
+    /// An empty piece is the end. The next piece waits for [`FromPart::InputTaken`], so that no signal waits behind input.
+    Input(Vec<u8>),
+    Signal(i32),
+    Resize(TerminalSize),
+    Pmi {
+        rank: u32,
+        line: String,
+    },
+    Fence(Fence),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum FromPart {
+    Output {
+        is_error: bool,
+        bytes: Vec<u8>,
+    },
+    InputTaken,
+    Pmi {
+        rank: u32,
+        line: String,
+    },
+    Fence(Fence),
+    Task(u32, TaskEvent),
+    /// All tasks have ended, and their output is sent.
+    Done,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum TaskEvent {
+    /// The task has called `MPI_Init`.
+    Joined,
+    Finalized,
+    /// The task ends the step with this code, for this reason.
+    Aborted(u8, String),
+    NotStarted(u8, String),
+    Ended(StepEnd),
+}
+
+/// A collective call of PMIx: the data of one machine on its way to the launcher, or that of all machines on its way back.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Fence {
+    /// Sorted; empty for all ranks.
+    pub ranks: Vec<u32>,
+    pub data: Vec<u8>,
+}
+
+/// The writing half of a connection, which threads share.
+#[derive(Debug)]
+pub struct Outbox<T>(Mutex<File>, PhantomData<fn(T)>);
+
+impl<T: Serialize> Outbox<T> {
+    /// A failure closes the connection, so both readers learn of it.
+    pub fn send(&self, message: T) {
+        let mut socket = self.0.lock();
+        if let Err(error) = write_frame(&mut *socket, &[message]) {
+            if !matches!(error, lote_worker::keeper::wire::Error::Io(_)) {
+                eprintln!("srun: error: a message of the step cannot be sent: {error}");
+            }
+            let _ = rustix::net::shutdown(&*socket, rustix::net::Shutdown::Write);
+        }
+    }
+}
+
+/// Splits a socket. The messages that arrive end with the connection.
+pub fn split<Out, In: DeserializeOwned>(
+    socket: OwnedFd,
+) -> io::Result<(Arc<Outbox<Out>>, impl Iterator<Item = In>)> {
+    let mut reader = BufReader::new(File::from(socket.try_clone()?));
+    let messages = std::iter::from_fn(move || read_frame::<In>(&mut reader).ok()?).flatten();
+    Ok((Arc::new(Outbox(Mutex::new(socket.into()), PhantomData)), messages))
+}

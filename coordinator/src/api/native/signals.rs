@@ -1,0 +1,58 @@
+//! `/lote/jobs/{job}/tasks/{task}/signal`: sends a signal to a running task, or to its steps.
+
+use super::refuse;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson, lookup};
+use crate::auth::rights::Right;
+use crate::node_files::HostFiles;
+use crate::state::{Cluster, TaskPlace, TaskRecord};
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::running::{Signal, Signalled, signal_path};
+use lote_shared::model::{FAULTS_PROTOCOL, NodeKey, signal_number, task_directory};
+use lote_shared::protocol::files::Operation;
+
+/// Registers the route. It needs the app data that [`super::tunnels::service`] registers.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(For::May(Right::Change), Method::POST, &signal_path("{job}", "{task}"), post);
+}
+
+fn not_now(why: impl Into<String>) -> Error {
+    Error::new(Code::OperationInvalidForCurrentState).because(why.into())
+}
+
+/// The node of a running task, if its worker takes signals and guests.
+pub(super) fn reachable_node(cluster: &Cluster, task: &TaskRecord) -> Result<NodeKey, Error> {
+    let node = match task.place {
+        TaskPlace::Running { node } => node,
+        TaskPlace::Completed { .. } => return Err(Code::TaskCompleted.into()),
+        _ => return Err(not_now("The task does not run yet.")),
+    };
+    match cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL)) {
+        true => Ok(node),
+        false => Err(not_now("The task's worker is of an earlier release; upgrade the worker.")),
+    }
+}
+
+async fn post(
+    caller: Caller,
+    path: web::Path<(String, String)>,
+    SignedJson(Signal { signal, to }): SignedJson<Signal>,
+    api: web::Data<BatchApi>,
+    hosts: web::Data<HostFiles>,
+) -> HttpResponse {
+    let sent = async {
+        let number = signal.to_string();
+        signal_number(&number).ok_or_else(|| Error::property("signal", &number, "signals are 1 to 31"))?;
+        api.engine.linearize().await?;
+        let (node, operation) = api.engine.read(|cluster| {
+            let task = lookup::task(cluster, caller.account, &path.0, &path.1)?.record;
+            let directory = task_directory(&cluster.job(task.job).ok_or(Code::JobNotFound)?.id, &task.id);
+            let operation = Operation::Signal { attempt: task.attempt_ref(), directory, signal, to };
+            Ok::<_, Error>((reachable_node(cluster, &task)?, operation))
+        })?;
+        let sent = hosts.signal(node, operation).await;
+        sent.map_err(|error| not_now(format!("The task's machine has not confirmed the signal: {error}.")))
+    };
+    sent.await.map_or_else(|error| refuse(&error), |is_sent| HttpResponse::Ok().json(Signalled { is_sent }))
+}

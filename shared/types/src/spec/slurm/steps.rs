@@ -1,0 +1,102 @@
+//! The records of a job's steps. Each `srun` appends one to a log in the task's directory when its step starts, and one when it ends. So
+//! a step needs no coordinator. The worker reports the records with the end of the task.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Paths below the task's directory.
+pub const FOLDER: &str = "slurm-steps";
+pub const LOG: &str = "slurm-steps/log";
+pub const PIPE_END: &str = ".signals";
+/// The cluster stores the records of a log up to this size. A longer log is read from its machine.
+pub const REPORTED_BYTES_MAX: u64 = 64 << 10;
+
+/// The pipe of a running step. Its `srun` takes each byte for a signal to send to the step's tasks.
+pub fn signal_pipe(step: u64) -> String {
+    format!("{FOLDER}/{step}{PIPE_END}")
+}
+
+/// Times are in milliseconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct StepRecord {
+    pub number: u64,
+    pub name: String,
+    /// A folded list.
+    pub hosts: String,
+    pub nodes: u32,
+    pub tasks: u32,
+    pub cpus: u32,
+    pub gpus: u32,
+    pub started: u64,
+    /// `None` while the step runs, and if its `srun` was killed.
+    pub end: Option<StepEnd>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct StepEnd {
+    pub at: u64,
+    /// The worst among the tasks.
+    pub exit: Exit,
+    pub cause: StepCause,
+    pub user_ms: u64,
+    pub kernel_ms: u64,
+    /// The processor time on the job's other machines, which the script's own lacks: in all, and in the kernel.
+    pub elsewhere_ms: (u64, u64),
+    /// The peak memory of the largest process.
+    pub peak_kib: u64,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum StepCause {
+    #[default]
+    Itself,
+    Cancelled,
+    TimeLimit,
+}
+
+/// How a process ended: with a code, or by a signal.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exit {
+    pub code: u8,
+    pub signal: u8,
+}
+
+impl Exit {
+    pub fn of_code(code: u8) -> Exit {
+        Exit { code, signal: 0 }
+    }
+
+    /// The code that a shell reports.
+    pub fn shell_code(self) -> u8 {
+        if self.signal > 0 { self.signal.saturating_add(128) } else { self.code }
+    }
+}
+
+impl std::fmt::Display for Exit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", self.code, self.signal)
+    }
+}
+
+/// The steps in the result of an attempt.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ReportedSteps {
+    All(Vec<StepRecord>),
+    /// See [`REPORTED_BYTES_MAX`].
+    OnlyInLog,
+}
+
+impl ReportedSteps {
+    pub const MEMBER: &str = "steps";
+}
+
+/// The latest record of each step, in order. Skips a line that is still being written.
+pub fn read_log(log: &[u8]) -> Vec<StepRecord> {
+    let records = log.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
+    let latest: BTreeMap<u64, StepRecord> = records.map(|step: StepRecord| (step.number, step)).collect();
+    latest.into_values().collect()
+}

@@ -1,0 +1,118 @@
+//! Names of hosts as Slurm joins them: `n[01-03,7],login`. Pure.
+
+const HOSTS_MAX: usize = 100_000;
+/// Limits for one name: each pair of brackets is a level of recursion, and leading zeros are repeated for every host.
+const BRACKETS_MAX: usize = 16;
+const DIGITS_MAX: usize = 64;
+/// The longest name that DNS allows.
+const NAME_MAX: usize = 253;
+
+/// All names; `None`: it cannot be read, or names too many.
+pub fn expand(list: &str) -> Option<Vec<String>> {
+    let mut hosts = Vec::new();
+    let (mut begin, mut depth) = (0, 0_u32);
+    for (at, letter) in list.char_indices().chain([(list.len(), ',')]) {
+        match letter {
+            '[' => depth += 1,
+            ']' => depth = depth.checked_sub(1)?,
+            ',' | ' ' | '\n' if depth == 0 => {
+                let name = list[begin..at].trim();
+                if name.matches('[').count() > BRACKETS_MAX || name.contains(char::is_whitespace) {
+                    return None;
+                }
+                if !name.is_empty() {
+                    of_one(name, &mut hosts)?;
+                }
+                begin = at + 1;
+            }
+            _ => {}
+        }
+    }
+    (depth == 0).then_some(hosts)
+}
+
+fn of_one(name: &str, hosts: &mut Vec<String>) -> Option<()> {
+    let Some((before, rest)) = name.split_once('[') else {
+        hosts.push(name.to_owned());
+        return (hosts.len() <= HOSTS_MAX && name.len() <= NAME_MAX).then_some(());
+    };
+    let (ranges, behind) = rest.split_once(']')?;
+    for range in ranges.split(',') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let width = first.len();
+        let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
+        if last.checked_sub(first)? >= HOSTS_MAX as u64 || width > DIGITS_MAX {
+            return None;
+        }
+        for number in first..=last {
+            of_one(&format!("{before}{number:0width$}{behind}"), hosts)?;
+        }
+    }
+    Some(())
+}
+
+/// Orders `n9` before `n10`.
+pub fn sort_key(host: &str) -> (&str, usize, &str) {
+    let (stem, number) = split_number(host);
+    (stem, number.len(), number)
+}
+
+fn split_number(host: &str) -> (&str, &str) {
+    let (stem, number) = host.split_at(host.trim_end_matches(|c: char| c.is_ascii_digit()).len());
+    if number.len() <= DIGITS_MAX && number.parse::<u64>().is_ok() { (stem, number) } else { (host, "") }
+}
+
+/// Sorts the names, and folds them.
+pub fn join(mut hosts: Vec<String>) -> String {
+    hosts.sort_by(|one, other| sort_key(one).cmp(&sort_key(other)));
+    hosts.dedup();
+    fold(&hosts)
+}
+
+/// The shortest way to write the names in their order.
+pub fn fold(hosts: &[String]) -> String {
+    let names: Vec<(&str, &str)> = hosts.iter().map(|host| split_number(host)).collect();
+    let groups = names.chunk_by(|one, other| one.0 == other.0 && !one.1.is_empty() && !other.1.is_empty());
+    let written = groups.map(|group| match group {
+        [(stem, number)] => format!("{stem}{number}"),
+        _ => format!("{}[{}]", group[0].0, ranges(group.iter().map(|(_, number)| *number))),
+    });
+    written.collect::<Vec<_>>().join(",")
+}
+
+fn ranges<'a>(numbers: impl Iterator<Item = &'a str>) -> String {
+    let mut ranges: Vec<(&str, &str)> = Vec::new();
+    for number in numbers {
+        let next = |last: &str| {
+            let next = last.parse::<u64>().ok().and_then(|last| last.checked_add(1));
+            next.is_some_and(|next| number == format!("{next:0width$}", width = last.len()))
+        };
+        match ranges.last_mut() {
+            Some((_, last)) if next(last) => *last = number,
+            _ => ranges.push((number, number)),
+        }
+    }
+    let written = ranges
+        .iter()
+        .map(|(first, last)| if first == last { (*first).to_owned() } else { format!("{first}-{last}") });
+    written.collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_are_read_and_written() {
+        for list in ["host1", "n[01-03,07]", "login,n[1-2]", "a-b-c", "n[9-11]", "gpu,gpu[1-2]"] {
+            assert_eq!(expand(list).map(join).as_deref(), Some(list));
+        }
+        assert_eq!(expand("r[1-2]n[1-2]").unwrap(), ["r1n1", "r1n2", "r2n1", "r2n2"]);
+        assert_eq!(expand(""), Some(vec![]));
+        assert_eq!(fold(&expand("n3 n1,n2").unwrap()), "n[3,1-2]");
+        let (deep, wide) = ("[1]".repeat(40_000), format!("n[{}1]", "0".repeat(70_000)));
+        for wrong in ["n[1-", "n]", "n[a]", "n[3-1]", "n[0-99999999]", &deep, &wide] {
+            assert_eq!(expand(wrong), None, "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Lists of hosts: folding the names of a list gives a list of the same names.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use lote_types::typed::hostlist::{expand, fold};
+
+fuzz_target!(|text: &str| {
+    if let Some(names) = expand(text) {
+        assert_eq!(expand(&fold(&names)), Some(names));
+    }
+});

@@ -1,0 +1,102 @@
+//! The extra work for a job from Slurm's commands: its mails, the last line of its output, and the report of its steps.
+
+use super::{AttemptActor, AttemptSubject, TRACES_WITHIN};
+use crate::attempt::notices::RunEnd;
+use crate::attempt::output;
+use crate::{files, sendmail};
+use lote_shared::model::{AFTER_VARIABLE, AttemptOutcome, Others};
+use lote_shared::spec::slurm::Order;
+use lote_shared::spec::slurm::mail::Event;
+use lote_shared::spec::slurm::steps::{self, REPORTED_BYTES_MAX, ReportedSteps};
+use std::io::Read;
+use std::path::Path;
+
+impl AttemptActor {
+    /// The job's options, and the id of the task.
+    fn order(&self) -> Option<(&Order, &str)> {
+        let AttemptSubject::Task(work) = &self.subject else { return None };
+        Some((self.process()?.slurm.as_deref()?, work.launch.spec.id.as_str()))
+    }
+
+    /// The process that starts a step for `srun --jobid`.
+    pub(super) fn guest_command(&self) -> Option<Vec<String>> {
+        let lote = self.host.program.as_str();
+        self.order().map(|_| [lote, "slurm", "inside", lote, "slurm", "part"].map(str::to_owned).into())
+    }
+
+    pub(super) fn mail_start(&self) {
+        if let Some(array) = self.process().and_then(|process| process.mails_about.as_deref()) {
+            let result = self.environment().remove(AFTER_VARIABLE).unwrap_or_default();
+            self.send_mail(array, "Slurm Array Summary: Ended".to_owned(), &result);
+        }
+        self.mail(&[Event::Begin], "Began");
+    }
+
+    fn mail(&self, events: &[Event], state: &str) {
+        let Some((order, task)) = self.order() else { return };
+        let Some(mail) = order.rare().mail.as_ref().filter(|mail| mail.is_for_any(events)) else { return };
+        let id = match order.array.as_ref().filter(|_| !mail.is_for_each_task) {
+            None => order.id(task),
+            Some(array) if events == [Event::Begin] && order.index(task) == Some(array.min) => {
+                order.number.to_string()
+            }
+            // The end of a whole array has a job of its own.
+            Some(_) => return,
+        };
+        self.send_mail(order, format!("Slurm Job_id={id} {state}"), &format!("Machine: {}", self.host.name));
+    }
+
+    fn send_mail(&self, order: &Order, subject: String, details: &str) {
+        if let (Some(mail), Ok(user)) = (&order.rare().mail, &self.user) {
+            let body = format!("Name: {}\nFolder: {}\n{details}", order.name, order.work_dir);
+            tokio::spawn(sendmail::send(mail.clone(), user.clone(), subject, body));
+        }
+    }
+
+    /// Sends the mail. Returns the work that must precede the report of the end, which gives the rest of the attempt's result.
+    pub(super) fn close_slurm_job(
+        &self,
+        outcome: &AttemptOutcome,
+    ) -> Option<impl Future<Output = Others> + use<>> {
+        let ((order, task), now) = (self.order()?, self.host.clock.now());
+        let end = RunEnd {
+            job: order.id(task),
+            host: &self.host.name,
+            at: now.time,
+            run_ms: now.ms.saturating_sub(self.started.ms),
+            limit_ms: self.machine.wall_clock_ms(),
+            outcome,
+            killed: self.killed,
+        };
+        let (events, state) = end.mail();
+        self.mail(events, &state);
+        let directory = &self.directories.directory;
+        if matches!(outcome, AttemptOutcome::Exited { exit_code: 0, .. })
+            && directory.join(steps::FOLDER).symlink_metadata().is_err()
+        {
+            return None;
+        }
+        let line = end.line().zip(self.output_to().and_then(|to| to.stderr)).zip(self.user.clone().ok());
+        let (root, log) = (self.node.layout.root.clone(), directory.join(steps::LOG));
+        let work = tokio::task::spawn_blocking(move || {
+            if let Some(((line, path), user)) = line
+                && let Err(error) = output::append(&path, user.as_ref(), &line)
+            {
+                tracing::debug!(%error, path, "could not say in a job's output why it ended");
+            }
+            let mut result = Others::default();
+            result.set(ReportedSteps::MEMBER, serde_json::json!(reported_steps(&root, &log)));
+            result
+        });
+        Some(async {
+            tokio::time::timeout(TRACES_WITHIN, work).await.ok().and_then(Result::ok).unwrap_or_default()
+        })
+    }
+}
+
+fn reported_steps(root: &Path, log: &Path) -> Option<ReportedSteps> {
+    let mut bytes = Vec::new();
+    files::open_below(root, log).ok()?.take(REPORTED_BYTES_MAX + 1).read_to_end(&mut bytes).ok()?;
+    let fits = bytes.len() as u64 <= REPORTED_BYTES_MAX;
+    Some(if fits { ReportedSteps::All(steps::read_log(&bytes)) } else { ReportedSteps::OnlyInLog })
+}

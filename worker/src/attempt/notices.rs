@@ -1,0 +1,65 @@
+//! The notices that users of Slurm expect at the end of a job: a line in its output, and a mail. Pure.
+
+use lote_shared::model::{AttemptOutcome, Timestamp};
+use lote_shared::protocol::host::KillReason;
+use lote_shared::spec::slurm::mail::Event;
+use lote_shared::words::duration;
+
+/// The end of one run of a job.
+#[derive(Debug)]
+pub struct RunEnd<'a> {
+    /// `12` or `12_3`.
+    pub job: String,
+    pub host: &'a str,
+    pub at: Timestamp,
+    pub run_ms: u64,
+    pub limit_ms: Option<u64>,
+    pub outcome: &'a AttemptOutcome,
+    pub killed: Option<KillReason>,
+}
+
+impl RunEnd<'_> {
+    /// The last line of the output. Its capitals and `oom_kill` are the words that programs search for.
+    pub fn line(&self) -> Option<String> {
+        let RunEnd { job, host, at, .. } = self;
+        let cancelled = format!("*** JOB {job} ON {host} CANCELLED AT {at}");
+        let text = match (self.outcome, self.killed) {
+            (AttemptOutcome::Killed { exit_code: Some(_) }, Some(KillReason::Ended)) => {
+                format!("{cancelled} ***")
+            }
+            (AttemptOutcome::WallClock { .. }, _) => {
+                let (run, limit) = (duration(self.run_ms), duration(self.limit_ms?));
+                format!(
+                    "{cancelled} DUE TO TIME LIMIT *** It ran for {run}, and its limit is {limit} (--time)."
+                )
+            }
+            (AttemptOutcome::OverMemory { used_mib, limit_mib, .. }, _) => format!(
+                "oom_kill: job {job} on {host} exceeded its memory limit. It used {used_mib} MiB, and its limit is {limit_mib} MiB (--mem)."
+            ),
+            _ => return None,
+        };
+        Some(format!("lote: error: {text}\n"))
+    }
+
+    /// The events of `--mail-type` that this end counts as, and the words for the subject.
+    pub fn mail(&self) -> (&'static [Event], String) {
+        const FAILURE: &[Event] = &[Event::End, Event::Fail];
+        let (events, state): (&[Event], String) = match (self.outcome, self.killed) {
+            (AttemptOutcome::Exited { exit_code: 0, .. }, _) => (&[Event::End], "Ended, COMPLETED".into()),
+            (AttemptOutcome::Exited { exit_code, .. }, _) => {
+                (FAILURE, format!("Failed, ExitCode {exit_code}"))
+            }
+            (AttemptOutcome::NotStarted(_) | AttemptOutcome::SetupFailed(_), _) => {
+                (FAILURE, "Failed to start".into())
+            }
+            (AttemptOutcome::WallClock { .. }, _) => {
+                (&[Event::End, Event::Fail, Event::TimeLimit], "Failed, TIMEOUT".into())
+            }
+            (AttemptOutcome::OverMemory { .. }, _) => (FAILURE, "Failed, OUT_OF_MEMORY".into()),
+            (_, Some(KillReason::Ended)) => (FAILURE, "Ended, CANCELLED".into()),
+            (_, Some(KillReason::Requeued)) => (&[Event::Requeue], "Requeued".into()),
+            _ => (&[Event::Requeue, Event::Fail], "Interrupted".into()),
+        };
+        (events, format!("{state}, Run time {}", duration(self.run_ms)))
+    }
+}

@@ -1,0 +1,53 @@
+//! Sends a user's signal to a task through the keeper, or to its steps through their pipes.
+
+use super::{Root, Served};
+use crate::keeper::wire::Request;
+use lote_shared::model::SignalTarget;
+use lote_shared::protocol::files::Error;
+use lote_shared::spec::slurm::steps;
+use rustix::fs::{Dir, FileType, OFlags, fstat};
+
+/// The steps' folder belongs to the task, which could fill it.
+const ENTRIES_MAX: usize = 100_000;
+
+/// Returns whether the signal was sent. Blocking.
+pub fn send(
+    node: &Served,
+    (key, directory): (String, &str),
+    signal: u8,
+    to: SignalTarget,
+) -> Result<bool, Error> {
+    let by_keeper = |signal| node.keeper.send(Request::Signal { key, signal }).map(|()| true);
+    let root = Root::at(&node.root).map_err(|_| Error::NodeUnavailable)?;
+    let to_step =
+        |step: u64| write(&root, &format!("{directory}/{}", steps::signal_pipe(step)), signal).is_some();
+    let sent = match to {
+        SignalTarget::All => by_keeper(signal.into()),
+        SignalTarget::Main => by_keeper(-i32::from(signal)),
+        SignalTarget::Step(step) => Ok(to_step(step)),
+        SignalTarget::Steps => {
+            Ok(running(&root, directory).into_iter().filter(|step| to_step(*step)).count() > 0)
+        }
+    };
+    sent.map_err(|error| Error::Refused(error.to_string()))
+}
+
+fn running(root: &Root, directory: &str) -> Vec<u64> {
+    let folder = root.open(&format!("{directory}/{}", steps::FOLDER), OFlags::RDONLY | OFlags::DIRECTORY);
+    let entries =
+        folder.ok().and_then(|folder| Dir::new(folder).ok()).into_iter().flatten().take(ENTRIES_MAX);
+    entries
+        .filter_map(|entry| {
+            entry.ok()?.file_name().to_str().ok()?.strip_suffix(steps::PIPE_END)?.parse().ok()
+        })
+        .collect()
+}
+
+/// The task may have put anything at this path, so nothing but a pipe without another name is written to.
+fn write(root: &Root, path: &str, signal: u8) -> Option<usize> {
+    let pipe = root.open(path, OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::NOFOLLOW).ok()?;
+    fstat(&pipe)
+        .ok()
+        .filter(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo && stat.st_nlink == 1)?;
+    rustix::io::write(pipe, &[signal]).ok()
+}

@@ -1,0 +1,92 @@
+//! Starts a further process, a guest, in a running attempt: as its user, with its limits, devices and mounts. A guest ends with the attempt.
+//!
+//! The worker connects to a socket and names the attempt. After the keeper's answer the connection is the guest's standard input.
+
+use super::sockets::socket_path;
+use super::spawn::{self, Conditions, NOWHERE};
+use super::wire::{self, Spawn};
+use super::{Keeper, manners};
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const SOCKET: &str = "guests.sock";
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// How the guests of an attempt start.
+#[derive(Debug)]
+pub struct Template {
+    command: Vec<String>,
+    main: Arc<Spawn>,
+    conditions: Conditions,
+    group: Option<Arc<File>>,
+}
+
+impl Template {
+    /// Returns `None` if the attempt takes no guests.
+    pub fn of(main: &Arc<Spawn>, conditions: &Conditions, group: Option<Arc<File>>) -> Option<Template> {
+        let command = conditions.guest_command.clone()?;
+        let conditions = Conditions {
+            credentials: conditions.credentials,
+            terms: conditions.terms.clone(),
+            is_bound: conditions.is_bound,
+            mounts: conditions.mounts.as_ref().map(File::try_clone).transpose().ok()?,
+            ..Conditions::default()
+        };
+        Some(Template { command, main: Arc::clone(main), conditions, group })
+    }
+}
+
+/// Has the keeper in `directory` start a guest, and returns the connection to it. Blocking; the error is for people.
+pub fn ask(directory: &Path, key: &str) -> Result<UnixStream, String> {
+    let exchange = || {
+        let (path, _open) = socket_path(directory, SOCKET)?;
+        let mut stream = UnixStream::connect(path)?;
+        stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+        wire::write_frame(&mut stream, &[key])?;
+        let refusals = wire::read_frame::<String>(&mut stream)?;
+        Ok::<_, wire::Error>((stream, refusals))
+    };
+    match exchange() {
+        Ok((stream, Some(mut refusals))) => refusals.pop().map_or(Ok(stream), Err),
+        _ => Err("the keeper of the job's machine is of an earlier release, or does not answer".to_owned()),
+    }
+}
+
+pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
+    manners::run_behind();
+    for mut stream in listener.incoming().flatten() {
+        let _ = stream.set_read_timeout(Some(ANSWER_WITHIN));
+        if let Some(key) =
+            wire::read_frame::<String>(&mut stream).ok().flatten().and_then(|mut keys| keys.pop())
+        {
+            let refusal = start(keeper, &key, &stream).err();
+            // The worker may have stopped waiting.
+            let _ = wire::write_frame(&mut stream, refusal.as_slice());
+        }
+    }
+}
+
+fn start(keeper: &Keeper, key: &str, stream: &UnixStream) -> Result<(), String> {
+    let admit = || {
+        let mut state = keeper.lock();
+        let entry = state.table.entries.get_mut(key).filter(|entry| entry.ending.is_none());
+        let entry = entry.ok_or("the job's script does not run")?;
+        entry.has_guests = true;
+        entry.guest_template.clone().ok_or("only a running job from Slurm's commands takes steps")
+    };
+    let Template { command, main, conditions, group } = &*admit()?;
+    let input =
+        stream.set_read_timeout(None).and_then(|()| stream.try_clone()).map_err(|error| error.to_string())?;
+    let (stdout, stderr) = (NOWHERE.to_owned(), NOWHERE.to_owned());
+    let guest = Spawn { arguments: command.clone(), stdout, stderr, ..Spawn::clone(main) };
+    let (marker, input) = (format!("{}/{key}", keeper.id), File::from(OwnedFd::from(input)));
+    let process =
+        spawn::spawn(&guest, conditions, &marker, &input, group.as_deref()).map_err(|(_, why)| why)?;
+    manners::run_session_behind(process);
+    // If the attempt has ended meanwhile, the worker closes the connection, and the guest exits before it has done anything.
+    Ok(admit().map(drop)?)
+}

@@ -1,0 +1,60 @@
+//! Hands a job's mail to the machine's `sendmail`.
+
+use crate::users::User;
+use lote_shared::spec::slurm::mail::Mail;
+use std::io;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Once;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use tokio::sync::Semaphore;
+
+const SEND_WITHIN: Duration = Duration::from_secs(60);
+const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+/// Bound the mails that are being sent, and those that wait for that.
+static SENDING: Semaphore = Semaphore::const_new(4);
+static WAITING: Semaphore = Semaphore::const_new(10_000);
+
+/// Looks on the worker's `PATH`, and never on that of a job.
+pub fn find() -> Option<PathBuf> {
+    let own = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&own).chain(std::env::split_paths(SYSTEM_PATH));
+    folders
+        .filter(|folder| folder.is_absolute())
+        .map(|folder| folder.join("sendmail"))
+        .find(|path| path.is_file())
+}
+
+/// Sends the mail as `user`, or else as the worker. A failure is only logged.
+pub async fn send(mail: Mail, user: Option<User>, subject: String, body: String) {
+    static MISSING: Once = Once::new();
+    let Some(program) = find() else {
+        return MISSING.call_once(|| tracing::warn!("a job asks for mail, and this machine has no sendmail"));
+    };
+    let sent = async {
+        mail.check().map_err(io::Error::other)?;
+        let _waiting = WAITING.try_acquire().map_err(|_| io::Error::other("too many mails are waiting"))?;
+        let _sending = SENDING.acquire().await;
+        let mut command = Command::new(program);
+        command.args(["-i", "--"]).args(&mail.to).current_dir("/").env_clear().env("PATH", SYSTEM_PATH);
+        if let Some(User { credentials, .. }) = user {
+            command.uid(credentials.user).gid(credentials.group);
+        }
+        tokio::time::timeout(SEND_WITHIN, run(command, &mail.message(&subject, &body))).await?
+    };
+    if let Err(error) = sent.await {
+        tracing::warn!(%error, subject, "could not send a job's mail");
+    }
+}
+
+async fn run(mut command: Command, message: &str) -> io::Result<()> {
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    let mut child = command.spawn()?;
+    if let Some(mut input) = child.stdin.take() {
+        input.write_all(message.as_bytes()).await?;
+    }
+    let status = child.wait().await?;
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("sendmail has failed: {status}"))) }
+}
