@@ -155,6 +155,32 @@ def test_submitit_runs_functions(slurm, gate):
     assert said.splitlines() == ["49", "[1, 4, 9]", "FailedJobError True", "CANCELLED"]
 
 
+HYDRA = """
+import hydra, pathlib, signal
+
+@hydra.main(version_base=None)
+def main(config):
+    held = b"x" * (1200 << 20 if config.end == "memory" else 1)
+    while config.end != "well":
+        signal.pause()
+    pathlib.Path(f"hydra-{config.n}").write_bytes(held)
+
+main()
+"""
+
+
+@programs
+@pytest.mark.timeout(PATIENCE + 100)
+def test_hydra_sweeps_and_learns_of_limits(slurm):
+    (slurm.home / "sweep.py").write_text(HYDRA)
+    sweep = [PYTHON, "sweep.py", "--multirun", "hydra/launcher=submitit_slurm"]
+    slurm.run(*sweep, "+end=well", "+n=1,2", limit=PATIENCE)
+    assert slurm.read("hydra-1") == slurm.read("hydra-2") == "x"
+    for end, limit, why in [("memory", "mem_gb=1", "OUT_OF_MEMORY"), ("time", "timeout_min=1", "TIMEOUT")]:
+        done = slurm.call(*sweep, f"+end={end}", f"hydra.launcher.{limit}", limit=PATIENCE)
+        assert done.returncode == 1 and why in done.stderr, done.stderr[-4000:]
+
+
 SNAKEFILE = """
 rule all:
     input: expand("out/{n}.txt", n=range(1, 3)), "out/sum.txt"
@@ -174,6 +200,15 @@ rule endless:
     output: "out/endless.txt"
     shell: "$WAIT_AT_GATE"
 
+rule large:
+    output: "out/large.txt"
+    shell: "python3 -c 'import signal; x = bytes([1]) * (900 << 20); signal.pause()'"
+
+rule late:
+    output: "out/late.txt"
+    resources: runtime=1
+    shell: "$WAIT_AT_GATE"
+
 rule broken:
     output: "out/broken.txt"
     shell: "echo no luck; exit 4"
@@ -187,6 +222,7 @@ def snakemake(slurm, folder: str, *words):
     (home / "Snakefile").write_text(SNAKEFILE)
     program = Path(PYTHON).with_name("snakemake")
     usual = ["--executor", "slurm", "--jobs", "4", "--default-resources", f"slurm_partition={slurm.pool}", "mem_mb=500"]
+    usual.append("slurm_account=lab")
     place = ["--directory", str(home), "--snakefile", str(home / "Snakefile")]
     command = [
         str(program),
@@ -225,6 +261,15 @@ def test_snakemake_learns_of_failures_and_cancels(slurm, gate):
         process.send_signal(signal.SIGINT)
         process.wait(PATIENCE)
     wait_for("the end of its job", lambda: slurm.run("squeue", "-h", "-p", slurm.pool) == "")
+
+
+@programs
+@pytest.mark.timeout(PATIENCE + 100)
+def test_snakemake_learns_of_limits(slurm, gate):
+    _, command, variables = snakemake(slurm, "flow-limits", "large", "late", "--keep-going")
+    done = slurm.call(*command, limit=PATIENCE, WAIT_AT_GATE=gate.wait, **variables)
+    for state in ("OUT_OF_MEMORY", "TIMEOUT"):
+        assert done.returncode == 1 and f"SLURM status is: '{state}'" in done.stderr, done.stderr[-4000:]
 
 
 PARSL = """

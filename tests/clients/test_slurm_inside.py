@@ -128,6 +128,7 @@ def test_variables_are_there_if_they_were_asked_for(sbatch, tmp_path):
 
 def test_steps_have_tasks_labels_and_files(sbatch, tmp_path):
     script = """
+export SLURM_OVERCOMMIT=1
 srun -n2 -l sh -c 'echo $SLURM_PROCID of $SLURM_NTASKS in $SLURM_STEP_ID' | sort
 srun -n2 --output %j_%t.log --export=ALL,A=1 sh -c 'echo $A $SLURM_LOCALID; echo e >&2'
 echo 'echo $1 by stdin' | srun -n1 --cpu-bind=q --cpus-per-task=1 sh -s hello
@@ -135,13 +136,13 @@ for i in 1 2 3; do srun -n1 --exact sh -c "echo $i >> loop" & done; wait
 srun -n3 sh -c 'exit $((SLURM_PROCID * 2))'; echo code $?
 srun sh -c 'kill -TERM $$'; echo code $?
 srun nothing; echo code $?
-srun --mpi=pmix true; echo code $?
+srun --mpi=other true; echo code $?
 """
     code, said = sbatch(script)
     assert code == 0 and said.startswith("0: 0 of 2 in 0\n1: 1 of 2 in 0\nhello by stdin\n"), said
     # Tasks 1 and 2 end in any order, and the highest code counts.
     ends = ["task 1: Exited with exit code 2\n", "task 2: Exited with exit code 4\n", "\ncode 4\n"]
-    for expected in [*ends, "Terminated\ncode 143\n", "\ncode 2\n", "use mpirun"]:
+    for expected in [*ends, "Terminated\ncode 143\n", "\ncode 2\n", "write pmi2, pmix or none"]:
         assert expected in said, said
     logs = sorted(tmp_path.glob("*_?.log"))
     assert [log.read_text() for log in logs] == ["1 0\ne\n", "1 1\ne\n"]

@@ -34,8 +34,8 @@ def test_srun_and_mpirun_start_mpi(lab, mpi):
         "srun ./allreduce": "4 6 2",
         "srun -n3 -m cyclic --mpi=pmix ./allreduce": "3 3 2",
         "srun -n1 --mpi=pmi2 ./allreduce": "1 0 1",
-        "srun ./allreduce abort || echo $?": "7",
-        "srun ./allreduce crash || echo $?": "9",
+        "srun ./allreduce abort >&2 || echo $?": "7",
+        "srun ./allreduce crash >&2 || echo $?": "9",
         f"mpirun.{mpi} ./allreduce": "4 6 2",
     }
     # The machines have fewer cores than they say.
@@ -80,10 +80,10 @@ def test_hundreds_of_steps_all_have_their_line(lab):
 
 
 @promise(RIGHTS_ARE_KEPT)
-def test_only_its_owner_enters_a_job_and_is_inside_its_limits(lab, gate):
+def test_only_its_owner_enters_a_job_and_is_inside_its_limits(lab):
     lab.operate("lote pool set main --private-tmp")
     look = "echo $(id -un) $(hostname) $CUDA_VISIBLE_DEVICES $(cat /tmp/mark /proc/self/cgroup) up"
-    job = lab.submit("-w n1 --gpus=1 --mem=200M", f"echo inside > /tmp/mark; {look}; {gate.wait}")
+    job = lab.submit("-w n1 --gpus=1 --mem=200M", f"echo inside > /tmp/mark; mkfifo gate; {look}; cat gate")
     lab.sees(job, " up")
     enter = f"srun --jobid={job} --overlap"
     assert lab.anna(f"{enter} sh -c '{look}'") == lab.read(f"{job}.out")
@@ -99,7 +99,7 @@ def test_only_its_owner_enters_a_job_and_is_inside_its_limits(lab, gate):
     # A step from outside ends with its job.
     lab.anna(f"({enter} sh -c 'echo guest; exec tail -f /dev/null' || echo code $?) >> {job}.out 2>&1 &")
     lab.sees(job, "guest")
-    gate.open()
+    lab.anna(": > gate")
     lab.sees(job, "code 143")
     assert lab.ended(job)[0] == "OUT_OF_MEMORY|0:125"
 

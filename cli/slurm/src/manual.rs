@@ -22,34 +22,23 @@ pub const COMMANDS: [&Command; 13] = [
     &sacctmgr::COMMAND,
 ];
 
-const BEGIN: &str = "# Commands of Slurm
-
-Written by `cargo xtask docs` from the tables that the commands follow. `lote slurm install FOLDER` makes links with their names; put the
-folder on the `PATH` of those who want them. `lote slurm squeue` works without links. They find the cluster as `lote` does (`LOTE_DATA_DIR`,
-or `./.lote`).
-
-- A partition is a pool, and a node is a machine. A job can have several in a pool of machines, or in one that `lote pool create --wide` made. There `srun` reaches the others
-  by TCP, at any port, without encryption, as Slurm does.
-- Jobs run as who submits them, in the folder where they were submitted, so workers need to see the same files.
-- `salloc` runs its command, or a shell, on the machine of the job, as Slurm's `use_interactive_step` does.
-- A task of an array has a number of its own besides `12_3`, from 2³⁰ on: that is its `SLURM_JOB_ID` and `%j`. `120000000003` names it too. An array whose indexes span more than ten million has only such long numbers.
-- What has no effect is named on standard error if that is a terminal. What would change results is refused, and unknown options are errors.
-- Options of the command line count before variables `SBATCH_…`, and those before `#SBATCH` lines.
-";
+/// The part of the page that is written by hand.
+const BEGIN: &str = include_str!("manual.txt");
 
 /// Everything that the tests of these programs install, with versions.
 const PINNED: &str = include_str!("../../../tests/clients/requirements/slurm.txt");
 /// Programs that `tests/clients/test_slurm.py` runs unmodified, and how they call the commands.
-const PROGRAMS: [(&str, &str); 3] = [
+const PROGRAMS: [(&str, &str); 4] = [
     ("submitit", "single functions and arrays; a failure and a cancellation"),
     (
         "snakemake-executor-plugin-slurm",
-        "workflows of single jobs and of arrays; a failure and a cancellation",
+        "workflows of single jobs and of arrays, with an account; a failure, a cancellation, and jobs over their memory and time",
     ),
+("hydra-submitit-launcher", "a sweep with the defaults; jobs over their memory and time"),
     ("parsl", "functions in a block of `srun`; a failure, and the end of the block"),
 ];
 /// Programs that no test runs.
-const BY_HAND: &str = "Tried by hand, each with a few jobs: dask-jobqueue 0.9.0, executorlib 1.11.0, ipyparallel 9.2.0, psij-python 0.9.11, \
+const BY_HAND: &str = "Tried by hand, each with a few jobs: Cromwell 89, dask-jobqueue 0.9.0, executorlib 1.11.0, ipyparallel 9.2.0, psij-python 0.9.11, \
     pysqa 1.1.1, qtoolkit 0.1.7, reframe-hpc 4.10.4 and toil 9.6.0.";
 
 fn cell(text: &str) -> String {
@@ -95,7 +84,7 @@ fn write_command(page: &mut String, command: &Command) {
 #[test]
 fn the_manual_has_all_options_of_slurm() {
     let mut page = BEGIN.to_owned();
-    writeln!(page, "- `--version` says `slurm {VERSION}`, as programs choose their options by it.")
+    writeln!(page, "\n`--version` says `slurm {VERSION}`, as programs choose their options by it.")
         .expect("text grows");
     page.push_str("\n| program | tested with |\n| --- | --- |\n");
     for (name, what) in PROGRAMS {

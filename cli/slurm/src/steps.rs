@@ -61,10 +61,8 @@ impl Step {
             _ if record.end.is_none() && row.state.is_open() => State::Running,
             _ if record.end.is_none() => State::Cancelled,
             (StepCause::TimeLimit, _) => State::Timeout,
-            (StepCause::Itself, Exit { signal: 9, .. }) if row.state == State::OutOfMemory => {
-                State::OutOfMemory
-            }
-            (StepCause::Cancelled, _) | (_, Exit { signal: 1.., .. }) => State::Cancelled,
+            (StepCause::Memory, _) => State::OutOfMemory,
+(StepCause::Cancelled, _) | (_, Exit { signal: 1.., .. }) => State::Cancelled,
             (_, Exit { code: 0, .. }) => State::Completed,
             _ => State::Failed,
         };

@@ -34,7 +34,7 @@ impl RunEnd<'_> {
                 )
             }
             (AttemptOutcome::OverMemory { used_mib, limit_mib, .. }, _) => format!(
-                "oom_kill: job {job} on {host} exceeded its memory limit. It used {used_mib} MiB, and its limit is {limit_mib} MiB (--mem)."
+                "oom_kill: job {job} exceeded its memory limit. It used {used_mib} MiB, and its limit is {limit_mib} MiB (--mem)."
             ),
             _ => return None,
         };

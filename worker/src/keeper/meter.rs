@@ -8,6 +8,8 @@
 //! gigabyte. So the meter measures PSS ("weighs") only for attempts that could be over their limit, each on its own thread. The longer a
 //! measurement takes, the less often it is repeated.
 
+use super::table::Entry;
+use lote_shared::spec::slurm::steps::OverMemory;
 use super::wire::Cause;
 use super::{Keeper, State, manners, sys, tree, warden};
 use parking_lot::Mutex;
@@ -108,9 +110,7 @@ impl Keeper {
             return false;
         };
         if is_over && entry.ending.as_ref().is_none_or(|ending| ending.cause == Cause::Itself) {
-            entry
-                .over_memory
-                .get_or_insert((sys::boottime_ms(), Cause::Memory { used_mib: limit_mib, limit_mib }));
+            note_excess(entry, OverMemory { used_mib: limit_mib, limit_mib });
             self.end_over_memory(state);
         }
         true
@@ -127,6 +127,15 @@ impl Keeper {
             state.table.end(&key, cause, 0);
             self.warden.notify_one();
         }
+    }
+}
+
+fn note_excess(entry: &mut Entry, excess: OverMemory) {
+    let OverMemory { used_mib, limit_mib } = excess;
+    entry.over_memory.get_or_insert((sys::boottime_ms(), Cause::Memory { used_mib, limit_mib }));
+    // A new file, so that no link of the task is followed. Without it only `srun` lacks the reason.
+    if let Some(Ok(mark)) = entry.memory_mark.take().map(std::fs::File::create_new) {
+        let _ = serde_json::to_writer(mark, &excess);
     }
 }
 
@@ -150,7 +159,7 @@ fn weigh(
             let largest = processes.iter().max_by_key(|(id, _)| all_kib(*id));
             let mut state = keeper.lock();
             if let Some(entry) = state.table.entries.get_mut(&key) {
-                entry.over_memory.get_or_insert((began_ms, Cause::Memory { used_mib, limit_mib }));
+                note_excess(entry, OverMemory { used_mib, limit_mib });
                 if let Some((id, process)) = largest.filter(|_| entry.memory_grace_ms > 0) {
                     tree::signal(*id, process, rustix::process::Signal::KILL);
                 }

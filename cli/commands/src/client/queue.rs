@@ -5,8 +5,8 @@ use anyhow::{Context, anyhow};
 use lote_api::filter::{CANCEL_PATH, Cancellation, Cancelled, JOBS_PATH, JobFilter, JobQuery};
 use lote_api::views::JobList;
 
-/// A worker reports the start of a task up to 250 ms late.
-const START_LOOKS: usize = 20;
+/// A worker reports the start of a task up to 250 ms late, and the machines of a multi-node task first have to meet.
+const START_LOOKS: usize = 60;
 const START_LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);
 
 impl Client {

@@ -74,14 +74,14 @@ pub async fn begin(
     let job = submit.id.get_or_insert_with(new_name).clone();
     // From here on there may be something to end.
     let mut ends = Ends::listen()?;
+let query = JobFilter { ids: vec![job.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
     let started = async {
         make(client, submit).await?;
         if let Some(patience) = submit.batch.as_ref().and_then(|batch| batch.patience)
             && tokio::time::timeout(patience, job::cat::started(client, &job, "1")).await.is_err()
         {
-            let query = JobFilter { ids: vec![job.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
             if client
-                .jobs(query)
+                .jobs(query.clone())
                 .await?
                 .into_jobs()
                 .any(|job| !job.waiting.is_empty() && job.starting.is_empty())
@@ -96,6 +96,10 @@ pub async fn begin(
         if submit.terminal.is_some() || submit.batch.is_some() {
             job::cat::started(client, &job, "1").await?;
         }
+// A multi-node task counts as running while its machines still look for each other.
+if submit.batch.as_ref().is_some_and(|batch| batch.order.nodes > 1) {
+client.jobs_once_started(query, |_, _| true).await?;
+}
         Ok(())
     };
     tokio::select! {

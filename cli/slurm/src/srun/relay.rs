@@ -97,5 +97,5 @@ fn follow(signals: Signals, host: String, socket: OwnedFd, launch: Launch) -> an
         Course::new(String::new(), Rules { is_relay: true, ..Rules::default() }, [host.clone()].into_iter());
     let launcher =
         Launcher { course, signals, signal_pipe: None, outputs: [streams::own(false)?, streams::own(true)?] };
-    Ok(launcher.run(vec![Connected { host, is_local: false, socket, launch }])?.exit.shell_code())
+    Ok(launcher.run(vec![Connected { host, is_local: false, socket, launch }])?.result().exit.shell_code())
 }

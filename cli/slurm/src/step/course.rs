@@ -2,7 +2,7 @@
 
 use super::wire::TaskEvent;
 use crate::order::GRACE_MS;
-use crate::order::steps::{Exit, StepCause, StepEnd};
+use crate::order::steps::{Exit, OverMemory, StepCause, StepEnd};
 use libc::{SIGINT, SIGKILL, SIGTERM};
 
 /// Within this time a second Ctrl-C ends the step.
@@ -64,6 +64,7 @@ pub struct Course {
     rules: Rules,
     tasks: Vec<Task>,
     end: StepEnd,
+pub over_memory: Option<OverMemory>,
     /// The exit that ended the step. The tasks that `srun` ends in turn do not hide it.
     verdict: Option<Exit>,
     /// The first rank that has ended although the ranks of MPI would need it.
@@ -129,6 +130,11 @@ impl Course {
             TaskEvent::Aborted(code, why) => {
                 self.abort(now_ms, Exit::of_code(code), &format!("{name}: {why}"))
             }
+TaskEvent::OverMemory(_) if self.rules.is_relay => {}
+TaskEvent::OverMemory(excess) => {
+(self.end.cause, self.over_memory) = (StepCause::Memory, Some(excess));
+self.say(format!("error: {name}: Out Of Memory"));
+}
             TaskEvent::NotStarted(code, why) => {
                 self.say(format!("error: {name}: {why}"));
                 self.on_exit(now_ms, rank, Exit::of_code(code));

@@ -43,7 +43,7 @@ enum Event {
 
 impl Launcher {
     /// Runs the step until all parts are done or lost.
-    pub fn run(self, connected: Vec<Connected>) -> io::Result<StepEnd> {
+    pub fn run(self, connected: Vec<Connected>) -> io::Result<Course> {
         let Launcher { mut course, signals, signal_pipe, outputs } = self;
         let mut exchange = connected.first().and_then(|part| part.launch.world.as_ref()).map(Exchange::new);
         let has_terminal =
@@ -110,7 +110,7 @@ impl Launcher {
                 meant.for_each(|(part, _)| part.send(ToPart::Signal(signal)));
             }
         }
-        Ok(course.result())
+        Ok(course)
     }
 }
 

@@ -20,7 +20,7 @@ pub mod sys;
 pub mod wire;
 
 use crate::inside::hosts;
-use crate::order::steps::{StepEnd, StepRecord};
+use crate::order::steps::{OverMemory, StepEnd, StepRecord};
 use crate::srun::request::Request;
 use anyhow::{Context, anyhow};
 use course::Course;
@@ -79,7 +79,11 @@ pub fn run(request: &Request, job: &Job) -> anyhow::Result<u8> {
     let parts = (0..entry.claims.len() as u32).map(|part| connect(&plan, part)).collect::<Result<_, _>>()?;
     let record = plan.record();
     entry.record(&record).with_context(in_ledger)?;
-    let end = launcher.run(parts).context("starting the step")?;
+    let course = launcher.run(parts).context("starting the step")?;
+if let Some(excess) = course.over_memory && let Ok(mark) = std::fs::File::create_new(job.directory.join(OverMemory::FILE)) {
+serde_json::to_writer(mark, &excess).with_context(in_ledger)?;
+}
+let end = course.result();
     if let Err(error) =
         entry.record(&StepRecord { end: Some(StepEnd { at: clock::wall().0, ..end }), ..record })
     {

@@ -1,5 +1,6 @@
 //! Runs the tasks that a step has on one machine: in `srun` itself on the job's first machine, and as `lote slurm part` elsewhere.
 
+use crate::order::steps::OverMemory;
 use super::environment::{self, Variables};
 use super::mpi::{World, pmi, pmix};
 use super::streams::{self, Framing, ToLauncher};
@@ -26,6 +27,8 @@ use std::time::Duration;
 
 /// The most descriptors that this process holds for one task.
 const FILES_PER_TASK: u64 = 8;
+const KILLED: u8 = 128 + 9;
+const MARK_WITHIN: Duration = Duration::from_millis(300);
 
 /// `lote slurm part [HASH]`, whose standard input is the socket to the launcher. With a hash it takes only the launch that has it.
 pub fn main(hash: Option<&str>) -> anyhow::Result<()> {
@@ -93,6 +96,13 @@ pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
     let _ = is_done.recv_timeout(Duration::from_millis(GRACE_MS));
     signal(Signal::KILL);
     Ok(())
+}
+
+/// Reads the keeper's mark. Where the kernel kills, the keeper notices a moment later.
+fn over_memory() -> Option<OverMemory> {
+    thread::sleep(MARK_WITHIN);
+    let mark = PathBuf::from(environment::variable(super::job::DIRECTORY)?).join(OverMemory::FILE);
+    serde_json::from_reader(File::open(mark).ok()?.take(OverMemory::BYTES_MAX)).ok()
 }
 
 /// The handles of the tasks that have started.
@@ -168,7 +178,12 @@ impl<'a> Starter<'a> {
             .map_err(|error| anyhow::Error::new(error).context(format!("execve(): {name}")))?;
         self.tasks.groups.push(Pid::from_child(&child));
         let launcher = Arc::clone(self.launcher);
-        let wait = move || launcher.send(FromPart::Task(rank, TaskEvent::Ended(sys::wait(&child))));
+        let wait = move || {
+let end = sys::wait(&child);
+let excess = (end.exit.shell_code() == KILLED).then(over_memory).flatten();
+for event in excess.map(TaskEvent::OverMemory).into_iter().chain([TaskEvent::Ended(end)]) {
+launcher.send(FromPart::Task(rank, event));
+}};
         self.tasks.waiters.push(thread::Builder::new().spawn(wait)?);
         Ok(())
     }

@@ -3,7 +3,7 @@
 use super::mpi::World;
 use lote_shared::model::TerminalSize;
 use lote_shared::spec::process::Limit;
-use lote_shared::spec::slurm::steps::StepEnd;
+use lote_shared::spec::slurm::steps::{OverMemory, StepEnd};
 use lote_worker::keeper::wire::{encode, read_frame, write_frame};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -113,6 +113,8 @@ pub enum TaskEvent {
     /// The task ends the step with this code, for this reason.
     Aborted(u8, String),
     NotStarted(u8, String),
+/// The task was killed for the job's memory. Its end follows.
+OverMemory(OverMemory),
     Ended(StepEnd),
 }
 

@@ -1,9 +1,10 @@
 //! Translates messages from hosts into commands or replies.
 
 use crate::state::{Action, Cluster, ClusterVersion, keys};
-use lote_types::model::{AccountId, HostKey, NodeKey};
+use lote_types::model::{AccountId, AttemptFacts, HostKey, NodeKey};
 use lote_types::protocol::host::{HostMessage, LeaderMessage};
 use lote_types::spec::process::PROCESS_PROTOCOL;
+use lote_types::spec::slurm::steps;
 use lote_types::versions::host::FactList;
 
 /// Most attempts in one command. A command touches at most 1 000 records, and a report touches a few per attempt.
@@ -11,6 +12,8 @@ pub(super) const ATTEMPTS_PER_COMMAND: usize = 300;
 
 /// Size limit in bytes for an attempt's raw JSON details (`others`), so that the details of all attempts fit into one command.
 const RESULT_BYTES_MAX: usize = 600;
+/// Size limit for details that list a job's steps. Those get a command of their own.
+const LARGE_RESULT_BYTES_MAX: usize = RESULT_BYTES_MAX + steps::REPORTED_BYTES_MAX as usize;
 
 /// How the leader handles a message from a host.
 #[derive(Debug, PartialEq)]
@@ -98,11 +101,14 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
         }
         HostMessage::Facts { node, mut attempts } => {
             for (_, facts) in &mut attempts {
-                facts.others.take_if(|others| others.as_str().len() > RESULT_BYTES_MAX);
+                facts.others.take_if(|others| others.as_str().len() > LARGE_RESULT_BYTES_MAX);
             }
-            let lists = match cluster.version() < ClusterVersion::V10 {
+            let lists: Vec<Vec<_>> = match cluster.version() < ClusterVersion::V10 {
                 true => FactList::split(&attempts).into_iter().map(Vec::from).collect(),
-                false => vec![attempts],
+                false => {
+let is_small = |(_, facts): &(_, AttemptFacts)| facts.others.as_ref().is_none_or(|others| others.as_str().len() <= RESULT_BYTES_MAX);
+attempts.chunk_by(|one, next| is_small(one) && is_small(next)).map(<[_]>::to_vec).collect()
+}
             };
             let actions = lists.iter().flat_map(|list| parts(list, |attempts| Action::Facts { attempts }));
             (node, actions.filter(|action| action.since() <= cluster.version()).collect())

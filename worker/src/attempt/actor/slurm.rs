@@ -7,9 +7,9 @@ use crate::{files, sendmail};
 use lote_shared::model::{AFTER_VARIABLE, AttemptOutcome, Others};
 use lote_shared::spec::slurm::Order;
 use lote_shared::spec::slurm::mail::Event;
-use lote_shared::spec::slurm::steps::{self, REPORTED_BYTES_MAX, ReportedSteps};
+use lote_shared::spec::slurm::steps::{self, OverMemory, REPORTED_BYTES_MAX, ReportedSteps};
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 impl AttemptActor {
     /// The job's options, and the id of the task.
@@ -22,6 +22,19 @@ impl AttemptActor {
     pub(super) fn guest_command(&self) -> Option<Vec<String>> {
         let lote = self.host.program.as_str();
         self.order().map(|_| [lote, "slurm", "inside", lote, "slurm", "part"].map(str::to_owned).into())
+    }
+
+    pub(super) fn memory_mark(&self) -> Option<PathBuf> {
+        self.subject.is_of_slurm().then(|| self.directories.directory.join(OverMemory::FILE))
+    }
+
+    /// The outcome of a job whose script has exited after a step exceeded the memory on another machine.
+    pub(super) fn over_memory_elsewhere(&self, outcome: &AttemptOutcome) -> Option<AttemptOutcome> {
+        let AttemptOutcome::Exited { exit_code, .. } = *outcome else { return None };
+        self.order().filter(|(order, _)| order.nodes > 1)?;
+        let mark = files::open_below(&self.node.layout.root, &self.memory_mark()?).ok()?;
+        let OverMemory { used_mib, limit_mib } = serde_json::from_reader(mark.take(OverMemory::BYTES_MAX)).ok()?;
+        Some(AttemptOutcome::OverMemory { exit_code: exit_code.max(1), used_mib, limit_mib })
     }
 
     pub(super) fn mail_start(&self) {

@@ -12,6 +12,7 @@
 //! When the task's attempt ends, for any reason, its subtasks end too: one rule ([`Cluster::settle_gang`]) covers every cause.
 //! The next attempt waits until every node has confirmed the end or is certainly gone.
 
+use lote_types::typed::hostlist;
 use super::chores::PreparationStatus;
 use super::ends::Verdict;
 use crate::state::cluster::{Cluster, Event, LoadError};
@@ -220,6 +221,12 @@ impl Cluster {
     ) -> Reply {
         step.spend_all(nodes.len())?;
         let none = Ok(Outcome::Assigned(Vec::new()));
+        let mut nodes = nodes.to_vec();
+        if self.is_of_slurm(key) {
+            // Scripts take the first name of the sorted list for the machine of the script and of rank 0.
+            nodes.sort_by_key(|node| Some(hostlist::sort_key(&self.host(self.node(*node)?.host)?.name)));
+        }
+        let nodes = &nodes[..];
         let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else { return none };
         let (Some(job), Some(primary)) = (self.jobs.get(&task.job), nodes.first().copied()) else {
             return none;

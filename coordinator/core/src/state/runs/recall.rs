@@ -125,12 +125,19 @@ impl Cluster {
         }
     }
 
+    /// Whether the task's job is from Slurm's commands. Such jobs exist from cluster version 11 on.
+    pub(super) fn is_of_slurm(&self, task: TaskKey) -> bool {
+        self.tasks.get(task).and_then(|task| self.job(task.job)).is_some_and(|job| job.spec.slurm.is_some())
+    }
+
     /// Terminates a task that is shown as running or preparing. Requeues a task that its node has not reported as started.
     pub(in crate::state) fn end_if_running(&mut self, step: &mut Step, key: TaskKey, end: FinalEnd) {
         match self.tasks.get(key).map(|task| task.place) {
             Some(
                 TaskPlace::Preparing { .. } | TaskPlace::Coordinating { .. } | TaskPlace::Running { .. },
             ) => self.end_task(step, key, end),
+            // It may be running, and its output is to say that it was cancelled.
+            Some(TaskPlace::Assigned { .. }) if end == FinalEnd::Ended && self.is_of_slurm(key) => self.end_task(step, key, end),
             Some(TaskPlace::Assigned { .. }) => self.want_back(step, key, Ending::Requeue),
             _ => {}
         }

@@ -9,7 +9,7 @@ pub const FOLDER: &str = "slurm-steps";
 pub const LOG: &str = "slurm-steps/log";
 pub const PIPE_END: &str = ".signals";
 /// The cluster stores the records of a log up to this size. A longer log is read from its machine.
-pub const REPORTED_BYTES_MAX: u64 = 64 << 10;
+pub const REPORTED_BYTES_MAX: u64 = 48 << 10;
 
 /// The pipe of a running step. Its `srun` takes each byte for a signal to send to the step's tasks.
 pub fn signal_pipe(step: u64) -> String {
@@ -55,6 +55,21 @@ pub enum StepCause {
     Itself,
     Cancelled,
     TimeLimit,
+ Memory,
+}
+
+/// The content of a file in the task's directory, which the keeper writes when the job exceeds its memory on that machine. `srun` copies it
+/// to the first machine, whose worker reports the job's end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OverMemory {
+    pub used_mib: u64,
+    pub limit_mib: u64,
+}
+
+impl OverMemory {
+    pub const FILE: &str = "slurm-over-memory";
+    pub const BYTES_MAX: u64 = 256;
 }
 
 /// How a process ended: with a code, or by a signal.
