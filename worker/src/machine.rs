@@ -25,6 +25,7 @@ use tokio::sync::watch;
 const NUMBER: &str = "LOTE_SLOT";
 /// What it has for itself, by commas.
 const CORES: &str = "LOTE_CORES";
+const CORE_COUNT: &str = "LOTE_CORE_COUNT";
 const GPUS: &str = "LOTE_GPUS";
 
 /// The name of a variable that is a setting, or `None` in a task, where it lists what the task has.
@@ -129,7 +130,15 @@ impl Machine {
         let number = (1..).find(|number| !parts.numbers.contains(number)).unwrap_or(1);
         let (cores, gpus) = (parts.cores.choose(wanted.cores), parts.gpus.choose(wanted.gpus));
         let (lacks_gpus, gpus) = (gpus.is_none(), gpus.unwrap_or_default());
-        parts.enter(Seat { machine: self.clone(), holder, number, cores, gpus, lacks_gpus })
+        parts.enter(Seat {
+            machine: self.clone(),
+            holder,
+            number,
+            cores,
+            core_count: wanted.cores,
+            gpus,
+            lacks_gpus,
+        })
     }
 
     /// Keeps the seat of a subtask for the command of its multi-node task on the same node.
@@ -152,7 +161,8 @@ impl Machine {
         let list = |name| told(name).into_iter().flat_map(|value: &str| value.split(','));
         let cores: Vec<u32> = list(CORES).filter_map(|core| core.parse().ok()).collect();
         let gpus: Vec<String> = list(GPUS).map(str::to_owned).collect();
-        let seat = Seat { machine: self.clone(), holder, number, cores, gpus, lacks_gpus: false };
+        let core_count = told(CORE_COUNT).and_then(|count| count.parse().ok()).unwrap_or(0);
+        let seat = Seat { machine: self.clone(), holder, number, cores, core_count, gpus, lacks_gpus: false };
         Some(self.parts.lock().enter(seat))
     }
 }
@@ -188,6 +198,8 @@ pub struct Seat {
     holder: Holder,
     number: u32,
     pub cores: Vec<u32>,
+    /// Exceeds the length of `cores` where a worker offers more cores than its machine has.
+    core_count: u32,
     pub gpus: Vec<String>,
     /// The task cannot have its GPUs, because one was lost.
     pub lacks_gpus: bool,
@@ -200,6 +212,9 @@ impl Seat {
         if !self.cores.is_empty() {
             let cores: Vec<String> = self.cores.iter().map(u32::to_string).collect();
             settings.push((CORES, cores.join(",")));
+        }
+        if self.core_count > 0 {
+            settings.push((CORE_COUNT, self.core_count.to_string()));
         }
         if !self.gpus.is_empty() {
             settings.push((GPUS, self.gpus.join(",")));

@@ -105,8 +105,14 @@ const RELEASES: [Release; 3] = [
                 "test_slurm_inside.py::test_a_file_that_cannot_be_opened_fails_the_task",
                 "the missing folder of an output file is created",
             ),
-("test_slurm_inside.py::test_steps_have_tasks_labels_and_files", "`srun --mpi=pmix` is no longer refused"),
-("test_slurm_hosts.py::test_jobs_begin_at_their_time_and_change_while_they_wait", "a job can get a new name"),
+            (
+                "test_slurm_inside.py::test_steps_have_tasks_labels_and_files",
+                "`srun --mpi=pmix` is no longer refused",
+            ),
+            (
+                "test_slurm_hosts.py::test_jobs_begin_at_their_time_and_change_while_they_wait",
+                "a job can get a new name",
+            ),
         ],
     },
 ];

@@ -34,7 +34,7 @@ const PROGRAMS: [(&str, &str); 4] = [
         "snakemake-executor-plugin-slurm",
         "workflows of single jobs and of arrays, with an account; a failure, a cancellation, and jobs over their memory and time",
     ),
-("hydra-submitit-launcher", "a sweep with the defaults; jobs over their memory and time"),
+    ("hydra-submitit-launcher", "a sweep with the defaults; jobs over their memory and time"),
     ("parsl", "functions in a block of `srun`; a failure, and the end of the block"),
 ];
 /// Programs that no test runs.

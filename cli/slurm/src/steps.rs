@@ -62,7 +62,7 @@ impl Step {
             _ if record.end.is_none() => State::Cancelled,
             (StepCause::TimeLimit, _) => State::Timeout,
             (StepCause::Memory, _) => State::OutOfMemory,
-(StepCause::Cancelled, _) | (_, Exit { signal: 1.., .. }) => State::Cancelled,
+            (StepCause::Cancelled, _) | (_, Exit { signal: 1.., .. }) => State::Cancelled,
             (_, Exit { code: 0, .. }) => State::Completed,
             _ => State::Failed,
         };

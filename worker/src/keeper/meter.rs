@@ -9,9 +9,9 @@
 //! measurement takes, the less often it is repeated.
 
 use super::table::Entry;
-use lote_shared::spec::slurm::steps::OverMemory;
 use super::wire::Cause;
 use super::{Keeper, State, manners, sys, tree, warden};
+use lote_shared::spec::slurm::steps::OverMemory;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -606,7 +606,7 @@ impl Keeper {
                 (conditions.terms.memory_mib, conditions.spared_until_ms);
             entry.shared_cores = conditions.confinement.shares_cores.then(|| conditions.terms.cores.clone());
             entry.memory_grace_ms = conditions.memory_grace_ms;
-entry.memory_mark.clone_from(&conditions.memory_mark);
+            entry.memory_mark.clone_from(&conditions.memory_mark);
             entry.has_private_tmp = conditions.confinement.private_tmp.is_some();
         }
         if conditions.confinement.shares_cores {

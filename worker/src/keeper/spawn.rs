@@ -41,7 +41,7 @@ pub struct Conditions {
     pub spared_until_ms: Option<u64>,
     pub confinement: Confinement,
     pub memory_grace_ms: u64,
-pub memory_mark: Option<PathBuf>,
+    pub memory_mark: Option<PathBuf>,
     pub guest_command: Option<Vec<String>>,
     /// See [`sys::Image::mounts`].
     pub mounts: Option<File>,

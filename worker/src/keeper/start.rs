@@ -36,8 +36,8 @@ pub struct Options {
     pub confinement: Confinement,
     /// Over its memory the attempt loses its largest process, and the others have this time to report that. 0: all are killed.
     pub memory_grace_ms: u64,
-/// The file that then tells them of it: an [`OverMemory`](lote_shared::spec::slurm::steps::OverMemory).
-pub memory_mark: Option<PathBuf>,
+    /// The file that then tells them of it: an [`OverMemory`](lote_shared::spec::slurm::steps::OverMemory).
+    pub memory_mark: Option<PathBuf>,
     /// The command of the attempt's [guests](super::guests), if it takes any.
     pub guest_command: Option<Vec<String>>,
 }
@@ -129,7 +129,8 @@ impl Asked {
                  wrapped,
                  spared_until_ms,
                  confinement,
-                 memory_grace_ms, memory_mark,
+                 memory_grace_ms,
+                 memory_mark,
                  guest_command,
              }| {
                 let is_bound =
@@ -150,7 +151,8 @@ impl Asked {
                         born: None,
                         confinement,
                         mounts: None,
-                        memory_grace_ms, memory_mark,
+                        memory_grace_ms,
+                        memory_mark,
                         guest_command,
                     },
                 ))

@@ -51,7 +51,7 @@ pub struct Entry {
     pub has_private_tmp: bool,
     /// See [`Options::memory_grace_ms`](super::start::Options::memory_grace_ms).
     pub memory_grace_ms: u64,
-pub memory_mark: Option<std::path::PathBuf>,
+    pub memory_mark: Option<std::path::PathBuf>,
     /// When the attempt first exceeded its memory, and by how much.
     pub over_memory: Option<(u64, Cause)>,
     pub guest_template: Option<std::sync::Arc<super::guests::Template>>,

@@ -74,7 +74,7 @@ pub async fn begin(
     let job = submit.id.get_or_insert_with(new_name).clone();
     // From here on there may be something to end.
     let mut ends = Ends::listen()?;
-let query = JobFilter { ids: vec![job.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
+    let query = JobFilter { ids: vec![job.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
     let started = async {
         make(client, submit).await?;
         if let Some(patience) = submit.batch.as_ref().and_then(|batch| batch.patience)
@@ -96,10 +96,10 @@ let query = JobFilter { ids: vec![job.clone()], ..JobFilter::default() }.with(Ta
         if submit.terminal.is_some() || submit.batch.is_some() {
             job::cat::started(client, &job, "1").await?;
         }
-// A multi-node task counts as running while its machines still look for each other.
-if submit.batch.as_ref().is_some_and(|batch| batch.order.nodes > 1) {
-client.jobs_once_started(query, |_, _| true).await?;
-}
+        // A multi-node task counts as running while its machines still look for each other.
+        if submit.batch.as_ref().is_some_and(|batch| batch.order.nodes > 1) {
+            client.jobs_once_started(query, |_, _| true).await?;
+        }
         Ok(())
     };
     tokio::select! {

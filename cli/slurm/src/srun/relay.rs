@@ -13,7 +13,7 @@ use crate::step::wire::{Launch, Route, Task};
 use anyhow::{Context, anyhow, bail};
 use lote_api::filter::TaskDetail;
 use lote_api::running::guest_path;
-use lote_cli::client::{Client, part};
+use lote_cli::client::Client;
 use lote_cli::shell::forward::carry;
 use lote_cli::submit::person::Person;
 use lote_cli::submit::place::PlaceOptions;
@@ -70,7 +70,10 @@ async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
     let path = guest_path(&job, &task);
     // The coordinator says whether the job needs a voucher.
     Ok(match Person::find(client).await.ok().flatten() {
-        Some(person) => format!("{path}?voucher={}", part(&person.vouched(path.clone()).await?.to_string())),
+        // The client encodes the query, apart from the sign that ends a value.
+        Some(person) => {
+            format!("{path}?voucher={}", person.vouched(path.clone()).await?.to_string().replace('&', "%26"))
+        }
         None => path,
     })
 }

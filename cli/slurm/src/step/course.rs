@@ -64,7 +64,7 @@ pub struct Course {
     rules: Rules,
     tasks: Vec<Task>,
     end: StepEnd,
-pub over_memory: Option<OverMemory>,
+    pub over_memory: Option<OverMemory>,
     /// The exit that ended the step. The tasks that `srun` ends in turn do not hide it.
     verdict: Option<Exit>,
     /// The first rank that has ended although the ranks of MPI would need it.
@@ -130,11 +130,11 @@ impl Course {
             TaskEvent::Aborted(code, why) => {
                 self.abort(now_ms, Exit::of_code(code), &format!("{name}: {why}"))
             }
-TaskEvent::OverMemory(_) if self.rules.is_relay => {}
-TaskEvent::OverMemory(excess) => {
-(self.end.cause, self.over_memory) = (StepCause::Memory, Some(excess));
-self.say(format!("error: {name}: Out Of Memory"));
-}
+            TaskEvent::OverMemory(_) if self.rules.is_relay => {}
+            TaskEvent::OverMemory(excess) => {
+                (self.end.cause, self.over_memory) = (StepCause::Memory, Some(excess));
+                self.say(format!("error: {name}: Out Of Memory"));
+            }
             TaskEvent::NotStarted(code, why) => {
                 self.say(format!("error: {name}: {why}"));
                 self.on_exit(now_ms, rank, Exit::of_code(code));

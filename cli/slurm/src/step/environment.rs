@@ -16,8 +16,19 @@ const CUDA: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR: &str = "ROCR_VISIBLE_DEVICES";
 const GPUS: &str = "LOTE_GPUS";
 const CORES: &str = "LOTE_CORES";
-const OF_MACHINE: [&str; 9] =
-    [CUDA, ROCR, GPUS, CORES, MARKER, "CUDA_DEVICE_ORDER", "HOSTNAME", "LOTE_HOST", "LOTE_PROGRAM"];
+const CORE_COUNT: &str = "LOTE_CORE_COUNT";
+const OF_MACHINE: [&str; 10] = [
+    CUDA,
+    ROCR,
+    GPUS,
+    CORES,
+    CORE_COUNT,
+    MARKER,
+    "CUDA_DEVICE_ORDER",
+    "HOSTNAME",
+    "LOTE_HOST",
+    "LOTE_PROGRAM",
+];
 
 pub type Variables = BTreeMap<OsString, OsString>;
 
@@ -33,7 +44,7 @@ fn list(name: &str) -> Vec<String> {
 /// The numbers of cores and GPUs that this process may hand out.
 pub fn own_resources() -> (u32, u32) {
     let visible = if std::env::var_os(CUDA).is_some() { CUDA } else { GPUS };
-    (list(CORES).len() as u32, list(visible).len() as u32)
+    (variable(CORE_COUNT).and_then(|count| count.parse().ok()).unwrap_or(0), list(visible).len() as u32)
 }
 
 fn is_of_machine(name: &str) -> bool {

@@ -80,10 +80,12 @@ pub fn run(request: &Request, job: &Job) -> anyhow::Result<u8> {
     let record = plan.record();
     entry.record(&record).with_context(in_ledger)?;
     let course = launcher.run(parts).context("starting the step")?;
-if let Some(excess) = course.over_memory && let Ok(mark) = std::fs::File::create_new(job.directory.join(OverMemory::FILE)) {
-serde_json::to_writer(mark, &excess).with_context(in_ledger)?;
-}
-let end = course.result();
+    if let Some(excess) = course.over_memory
+        && let Ok(mark) = std::fs::File::create_new(job.directory.join(OverMemory::FILE))
+    {
+        serde_json::to_writer(mark, &excess).with_context(in_ledger)?;
+    }
+    let end = course.result();
     if let Err(error) =
         entry.record(&StepRecord { end: Some(StepEnd { at: clock::wall().0, ..end }), ..record })
     {

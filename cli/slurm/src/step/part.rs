@@ -1,11 +1,11 @@
 //! Runs the tasks that a step has on one machine: in `srun` itself on the job's first machine, and as `lote slurm part` elsewhere.
 
-use crate::order::steps::OverMemory;
 use super::environment::{self, Variables};
 use super::mpi::{World, pmi, pmix};
 use super::streams::{self, Framing, ToLauncher};
 use super::sys::{self, Signals};
 use super::wire::{self, FromPart, Launch, Outbox, Route, Task, TaskEvent, ToPart};
+use crate::order::steps::OverMemory;
 use crate::order::{GRACE_MS, steps};
 use anyhow::{bail, ensure};
 use lote_worker::keeper::terminals::{Ends, resize};
@@ -179,11 +179,12 @@ impl<'a> Starter<'a> {
         self.tasks.groups.push(Pid::from_child(&child));
         let launcher = Arc::clone(self.launcher);
         let wait = move || {
-let end = sys::wait(&child);
-let excess = (end.exit.shell_code() == KILLED).then(over_memory).flatten();
-for event in excess.map(TaskEvent::OverMemory).into_iter().chain([TaskEvent::Ended(end)]) {
-launcher.send(FromPart::Task(rank, event));
-}};
+            let end = sys::wait(&child);
+            let excess = (end.exit.shell_code() == KILLED).then(over_memory).flatten();
+            for event in excess.map(TaskEvent::OverMemory).into_iter().chain([TaskEvent::Ended(end)]) {
+                launcher.send(FromPart::Task(rank, event));
+            }
+        };
         self.tasks.waiters.push(thread::Builder::new().spawn(wait)?);
         Ok(())
     }

@@ -113,8 +113,8 @@ pub enum TaskEvent {
     /// The task ends the step with this code, for this reason.
     Aborted(u8, String),
     NotStarted(u8, String),
-/// The task was killed for the job's memory. Its end follows.
-OverMemory(OverMemory),
+    /// The task was killed for the job's memory. Its end follows.
+    OverMemory(OverMemory),
     Ended(StepEnd),
 }
 

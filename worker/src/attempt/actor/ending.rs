@@ -33,7 +33,7 @@ impl AttemptActor {
             }
         }
         let outcome = self.look_at_setup(outcome);
-let outcome = self.over_memory_elsewhere(&outcome).unwrap_or(outcome);
+        let outcome = self.over_memory_elsewhere(&outcome).unwrap_or(outcome);
         let (closing, epilog) = (self.close_slurm_job(&outcome), self.run_hook(Hook::Epilog));
         if closing.is_none() && epilog.is_none() {
             return self.report(outcome, survivors, None, ctx);

@@ -260,7 +260,7 @@ impl AttemptActor {
                 wrapped,
                 memory_grace_ms: if self.subject.is_of_slurm() { self.host.slurm_grace_ms } else { 0 },
                 memory_mark: self.memory_mark(),
-guest_command: self.guest_command(),
+                guest_command: self.guest_command(),
                 spared_until_ms: self.spared_until_ms(),
                 confinement: self.confinement().map_err(|why| failed(&why))?,
             },

@@ -33,7 +33,8 @@ impl AttemptActor {
         let AttemptOutcome::Exited { exit_code, .. } = *outcome else { return None };
         self.order().filter(|(order, _)| order.nodes > 1)?;
         let mark = files::open_below(&self.node.layout.root, &self.memory_mark()?).ok()?;
-        let OverMemory { used_mib, limit_mib } = serde_json::from_reader(mark.take(OverMemory::BYTES_MAX)).ok()?;
+        let OverMemory { used_mib, limit_mib } =
+            serde_json::from_reader(mark.take(OverMemory::BYTES_MAX)).ok()?;
         Some(AttemptOutcome::OverMemory { exit_code: exit_code.max(1), used_mib, limit_mib })
     }
 

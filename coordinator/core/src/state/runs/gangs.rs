@@ -12,7 +12,6 @@
 //! When the task's attempt ends, for any reason, its subtasks end too: one rule ([`Cluster::settle_gang`]) covers every cause.
 //! The next attempt waits until every node has confirmed the end or is certainly gone.
 
-use lote_types::typed::hostlist;
 use super::chores::PreparationStatus;
 use super::ends::Verdict;
 use crate::state::cluster::{Cluster, Event, LoadError};
@@ -29,6 +28,7 @@ use lote_types::model::{
     AttemptOutcome, AttemptRef, FailureInfo, JobKey, JobState, NodeKey, TaskKey, Timestamp,
 };
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, TaskDirectory};
+use lote_types::typed::hostlist;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of nodes for one task. One log entry must be able to assign all the nodes, or to end all their subtasks.

@@ -137,7 +137,9 @@ impl Cluster {
                 TaskPlace::Preparing { .. } | TaskPlace::Coordinating { .. } | TaskPlace::Running { .. },
             ) => self.end_task(step, key, end),
             // It may be running, and its output is to say that it was cancelled.
-            Some(TaskPlace::Assigned { .. }) if end == FinalEnd::Ended && self.is_of_slurm(key) => self.end_task(step, key, end),
+            Some(TaskPlace::Assigned { .. }) if end == FinalEnd::Ended && self.is_of_slurm(key) => {
+                self.end_task(step, key, end)
+            }
             Some(TaskPlace::Assigned { .. }) => self.want_back(step, key, Ending::Requeue),
             _ => {}
         }

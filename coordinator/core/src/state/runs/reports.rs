@@ -80,10 +80,16 @@ impl Cluster {
         let key = task.key;
         match (task.place, task.ending, &report.end) {
             (_, Some(Ending::Closed), Some(_)) => {
-// `sacct` shows the run of a job that was cancelled before its start was reported.
-let started = report.started.min(task.ended).filter(|_| self.is_of_slurm(key)).map(|at| at.max(task.created));
-self.change_task(step, key, |task| (task.ending, task.started) = (None, task.started.or(started)));
-}
+                // `sacct` shows the run of a job that was cancelled before its start was reported.
+                let started = report
+                    .started
+                    .min(task.ended)
+                    .filter(|_| self.is_of_slurm(key))
+                    .map(|at| at.max(task.created));
+                self.change_task(step, key, |task| {
+                    (task.ending, task.started) = (None, task.started.or(started))
+                });
+            }
             (_, Some(Ending::Closed), None) => {}
             // The node was already asked to return the attempt and will report its end.
             (

@@ -55,7 +55,7 @@ pub enum StepCause {
     Itself,
     Cancelled,
     TimeLimit,
- Memory,
+    Memory,
 }
 
 /// The content of a file in the task's directory, which the keeper writes when the job exceeds its memory on that machine. `srun` copies it

@@ -47,7 +47,7 @@ impl Here {
             task: text("AZ_BATCH_TASK_ID"),
             restarts: text("LOTE_RESTARTS").parse().unwrap_or(0),
             gpus: text("LOTE_GPUS").split(',').filter(|gpu| !gpu.is_empty()).map(str::to_owned).collect(),
-            cores: text("LOTE_CORES").split_terminator(',').count().try_into().unwrap_or(0),
+            cores: text("LOTE_CORE_COUNT").parse().unwrap_or(0),
             set: USUAL.iter().map(|(name, _)| *name).filter(|name| variable(name).is_some()).collect(),
             ..Here::default()
         }
