@@ -235,7 +235,8 @@ def snakemake(slurm, folder: str, *words):
         *usual,
     ]
     path = f"{program.parent}:{slurm.environment['PATH']}"
-    return home, command, {"PATH": path}
+    # Snakemake looks its account up with `sacctmgr` before a job has named it.
+    return home, command, {"PATH": path, "SBATCH_ACCOUNT": "lab"}
 
 
 @programs

@@ -328,10 +328,12 @@ fn unreadable(path: &Path, error: &std::io::Error) -> String {
         );
     }
     if path.with_file_name("cluster.json").exists() {
-        return format!("{folder} is a worker's; name the folder of a coordinator with --data-dir");
+        return format!(
+            "{folder} is a worker's; name the folder of a coordinator with --data-dir or LOTE_DATA_DIR"
+        );
     }
     format!(
-        "no cluster seems to run here: there is no {file}; start one with `lote up`, or name its folder with --data-dir"
+        "no cluster seems to run here: there is no {file}; start one with `lote up`, or name its folder with --data-dir or LOTE_DATA_DIR"
     )
 }
 

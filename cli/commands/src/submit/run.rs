@@ -79,19 +79,17 @@ pub async fn begin(
         make(client, submit).await?;
         if let Some(patience) = submit.batch.as_ref().and_then(|batch| batch.patience)
             && tokio::time::timeout(patience, job::cat::started(client, &job, "1")).await.is_err()
-        {
-            if client
+            && client
                 .jobs(query.clone())
                 .await?
                 .into_jobs()
                 .any(|job| !job.waiting.is_empty() && job.starting.is_empty())
-            {
-                end(client, &job).await?;
-                bail!(
-                    "Unable to allocate resources: the job cannot start within {} s (--immediate)",
-                    patience.as_secs()
-                );
-            }
+        {
+            end(client, &job).await?;
+            bail!(
+                "Unable to allocate resources: the job cannot start within {} s (--immediate)",
+                patience.as_secs()
+            );
         }
         if submit.terminal.is_some() || submit.batch.is_some() {
             job::cat::started(client, &job, "1").await?;
