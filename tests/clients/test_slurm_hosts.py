@@ -73,6 +73,12 @@ def test_ctrl_c_ends_a_step_everywhere(wide, gate):
     wait_for("the end of the tasks", lambda: not gate.waiting())
 
 
+def test_a_small_job_learns_that_it_takes_a_whole_node(wide):
+    for option, is_warned in [("-n1", True), ("--exclusive", False), ("-N2", False)]:
+        done = wide.call("sbatch", "--wait", option, "--wrap", "true")
+        assert (done.returncode, "runs one job on each node" in done.stderr) == (0, is_warned)
+
+
 def test_jobs_choose_their_hosts(wide):
     first, second = hosts(wide)
     for options, expected in [(["-w", second], second), (["--exclude", second], first)]:

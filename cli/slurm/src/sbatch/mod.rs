@@ -489,6 +489,14 @@ pub async fn prepare(script: Script, lines: Lines, kind: Kind) -> Result<(Client
     }
     order.partition = submit.pool.clone().unwrap_or_default();
     let Draft { script, wishes, mut priority, deadline_s, mut warnings, .. } = draft;
+    let has_whole_nodes =
+        !of_machines && pool_slots == Some(1) && found.is_some_and(|found| found.takes_wide);
+    if has_whole_nodes && order.nodes == 1 && !wishes.takes_node {
+        warnings.push(format!(
+            "`{}` runs one job on each node; small jobs share the nodes of `lote pool create NAME --machines`",
+            order.partition
+        ));
+    }
     let has_mailer = found.is_none_or(|found| found.hosts.iter().any(|host| host.sends_mail));
     let mail = order.rare().mail.as_ref();
     if mail.is_some() && !has_mailer {
