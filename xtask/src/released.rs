@@ -107,7 +107,7 @@ const RELEASES: [Release; 3] = [
             ),
             (
                 "test_slurm_inside.py::test_steps_have_tasks_labels_and_files",
-                "`srun --mpi=pmix` is no longer refused",
+                "`srun --mpi=pmix` works, and a step with too few cores gets a warning",
             ),
             (
                 "test_slurm_hosts.py::test_jobs_begin_at_their_time_and_change_while_they_wait",
