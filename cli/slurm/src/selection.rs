@@ -94,7 +94,7 @@ impl Selection {
         Ok(Selection { ids: ids.collect::<Result<_, _>>()?, ..Selection::default() })
     }
 
-    /// Reads `--jobs`, the ids in `more`, and the conditions that the commands spell alike.
+    /// Reads `--jobs`, the ids in `more`, and the filter options that the commands share.
     pub fn of_call<'a>(call: &'a Call, more: impl IntoIterator<Item = &'a str>) -> anyhow::Result<Selection> {
         let either = |one: &str, other: &str| [call.all(one), call.all(other)].concat();
         let states = call.get("state").or(call.get("states")).map(State::list).transpose();

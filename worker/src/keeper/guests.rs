@@ -87,6 +87,6 @@ fn start(keeper: &Keeper, key: &str, stream: &UnixStream) -> Result<(), String> 
     let process =
         spawn::spawn(&guest, conditions, &marker, &input, group.as_deref()).map_err(|(_, why)| why)?;
     manners::run_session_behind(process);
-    // If the attempt has ended meanwhile, the worker closes the connection, and the guest exits before it has done anything.
+    // If the attempt has already ended, the worker closes the connection and the guest exits without running anything.
     Ok(admit().map(drop)?)
 }

@@ -16,7 +16,7 @@ pub enum Does {
     Works,
     /// The result is the same without it.
     Nothing,
-    /// It is accepted without its effect, which may change a result. The command always says so.
+    /// The command ignores the option and always warns, because the result may differ.
     Warns,
     Refused,
     /// Another name of this one.

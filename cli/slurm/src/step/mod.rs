@@ -38,7 +38,7 @@ pub fn run(request: &Request, job: &Job) -> anyhow::Result<u8> {
     let shape = request.demand.shape(&job.nodes).map_err(|why| refused(&why))?;
     if shape.lacks_cores {
         eprintln!(
-            "srun: warning: the step asks for more cores than job {} has, so its tasks share them; --overcommit says so",
+            "srun: warning: the step asks for more cores than job {} has, so its tasks share them; add --overcommit if you intend this",
             job.id
         );
     }
