@@ -1,4 +1,4 @@
-//! What the console's buttons do: what programs ask of the interfaces, asked for by whoever has signed in.
+//! Handles the console's buttons. Each performs an API operation with the rights of the signed-in visitor.
 
 use super::address::link;
 use super::layout::{self, Page};
@@ -28,7 +28,7 @@ const ENDS_WITHIN: Duration = Duration::from_secs(20);
 const STOPS_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// What a form says.
+/// The fields of a submitted form.
 pub struct Form(Vec<(String, String)>);
 
 impl Form {
@@ -88,7 +88,7 @@ pub async fn act(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> Ht
     }
 }
 
-/// What was done, and where to look on if not at the same page.
+/// The message about a completed action, and the page to open next, if any.
 pub struct Said {
     text: String,
     to: Option<String>,

@@ -5,7 +5,7 @@ use crate::auth::{percent_decode, query_pairs};
 use actix_web::HttpRequest;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// What stays as it is in a part of a path or of a query.
+/// The characters that are percent-encoded in a path segment or a query value.
 const PLAIN: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

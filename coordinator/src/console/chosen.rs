@@ -19,7 +19,7 @@ const AT_ONCE: usize = 64;
 enum Part {
     /// In the order of adding.
     Keys(RangeInclusive<TaskKey>),
-    /// Those whose ids are these numbers.
+    /// The tasks whose ids are numbers in this range.
     Numbers(RangeInclusive<u64>),
 }
 

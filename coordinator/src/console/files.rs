@@ -1,4 +1,4 @@
-//! Files of tasks and nodes, as text for the page's log or as a download. What tasks write is never taken for more than text.
+//! Serves files of tasks and nodes, as log text or as a download. The browser never interprets a task's output as a page.
 
 use super::address::{self, encoded};
 use super::results::{ResultLocation, look};
@@ -18,7 +18,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Of a file that grows, whoever follows it is given its last part first.
+/// A log starts with this many bytes from the end of its file.
 const TAIL: u64 = 64 * 1024;
 const LENGTH: &str = "x-lote-length";
 /// Why a log could not be read.

@@ -1,4 +1,4 @@
-//! Where to find what somebody asks for by name.
+//! The search page: finds jobs, tasks, pools and nodes by name.
 
 use super::PageRequest;
 use super::address::{Address, link};
@@ -9,7 +9,7 @@ use lote_shared::model::{JobId, PoolKey, TaskId};
 use maud::html;
 use std::ops::ControlFlow;
 
-/// Of each kind.
+/// Maximum number of hits of each kind.
 const FOUND: usize = 50;
 
 type SearchHits = Vec<(String, String)>;

@@ -85,7 +85,7 @@ fn page(title: &str, question: &str, body: &Markup) -> HttpResponse {
     layout::still(title, &body)
 }
 
-/// What links to a heading end with, as on GitHub.
+/// Returns the URL fragment of a heading, by GitHub's rules.
 fn anchor(heading: &str) -> String {
     let kept = heading.chars().filter(|letter| letter.is_alphanumeric() || [' ', '-', '_'].contains(letter));
     kept.collect::<String>().to_lowercase().replace(' ', "-")

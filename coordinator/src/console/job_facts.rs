@@ -1,4 +1,4 @@
-//! What has become of a job's tasks lately, and what the job was made with.
+//! The Events and Settings tabs of a job.
 
 use super::PageRequest;
 use super::address::link;

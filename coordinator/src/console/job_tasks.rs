@@ -22,7 +22,7 @@ const WITHIN: Duration = Duration::from_millis(300);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TaskFilter {
     Of(Kind),
-    /// Those that failed in one way.
+    /// The tasks of one failure group.
     Group(u32),
     All,
 }
@@ -177,7 +177,7 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Times
     (list, panel.unwrap_or_else(none))
 }
 
-/// What can be done with the tasks that are ticked or named.
+/// Renders the form that retries or cancels the selected tasks.
 fn chosen(ask: &PageRequest, job: &JobRecord) -> Markup {
     html! {
         @if ask.visitor.may_act {

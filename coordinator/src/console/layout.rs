@@ -1,4 +1,4 @@
-//! What all pages have in common: their frame, their forms, and what they are drawn with.
+//! The parts that all pages share: the frame, action forms, scripts and styles.
 
 use super::address::link;
 use super::{PageRequest, ROOT, guarded};
@@ -194,11 +194,11 @@ pub fn leads_to(path: &str) -> String {
     plain("Signed in", &body, &html! { meta http-equiv="refresh" content=(format!("0;url={path}")); })
 }
 
-/// What to do, and what with; what is not said stays as it is.
+/// The action that a form submits, with the names of its targets.
 pub struct FormAction<'a> {
     pub what: &'a str,
     pub names: &'a [(&'a str, &'a str)],
-    /// What is asked before it is done.
+    /// The question that the user must confirm first.
     pub asks: Option<&'a str>,
 }
 
@@ -207,7 +207,7 @@ pub fn button(ask: &PageRequest, text: &str, deed: &FormAction) -> Markup {
     form(ask, deed, &html! { button.danger[deed.asks.is_some()] { (text) } })
 }
 
-/// The same for what most people come to a page for; each has one at most.
+/// The page's primary button. A page has at most one.
 pub fn main_button(ask: &PageRequest, text: &str, deed: &FormAction) -> Markup {
     form(ask, deed, &html! { button.main { (text) } })
 }

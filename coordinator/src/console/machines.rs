@@ -143,7 +143,7 @@ fn tokens(ask: &PageRequest) -> Markup {
     }
 }
 
-/// Of the cluster's rules, which rise when all coordinators know the next ones.
+/// Renders the cluster version, which rises once all coordinators support the next one.
 fn version(ask: &PageRequest, facts: &Value) -> Markup {
     let waits: Vec<&str> =
         facts["waitsFor"].as_array().into_iter().flatten().map(|one| text(&one["name"])).collect();

@@ -1,7 +1,7 @@
-//! What takes a look at each task of a job: the grid of all in the order of adding, which the page's script draws ([`grid`]); the same
-//! in one line ([`strip`]); when they ran ([`times`]), and what waits for what ([`graph`]).
+//! Drawings that read every task of a job: the task grid, which the page's script draws ([`grid`]), the same tasks
+//! in one line ([`strip`]), their run times ([`times`]) and their dependencies ([`graph`]).
 //!
-//! Each is made by parts and kept; all but strips are made again only after twenty times as long as it took.
+//! Each drawing is computed in short steps and cached. Except for strips, a drawing is reused for twenty times as long as it took.
 
 mod graph;
 mod grid;
@@ -82,7 +82,7 @@ impl Walk {
         self.left
     }
 
-    /// What `copy` takes of the next tasks, if there are more; the rest is done without them.
+    /// Applies `copy` to the next batch of tasks under the read lock; `None` after the last task.
     async fn next<T>(
         &mut self,
         console: &Console,
@@ -110,7 +110,7 @@ impl Walk {
     }
 }
 
-/// What the grid is drawn from.
+/// Serves the data from which the page's script draws the grid.
 pub async fn grid(ask: PageRequest, job: web::Path<String>) -> HttpResponse {
     let Some(key) = find(&ask, &job) else { return HttpResponse::NotFound().finish() };
     let text = ask.console.kept.get((key, "grid"), grid::write(&ask.console, key)).await;
@@ -147,7 +147,7 @@ pub async fn times(console: &Console, job: JobKey, now: Timestamp) -> Markup {
     PreEscaped(console.kept.get((job, "times"), make).await.to_string())
 }
 
-/// What waits for what in a job.
+/// Renders a job's dependency graph.
 pub async fn graph(console: &Console, job: JobKey) -> Markup {
     let make = async { graph::draw(console, job).await.into_string() };
     PreEscaped(console.kept.get((job, "graph"), make).await.to_string())

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 
 const ROWS: usize = 100;
 
-/// What the squares of the map show.
+/// The property by which the map colours its squares.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shade {
     State,

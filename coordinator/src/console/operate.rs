@@ -1,4 +1,4 @@
-//! What operators do with the cluster itself: its members, who may join, its version and how files are kept. Each is what a command does,
+//! Operators' actions on the cluster: members, join tokens, upgrades and storage. Each action exists as a command,
 //! too (`lote host`, `token`, `upgrade`, `storage`).
 
 use super::PageRequest;
@@ -16,7 +16,7 @@ use serde_json::Value;
 
 const HOUR_S: u64 = 60 * 60;
 
-/// What a page for commands answers, as text for people if it is a refusal.
+/// Returns the JSON of an API response, or a readable error if the request was refused.
 async fn heard(answer: HttpResponse) -> Result<Value, Error> {
     let is_good = answer.status().is_success();
     let body = to_bytes(answer.into_body()).await.unwrap_or_default();

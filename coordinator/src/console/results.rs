@@ -126,7 +126,7 @@ pub async fn open(
 /// Files of a container that tasks of a job may have stored together: the container, and how their names begin.
 pub type Shared = BTreeSet<(String, String)>;
 
-/// What a task has made, as far as it is known.
+/// The result files that were found for a task.
 #[derive(Debug, Default)]
 pub struct TaskResults {
     pub files: Vec<Made>,
@@ -179,7 +179,7 @@ impl<'a> Finder<'a> {
         self.ask.perform(Operation::TaskGet, &[self.job, task], &Value::Null).await
     }
 
-    /// What a task that ran then has made: `most` files, or a few more.
+    /// Finds the result files of a task that ran during `ran`. Stops soon after `most` files.
     pub async fn find(&self, task: &str, ran: Span, most: usize) -> Result<TaskResults, Error> {
         let listed = match files::list(self.ask, (self.job, task), WORKING, most).await {
             // So it is as well if the whole folder is gone.

@@ -1,4 +1,4 @@
-//! What is stored: containers and their blobs, and whether all of it lies where it should.
+//! The storage page: containers, their blobs, and whether all copies exist.
 
 use super::address::{Address, encoded, link, path};
 use super::layout::{FormAction, Page, button, form};
@@ -101,7 +101,7 @@ fn blobs(ask: &PageRequest, address: &Address, container: &str) -> Markup {
     }
 }
 
-/// What a page has of one blob.
+/// Renders the details and the preview of one blob.
 async fn blob(ask: &PageRequest, address: &Address, container: &str) -> Markup {
     let name = address.get("blob");
     let account = ask.visitor.caller.account;
@@ -170,7 +170,7 @@ fn rows(
     }
 }
 
-/// What `lote storage status` says.
+/// Renders the report of `lote storage status`.
 fn kept(ask: &PageRequest, facts: &Value) -> Markup {
     let number = |value: &Value| value.as_u64().unwrap_or(0);
     let wrong: Vec<String> = [

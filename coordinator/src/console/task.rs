@@ -125,7 +125,7 @@ fn elsewhere(spec: &Value) -> Markup {
     html! { @if let Ok(to) = to { p.note { "This task writes to files of its user: " (to.said()) "." } } }
 }
 
-/// What the task uses now, if it runs.
+/// Renders the current resource use of a running task.
 async fn in_use(ask: &PageRequest, task: (&str, &str)) -> Markup {
     let Some(hosts) = ask.part::<HostFiles>() else { return html! {} };
     let machines = measured::of_task(&ask.console.api.engine, &hosts, ask.visitor.caller.account, task).await;

@@ -13,7 +13,7 @@ use serde_json::json;
 /// Parts of one file, as Blob Storage has it.
 const PARTS_MAX: u32 = 50_000;
 
-/// What of a file a request brings.
+/// Tells which part of a file an upload request carries.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Piece {
     /// Tells the parts of this upload from those of others; empty: the request has the whole file.

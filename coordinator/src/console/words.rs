@@ -5,7 +5,7 @@ use crate::state::{TaskCounts, TaskPlace, TaskRecord};
 use lote_shared::model::{FailureInfo, NodeState, TaskResult, TaskState, Timestamp};
 use maud::{Markup, html};
 
-/// Buttons that several pages have. Those that ask first end in three dots.
+/// Button labels that several pages share. Three dots mean that the button asks for confirmation.
 pub const RETRY: &str = "Retry";
 pub const RETRY_RUNNING: &str = "Retry …";
 pub const ASKS_RETRY: &str = "Cancel this attempt, and run the task again?";
@@ -35,7 +35,7 @@ pub fn maybe_moment(at: Option<Timestamp>) -> Markup {
     at.map_or_else(|| html! {}, moment)
 }
 
-/// What a task's colour stands for.
+/// A task's state as the console names and colours it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Done,
@@ -47,7 +47,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Those that are counted.
+    /// The kinds that have a counter of their own.
     pub const ALL: [Kind; 4] = [Kind::Done, Kind::Running, Kind::Failed, Kind::Waiting];
 
     /// In addresses, classes and maps.
@@ -110,7 +110,7 @@ impl Kind {
     }
 }
 
-/// What the counts of a job mean.
+/// The facts about a job that decide the wording of its task counts.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sense {
     pub is_over: bool,

@@ -10,7 +10,7 @@ let unsaid;
 const say = (text) => {
   clearTimeout(unsaid);
   document.getElementById("said").textContent = text;
-  // What has several lines is there to be copied.
+  // A message of several lines stays on the screen, so that the user can copy it.
   if (text !== "…" && !text.includes("\n")) unsaid = setTimeout(say, 10_000, "");
 };
 
@@ -39,7 +39,7 @@ setInterval(() => {
     if (log.querySelector("[data-following]")?.checked) readLog(log);
   }
 }, 1000);
-// What could not be read may be there later: a task begins, or a worker comes back.
+// Retry logs that could not be read: the task may have started, or its worker may be back.
 setInterval(() => {
   if (document.hidden) return;
   for (const log of document.querySelectorAll(".log:has([data-obstacle]:not(:empty))")) readLog(log);
@@ -62,7 +62,7 @@ const holdBack = (section, fresh) => {
   rows[0].closest("table").before(button);
 };
 
-/** What is chosen stays chosen. */
+/** Carries the user's selection of tasks over to the updated section. */
 const keepChosen = (section, fresh) => {
   const boxes = new Map([...fresh.querySelectorAll(".choose")].map((box) => [box.value, box]));
   for (const { value } of section.querySelectorAll(".choose:checked")) if (boxes.has(value)) boxes.get(value).checked = true;
@@ -73,7 +73,7 @@ const keepChosen = (section, fresh) => {
 const waiting = new Map();
 /** Each part as the coordinator sent it last, so that news without a change leaves it alone. */
 const shown = new Map([...document.querySelectorAll("main > section")].map((section) => [section.id, section.innerHTML]));
-/** What the pointer holds down. If it were exchanged now, the click would be lost. */
+/** The element under the pressed pointer. Replacing it now would lose the click. */
 let pressed;
 /** Exchanges a part of the page for a newer one, or for one that was asked for. */
 const place = ({ id, html }, isWanted) => {
@@ -81,7 +81,7 @@ const place = ({ id, html }, isWanted) => {
   const fresh = document.createElement("section");
   fresh.innerHTML = html;
   const text = fresh.innerHTML;
-  // What waited is older than this.
+  // This update replaces any postponed one.
   waiting.delete(id);
   if (!section || shown.get(id) === text || section.querySelector("form.fields")) return;
   // A part that is in use stays as it is, and shows that its updates are paused. Links and logs stay, whatever is new.
@@ -170,7 +170,7 @@ setInterval(async () => {
   if (document.hidden || hasNews) return;
   const answer = await fetch(location.href).catch(() => undefined);
   // The session is over, and nothing may stay on the screen; or the page's subject was deleted.
-  // What somebody has typed stays, and the form says what helps when it is sent.
+  // A page with a form is not reloaded, because that would lose the typed text.
   if (answer?.status === 401 && document.querySelector("form.fields:not(.upload)")) return isCurrent();
   if (answer?.status === 401 || answer?.status === 404) location.reload();
   const text = answer?.ok ? await answer.text().catch(() => undefined) : undefined;
@@ -263,7 +263,7 @@ document.addEventListener("click", (event) => {
 
 // -- what people do ---------------------------------------------------------------------------------------------------
 
-/** What the coordinator says to it. */
+/** Sends an action, and returns the coordinator's answer. */
 const send = async (url, request) => {
   const answer = await fetch(url, request).catch(() => undefined);
   if (!answer) return { said: "The coordinator does not answer. Check whether this was done when it is back." };
@@ -366,7 +366,7 @@ document.addEventListener("keydown", (event) => {
   event.preventDefault();
 });
 
-// What was said about something that led here.
+// Show the message of the action that redirected to this page.
 say(sessionStorage.getItem("said") ?? "");
 sessionStorage.removeItem("said");
 dress(document);

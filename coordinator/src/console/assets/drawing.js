@@ -51,7 +51,7 @@ export const drawTasks = (canvas, { states, total }, { idAt, lit, picked, chosen
   paint.textAlign = "center";
   paint.textBaseline = "middle";
   paint.font = `700 ${side - 4}px system-ui, sans-serif`;
-  // What failed lies over its neighbours. One pixel is not seen, so it is larger there.
+  // Failed tasks are drawn last and at least three pixels wide, so that they stay visible.
   for (const run of [...states.filter((run) => !isFailed(run)), ...states.filter(isFailed)]) {
     const [from, to] = dots(run.from, run.from + run.length);
     const size = SIZES[run.look] ?? (side > 3 ? 0.93 : 3 / side);

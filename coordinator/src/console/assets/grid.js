@@ -51,7 +51,7 @@ const placeOf = ({ ids }, id) => {
   return undefined;
 };
 
-/** What a form's `100-150, a..f` means, as the coordinator reads it: places from and to. */
+/** Parses a selection such as `100-150, a..f` into ranges of grid positions, as the coordinator does. */
 const spans = (grid, text) =>
   text.split(",").map((part) => part.trim()).filter(Boolean).flatMap((part) => {
     const ends = [part, ...part.split("..")].map((id) => placeOf(grid, id.trim()));
@@ -118,7 +118,7 @@ export const readGrid = async (canvas) => {
   if (canvas.isConnected) tally();
 };
 
-/** What is at this place: of several tasks on one dot, one that failed. */
+/** Returns the task under the pointer. If several tasks share a dot, a failed one is preferred. */
 const under = (event) => {
   const grid = gridOf(event.target);
   const [from, to] = event.target.find?.(event.offsetX, event.offsetY) ?? [];

@@ -1,4 +1,4 @@
-// What tasks have written, as a terminal would show it: its last part, and what comes.
+// Shows the end of a task's log as a terminal would, and follows new output.
 
 const KEPT = 4_000_000;
 // Colours and bold, and what else is meant for a terminal: movements of its cursor, titles, links.
@@ -77,7 +77,7 @@ const press = (log, source) => {
   log.querySelector("[data-whole]").href = `${source.dataset.log}?whole=yes`;
 };
 
-/** What has come since the last time, or the last part of a file that is new here; gives the file's length. */
+/** Reads the output since the last call, or the end of a newly opened file. Returns the file's length. */
 const read = async (log, source) => {
   const url = source.dataset.log;
   const known = logs.get(log);
@@ -90,7 +90,7 @@ const read = async (log, source) => {
   log.querySelector("[data-obstacle]").textContent = obstacle;
   const element = log.querySelector("pre");
   if (obstacle) {
-    // What was read before stays.
+    // Keep the text that was already read from this file.
     if (!goesOn) element.textContent = "";
     return undefined;
   }

@@ -4,7 +4,7 @@ const AT_ONCE = 4;
 const PART = 16 * 1024 * 1024;
 const TRIES = 3;
 
-/** Sends one request; gives why it was refused, or nothing. What a lost connection took is sent again. */
+/** Sends one request, and repeats it if the connection is lost. Returns the reason if the request was refused. */
 const put = async (url, body, type) => {
   let why = "the coordinator does not answer";
   for (let tried = 0; tried < TRIES; tried += 1) {

@@ -36,7 +36,7 @@ pub async fn begin(ask: &PageRequest, address: &Address) -> Typed {
     typed
 }
 
-/// What the form has of a job.
+/// Fills the form's fields from a job.
 fn fill(typed: &mut Typed, job: &NewJob) {
     let Demand { resources, limits, .. } = &job.request;
     let optional = |number: i64, usual: i64| if number == usual { String::new() } else { number.to_string() };
@@ -71,7 +71,7 @@ fn fill(typed: &mut Typed, job: &NewJob) {
     typed.set("variables", pairs.join("\n"));
 }
 
-/// What is wrong is noted beside it.
+/// Parses the form, and records an error for each invalid field.
 pub fn read(typed: &mut Typed) -> NewJob {
     let mut job = one(typed);
     job.id = typed.get("id").to_owned();
@@ -120,7 +120,7 @@ pub fn read(typed: &mut Typed) -> NewJob {
     job
 }
 
-/// What jobs of schedules have as well: one command, and where and how it runs.
+/// Parses the fields that the schedule form shares: the command, and where and how it runs.
 pub fn one(typed: &mut Typed) -> NewJob {
     let command = typed.needed("command", "What is to run?").replace("\r\n", "\n");
     let words = shell::split(&shell::line(&command));
@@ -216,7 +216,7 @@ pub fn has_more(typed: &Typed, own: &[&str]) -> bool {
     names.into_iter().any(|name| !typed.get(name).is_empty() || typed.why(name).is_some())
 }
 
-/// What each command may have besides.
+/// Renders the optional settings that any command can have.
 pub fn last_fields(typed: &Typed) -> Markup {
     let field = |name, label, hint| Field { name, label, hint, ..Field::default() }.shown(typed);
     html! {

@@ -25,7 +25,7 @@ use maud::{Markup, html};
 use std::fmt::Display;
 use std::str::FromStr;
 
-/// What was typed into a form, and what is wrong with it.
+/// The values that a user typed into a form, and the errors in them.
 #[derive(Debug, Clone, Default)]
 pub struct Typed {
     values: Vec<(String, String)>,
@@ -52,7 +52,7 @@ impl Typed {
         self.wrong.is_empty()
     }
 
-    /// What must not be empty.
+    /// Returns a required field, and records the error `why` if it is empty.
     pub fn needed(&mut self, name: &'static str, why: &str) -> String {
         if self.get(name).is_empty() {
             self.refuse(name, why);
@@ -97,7 +97,7 @@ pub struct Field<'a> {
     pub hint: &'a str,
     /// Lines that it has room for, if it takes several.
     pub rows: Option<u8>,
-    /// What can be chosen; anything else can be typed.
+    /// Suggested values. The user may type any other value.
     pub choices: &'a [String],
 }
 
@@ -125,7 +125,7 @@ impl Field<'_> {
     }
 }
 
-/// What a form makes.
+/// The kind of object that a form creates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Job,
@@ -151,7 +151,7 @@ impl Kind {
         }
     }
 
-    /// What the form begins with.
+    /// Returns the form's initial values.
     async fn begin(self, ask: &PageRequest, address: &Address) -> Typed {
         match self {
             Kind::Job => job::begin(ask, address).await,
@@ -256,7 +256,7 @@ pub async fn take(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> H
     layout::answer(&ask, HttpResponse::Ok(), &shown(&ask, kind, &typed, &command))
 }
 
-/// What an error of the service is about.
+/// Returns the form field beside which an API error is shown.
 fn field_of(error: &Error) -> &'static str {
     let property =
         error.values.iter().find(|(name, _)| name == "PropertyName").map(|(_, value)| value.as_str());

@@ -11,7 +11,7 @@ use lote_shared::typed::shell;
 /// Tasks that are made one by one.
 const FEW_MAX: u64 = 100_000;
 
-/// What stands for a task each.
+/// The values for which a job gets one task each.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Many {
     #[default]
@@ -26,7 +26,7 @@ pub struct NewJob {
     /// Empty: it gets one.
     pub id: String,
     pub pool: String,
-    /// Of the command, as nodes have them.
+    /// The command's words, as the node runs them.
     pub words: Vec<String>,
     pub many: Many,
     pub priority: i16,

@@ -1,4 +1,4 @@
-//! What waits for what, as a drawing and a table. Tasks whose names differ in their digits alone are one step.
+//! Shows a job's dependencies as a drawing and a table. Tasks whose names differ only in digits are one step.
 
 use super::super::Console;
 use super::super::words::{Kind, count};
@@ -15,7 +15,7 @@ const SINGLE: usize = 100;
 const STEPS_MAX: usize = 300;
 const TIES_MAX: usize = 3_000;
 const ROW: usize = 40;
-/// Of a column, at least.
+/// Minimum width of a column.
 const WIDTH: usize = 180;
 
 /// A task, or all whose names differ in their digits alone.
@@ -24,7 +24,7 @@ struct Step {
     tasks: u64,
     failed: u64,
     done: u64,
-    /// What it waits for.
+    /// The names of the steps that this step depends on.
     on: BTreeSet<String>,
 }
 
@@ -38,7 +38,7 @@ fn name(id: &TaskId, single: bool) -> String {
     if name.is_empty() { "numbers".to_owned() } else { name }
 }
 
-/// What a task waits for, by names.
+/// Returns the names of a task's dependencies.
 fn on(ties: &TaskTies, single: bool) -> BTreeSet<String> {
     let ids = ties.depends_on.ids.iter().map(|id| name(id, single));
     let more = if single { SINGLE as i32 } else { 0 };
@@ -48,7 +48,7 @@ fn on(ties: &TaskTies, single: bool) -> BTreeSet<String> {
     ids.chain(numbers).collect()
 }
 
-/// What is taken of a task while others wait.
+/// The fields of a task that are copied while the state is locked.
 type Seen = (TaskId, Kind, Option<Arc<TaskTies>>);
 
 fn seen(cluster: &Cluster, task: &TaskRecord) -> Seen {

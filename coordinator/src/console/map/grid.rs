@@ -1,4 +1,4 @@
-//! What the grid of a job's tasks is drawn from: a line of states, and a line of ids, both in the order of adding. Neighbours that are
+//! Encodes the data of a job's task grid: a line of states and a line of ids, both in the order of adding. Neighbours that are
 //! the same, or whose ids count up, are written as one, so a million tasks take some kilobytes.
 
 use super::super::Console;
@@ -8,10 +8,10 @@ use crate::state::{Cluster, TaskRecord};
 use lote_shared::model::{JobKey, TaskId};
 use std::fmt::Write;
 
-/// Runs of ids that are written. Of the tasks behind them the grid knows the places alone.
+/// Maximum number of id ranges that are sent. The grid knows later tasks only by their position.
 const IDS_MAX: usize = 5_000;
 
-/// The letter of a reason for which tasks failed. Those after the 26th have none.
+/// Returns the letter of a failure group. Only the first 26 groups have one.
 pub fn letter(group: u32) -> Option<char> {
     let place = u8::try_from(group.checked_sub(1)?).ok()?;
     (place < 26).then(|| char::from(b'A' + place))

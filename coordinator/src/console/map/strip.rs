@@ -19,11 +19,11 @@ const PARTS: usize = 200;
 const APART: usize = 40;
 /// Between two strips of a job that has not ended.
 const EVERY: Duration = Duration::from_secs(10);
-/// A page waits so long for its strips. Those of large jobs come with its next update.
+/// A page waits this long for its strips. The strips of large jobs arrive with the next update.
 const WITHIN: Duration = Duration::from_millis(50);
 const KEPT_MAX: usize = 10_000;
 
-/// What is drawn later lies over the others, and decides what its part looks like.
+/// If tasks of several kinds share a part of the strip, the kind that is last here gives the colour.
 const ORDER: [Kind; 5] = [Kind::Done, Kind::Waiting, Kind::Cancelled, Kind::Running, Kind::Failed];
 
 /// A strip without the sentence that says what it shows.

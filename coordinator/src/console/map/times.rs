@@ -16,7 +16,7 @@ const DRAWN: usize = 1_000;
 const LANES: usize = 60;
 const LANE: usize = 14;
 
-/// What is taken of a task while others wait.
+/// The fields of a task that are copied while the state is locked.
 #[derive(Clone, Copy)]
 struct Run {
     task: TaskKey,

@@ -1,4 +1,4 @@
-//! What a file is, by its first bytes, and how a page shows it: a picture, a table, text, or its size alone.
+//! Detects a file's type from its first bytes, and previews it as a picture, a table or text.
 
 use super::{Made, Pieces, ResultLocation, open};
 use crate::console::{PageRequest, guarded};
@@ -14,7 +14,7 @@ use std::io;
 
 /// Bytes by which a file is judged.
 const JUDGED_BY: usize = 4 * 1024;
-/// Of a text, what a page has of it.
+/// Maximum number of bytes in the preview of a text file.
 const SHOWN: u64 = 32 * 1024;
 const ROWS: usize = 200;
 const COLUMNS: usize = 30;
@@ -65,7 +65,7 @@ pub async fn is_picture(ask: &PageRequest, made: &Made) -> bool {
     first(&mut pieces, 16).await.is_ok_and(|first| matches!(FileKind::of(&first), FileKind::Picture(_)))
 }
 
-/// The file for the browser to show. What it cannot show is a download, and nothing in it is ever run.
+/// Serves a file for display, or as a download if the browser cannot show it. No script in the file can run.
 pub async fn serve(ask: &PageRequest, place: &ResultLocation, path: &str, is_download: bool) -> HttpResponse {
     let opened = open(ask, place, path, None).await;
     let (length, mut pieces) = match opened {
@@ -98,7 +98,7 @@ pub fn attachment(path: &str) -> String {
     format!("attachment; filename*=UTF-8''{}", crate::console::address::encoded(name))
 }
 
-/// What a page has of a file.
+/// Renders the preview of a file.
 pub async fn shown(ask: &PageRequest, made: &Made) -> Markup {
     let read = async {
         let (_, mut pieces) =

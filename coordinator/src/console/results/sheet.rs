@@ -25,7 +25,7 @@ const LOOKED_AT: usize = 1_000;
 const EACH: usize = 6;
 /// Files of all tasks of a page, which would be too long with more.
 const FILES: usize = 200;
-/// Of a container that tasks have stored in together.
+/// Maximum number of files shown for a container in which several tasks store their results.
 const SHARED: usize = 100;
 /// Nodes that are asked at once.
 const AT_ONCE: usize = 64;
@@ -40,7 +40,7 @@ struct Shown {
     is_picture: bool,
 }
 
-/// Of one task, or of a container that several have stored in.
+/// The result files of one task, or of a container that several tasks share.
 struct Sheet {
     files: Vec<Shown>,
     has_more: bool,
@@ -75,7 +75,7 @@ struct CachedResults {
 #[derive(Default)]
 pub struct ResultsCache(Mutex<BTreeMap<(TaskKey, Attempt), CachedResults>>);
 
-/// What is taken of a task while others wait.
+/// The fields of a task that are copied while the state is locked.
 struct Seen {
     key: (TaskKey, Attempt),
     id: String,

@@ -44,7 +44,7 @@ pub struct Agreed {
     without: Option<usize>,
 }
 
-/// What is to be in a zip, by names there; and what is not.
+/// Lists the files that go into a zip by their names in it, and the tasks that are left out.
 #[derive(Default)]
 struct Plan {
     files: BTreeMap<String, Made>,
@@ -177,7 +177,7 @@ fn told(job: &JobRecord, plan: &Plan) -> HttpResponse {
     layout::still("Files", &body)
 }
 
-/// What is written of a zip, until it is sent.
+/// Buffers the bytes of a zip until they are sent.
 #[derive(Clone, Default)]
 struct Written(Rc<RefCell<Vec<u8>>>);
 

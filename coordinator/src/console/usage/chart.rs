@@ -12,7 +12,7 @@ const SHOWN: usize = 7;
 /// Height of the drawing; it is as wide as it has columns.
 const HEIGHT: u64 = 1_000;
 
-/// What is counted.
+/// The resource that a chart shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Of {
     Cores,
@@ -72,7 +72,7 @@ pub struct Chart {
     pub columns: Vec<Column>,
     /// Columns that are one line of the table.
     pub together: usize,
-    /// What each has now, or has had in all.
+    /// Each user's current usage, or the total for a chart by days.
     pub sums: People,
     /// Nothing is known of the time before.
     pub since: Option<Timestamp>,
@@ -88,7 +88,7 @@ pub fn amount(thousandths: u64) -> String {
     }
 }
 
-/// What is between two lines of steps.
+/// Returns the SVG path of the area between two step lines.
 fn area(lower: &[u64], upper: &[u64]) -> String {
     let mut path = format!("M0 {}", lower.first().copied().unwrap_or(HEIGHT));
     let mut steps = |line: &mut dyn Iterator<Item = (usize, u64)>| {
@@ -111,7 +111,7 @@ impl Chart {
         all.into_iter().any(|amount| amount.of(of) > 0)
     }
 
-    /// Those who are shown, who had most first; the rest are others.
+    /// Returns the users who get a colour of their own, the heaviest user first.
     fn shown(&self, of: Of) -> Vec<Who> {
         let mut sums: BTreeMap<&Who, u64> = BTreeMap::new();
         for (who, amount) in self.columns.iter().flat_map(|column| &column.people).chain(&self.sums) {
@@ -123,7 +123,7 @@ impl Chart {
         people.into_iter().take(SHOWN).map(|(who, _)| who.clone()).collect()
     }
 
-    /// What each of those who are shown has, and the others together.
+    /// Returns the amount of each user in `shown`, followed by the sum of all other users.
     fn split(people: &People, shown: &[Who], of: Of) -> Vec<u64> {
         let all: u64 = people.values().map(|amount| amount.of(of)).sum();
         let mut split: Vec<u64> =
