@@ -14,7 +14,7 @@ pub struct Address {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NotText;
 
-/// What helps to find the account.
+/// The hints from which a request's account is found.
 #[derive(Debug, Clone, Copy)]
 pub struct Hints<'a> {
     /// `Host` header.

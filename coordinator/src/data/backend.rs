@@ -1,4 +1,4 @@
-//! What the interface needs of the replicated state. A trait, so that the interface can be tested without a cluster.
+//! The Blob interface reaches the replicated state through this trait, so tests of the interface need no cluster.
 
 use crate::auth::bearer::{self, Bearer};
 use crate::engine::{Engine, Unavailable};
@@ -28,23 +28,24 @@ pub trait Backend: Send + Sync + 'static {
     /// Whose bearer token this is, if it is good.
     fn bearer(&self, token: &str, now: Timestamp) -> Option<Bearer>;
 
-    /// What the access token of this number is good for.
+    /// Returns the rights of the access token with this number.
     fn access(&self, account: AccountId, number: u64, now: Timestamp) -> Option<Rights>;
 
-    /// Looks at the records. Keep it short: applying waits meanwhile.
+    /// Reads the records. Keep `look` short, because no entry is applied while it runs.
     fn look(&self, look: &mut dyn FnMut(&Blobs));
 
     /// Waits until reads see every write acknowledged before this call.
     async fn linearize(&self) -> Result<(), Unavailable>;
 
-    /// As [`Backend::linearize`], also for writes that are in a log and were not acknowledged: what is not applied when this
+    /// Like [`Backend::linearize`], but also waits for unacknowledged writes in any log. A write that is not applied when this
     /// returns never will be.
     async fn settle(&self) -> Result<(), Unavailable>;
 
     /// Has an action made durable and applied.
     async fn propose(&self, account: AccountId, action: BlobAction) -> Result<Reply, Unavailable>;
 
-    /// As [`Backend::propose`] for what an attempt on the host `peer` wrote; refused as `Fenced` if that was given up.
+    /// Like [`Backend::propose`], for the output of an attempt on the host `peer`. Fails with `Fenced` if the attempt is no
+    /// longer current.
     async fn propose_output(
         &self,
         account: AccountId,
@@ -55,7 +56,7 @@ pub trait Backend: Send + Sync + 'static {
 }
 
 impl dyn Backend {
-    /// As [`Backend::look`], with a result.
+    /// Like [`Backend::look`], but returns the closure's result.
     pub fn read<T>(&self, look: impl FnOnce(&Blobs) -> T) -> Option<T> {
         let mut look = Some(look);
         let mut found = None;

@@ -1,33 +1,32 @@
 //! Which chunks may go: the decisions of collection. Pure; [`super::upkeep`] lists, marks and removes.
 //!
-//! A chunk that nothing refers to is first *condemned*, and removed by a later pass when it has been so for the whole grace
-//! period, without a pass that found it referred to, and nobody has met it since. What makes this safe
+//! An unreferenced chunk is first *condemned*. A later pass removes the chunk if it has stayed condemned for the whole grace
+//! period: no pass found a reference, and no write reused it. These rules make that safe
 //! (`docs/development/decisions/0010-upkeep-of-chunks.md`):
 //!
-//! * Whoever is about to have a record name chunks holds the store ([`lote_shared::chunks::store::Hold`]) before it writes
-//!   or meets the first of them, and every chunk that is written or met gets the present time. A chunk is condemned only
-//!   if it is older than every hold that is open. So whoever met it was through before it was condemned, and the record
-//!   that it may have proposed has a grace period to be applied.
-//! * The mark is taken from a state that has everything that was acknowledged before it ([`crate::engine`] linearizes), and
-//!   after the chunks were listed. A chunk that is met between listing and removal is too young to be removed.
-//! * The holds of all coordinators count: one of them may have given chunks to this one long ago, and not have proposed their
+//! * A write holds the store ([`lote_shared::chunks::store::Hold`]) before it writes or reuses its first chunk, and each such
+//!   chunk gets the current time. A chunk is condemned only if it is older than every open hold. So any write that used the chunk
+//!   has ended by then, and its record has a grace period to be applied.
+//! * References are marked after the chunks were listed, from a state with every acknowledged write ([`crate::engine`]
+//!   linearizes). A chunk that is reused between listing and removal is too young to be removed.
+//! * The holds of all coordinators count: another coordinator may have sent chunks here long ago, and not have proposed their
 //!   record yet.
-//! * Where room is wanted now, [`SOON_MS`] is enough instead of the grace period ([`Pace::Soon`]), if every entry that any log has
-//!   is applied before the mark, acknowledged or not.
-//! * The times of files are the wall clock's. If that jumps, everything that was condemned is forgotten, and nothing is
-//!   condemned as long as a hold from before the jump is open and until a grace period has passed.
+//! * When space is needed now, [`SOON_MS`] replaces the grace period ([`Pace::Soon`]). Every entry of any log must then be
+//!   applied before the marking, acknowledged or not.
+//! * File times come from the wall clock. If that clock jumps, the list of condemned chunks is dropped. No chunk is condemned
+//!   until all holds from before the jump have ended and a grace period has passed.
 
 use super::upkeep::Clock;
 use lote_shared::chunks::ChunkId;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// Most chunks that are condemned at a time; further ones wait until those are gone. About 24 MiB.
+/// At most this many chunks are condemned at a time, which takes about 24 MiB. Further chunks wait for a later pass.
 pub const CONDEMNED_MAX: usize = 512 * 1024;
-/// What a write proposed that has ended is in the log after so long, or never will be: a connection on which nothing comes through is
-/// given up after 20 s.
+/// The proposal of an ended write is in the log after this time, or never will be, because a stalled connection is closed after
+/// 20 s.
 pub const SOON_MS: u64 = 30_000;
-/// Times of files may lie this much before the moment they were written: kernels stamp them with a coarse clock.
+/// A file's time may be this much earlier than the write, because kernels use a coarse clock.
 pub const MARGIN_MS: u64 = 1_000;
 /// Clocks that differ by more than this from one look to the next have jumped.
 pub const JUMP_MS: u64 = 10_000;
@@ -47,9 +46,9 @@ pub struct ScannedChunk {
     pub id: ChunkId,
     /// Wall clock, ms.
     pub written_ms: u64,
-    /// Of its file.
+    /// The size of the chunk's file.
     pub bytes: u32,
-    /// By the mark that was taken after the listing.
+    /// Whether the marking, which follows the listing, found a reference to the chunk.
     pub referenced: bool,
 }
 
@@ -61,22 +60,22 @@ pub struct Removal {
     pub before_ms: u64,
 }
 
-/// How soon what nothing refers to goes.
+/// How soon unreferenced chunks are removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// After the grace period, so that those who read it come to their end.
+    /// After the grace period, so that running downloads can finish.
     Usual,
     /// After [`SOON_MS`].
     Soon,
 }
 
-/// What a slice began with. Taken before its chunks are listed.
+/// The time limits for one slice of a pass. They are fixed before the slice's chunks are listed.
 #[derive(Debug, Clone, Copy)]
 pub struct Slice {
     began: Clock,
-    /// Chunks written at or after this stay what they are. Wall clock, ms.
+    /// Chunks written at or after this wall-clock time are left alone.
     limit_ms: u64,
-    /// What has been condemned for so long goes.
+    /// A chunk that has been condemned for this long is removed.
     grace_ms: u64,
 }
 
@@ -87,7 +86,7 @@ impl Slice {
         Slice { grace_ms: u64::MAX, ..self }
     }
 
-    /// Whether the times of files still mean what they meant when the slice began. Asked again before each removal.
+    /// Whether the wall clock has not jumped since the slice began. Checked again before each removal.
     pub fn stands(&self, now: Clock) -> bool {
         !has_jumped(self.began, now)
     }
@@ -155,7 +154,7 @@ impl Collector {
         Some(Slice { began: now, limit_ms, grace_ms: self.grace_ms(pace) })
     }
 
-    /// What of the slice goes. `found` is everything in these folders; `marked` is when the mark was complete.
+    /// Chooses the slice's chunks to remove. `found` lists all chunks in its folders, and `marked` is when the marking ended.
     pub fn decide(
         &mut self,
         slice: Slice,
@@ -167,7 +166,7 @@ impl Collector {
         first[0] = *folders.start();
         let mut last = [0xff; 16];
         last[0] = *folders.end();
-        // What is not found again is gone, and is forgotten with this.
+        // A condemned chunk that is not listed again is gone, so its entry is dropped here.
         let before: BTreeMap<Key, Condemned> =
             self.condemned.range(first..=last).map(|(key, condemned)| (*key, *condemned)).collect();
         for key in before.keys() {

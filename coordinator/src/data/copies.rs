@@ -1,8 +1,8 @@
 //! Whether files have their copies, as a coordinator knows it from its passes of repair.
 //!
-//! Nobody records which coordinator holds what, so after a change of who keeps chunks nothing is known until a pass that began
-//! after it has ended. What one pass has found whole stays so until the next change: writes are acknowledged with their copies.
-//! Hence the word "whole" outlives the process, in a small file beside the chunks, and a restart raises no doubt.
+//! No record says which coordinator holds a chunk. So after the set of keepers changes, the copies are unknown until a new pass
+//! of repair has ended. Once a pass has found all copies, that result holds until the next change, because a write is
+//! acknowledged only with its copies. The result is therefore stored in a small file next to the chunks, and survives a restart.
 
 use lote_shared::protocol::condition::Copies;
 use parking_lot::Mutex;
@@ -10,17 +10,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a pass of repair has found so far.
+/// The findings of a pass of repair so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RepairCounts {
     /// Chunks with too few copies, and without any.
     pub missing: u64,
     pub lost: u64,
-    /// Chunks that have enough copies only if those have one that did not answer.
+    /// Chunks that have enough copies only if a silent coordinator holds one.
     pub unclear: u64,
 }
 
-/// What is known after a look of a pass, or after its end.
+/// Updates the status with the findings of a running or ended pass.
 fn next(before: Copies, keepers: u64, found: RepairCounts, has_ended: bool) -> Copies {
     let before = if before.keepers == keepers { before } else { Copies { keepers, ..Copies::default() } };
     let RepairCounts { missing, lost, unclear } = found;
@@ -28,7 +28,7 @@ fn next(before: Copies, keepers: u64, found: RepairCounts, has_ended: bool) -> C
         (0, true) if unclear == 0 => Copies { keepers, are_whole: true, missing: 0, lost: 0 },
         (0, _) => before,
         (_, true) => Copies { keepers, are_whole: false, missing, lost },
-        // It may find more.
+        // The pass is still running and may find more.
         (_, false) => Copies {
             keepers,
             are_whole: false,
@@ -38,7 +38,7 @@ fn next(before: Copies, keepers: u64, found: RepairCounts, has_ended: bool) -> C
     }
 }
 
-/// What all coordinators know together of the present keepers.
+/// Combines the findings of all coordinators about the current keepers.
 pub fn together(known: impl IntoIterator<Item = Copies>, keepers: u64) -> Copies {
     let current = known.into_iter().filter(|known| known.keepers == keepers && keepers != 0);
     let all = current.fold(Copies { keepers, ..Copies::default() }, |all, one| Copies {
@@ -50,7 +50,7 @@ pub fn together(known: impl IntoIterator<Item = Copies>, keepers: u64) -> Copies
     Copies { are_whole: all.are_whole && all.missing + all.lost == 0, ..all }
 }
 
-/// What this coordinator knows; clone freely.
+/// This coordinator's findings about copies. Clones share them.
 #[derive(Debug, Clone)]
 pub struct CopiesStatus {
     copies: Arc<Mutex<Copies>>,
@@ -59,7 +59,7 @@ pub struct CopiesStatus {
 }
 
 impl CopiesStatus {
-    /// As it was noted in the folder of the chunks.
+    /// Reads the stored status from the folder of the chunks.
     pub fn open(folder: &Path) -> CopiesStatus {
         let note: PathBuf = folder.join("whole");
         let noted = fs::read_to_string(&note).ok().and_then(|text| text.trim().parse().ok());
@@ -75,7 +75,7 @@ impl CopiesStatus {
         *self.copies.lock()
     }
 
-    /// Takes what a pass has found up to now.
+    /// Records the findings of a pass so far.
     pub fn learn(&self, keepers: u64, found: RepairCounts, has_ended: bool) {
         let mut copies = self.copies.lock();
         let before = *copies;
@@ -119,7 +119,7 @@ mod tests {
             (other, found(0, 0, 0), true, WHOLE),
             (other, found(0, 0, 1), true, unknown),
             (other, found(2, 0, 0), false, Copies { missing: 2, ..unknown }),
-            // One that did not answer casts no doubt on what was known, and heals nothing.
+            // A silent coordinator makes the status neither worse nor better.
             (WHOLE, found(0, 0, 9), true, WHOLE),
             (some, found(0, 0, 9), true, some),
             (some, found(0, 0, 0), false, some),

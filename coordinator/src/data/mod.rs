@@ -1,14 +1,14 @@
 //! Content on coordinators: where it is kept, who has it, and tidying up.
 //!
-//! * [`storage`]: records and chunks together, for whoever keeps files; [`backend`]: what of the state that needs.
-//! * [`address`]: which account, container and blob a URL names.
-//! * [`copies`]: whether files have their copies, as far as passes of repair have found out.
-//! * [`others`]: the coordinators that chunks are given to and fetched from, and those that are leaving.
-//! * [`plan`]: who pulls a content from whom, so that it goes from host to host; [`swarm`] is its shell.
-//! * [`replicas`]: the second copy of every chunk, and chunks that are not here.
-//! * [`upkeep`]: what runs all the time so that chunks are where they should be and nowhere else, with [`collect`] and
-//!   [`repair`], which decide, and [`references`], which says what is referred to.
-//! * [`sweeper`]: drives the removal of what the records have detached.
+//! * [`storage`] joins records and chunks; [`backend`] is its view of the state.
+//! * [`address`] finds the account, container and blob that a URL names.
+//! * [`copies`] tracks whether files have their copies, as far as repair has checked.
+//! * [`others`] lists the coordinators that keep chunks, and the ones that are leaving.
+//! * [`plan`] decides which host pulls a file from which; [`swarm`] does its I/O.
+//! * [`replicas`] makes the second copy of every chunk, and fetches missing chunks.
+//! * [`upkeep`] removes and copies chunks in the background. [`collect`] and [`repair`] decide for it, and [`references`] lists
+//!   the chunks in use.
+//! * [`sweeper`] drives the removal of detached records.
 //!
 //! But for a note of [`copies`] nothing here survives a crash, and nothing needs to: chunks are on the disk, records in the state.
 

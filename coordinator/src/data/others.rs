@@ -1,8 +1,8 @@
 //! The other coordinators, as far as chunks go: who keeps them, who is only read from, and who cannot go yet.
 //!
-//! A coordinator that is leaving is a source and counts as no copy: what is written goes to those who stay, and repair
-//! makes of them enough. It is let go when the last pass of repair found nothing for which it is needed; [`Farewells`]
-//! carries that from [`super::upkeep`] to the membership keeper ([`crate::members::CoordinatorRoster`]).
+//! A leaving coordinator still serves chunks, but does not count as a copy. New chunks and repairs go to the coordinators that
+//! stay. It may leave once a pass of repair has found no chunk that depends on it. [`Farewells`] carries that result from
+//! [`super::upkeep`] to the membership keeper ([`crate::members::CoordinatorRoster`]).
 
 use crate::state::Cluster;
 use crate::state::blobs::COPIES_DEFAULT;
@@ -22,8 +22,9 @@ pub struct Others {
     pub keepers: u64,
 }
 
-/// A hash of the coordinators that keep chunks, and of how many copies each account wants; 0 if there are no coordinators. What a pass of
-/// repair has found holds only while this hash is the same. It is stored and sent to other builds, so it stays as it is.
+/// A hash of the coordinators that keep chunks, and of how many copies each account wants; 0 if there are no coordinators. The
+/// result of a pass of repair holds only while this hash is the same. The hash is stored and sent to other builds, so its formula
+/// must not change.
 pub fn keepers(cluster: &Cluster) -> u64 {
     let mut numbers: Vec<u64> = cluster.staying().filter_map(|record| record.member).collect();
     if numbers.is_empty() {
@@ -40,7 +41,7 @@ pub fn keepers(cluster: &Cluster) -> u64 {
     hasher.finalize().as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// Who they are at this moment.
+/// Returns the other coordinators at the time of the call.
 pub type Roll = Arc<dyn Fn() -> Others + Send + Sync>;
 
 impl Others {
@@ -56,17 +57,17 @@ impl From<Vec<PeerId>> for Others {
     }
 }
 
-/// What the last pass of repair found of the coordinators that were leaving then; clone freely.
+/// How many chunks depended on each leaving coordinator in the last pass of repair. Clones share the counts.
 #[derive(Debug, Clone, Default)]
 pub struct Farewells(Arc<Mutex<BTreeMap<PeerId, u64>>>);
 
 impl Farewells {
-    /// For how many chunks each of them was needed.
+    /// Records how many chunks depend on each leaving coordinator.
     pub fn set(&self, needed: BTreeMap<PeerId, u64>) {
         *self.0.lock() = needed;
     }
 
-    /// For how many chunks it is needed; `None` if no pass has looked at it yet.
+    /// How many chunks depend on `peer`; `None` if no pass has checked it yet.
     pub fn needed(&self, peer: PeerId) -> Option<u64> {
         self.0.lock().get(&peer).copied()
     }

@@ -1,19 +1,18 @@
-//! Who pulls what from whom. Pure: requests and the time in, ranked sources out.
+//! Decides which host pulls a file from which source. Pure: it takes requests and the time, and returns ranked sources.
 //!
-//! For each content that hosts are about to need the plan knows who wants it, how far each of them is, and who holds all of
-//! it. A host pulls from one source at a time and passes on what it has while it still receives, so a file goes to many
-//! hosts along a chain: whoever comes next is sent to the one that nobody pulls from yet. The coordinator uploads about
-//! once, and the last of n hosts is done a few units after the first.
+//! For each content, the plan knows the hosts that want it and how much each has. A host pulls from one source at a time, and
+//! passes data on while it still receives. So a file reaches many hosts along a chain, and each new host joins the chain's end.
+//! The coordinator uploads the file about once, and the last host finishes a few units after the first.
 //!
 //! ```text
-//!   coordinator ─► h1 ─► h2 ─► h3 …        the tail is free; a host that is done and that nobody pulls from is free too
+//!   coordinator ─► h1 ─► h2 ─► h3 …        the tail is free; so is a finished host without a child
 //! ```
 //!
-//! Rules, in this order: a source has not failed this host and lies to nobody; it does not itself depend on this host; one
-//! child each, before two; the one that holds more comes first; the coordinator comes last, unless nobody else is free.
-//! So a host that lost its source is given that one's source, and the chain closes.
+//! The rules for a source, in order: it has not failed this host and is not banned; it does not depend on this host; a source
+//! without a child comes before one with a child; a source with more data comes first; the coordinator comes last, unless no host
+//! is free. So a host that loses its source gets that source's parent, and the chain closes.
 //!
-//! All of it is the soft state of whoever leads: lost with it and told anew. Everything is bounded.
+//! The plan is bounded, and lives only in the leader's memory. Hosts report their progress again to a new leader.
 
 use crate::scheduling::locality::Holders;
 use crate::scheduling::near::HOLDERS_MAX;
@@ -28,7 +27,7 @@ pub const CONTENTS_MAX: usize = 4_096;
 pub const HOSTS_MAX: usize = 4_096;
 /// Alternatives beside the first source.
 const ALTERNATIVES: usize = 2;
-/// A liar is nobody's source for so long.
+/// A host that sent wrong bytes is not used as a source for this long.
 const BANNED_MS: u64 = 10 * 60 * 1_000;
 
 /// Whom to pull from.
@@ -43,7 +42,7 @@ struct Holder {
     /// Order of arrival.
     number: u64,
     have: u64,
-    /// From whom it pulls; `None`: it does not pull.
+    /// The host's source; `None` if the host is not pulling.
     parent: Option<Source>,
     /// Sources that failed it.
     failed: BTreeSet<PeerId>,
@@ -62,7 +61,7 @@ struct Content {
 #[derive(Debug, Default)]
 pub struct DistributionPlan {
     contents: BTreeMap<ChunkId, Content>,
-    /// Until when nobody pulls from a host that sent wrong bytes.
+    /// When the ban ends, for each host that sent wrong bytes.
     banned: BTreeMap<PeerId, u64>,
     next_number: u64,
 }
@@ -107,7 +106,7 @@ impl DistributionPlan {
         let have = have.min(known.length);
         let fresh = || Holder { number, have, parent: None, failed: BTreeSet::new(), is_good: true };
         let holder = known.holders.entry(host).or_insert_with(fresh);
-        // What it said before is over: it may have lost its cache.
+        // The new report replaces the old one, because the host may have lost its cache.
         (holder.have, holder.is_good) = (have, true);
         self.assign(now_ms, content, host)
     }
@@ -183,8 +182,8 @@ impl DistributionPlan {
         holder.filter(|holder| holder.is_good).map_or(0, |holder| holder.have)
     }
 
-    /// Whether it sent wrong bytes a short while ago: nobody pulls from it, and it does not pull from the coordinator as long
-    /// as it can from others.
+    /// Whether the host recently sent wrong bytes. A banned host is no source, and pulls from the coordinator only if no host can
+    /// serve it.
     pub fn is_banned(&self, now_ms: u64, host: PeerId) -> bool {
         is_banned(&self.banned, now_ms, host)
     }
@@ -215,8 +214,8 @@ impl DistributionPlan {
             .collect();
         ranked.sort_unstable();
         let seed = children(Source::Coordinator);
-        // The coordinator is as good as a host that is as busy, and better than one that is busier.
-        // Whoever lies is served last: by the end of the chain, where nobody waits for what it would pass on.
+        // The coordinator ranks like an equally busy host, and before a busier one. A banned host goes to the end of the chain,
+        // where no other host waits for it.
         let is_served_last = is_banned(host);
         let first_is_host = ranked.first().is_some_and(|(children, ..)| is_served_last || *children <= seed);
         let mut sources: Vec<Source> =
@@ -240,8 +239,8 @@ fn is_banned(banned: &BTreeMap<PeerId, u64>, now_ms: u64, host: PeerId) -> bool 
 }
 
 impl Content {
-    /// Hosts for whom what they pull comes, by way of others, from this one, or from nowhere. Each is looked at once: a chain of a
-    /// thousand is nothing rare.
+    /// Finds the hosts whose chain of sources leads to `on`, or to no source. Each host is visited once, because chains of a
+    /// thousand hosts are common.
     fn dependents(&self, on: PeerId) -> BTreeSet<PeerId> {
         let mut depends = BTreeMap::from([(on, true)]);
         for host in self.holders.keys() {
@@ -250,7 +249,7 @@ impl Content {
                 if let Some(known) = depends.get(&at) {
                     break *known;
                 }
-                // Who comes back here goes in a circle.
+                // A walk that returns to this host has found a cycle.
                 depends.insert(at, true);
                 path.push(at);
                 match self.holders.get(&at).and_then(|holder| holder.parent) {

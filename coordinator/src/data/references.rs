@@ -14,7 +14,7 @@ pub enum Error {
     NoState,
     #[error("the coordinator stops")]
     Stopping,
-    /// What it names cannot be known.
+    /// The chunks that the list names are unknown.
     #[error(
         "a list of chunks of blob `{blob}` in container `{container}` of account `{account}` is nowhere to be had; upload \
          the blob again or delete it, for nothing is collected until then ({source})"
@@ -22,9 +22,8 @@ pub enum Error {
     List { account: String, container: Arc<str>, blob: Arc<str>, source: chunks::Error },
 }
 
-/// Calls `each` for every reference of the state to a chunk, with the number of coordinators on which it is to lie; the same
-/// chunk as often as it is referred to. `unreadable`
-/// says whether to go on after a list that is nowhere to be had. Blocks.
+/// Calls `each` once for every reference to a chunk, with the number of copies that the chunk needs. `unreadable` decides whether
+/// to continue after a list of chunks that no coordinator has. Blocks.
 pub fn for_each(
     backend: &dyn Backend,
     store: &ChunkStore,

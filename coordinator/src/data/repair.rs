@@ -1,32 +1,31 @@
-//! Who makes a copy of a chunk that has too few: the decisions of repair. Pure; [`super::upkeep`] asks and pulls.
+//! Decides which coordinator copies a chunk that has too few copies. Pure; [`super::upkeep`] does the I/O.
 //!
-//! Nobody records which coordinator holds what. Every coordinator goes through the chunks that are referred to, asks the
-//! others which of them they hold, and comes by this rule to the same answer as they do: of those that can be asked, the
-//! ones that the chunk's name prefers and that lack it make the missing copies. If they did not quite agree, there would be
-//! a copy too many, which does no harm. Coordinators that are leaving are asked as well: they are no copy to rely on, but
-//! may be the only one there is.
+//! No record says which coordinator holds a chunk. So each coordinator asks the others about every referenced chunk, and all
+//! apply the same rule: the chunk's hash ranks the reachable coordinators that lack it, and the first ones copy it. A
+//! disagreement only makes a harmless extra copy. Leaving coordinators are asked too: their copy does not count, but may be the
+//! only one.
 
 use lote_shared::chunks::ChunkId;
 use std::collections::BTreeMap;
 
-/// What one coordinator said of a chunk.
+/// One coordinator's answer about a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Holding {
     Holds,
     Lacks,
-    /// It did not answer, and not for so long yet that it would count as gone: it is taken to hold what it should.
+    /// The coordinator did not answer, but does not count as gone yet. It is assumed to hold its copies.
     Silent,
 }
 
-/// What is to be done about a chunk.
+/// The decision about one chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Enough,
     /// These, by their places in the question, make a copy each.
     Copy(Vec<usize>),
-    /// Nobody who answered has it, and somebody did not answer.
+    /// No coordinator that answered has the chunk, and at least one did not answer.
     Unknown,
-    /// Nobody has it.
+    /// No coordinator has the chunk.
     Lost,
 }
 
@@ -36,9 +35,9 @@ fn preference(id: ChunkId, peer: &[u8]) -> u64 {
     hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// Judges one chunk, which is to lie on so many coordinators if there are so many, by what each of them, this one
-/// included, said of it. `peers` and `said` are of one length; `leaving` is what those said that are on their way out.
-/// All without those that count as gone.
+/// Judges one chunk that needs `copies` copies, or one on each coordinator if there are fewer. `said` has the answer of each of
+/// `peers`, this coordinator included, and `leaving` has the answers of leaving coordinators. The caller omits coordinators that
+/// count as gone.
 pub fn judge(id: ChunkId, copies: u8, peers: &[&[u8]], said: &[Holding], leaving: &[Holding]) -> Verdict {
     let count = |what: Holding| said.iter().filter(|holding| **holding == what).count();
     let (holding, silent) = (count(Holding::Holds), count(Holding::Silent));
@@ -47,7 +46,7 @@ pub fn judge(id: ChunkId, copies: u8, peers: &[&[u8]], said: &[Holding], leaving
         let is_known = silent == 0 && !leaving.contains(&Holding::Silent);
         return if is_known { Verdict::Lost } else { Verdict::Unknown };
     }
-    // What only those who leave are known to have is copied, whatever the silent ones may hold.
+    // A chunk that only leaving coordinators are known to hold is copied, even if a silent one may hold it too.
     let least = usize::from(holding == 0);
     let missing = peers.len().min(usize::from(copies)).saturating_sub(holding + silent).max(least);
     if missing == 0 {
@@ -82,7 +81,7 @@ impl<P> Default for Silence<P> {
 }
 
 impl<P: Ord + Copy> Silence<P> {
-    /// Forgets those that are no longer asked.
+    /// Forgets the peers that are not in `asked`.
     pub fn keep(&mut self, asked: &[P]) {
         self.since.retain(|peer, _| asked.contains(peer));
     }
@@ -91,7 +90,7 @@ impl<P: Ord + Copy> Silence<P> {
         self.since.remove(&peer);
     }
 
-    /// It did not answer. Whether it counts as gone, since it has not for at least `max_ms`.
+    /// Records that `peer` did not answer. Returns whether it has been silent for `max_ms`, and so counts as gone.
     pub fn is_gone(&mut self, peer: P, now_ms: u64, max_ms: u64) -> bool {
         let since = *self.since.entry(peer).or_insert(now_ms);
         now_ms.saturating_sub(since) >= max_ms
@@ -148,8 +147,8 @@ mod tests {
     #[test]
     fn whoever_leaves_is_a_source_and_no_copy() {
         let peers: [&[u8]; 2] = [b"a", b"b"];
-        // What the two that stay and the one that leaves say, for so many copies; how many are made, and whether it has to
-        // stay for them.
+        // Columns: the answers of two staying coordinators, the answer of a leaving one, copies wanted, copies made, and whether
+        // the leaving one must wait.
         for (said, leaving, copies, made, needed) in [
             ([Holds, Holds], Holds, 2, 0, false),
             ([Holds, Lacks], Holds, 2, 1, true),
@@ -157,10 +156,10 @@ mod tests {
             ([Lacks, Lacks], Holds, 1, 1, true),
             ([Lacks, Lacks], Holds, 2, 2, true),
             ([Lacks, Lacks], Holds, 3, 2, true),
-            // Who may have it is not relied on.
+            // Repair does not rely on a silent coordinator.
             ([Lacks, Silent], Holds, 1, 1, true),
             ([Holds, Silent], Holds, 2, 0, false),
-            // It does not answer: only what may lie nowhere else is waited for.
+            // A silent leaving coordinator is awaited only for chunks that may exist nowhere else.
             ([Holds, Lacks], Silent, 2, 1, false),
             ([Lacks, Lacks], Silent, 2, 0, true),
             ([Lacks, Silent], Silent, 2, 0, true),

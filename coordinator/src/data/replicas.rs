@@ -1,12 +1,11 @@
 //! Content on more than one coordinator: chunks are given to others before a record that names them is proposed,
 //! and fetched from the others where they are missing (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 8).
 //!
-//! A write is acknowledged when its chunks are on stable storage on as many coordinators as its account asks for (2 if it
-//! does not say), or on all if there are not so many. So with one
-//! coordinator nothing happens here, and where no other can be reached the write is refused as busy: a cluster that
-//! accepted it could lose it with one disk. Which coordinators hold a chunk is not recorded; whoever looks for one asks
-//! the others in turn. A commit that composes old content gives the others what they lack. Coordinators that are leaving
-//! are asked like the others and given nothing.
+//! A write is acknowledged once its chunks are durable on as many coordinators as its account asks for (2 by default), or on all
+//! if there are fewer. With one coordinator, this module does nothing. If no other coordinator can be reached, the write is
+//! refused as busy, because one lost disk would lose it. No record says which coordinators hold a chunk, so a reader asks them in
+//! turn. A commit that reuses old content sends the others the chunks that they lack. Leaving coordinators are read from, but get
+//! no chunks.
 
 use super::others::{Others, Roll};
 use lote_shared::chunks::fetch::{self, Client};
@@ -22,7 +21,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-/// Conversations at once: half of what one peer admits. Each holds one chunk in memory.
+/// At most this many requests run at once, half of a peer's limit. Each holds one chunk in memory.
 const CONVERSATIONS_MAX: usize = 8;
 /// How long a write waits for its turn.
 const TURN_WITHIN: Duration = Duration::from_secs(20);
@@ -89,7 +88,7 @@ impl Replicas {
         }
     }
 
-    /// Who keeps chunks at this moment.
+    /// Returns the other coordinators that keep chunks now.
     pub fn others(&self) -> Others {
         (self.others)()
     }
@@ -99,8 +98,8 @@ impl Replicas {
         (self.others)().all().contains(&peer)
     }
 
-    /// Those that are connected first: they answer at once, or fail at once. A frozen coordinator stays connected, so those that failed
-    /// last time come after the others.
+    /// Puts connected peers first, because they answer or fail at once. A frozen coordinator stays connected, so peers that
+    /// failed last time come after the rest.
     fn in_order(&self, mut others: Vec<PeerId>) -> Vec<PeerId> {
         let connected = self.network.connected();
         let failing = self.failing.lock();

@@ -1,4 +1,4 @@
-//! What files are kept in: their records, their chunks, and copies of those with other coordinators.
+//! The storage of files: their records, their chunks, and the copies on other coordinators.
 
 use super::backend::Backend;
 use super::others::Others;
@@ -39,8 +39,7 @@ impl Storage {
         Storage { backend, chunks, clock: Arc::new(clock), replicas: None }
     }
 
-    /// With other coordinators: content is copied to one of them before it is committed, and what is missing here is
-    /// read from them.
+    /// Adds the other coordinators. Content is copied there before its commit, and missing chunks are read from there.
     #[must_use]
     pub fn with_replicas(self, replicas: Replicas) -> Storage {
         let chunks = self.chunks.with_elsewhere(Arc::new(replicas.clone()));

@@ -1,8 +1,7 @@
-//! The coordinator's side of `/lote/swarm/1`: hosts are told from whom to pull ([`super::plan`] decides), and chunks are
-//! given to those who are told to pull from here.
+//! The coordinator's side of `/lote/swarm/1`. It names a source to each host ([`super::plan`] decides), and serves chunks to the
+//! hosts whose source it is.
 //!
-//! A host is known as long as it is connected. What it says of itself is believed only as far as it can do no harm:
-//! whoever pulls from it verifies what it sends.
+//! A host is known while it is connected. A false report does no harm, because each receiver verifies the bytes that it pulls.
 
 use super::plan::{DistributionPlan, HOSTS_MAX, Source};
 use crate::clock;
@@ -43,7 +42,7 @@ pub struct Swarm {
     pulls: Arc<Semaphore>,
 }
 
-/// What hosts hold of large contents, as they said while this coordinator welcomed them. Clones mean the same.
+/// How much of each large content the hosts have reported to this coordinator. Clones share the data.
 #[derive(Debug, Clone, Default)]
 pub struct Holdings(Arc<Mutex<State>>);
 
@@ -58,7 +57,7 @@ impl Holders for Holdings {
 }
 
 impl Swarm {
-    /// `store` may fetch what is not here from other coordinators.
+    /// `store` may fetch missing chunks from other coordinators.
     pub fn new(store: ChunkStore, holdings: Holdings) -> Swarm {
         Swarm { state: holdings.0, store, pulls: Arc::new(Semaphore::new(PULLS_MAX)) }
     }
@@ -133,7 +132,7 @@ impl Swarm {
             }
             Some(request) => {
                 let Ok(_place) = self.pulls.acquire().await else { return Ok(()) };
-                // Nothing is on its way here that somebody could wait for.
+                // Unlike a host, the coordinator has no incoming chunks for a request to wait for.
                 let gives = || !self.with_plan(|plan, now_ms| plan.is_banned(now_ms, peer));
                 serve_pulls(stream, &self.store, &Arriving::default(), &Rate::default(), gives, request).await
             }

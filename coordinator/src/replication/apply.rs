@@ -1,4 +1,4 @@
-//! What committed entries do: the state is brought forward, stored, and kept in snapshots.
+//! Applies committed entries to the state, stores the state, and makes snapshots.
 
 pub(super) mod applied;
 pub(super) mod applier;

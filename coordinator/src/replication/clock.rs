@@ -1,4 +1,4 @@
-//! Cluster time: what the leader stamps on each entry.
+//! Cluster time: the timestamp that the leader gives each entry.
 //!
 //! Pure; the driver brings the readings of the machine's two clocks.
 
@@ -37,8 +37,8 @@ impl ClockCore {
         ClockCore { last_us: last.0.saturating_mul(1_000), last_monotonic_us: None }
     }
 
-    /// Another member stamped an entry that was applied here now; if this one leads next, it goes on from there and
-    /// leaps no further than a leader that had stayed.
+    /// Records the stamp of another member's entry. If this member leads next, it continues from that stamp, with the same bound
+    /// on leaps.
     pub fn observe(&mut self, stamp: Timestamp, now: Reading) {
         let stamp_us = stamp.0.saturating_mul(1_000);
         if stamp_us > self.last_us {
@@ -157,7 +157,7 @@ mod tests {
         ] {
             let mut clock = ClockCore::new(Timestamp(10));
             clock.observe(Timestamp(50_000), Reading { wall: Timestamp(0), monotonic_us: 5_000 });
-            // What was seen before does not count.
+            // An older stamp is ignored.
             clock.observe(Timestamp(40_000), Reading { wall: Timestamp(0), monotonic_us: 6_000 });
             let now = Reading { wall: Timestamp(wall), monotonic_us: 5_000 + passed_ms * 1_000 };
             assert_eq!(clock.stamp(now), Timestamp(expected), "{what}");

@@ -1,16 +1,14 @@
 //! Fast failover: a leader that was killed is replaced before its silence would tell.
 //!
-//! Connections of a killed process break at once. A voter whose connection to the leader broke, and which cannot
-//! connect again, asks the other voters whether they lost it too. If a majority did, itself included, it stands for
-//! election after a small random delay: that alone frees it from the lease that openraft gives a leader it has heard
-//! lately, so that it may vote for another. Whoever has most of the log stands again soon after and wins; the others do
-//! only if that does not happen, with growing delays.
+//! Connections of a killed process break at once. A voter that cannot reconnect to the leader asks the other voters whether they
+//! lost the leader too. If a majority did, the voter stands for election after a small random delay. Only that frees it from
+//! openraft's lease for the old leader, so that it may vote for another. The voter with the longest log soon stands again and
+//! wins. The others stand again only if that fails, with growing delays.
 //!
-//! The same is done about a leader that has taken its own vote away: it steps down, and nobody need wait for its
-//! silence.
+//! The same applies to a leader that has removed its own vote: it steps down, so no voter needs to wait for a timeout.
 //!
-//! [`Suspicion`] decides and is pure; [`watch`] asks and acts. A leader that is merely silent keeps its openraft
-//! timeouts. To elect somebody although the leader lives costs a change of leaders, never a write.
+//! [`Suspicion`] decides and is pure; [`watch`] asks and acts. A leader that is merely silent is left to openraft's timeouts. A
+//! needless election costs a change of leaders, never a write.
 
 use super::peers::forward::{EngineAnswer, EngineQuestion};
 use super::peers::transport::{Links, peer_of};
@@ -31,25 +29,25 @@ use tokio::sync::watch::Receiver;
 const REDIAL_WITHIN: Duration = Duration::from_millis(500);
 const LEAVE_WITHIN: Duration = Duration::from_millis(100);
 const ASK_WITHIN: Duration = Duration::from_millis(200);
-/// Rounds of asking and of electing; then openraft's own timeouts go on alone.
+/// After this many rounds of asking and of electing, only openraft's timeouts apply.
 const ASK_ROUNDS_MAX: u32 = 10;
 const ELECT_ROUNDS_MAX: u32 = 8;
 const ASK_AGAIN_AFTER_MS: u64 = 40;
 /// Delays before standing for election are spread over this.
 const SPREAD_MS: u64 = 30;
-/// After the first election, what an answer from the other side takes, generously; grows with each round.
+/// The wait for answers after the first election. It grows with each round.
 const PAUSE_MS: u64 = 50;
-/// What others than the one with most of the log wait for it.
+/// The head start of the voter with the longest log.
 const DEFER_MS: u64 = 200;
 
-/// What to do about a leader that seems to be gone.
+/// The next step when the leader seems to be gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
     /// Ask the others again after this many milliseconds.
     Ask(u64),
     /// Stand for election after so many milliseconds, then leave the others so many to do as much, then ask again.
     Elect { after_ms: u64, pause_ms: u64 },
-    /// They have not lost it, or nothing comes of it.
+    /// The other voters still reach the leader, or all rounds have failed.
     GiveUp,
 }
 
@@ -65,14 +63,14 @@ pub struct Suspicion {
 }
 
 impl Suspicion {
-    /// `stands`: it is not known of this member that it should not lead. One that should not takes part to be free to
-    /// vote, and lets the others go first.
+    /// `stands` is false if this member should not lead. Such a member still takes part, to become free to vote, but lets the
+    /// others go first.
     pub fn new(me: MemberId, voters: BTreeSet<MemberId>, stands: bool) -> Suspicion {
         Suspicion { me, voters, stands, asked: 0, elected: 0 }
     }
 
-    /// `lost` are those who answered that they lost the leader too, with the last entries of their logs; `last` is this
-    /// member's; `draw` is a random number.
+    /// `lost` has the voters that also lost the leader, each with its last log entry. `last` is this member's last entry, and
+    /// `draw` is a random number.
     pub fn on_answers(
         &mut self,
         lost: &BTreeMap<MemberId, Option<WireId>>,
@@ -101,7 +99,7 @@ impl Suspicion {
 
 type Metrics = RaftServerMetrics<MemberId, Member>;
 
-/// Watches whoever leads, until Raft or the network ends.
+/// Watches the current leader until Raft or the network ends.
 pub async fn watch<C: Types>(raft: Raft<C>, links: Arc<Links>, clocks: Receiver<Clocks>) {
     let mut connections = links.network().connections();
     let mut server = raft.server_metrics();
@@ -111,7 +109,7 @@ pub async fn watch<C: Types>(raft: Raft<C>, links: Arc<Links>, clocks: Receiver<
             event = connections.recv() => match event {
                 Ok(ConnectionEvent::Disconnected(peer)) => Some(peer),
                 Ok(ConnectionEvent::Connected(_)) => continue,
-                // Whoever leads is then found missing by its silence.
+                // If an event was missed, openraft's timeout still detects a lost leader.
                 Err(RecvError::Lagged(_)) => continue,
                 Err(RecvError::Closed) => return,
             },
@@ -125,7 +123,7 @@ pub async fn watch<C: Types>(raft: Raft<C>, links: Arc<Links>, clocks: Receiver<
         let Some(peer) = member(&metrics, leader).and_then(peer_of) else { continue };
         let is_leaving = has_no_vote(&metrics, leader);
         if is_leaving {
-            // It leads until the entry that takes its vote is committed, which takes a moment.
+            // The old leader leads until the entry that removes its vote is committed, which takes a moment.
             tokio::time::sleep(LEAVE_WITHIN).await;
         } else if disconnected != Some(peer) || can_be_reached(&links, peer).await {
             continue;
@@ -148,7 +146,7 @@ fn has_no_vote(metrics: &Metrics, id: MemberId) -> bool {
     metrics.membership_config.membership().voter_ids().all(|voter| voter != id)
 }
 
-/// What to answer to whoever asks whether this member has lost another: its connection is gone, or its vote.
+/// Whether this member has lost `other`: the connection is gone, or `other` no longer votes.
 pub fn has_lost<C: Types>(raft: &Raft<C>, links: &Links, other: MemberId) -> EngineAnswer {
     let metrics = raft.server_metrics().borrow().clone();
     let peer = member(&metrics, other).and_then(peer_of);
@@ -172,7 +170,7 @@ async fn suspect<C: Types>(raft: &Raft<C>, links: &Links, leader: MemberId, stan
         .filter(|voter| **voter != metrics.id && **voter != leader)
         .filter_map(|voter| Some((*voter, member(&metrics, *voter).and_then(peer_of)?)))
         .collect();
-    // Somebody leads who did not when the suspicion began.
+    // The suspicion ends once there is a new leader.
     let is_over = |now: &Metrics| {
         now.current_leader.is_some_and(|current| current != leader || now.vote.leader_id.term > term)
     };
@@ -219,7 +217,7 @@ mod tests {
         Some(LogId::new(CommittedLeaderId::new(1, 1), index).into())
     }
 
-    /// Those who lost the leader, each with as many entries.
+    /// Builds the answers of voters that lost the leader, from the lengths of their logs.
     fn answers(lost: &[(MemberId, u64)]) -> BTreeMap<MemberId, Option<WireId>> {
         lost.iter().map(|(id, index)| (*id, entry(*index))).collect()
     }

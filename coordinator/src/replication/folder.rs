@@ -35,7 +35,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a new folder says; [`note_version`] raises it.
+/// The version of a new folder; [`note_version`] raises it.
 pub const FORMAT_VERSION: u32 = version::OLDEST.0;
 const POINTER: &str = "current";
 
@@ -64,8 +64,8 @@ impl Folder {
         Ok(folder)
     }
 
-    /// As [`Folder::open`] for a folder that may be damaged: an unreadable version is taken for this one. Also what
-    /// was wrong.
+    /// Like [`Folder::open`], for a folder that may be damaged. An unreadable version counts as the current one. Also returns the
+    /// flaws found.
     pub(super) fn open_damaged(root: &Path) -> Result<(Folder, Vec<String>), Error> {
         let folder = Folder::lock(root)?;
         match folder.check_version() {
@@ -103,7 +103,7 @@ impl Folder {
         };
         match text.trim().parse::<u32>() {
             Ok(0) | Err(_) => Err(Error::Unversioned { path: self.root.clone() }),
-            // It may lag behind the state, which is what counts: only too new a number says something.
+            // The file may lag behind the state's version, so only a number that is too new is an error.
             Ok(found) if found <= version::supported().newest.0 => Ok(()),
             Ok(found) => {
                 let refused = version::supported().check(version::software(), ClusterVersion(found));
@@ -127,7 +127,7 @@ impl Folder {
             Some(Some((number, crc))) if crc == crc_of(number) => {
                 number.parse().map(Some).map_err(|_| Error::MemberUnknown { path })
             }
-            // As the first builds wrote it.
+            // The first builds wrote no checksum.
             Some(None) => {
                 let line = text.trim_end_matches('\n');
                 let member = line.parse().map_err(|_| Error::MemberUnknown { path })?;
@@ -138,7 +138,7 @@ impl Folder {
         }
     }
 
-    /// From now on the log is expected to be there.
+    /// Records the member's number. From then on, a missing log is an error.
     pub fn set_member(&self, member: MemberId) -> Result<(), Error> {
         write_member(&self.root.join("raft/member"), member)
     }
@@ -172,10 +172,10 @@ pub struct StateFolders {
 }
 
 impl StateFolders {
-    /// Finds the current one and removes leftovers, except damaged ones, which somebody may want to look at.
+    /// Finds the current state folder and removes leftovers. Damaged folders stay for inspection.
     fn open(folder: &Path, disks: Arc<dyn Disks>) -> Result<StateFolders, Error> {
         create_folder(folder).map_err(io_error(folder))?;
-        // A name that is none of ours would lead elsewhere; without one the state is built anew.
+        // A foreign name could lead out of the folder. Without a valid name, the state is rebuilt.
         let is_ours = |name: &String| name.len() == 16 && u64::from_str_radix(name, 16).is_ok();
         let current = read_small(&folder.join(POINTER))?.map(|text| text.trim().to_owned()).filter(is_ours);
         let mut next = 1;
@@ -192,8 +192,8 @@ impl StateFolders {
         Ok(StateFolders { folder: folder.to_owned(), disks, current, fresh: None, replaced: None, next })
     }
 
-    /// The store of the state: the current one, or one rebuilt from the snapshot if that is damaged or ends before
-    /// `purged`, from where on the log can bring it forward. `usable` judges what was opened.
+    /// Opens the current store of the state, which `usable` checks. A store that is damaged, or ends before `purged` where the
+    /// log begins, is rebuilt from the snapshot.
     pub fn open_state(
         &mut self,
         purged: Option<EntryId>,
@@ -294,14 +294,14 @@ impl Home for StateFolders {
 
     fn discard(&mut self) {
         if let Some(name) = self.fresh.take() {
-            // What sled's own threads still write there goes at the next start.
+            // Files that sled's threads still write there are removed at the next start.
             let _ = fs::remove_dir_all(self.folder.join(name));
         }
     }
 }
 
-/// Writes down that what is in the folder has come to this version, so that a build that does not support it says so
-/// before it reads anything; also one of before there were versions, which takes it for the folder's format.
+/// Records the folder's cluster version, so that an older build refuses the folder before reading it. Builds from before cluster
+/// versions read the number as the folder's format, and refuse too.
 pub fn note_version(root: &Path, version: ClusterVersion) -> Result<(), Error> {
     let path = root.join("format-version");
     let noted = read_small(&path)?.and_then(|text| text.trim().parse::<u32>().ok());

@@ -1,4 +1,4 @@
-//! The life of a member's thread: what is opened in which order, what runs on it, and how all of it ends.
+//! A member's thread: the order of its start, its tasks, and its shutdown.
 
 use super::apply::applier::View;
 use super::apply::machine::Machine;
@@ -45,14 +45,14 @@ fn raft_config(config: &Config) -> Result<openraft::Config, Error> {
         snapshot_policy: config.snapshot_entries.map_or(SnapshotPolicy::Never, SnapshotPolicy::LogsSinceLast),
         max_in_snapshot_log_to_keep: config.keep_entries,
         purge_batch_size: config.keep_entries.clamp(1, 1_000),
-        // Until the others have said what they know of this member.
+        // Elections wait until the other members have confirmed that this disk is no older copy.
         enable_elect: false,
         ..openraft::Config::default()
     };
     settings.validate().map_err(|error| Error::Raft(error.to_string()))
 }
 
-/// What a member is started with.
+/// The arguments of a member's thread.
 pub struct Life {
     pub config: Config,
     pub start: Start,
@@ -97,7 +97,7 @@ pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Sta
         Parts { member, log: log.clone(), log_store, state_machine, clock, ended },
         started,
     ));
-    // With the runtime the last handles of the state machine go, and the applying thread ends.
+    // Dropping the runtime drops the last handles of the state machine, which ends the applying thread.
     drop(runtime);
     let _ = applying.join();
     drop(flush_end);
@@ -116,7 +116,7 @@ pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Sta
     let _ = end.send(true);
 }
 
-/// What a member lives on.
+/// The parts that a running member needs.
 pub struct Parts<M, L> {
     pub member: MemberId,
     pub log: Arc<Log>,
@@ -128,7 +128,7 @@ pub struct Parts<M, L> {
     pub ended: watch::Receiver<bool>,
 }
 
-/// Runs a member on the current runtime until it is told to stop or has to. Tells `started` once it runs.
+/// Runs a member on the current runtime until it is stopped or fails. Notifies `started` once it runs.
 pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
     life: Life,
     parts: Parts<M, L>,
@@ -179,7 +179,7 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
             (raft.clone(), links.clone(), config.folder.clone(), clocks.clone());
         move || {
             take_part.send_replace(true);
-            // It has Raft stand for election as long as there is room.
+            // This task enables elections while there is disk space.
             tokio::spawn(room::watch_disk(raft.clone(), disks, folder, has_room, clocks.clone()));
             links.map(|links| tokio::spawn(failover::watch(raft, links, clocks)));
         }
@@ -230,8 +230,8 @@ fn meet_others<C: Types, M: Machine>(
     Ok(())
 }
 
-/// Starts Raft. A new cluster is founded, and the only voter stands for election at once; with several nobody ever
-/// forces itself. Tells whether this is the only voter.
+/// Starts Raft, and founds the cluster if it is new. Only a sole voter stands for election at once. Returns whether this member
+/// is the sole voter.
 async fn join<C: Types, M: Machine>(
     config: &Config,
     start: &Start,
@@ -262,7 +262,7 @@ async fn join<C: Types, M: Machine>(
         .await
         .map_err(|error| failed(&error))?;
     if is_only_voter {
-        // There is nobody else to wait for. One that leads already takes no notice.
+        // A sole voter need not wait for a timeout. A member that already leads ignores the call.
         raft.trigger().elect().await.map_err(|error| failed(&error))?;
     }
     Ok((raft, is_only_voter))
@@ -279,7 +279,7 @@ fn flush_now_and_then(machine: &impl Machine, view: &View, end: &std_mpsc::Recei
         }
         match machine.store().flush() {
             Ok(()) => (flushed, is_told) = (applied, false),
-            // It may be so for hours.
+            // The failure may last for hours, so it is logged once.
             Err(_) if is_told => {}
             Err(error) => {
                 tracing::warn!(%error, "the store could not be flushed; it is tried again");

@@ -1,7 +1,7 @@
-//! The membership keeper: brings Raft's membership to what the state says, one step at a time.
+//! The membership keeper: changes Raft's membership, one step at a time, until it matches the state.
 //!
-//! [`next_step`] decides and is pure; [`keep`] runs it on the leader. Nobody orders the steps, so a new leader goes on
-//! where the last one was.
+//! [`next_step`] decides and is pure; [`keep`] runs it on the leader. Each step follows from the current facts alone, so a new
+//! leader continues where the last one stopped.
 
 use super::types::{Member, MemberId, Types};
 use crate::leadership::Leadership;
@@ -17,16 +17,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// A step waits for a quorum; without one the next leader does it.
 const STEP_WITHIN: Duration = Duration::from_secs(10);
 
-/// What the next step is decided on.
+/// The facts from which the next step follows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MembershipFacts {
     /// The leader, which decides.
     pub me: MemberId,
-    /// The coordinators there should be; not those that are leaving.
+    /// The coordinators that the cluster should have, without the leaving ones.
     pub desired: BTreeMap<MemberId, Member>,
-    /// Those who are to go and are heard until Raft has let them go.
+    /// The leaving coordinators. They stay connected until Raft has removed them.
     pub leaving: BTreeSet<MemberId>,
-    /// Those of them that are still needed for what they hold; they stay learners.
+    /// The leaving coordinators whose chunks are still needed. They stay learners.
     pub needed: BTreeSet<MemberId>,
     /// Everybody whom Raft replicates to.
     pub members: BTreeMap<MemberId, Member>,
@@ -42,7 +42,7 @@ pub struct MembershipFacts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     AddLearner(MemberId, Member),
-    /// Its addresses changed.
+    /// The member's addresses have changed.
     Update(MemberId, Member),
     /// These vote from now on; the others are learners.
     SetVoters(BTreeSet<MemberId>),
@@ -61,8 +61,7 @@ impl Step {
     }
 }
 
-/// At most one step nearer to what is desired. The leader takes its own vote away last, when everything else is done
-/// and others can take over.
+/// Returns the next step towards the desired membership. The leader removes its own vote last, when the others can take over.
 pub fn next_step(look: &MembershipFacts) -> Option<Step> {
     let voters = voters_wanted(look);
     if look.is_joint {
@@ -71,7 +70,7 @@ pub fn next_step(look: &MembershipFacts) -> Option<Step> {
     for (id, member) in &look.desired {
         match look.members.get(id) {
             None => return Some(Step::AddLearner(*id, member.clone())),
-            // A number belongs to one peer for ever; whoever lost its log gets a new one. A cluster that was founded
+            // A number belongs to one peer for ever, and a member that lost its log gets a new number. A cluster that was founded
             // without a network, or recovered, does not know its member's peer yet.
             Some(known) if known != member && (known.peer == member.peer || known.peer.is_empty()) => {
                 return Some(Step::Update(*id, member.clone()));
@@ -90,8 +89,7 @@ pub fn next_step(look: &MembershipFacts) -> Option<Step> {
     (voters != look.voters).then_some(Step::SetVoters(voters))
 }
 
-/// The largest odd number of coordinators that are voters or could be. Those that vote keep their vote: one that is
-/// down for a moment is no reason to change anything.
+/// Chooses the largest odd set of possible voters. Current voters keep their vote, so that a short outage changes nothing.
 fn voters_wanted(look: &MembershipFacts) -> BTreeSet<MemberId> {
     let has_caught_up = |id: &MemberId| {
         let matched = look.matched.get(id).copied();
@@ -104,7 +102,7 @@ fn voters_wanted(look: &MembershipFacts) -> BTreeSet<MemberId> {
         .copied()
         .collect();
     if !able.iter().any(has_caught_up) {
-        // Nobody is left to hand over to.
+        // No coordinator is left to take over.
         return look.voters.clone();
     }
     able.sort_by_key(|id| (*id != look.me, !look.voters.contains(id), !has_caught_up(id), *id));
@@ -112,7 +110,7 @@ fn voters_wanted(look: &MembershipFacts) -> BTreeSet<MemberId> {
     let mut going = look.voters.iter().filter(|id| !look.desired.contains_key(id)).peekable();
     let is_heard = going.peek().is_some() && going.all(|id| look.leaving.contains(id));
     if is_heard && !look.is_joint && count < odd(look.desired.len()).min(look.voters.len()) {
-        // Somebody is on the way in. Fewer voters until then would be fewer copies of what is acknowledged.
+        // A coordinator is joining. Dropping a voter before then would leave fewer copies of acknowledged writes.
         return look.voters.clone();
     }
     able.into_iter().take(count).collect()
@@ -122,7 +120,7 @@ fn odd(count: usize) -> usize {
     if count.is_multiple_of(2) { count.saturating_sub(1) } else { count }
 }
 
-/// What Raft says now; `None` unless this member leads.
+/// Collects the current facts from Raft; `None` unless this member leads.
 pub fn look<C: Types>(raft: &Raft<C>, roster: &impl Roster) -> Option<MembershipFacts> {
     let (desired, leaving, needed) = (roster.desired()?, roster.leaving(), roster.needed());
     let metrics = raft.metrics().borrow().clone();
@@ -142,14 +140,14 @@ pub fn look<C: Types>(raft: &Raft<C>, roster: &impl Roster) -> Option<Membership
     })
 }
 
-/// One of those that are leaving of whom Raft knows nothing any more.
+/// Finds a leaving coordinator that Raft has already removed.
 fn has_left(look: &MembershipFacts) -> Option<MemberId> {
     look.leaving.iter().find(|id| !look.is_joint && !look.members.contains_key(id)).copied()
 }
 
 /// Carries out one step and waits until it is committed.
 pub async fn change<C: Types>(raft: &Raft<C>, step: Step) -> Result<(), String> {
-    // Whoever loses its vote stays as a learner until it is removed.
+    // A member that loses its vote stays a learner until it is removed.
     let changing = raft.change_membership(step.change(), true);
     match tokio::time::timeout(STEP_WITHIN, changing).await {
         Ok(Ok(_)) => Ok(()),
@@ -158,17 +156,17 @@ pub async fn change<C: Types>(raft: &Raft<C>, step: Step) -> Result<(), String> 
     }
 }
 
-/// What the state says about the coordinators, for [`keep`].
+/// The coordinators according to the replicated state, for [`keep`].
 pub trait Roster: Send + Sync + 'static {
-    /// Those there should be; `None` while nothing is known yet.
+    /// Returns the coordinators that the cluster should have; `None` while they are unknown.
     fn desired(&self) -> Option<BTreeMap<MemberId, Member>>;
 
-    /// Those that are to go, and have not left the state.
+    /// Returns the leaving coordinators that are still in the state.
     fn leaving(&self) -> BTreeSet<MemberId> {
         BTreeSet::new()
     }
 
-    /// Those of them that cannot go yet, since the others lack what they hold.
+    /// Returns the leaving coordinators that must wait, because the others lack their chunks.
     fn needed(&self) -> BTreeSet<MemberId> {
         BTreeSet::new()
     }
@@ -222,7 +220,7 @@ mod tests {
         ids.iter().map(|id| (*id, member(*id))).collect()
     }
 
-    /// Member 1 leads; the last entry is 1000 and whoever is not behind has it.
+    /// Member 1 leads. The last entry is 1000, and every member that is not behind has it.
     fn case(
         desired: &[MemberId],
         known: &[MemberId],

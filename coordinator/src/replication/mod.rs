@@ -14,8 +14,8 @@
 //! `lote-log` writes and syncs the log; `lote-apply` alone changes the state; `lote-flush` flushes the store now
 //! and then.
 //!
-//! What survives a crash: the log and the vote, to the last acknowledged entry ([`log`]). The store lags and is
-//! brought forward from the log at the next start, or rebuilt from snapshot and log if it is damaged ([`folder`]).
+//! The log and the vote survive a crash, up to the last acknowledged entry ([`log`]). The store lags, and catches up from the log
+//! at the next start. A damaged store is rebuilt from snapshot and log ([`folder`]).
 
 mod apply;
 mod clock;
@@ -76,8 +76,8 @@ pub struct Config {
     pub snapshot_entries: Option<u64>,
     /// Entries kept in the log although a snapshot has them.
     pub keep_entries: u64,
-    /// A log that is smaller than this on disk, some segments at least, has outgrown no snapshot; one that is larger every one:
-    /// where its entries lie is kept in memory.
+    /// Bounds on the log's size on disk. Below the range, which starts at a few segments, the size causes no snapshot. Above the
+    /// range it always does, because the log's index takes memory.
     pub log_bytes: RangeInclusive<u64>,
     /// Size at which a segment of the log is closed.
     pub segment_bytes: u64,
@@ -102,13 +102,13 @@ impl Config {
     }
 }
 
-/// What a member's folder is opened for. A folder that was used before goes on as what it was.
+/// How a new folder becomes a member. An existing folder keeps its role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Start {
     /// The first member of a new cluster; it gets the number 1.
     Found { me: Member },
-    /// An empty folder waits until the leader adds this number. Never one that was used before: a member that lost its
-    /// log may have forgotten votes. A folder that was recovered since goes on under the greater number it then got.
+    /// An empty folder waits until the leader adds this number. The number must be new, because a member that lost its log may
+    /// have forgotten votes. A folder that was recovered since keeps its higher number.
     Join { member: MemberId },
     /// Only a folder that was used before.
     Resume,
@@ -139,7 +139,7 @@ pub enum Error {
     MemberUnknown { path: PathBuf },
     #[error("a recovery of `{path}` was interrupted; finish it with `lote recover`")]
     Unfinished { path: PathBuf },
-    /// To go on with an empty state would be no recovery.
+    /// Continuing with an empty state would hide the loss.
     #[error(
         "nothing of the state in `{path}` is left: no snapshot and no stored state can be read, and the log does not \
          reach back to the beginning; bring a backup back with `lote restore`"
@@ -157,7 +157,7 @@ pub enum Error {
          see `lote recover`"
     )]
     StateLost { snapshot: Option<u64>, purged: u64 },
-    /// Damaged nowhere, and yet what it forgot was acknowledged.
+    /// The log is undamaged, but lacks acknowledged writes.
     #[error(
         "the log is an older copy of itself: it ends at entry {last:?}, or its vote is from before, and the state has \
          entry {applied}; see `lote recover`"
@@ -213,7 +213,7 @@ pub async fn open_member(
     open_member_at(config, start, network, Arc::new(SystemTime::default())).await
 }
 
-/// As [`open_member`], by other clocks than the machine's.
+/// Like [`open_member`], with the given clocks instead of the machine's.
 pub async fn open_member_at(
     config: Config,
     start: Start,

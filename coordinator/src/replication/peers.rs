@@ -1,4 +1,4 @@
-//! How coordinators reach each other: what they say, over which streams, and who takes it in.
+//! The communication between coordinators: messages, streams and their handlers.
 
 pub(super) mod forward;
 pub(super) mod link;

@@ -26,14 +26,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 /// The only voter needs no one's vote; this only ends a start that hangs.
 const LEAD_WITHIN: Duration = Duration::from_secs(30);
 
-/// What a member is at the moment.
+/// A member's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Leader,
     Candidate,
     Follower,
     Learner,
-    /// It applies nothing any more; see [`Status::stopped`].
+    /// The member applies no more entries; see [`Status::stopped`].
     Stopped,
 }
 
@@ -55,7 +55,7 @@ pub struct Status {
     pub state_hash: String,
     /// Time of the last applied entry.
     pub now: Timestamp,
-    /// What the log did since the start.
+    /// The log's counters since the start.
     pub log: log::Counts,
     /// Why this member has stopped by itself.
     pub stopped: Option<String>,
@@ -82,7 +82,7 @@ pub struct Replica<C: Types = TypeConfig> {
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) clocks: watch::Receiver<Clocks>,
     pub(super) gate: Gate,
-    /// That of `lote-raft`.
+    /// The runtime of the thread `lote-raft`.
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) stop: watch::Sender<bool>,
     pub(super) ended: watch::Receiver<bool>,
@@ -141,7 +141,7 @@ impl<C: Types> Replica<C> {
         Err(Error::Raft(why))
     }
 
-    /// Stops proposing, finishes what is under way, flushes, and lets go of the folder.
+    /// Stops proposing, finishes the batch in flight, flushes, and unlocks the folder.
     pub async fn shutdown(&self) {
         let _ = self.stop.send(true);
         // An error means that the thread has ended.
@@ -229,7 +229,7 @@ impl<C: Types> Replica<C> {
         metrics.membership_config.membership().voter_ids().eq([metrics.id]).then_some(metrics.id)
     }
 
-    /// From now on, whenever this member leads, it brings Raft's membership to what the roster says, a step at a time.
+    /// Starts the task that matches Raft's membership to the roster whenever this member leads.
     pub fn keep_membership(&self, roster: impl Roster) {
         self.runtime.spawn(membership::keep(self.raft.clone(), self.leadership(), roster));
     }

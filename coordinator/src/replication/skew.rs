@@ -1,13 +1,13 @@
 //! The clock rule: a member whose wall clock is more than five seconds off the median of the voters may not lead, for
 //! cluster time would follow it. [`watch`] asks the others and acts; everything here is pure.
 //!
-//! [`judge`] compares clocks, each known to within half the round trip of the question, and blames nobody on the
-//! strength of the doubt. Of an even number of clocks every value between the middle two is the median: of two that
-//! differ neither is called wrong, and whatever the clocks say, somebody may lead.
+//! [`judge`] compares clocks, each known to within half a round trip, and never blames a clock for that uncertainty. With an even
+//! number of clocks, every value between the middle two counts as the median. So neither of two differing clocks is wrong, and
+//! some member may always lead.
 //!
-//! [`Keeper`] turns that into what this member does, so that the rule costs a change of leaders and never the leader:
-//! one whose clock is off hands over only when a voter whose clock is right has all of the log, and goes on if nobody
-//! takes over; one that does not lead does not stand for election, unless there has been no leader for a while.
+//! [`Keeper`] decides this member's reaction, and never leaves the cluster without a leader. A leader with a wrong clock hands
+//! over only when a voter with a right clock has the whole log, and resumes if no voter takes over. A follower with a wrong clock
+//! stands for election only after some time without a leader.
 
 pub mod watch;
 
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 /// Further off than this a member may not lead.
 pub const OFF_MS: u64 = 5_000;
-/// So near it is right again.
+/// A wrong clock counts as right again within this distance of the median.
 const BACK_MS: u64 = 4_000;
 /// A member that knows no other clock yet waits so long for the first answers before it stands for election.
 const FIRST_ANSWERS_MS: u64 = 3_000;
@@ -29,10 +29,10 @@ const FIRST_ANSWERS_MS: u64 = 3_000;
 const LEADERLESS_MS: u64 = 6_000;
 /// How long a leader stays silent for another one to be elected.
 const HAND_OVER_MS: u64 = 10_000;
-/// And how long it then goes on before it tries that again.
+/// After a failed handover, the leader waits this long before the next.
 const REST_MS: u64 = 60_000;
 
-/// A member's wall clock beside this one's.
+/// The offset of another member's wall clock from this member's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Offset {
     /// How far it is ahead, in milliseconds; negative if it is behind.
@@ -42,9 +42,9 @@ pub struct Offset {
 }
 
 impl Offset {
-    /// Of a clock that was asked for at `before` and whose answer was here at `after`.
+    /// Computes the offset of a clock that was asked at `before`, and whose answer arrived at `after`.
     pub fn measured(before: Reading, theirs: Timestamp, after: Reading) -> Offset {
-        // By the monotonic clock, so that a leap of this member's own wall clock in between does no harm.
+        // Use the monotonic clock, because this member's wall clock may have jumped in between.
         let round_ms = after.monotonic_us.saturating_sub(before.monotonic_us).div_ceil(1_000);
         let ours = before.wall.0.saturating_add(round_ms / 2);
         let ahead = i128::from(theirs.0) - i128::from(ours);
@@ -62,8 +62,8 @@ impl Offset {
     }
 }
 
-/// How far each clock is off the median at least, in milliseconds; negative if it is behind. `clocks` are those that
-/// are known of so many voters, this member's own included; as long as they are no majority nobody is off.
+/// Returns each clock's least distance from the median in milliseconds, negative if it is behind. `clocks` has the known clocks,
+/// this member's included. No clock is off until a majority of `voters` is known.
 pub fn judge(clocks: &BTreeMap<MemberId, Offset>, voters: usize) -> BTreeMap<MemberId, i64> {
     let sorted = |edge: fn(Offset) -> i128| {
         let mut edges: Vec<i128> = clocks.values().copied().map(edge).collect();
@@ -88,10 +88,10 @@ pub fn is_off(off_ms: i64, was_off: bool) -> bool {
     off_ms.unsigned_abs() > if was_off { BACK_MS } else { OFF_MS }
 }
 
-/// What is known now.
+/// The facts that decide whether this member may lead.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClockFacts {
-    /// By this member's monotonic clock.
+    /// The time on this member's monotonic clock.
     pub now_ms: u64,
     /// This member's own clock, if others are known.
     pub off_ms: Option<i64>,
@@ -104,7 +104,7 @@ pub struct ClockFacts {
     pub has_successor: bool,
 }
 
-/// What this member may do.
+/// Whether this member may stand for election and act as leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ElectionPermission {
     /// Stand for election.
@@ -119,7 +119,7 @@ impl Default for ElectionPermission {
     }
 }
 
-/// Decides again and again.
+/// Decides from the clocks' offsets whether this member may lead.
 #[derive(Debug, Clone, Default)]
 pub struct Keeper {
     is_off: bool,

@@ -1,4 +1,4 @@
-//! What openraft is told about our cluster, and how its values become bytes.
+//! The types that configure openraft, and their encoding.
 //!
 //! The bytes are ours, not a derived encoding of openraft's types: log and snapshots outlive its versions.
 
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Number of a coordinator; a member that lost its log comes back under a new one.
 pub type MemberId = u64;
 
-/// What members know of each other.
+/// A member as the other members know it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The libp2p peer id; empty while there is one coordinator without a network.
@@ -96,7 +96,7 @@ pub struct MembershipRow {
 }
 
 impl MembershipRow {
-    /// Who votes: one set, or two while that changes.
+    /// Returns the voters: one set, or two during a change.
     pub fn voters(&self) -> &[BTreeSet<MemberId>] {
         &self.configs
     }
@@ -163,7 +163,7 @@ pub fn from_id(id: EntryId) -> LogId<MemberId> {
     LogId::new(openraft::CommittedLeaderId::new(id.term, id.node), id.index)
 }
 
-/// Which entry made the membership, and what it is.
+/// Combines a membership with the id of the entry that made it.
 pub fn stored_membership(id: Option<EntryId>, row: &MembershipRow) -> StoredMembership<MemberId, Member> {
     StoredMembership::new(id.map(from_id), row.clone().into())
 }

@@ -1,14 +1,13 @@
-//! What the others remember of this member, asked when it starts and before it takes part.
+//! Detects an older copy of this member's disk, by asking the other members before it takes part.
 //!
-//! A disk may come back as an older copy of itself: a snapshot of a virtual machine, a folder that somebody put back.
-//! Nothing on it is damaged, and yet entries and votes are missing that this member had confirmed, and with its vote the
-//! others could elect a leader that lacks what was acknowledged. Only they can tell: whoever leads remembers how far
-//! each of the others had its log on stable storage. So a member with others beside it neither votes nor takes in
-//! entries until each of them has answered or [`GRACE`] has passed: one that is gone for good must not keep the rest from
-//! going on. Whoever answers later is heard all the same, and a leader that an old disk knows nothing of speaks unasked. If
-//! one of them remembers more than this disk holds, the member stops and says so.
+//! A disk may come back as an older copy of itself, such as a snapshot of a virtual machine. The copy is undamaged, but lacks
+//! entries and votes that this member had confirmed. Its vote could then elect a leader without acknowledged writes. Only the
+//! others can detect this, because a leader remembers how much each member has confirmed. So a member neither votes nor accepts
+//! entries until all others have answered or [`GRACE`] has passed; a dead member must not block the rest. Late answers still
+//! count, and a leader that the old disk does not know reports unasked. If any member remembers more than this disk holds, this
+//! member stops with an error.
 //!
-//! [`Inquiry`] decides and is pure; [`watch`] asks. What cannot be noticed: that the only one who remembers is gone too,
+//! [`Inquiry`] decides and is pure; [`watch`] asks. An old copy stays undetected if the only member that remembers is gone too,
 //! which is more than the loss of one disk.
 
 use super::folder::log::{self, EntryId, Log};
@@ -43,18 +42,18 @@ impl Standing {
         Standing { vote, last }
     }
 
-    /// What a disk holds.
+    /// Reads the standing from a log's state.
     pub fn of(state: &log::State) -> Standing {
         Standing { vote: state.vote.map_or((0, 0), |vote| (vote.term, vote.node)), last: state.last }
     }
 
-    /// As it is told unasked; only a leader remembers.
+    /// Builds the report that a leader sends unasked.
     pub fn told(&self) -> RaftQuestion {
         let vote = WireVote { term: self.vote.0, member: self.vote.1, committed: true };
         RaftQuestion::Confirmed { vote, last: self.last.map(WireId::from) }
     }
 
-    /// As the answer to whoever asks.
+    /// Builds the answer to a member that asks for its standing.
     pub fn answer(known: Option<Standing>) -> RaftAnswer {
         RaftAnswer::Remembered(known.map(|known| {
             let vote = WireVote { term: known.vote.0, member: known.vote.1, committed: true };
@@ -72,7 +71,7 @@ impl Standing {
     }
 }
 
-/// What this process, while it led, saw the others confirm.
+/// The positions that the other members confirmed while this process led.
 #[derive(Debug, Default)]
 pub struct Memory(Mutex<BTreeMap<MemberId, Standing>>);
 
@@ -93,10 +92,10 @@ impl Memory {
     }
 }
 
-/// What comes of the answers so far.
+/// The decision that follows from the answers so far.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
-    /// Somebody has not answered.
+    /// These members have not answered yet.
     Ask(Vec<MemberId>),
     /// All have, and none knows of more than this disk.
     Done,
@@ -107,14 +106,14 @@ enum Next {
 /// The questions of one start.
 #[derive(Debug)]
 struct Inquiry {
-    /// What the disk held at the start.
+    /// The standing of this member's disk at the start.
     own: Standing,
     others: BTreeSet<MemberId>,
 }
 
 impl Inquiry {
-    /// `now`: what the disk holds after the answers came. Whoever answers late remembers also what was confirmed since this
-    /// member took part.
+    /// `now` is the disk's standing after the answers arrived. A late answer also covers entries that this member has confirmed
+    /// since its start.
     fn next(&mut self, answers: &[(MemberId, Option<Standing>)], now: Standing) -> Next {
         for (member, known) in answers {
             let is_older = |known: &Standing| self.own.is_older_than(known) && now.is_older_than(known);
@@ -127,11 +126,11 @@ impl Inquiry {
     }
 }
 
-/// What a leader says of this member, and who it is.
+/// A leader's number, and the standing that it remembers for this member.
 pub type LeaderTestimony = (MemberId, Standing);
 
-/// Asks the others until each has answered, and listens to what leaders say unasked until Raft ends. Calls `join` once this member may
-/// take part. Ends with the reason, if it must not.
+/// Asks the others until each has answered, and listens to leaders' reports until Raft ends. Calls `join` once this member may
+/// take part. Returns the reason if the member must stop.
 pub async fn watch<C: Types>(
     raft: &Raft<C>,
     links: Option<&Links>,
@@ -170,7 +169,7 @@ async fn inquire<C: Types>(
     let voters: BTreeSet<MemberId> = membership.voter_ids().filter(|id| *id != metrics.id).collect();
     let members: BTreeMap<MemberId, Member> =
         membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
-    // Without a network nobody ever answers, nor asks for a vote.
+    // Without a network, no member answers or asks for a vote.
     let others = if links.is_some() { voters } else { BTreeSet::new() };
     let mut inquiry = Inquiry { own: Standing::of(&log.state()), others };
     let patient_until = Instant::now() + GRACE;
@@ -209,7 +208,7 @@ async fn ask(
     other: MemberId,
 ) -> Option<(MemberId, Option<Standing>)> {
     let Some(peer) = members.get(&other).and_then(peer_of) else {
-        // Nobody has ever met it.
+        // The other member has no known peer, so it cannot be asked.
         return Some((other, None));
     };
     let link = links.raft(peer);
@@ -237,7 +236,7 @@ mod tests {
             ("a copy of the same term", standing(5, 5, 90), standing(5, 5, 100), true),
             ("a copy of an earlier term", standing(3, 3, 100), standing(5, 5, 100), true),
             ("an empty disk", standing(0, 0, 0), standing(5, 5, 100), true),
-            // What the later leader took away, and what it put there.
+            // A later leader may have removed entries, and added its own.
             ("cut by a later leader", standing(6, 5, 90), standing(5, 5, 100), false),
             ("replaced by a later leader", standing(6, 6, 95), standing(5, 5, 100), false),
         ] {

@@ -1,5 +1,5 @@
-//! Random crash points over uploads, compositions, copies, deletions, collection and repair, on three coordinators whose
-//! disks lose what was not flushed: no manifest is ever unreadable.
+//! Crashes three coordinators at random points of uploads, compositions, copies, deletions, collection and repair. Their disks
+//! lose unflushed writes, and every manifest must stay readable.
 //!
 //! The decisions are the real ones ([`Collector`], [`judge`], [`Blobs`] with its paged walk); disks, clocks, the way of a
 //! proposal and the threads are played. A disk follows [`lote_shared::chunks::ChunkStore`]: a chunk that is met gets the
@@ -65,7 +65,7 @@ impl Disk {
     }
 }
 
-/// What a write is at.
+/// The progress of a write.
 #[derive(Debug, Clone)]
 enum Stage {
     Write(usize),
@@ -85,7 +85,7 @@ struct Upload {
     began: u64,
     second_began: Option<u64>,
     chunks: Vec<ChunkId>,
-    /// Those that are only referred to anew, and not written or met here.
+    /// The chunks that the new record keeps from the old content, without writing or touching them.
     kept: Vec<ChunkId>,
     stage: Stage,
     action: BlobAction,
@@ -107,7 +107,7 @@ struct Coordinator {
     collector: Collector,
     collecting: Option<Collecting>,
     repairing: Option<Vec<ChunkId>>,
-    /// Of its wall clock.
+    /// The error of this coordinator's wall clock.
     offset_ms: i64,
 }
 
@@ -122,7 +122,7 @@ struct World {
     log: Vec<BlobAction>,
     /// The state after all of the log.
     truth: Blobs,
-    /// What the lists name.
+    /// The chunks that each list names.
     lists: BTreeMap<ChunkId, Vec<ChunkId>>,
     /// Whether disks are lost now and then.
     loses_disks: bool,
@@ -226,7 +226,7 @@ impl World {
         let mut kept = Vec::new();
         let mut composed = None;
         let content = match (kind, base, copied) {
-            // Composed from the blob as it is and something new: what it keeps is not met here.
+            // The write adds to the existing blob, and does not touch the chunks that it keeps.
             (0, Some((etag, content)), _) => {
                 kept =
                     self.references(&content).into_iter().filter(|id| !self.lists.contains_key(id)).collect();
@@ -308,7 +308,7 @@ impl World {
             Stage::Second(next) => {
                 upload.second_began.get_or_insert(self.now);
                 match upload.chunks.iter().chain(&upload.kept).nth(next).copied() {
-                    // A chunk that is nowhere is noticed by whoever has to give it, and the write fails.
+                    // The sender notices a chunk that no coordinator has, and the write fails.
                     Some(id) if !self.anywhere(id) => return,
                     Some(id) if self.plant == Plant::NoAdoption && upload.kept.contains(&id) => {
                         Stage::Second(next + 1)
@@ -338,7 +338,7 @@ impl World {
         self.uploads.push(upload);
     }
 
-    /// Of all coordinators.
+    /// Finds the oldest hold among all coordinators.
     fn oldest_hold(&self, at: usize) -> Option<u64> {
         match self.plant {
             Plant::OnlyOwnHolds => self.own_hold(at),
@@ -452,7 +452,7 @@ impl World {
         self.coordinators[at].repairing = Some(left);
     }
 
-    /// The process ends, or the machine does; what it had begun is gone, what it had sent is not.
+    /// Crashes the process or its machine. Unfinished work is lost, but sent messages still arrive.
     fn crash(&mut self, at: usize) {
         self.crashes += 1;
         let loses_power = self.rng.random_bool(0.5);
@@ -460,14 +460,14 @@ impl World {
         let coordinator = &mut self.coordinators[at];
         if loses_power {
             coordinator.disk.files.retain(|_, file| file.durable || rng.random_bool(0.5));
-            // What is here after a crash was read from the disk.
+            // Every file that survives a crash is on the disk.
             coordinator.disk.files.values_mut().for_each(|file| file.durable = true);
         }
         let grace = if self.plant == Plant::NoGrace { 0 } else { GRACE };
         coordinator.collector = Collector::new(grace);
         coordinator.collecting = None;
         coordinator.repairing = None;
-        // Whoever is given a second copy by it, or gives it one, notices.
+        // A coordinator that exchanges a second copy with the crashed one notices the crash.
         let sent = |upload: &Upload| matches!(upload.stage, Stage::Third(_) | Stage::Propose);
         self.uploads.retain(|upload| upload.at != at && (upload.second != at || sent(upload)));
     }
@@ -494,7 +494,7 @@ impl World {
             0..60 if self.uploads.len() < 4 => self.begin_upload(),
             0..400 if !self.uploads.is_empty() => {
                 let which = self.rng.random_range(0..self.uploads.len());
-                // Slow is what a client sends; once a coordinator has it all, the rest goes fast.
+                // Only the client's upload is slow. The steps after it are fast.
                 let is_slow = self.uploads[which].is_slow
                     && matches!(self.uploads[which].stage, Stage::Write(_) | Stage::Second(_));
                 if !is_slow || self.rng.random_bool(0.06) {
@@ -533,7 +533,7 @@ impl World {
         }
         self.now += self.rng.random_range(0..2_000);
         let now = self.now;
-        // It is lost then: whoever sent it has long been told.
+        // An overdue proposal is lost; its sender got an error long ago.
         self.on_their_way.retain(|(until, _)| *until >= now);
     }
 
@@ -564,7 +564,7 @@ impl World {
                     self.step_collection(at);
                 }
             }
-            // Clocks were wrong by hours, and what they stamped is in the future until then.
+            // Clocks were hours ahead, so wait until all file times are in the past.
             self.now += 30 * GRACE;
         }
         let needed = self.needed();

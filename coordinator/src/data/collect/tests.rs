@@ -1,4 +1,4 @@
-//! What goes, and above all what does not.
+//! Tests which chunks are removed, and above all which are kept.
 
 use super::*;
 use proptest::prelude::*;
@@ -58,7 +58,7 @@ fn a_reference_in_between_or_a_writer_that_meets_it_begins_the_period_anew() {
 fn whatever_an_open_hold_may_have_met_stays() {
     let mut collector = Collector::new(GRACE);
     let found = [chunk(1, at(5_000).wall_ms)];
-    // An upload that began at 4 s goes on for hours.
+    // An upload that began at 4 s continues for hours.
     for hour in 1..10 {
         let now = hour * 3_600_000;
         assert!(pass(&mut collector, now, Some(now - 4_000), &found).is_empty());
@@ -83,7 +83,7 @@ fn where_room_is_wanted_soon_it_takes_half_a_minute() {
     );
     assert!(pass(SOON_MS + 7_000, None, &found[1..]).is_empty());
     assert_eq!(pass(2 * SOON_MS + 8_000, None, &found[1..]), [2]);
-    // What waits for the end of the grace period is known already.
+    // The collector already knows the chunks that wait for the end of the grace period.
     let old = [chunk(3, 0)];
     let mut collector = Collector::new(GRACE);
     assert!(paced(&mut collector, Pace::Usual, 0, None, &old).is_empty());

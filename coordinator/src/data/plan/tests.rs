@@ -76,7 +76,7 @@ fn everything_is_bounded() {
     assert!(plan.contents.is_empty());
 }
 
-/// Hosts come at their round and may die at theirs; a host asks anew when its source is dead.
+/// Each host arrives, and may die, in its given round. A host whose source has died asks again.
 fn play(comes: &[usize], dies: &[Option<usize>]) -> Result<(usize, u64), TestCaseError> {
     let peers = peers(comes.len());
     let number = |peer: PeerId| peers.iter().position(|other| *other == peer);

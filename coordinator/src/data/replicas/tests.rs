@@ -56,7 +56,7 @@ async fn places(count: usize) -> Vec<TestCoordinator> {
 }
 
 impl TestCoordinator {
-    /// How many chunks lie here.
+    /// Counts the chunks in this store.
     fn count(&self) -> usize {
         let mut count = 0;
         self.rig.api.storage.chunks.for_each(|_, _| count += 1).unwrap();

@@ -60,7 +60,7 @@ pub async fn ask(network: &Network, peer: PeerId, request: &Request) -> Result<R
     Ok(response)
 }
 
-/// Answers whoever asks, as long as there is a network.
+/// Answers the other coordinators until the network shuts down.
 pub async fn serve(mut incoming: Incoming, upkeep: Upkeep) {
     while let Some((peer, stream)) = incoming.next().await {
         let upkeep = upkeep.clone();

@@ -26,7 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A coordinator that does not say in this time how long its writes have been open is silent.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// What a pass came to.
+/// The totals of one pass.
 #[derive(Debug, Default, Clone, Copy)]
 struct Sum {
     chunks: u64,
@@ -35,10 +35,10 @@ struct Sum {
     unreferenced_bytes: u64,
 }
 
-/// What writes that are open have to do with it.
+/// The open writes that keep chunks from being collected.
 #[derive(Debug, Default)]
 struct Held {
-    /// For how long the oldest one has been open.
+    /// The age of the oldest open write.
     oldest_ms: Option<u64>,
     /// Coordinators that do not say.
     silent: usize,
@@ -51,8 +51,8 @@ pub(super) fn rest(busy: Duration) -> Duration {
     REST.max(busy)
 }
 
-/// One pass; or, if what nothing refers to is to go soon, as many as it takes until what the first of them found is gone.
-/// `busy` becomes the time that they took.
+/// Runs one pass. With [`Pace::Soon`], runs passes until the unreferenced chunks of the first are gone. `busy` receives the time
+/// that the passes took.
 pub(super) async fn collect(
     upkeep: &Upkeep,
     collector: &mut Collector,
@@ -61,7 +61,7 @@ pub(super) async fn collect(
 ) -> Result<(), String> {
     let mut end_ms = None;
     if pace == Pace::Soon {
-        // What was written just now is too young for the first pass.
+        // Without this wait, a chunk that was just written would be too young for the first pass.
         tokio::time::sleep(Duration::from_millis(MARGIN_MS + 50)).await;
     }
     loop {
@@ -117,8 +117,8 @@ fn kept(upkeep: &Upkeep, sum: &Sum, held: &Held, grace_ms: u64) -> Result<(), St
     }
 }
 
-/// For how long the oldest write has been open on any coordinator. One that does not say may have one that gave its chunks to this
-/// coordinator within the grace period.
+/// Finds the age of the oldest open write on any coordinator. A silent coordinator may have a write that sent chunks here within
+/// the grace period.
 async fn held_anywhere(upkeep: &Upkeep) -> Held {
     let others = (upkeep.inner.others)().all();
     let ask = |peer| {
@@ -239,13 +239,13 @@ fn mark(upkeep: &Upkeep, mut found: Vec<ScannedChunk>) -> Result<Vec<ScannedChun
     };
     let storage = &upkeep.inner.storage;
     let stopping = || upkeep.is_stopping();
-    // One list that cannot be read, and it is not known what is referred to.
+    // One unreadable list fails the pass, because that list could refer to any chunk.
     references::for_each(&*storage.backend, &storage.chunks, &stopping, Err, |id, _| each(id))
         .map_err(|error| error.to_string())?;
     Ok(found)
 }
 
-/// Number and bytes of what was removed.
+/// Returns the number of removed chunks, and their bytes.
 fn remove(upkeep: &Upkeep, slice: Slice, removals: &[Removal]) -> Result<(u64, u64), String> {
     let (mut count, mut bytes) = (0, 0);
     for (at, removal) in removals.iter().enumerate() {

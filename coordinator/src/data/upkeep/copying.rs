@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Threads that fetch, each with one chunk in memory. Clients' reads of what is missing here have as many conversations left
-/// ([`super::super::replicas`]).
+/// The number of fetching threads, each with one chunk in memory. This leaves as many requests for clients that read missing
+/// chunks ([`super::super::replicas`]).
 const TOGETHER: usize = 4;
 /// Copies of a thread that are made durable together.
 const GROUP: usize = 16;
@@ -18,15 +18,15 @@ const GROUP: usize = 16;
 const PAUSE: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// What became of some chunks. Those that are in neither were left for another time.
+/// The result of copying some chunks. A chunk that was neither copied nor failed is left for a later pass.
 #[derive(Debug, Default)]
 pub(super) struct Copied {
     pub made: BTreeSet<ChunkId>,
-    /// One that was not copied, and why.
+    /// One chunk that could not be copied, with the error.
     pub failed: Option<(ChunkId, Error)>,
 }
 
-/// Has these chunks lie here; begins with none once `goes_on` says no. Blocks.
+/// Fetches these chunks into the store. Starts no further chunk once `goes_on` returns false. Blocks.
 pub(super) fn copy(store: &ChunkStore, ids: &[ChunkId], goes_on: &(dyn Fn() -> bool + Sync)) -> Copied {
     let (next, copied) = (AtomicUsize::new(0), Mutex::new(Copied::default()));
     let take = || ids.get(next.fetch_add(1, Ordering::Relaxed)).copied().filter(|_| goes_on());
@@ -56,7 +56,7 @@ pub(super) fn copy(store: &ChunkStore, ids: &[ChunkId], goes_on: &(dyn Fn() -> b
     copied.into_inner()
 }
 
-/// Makes durable what was brought.
+/// Makes the fetched chunks durable.
 fn keep(group: &mut Group, brought: &mut Vec<ChunkId>, copied: &Mutex<Copied>) {
     let kept = group.commit();
     let mut copied = copied.lock();

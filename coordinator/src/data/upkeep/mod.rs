@@ -1,13 +1,13 @@
-//! The upkeep of chunks: what runs all the time on every coordinator so that its chunks are those they should be.
+//! The upkeep of chunks: background work on every coordinator that keeps the right chunks on its disk.
 //!
-//! * [`collecting`]: removes what nothing refers to ([`super::collect`] decides).
-//! * [`repairing`]: makes copies of chunks that too few coordinators have ([`super::repair`] decides); [`copying`] fetches them.
-//! * [`verifying`]: reads everything now and then; what is damaged is set aside, and repair makes a new copy.
-//! * [`asking`]: the questions that coordinators ask each other, and the answers.
+//! * [`collecting`] removes unreferenced chunks ([`super::collect`] decides).
+//! * [`repairing`] finds chunks with too few copies ([`super::repair`] decides), and [`copying`] fetches them.
+//! * [`verifying`] reads all chunks now and then. It sets damaged chunks aside, and repair replaces them.
+//! * [`asking`] has the requests between coordinators.
 //!
-//! Each is a pass that goes through everything and begins again after a pause; an operator can have it begin at once. A
-//! pass works on one thread, copies aside, and with pauses, so that what clients wait for goes first. What a pass knows is
-//! gone with the process; the chunks are on the disk and the references in the state.
+//! Each kind of work is a pass over all chunks that repeats after a pause; an operator can start one at once. Apart from copying,
+//! a pass uses one thread and pauses often, so that clients' requests go first. A pass stores no progress, because the chunks are
+//! on the disk and the references in the state.
 
 pub mod asking;
 mod collecting;
@@ -34,12 +34,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// unless a pass takes longer.
 const AGAIN_SOON: Duration = Duration::from_secs(1);
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
-/// The same while a coordinator that is leaving waits for it.
+/// The pause between passes of repair while a leaving coordinator waits for one.
 const WAITED_FOR: Duration = Duration::from_secs(1);
 
-/// For how long nothing is removed after somebody asked for that.
+/// How long a request to defer collection lasts.
 const DEFERRED: Duration = Duration::from_secs(600);
-/// How often the other coordinators are told so.
+/// How often such a request is passed on to the other coordinators.
 const TELL_EVERY: Duration = Duration::from_secs(60);
 
 /// One moment by both clocks, in ms.
@@ -59,7 +59,7 @@ impl Clock {
 /// Upkeep settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
-    /// For how long a chunk must have been without references before it is removed.
+    /// How long a chunk must be unreferenced before it is removed.
     pub grace: Duration,
     /// Between the end of a pass of collection or repair and the next.
     pub every: Duration,
@@ -79,8 +79,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// What follows from a grace period. One of seconds is for tests: a write that takes longer from its last chunk to its
-    /// commit could lose what it found here already.
+    /// Derives the settings from a grace period. Use seconds only in tests: a write that takes longer from its last chunk to its
+    /// commit could lose the chunks that it reused.
     pub fn of_grace(grace: Duration) -> Settings {
         Settings {
             grace,
@@ -111,7 +111,7 @@ struct Inner {
     stopping: AtomicBool,
     /// Nothing is removed before this time of the monotonic clock, in ms.
     deferred_ms: AtomicU64,
-    /// When the others were last told, the same.
+    /// When the other coordinators were last asked to defer collection.
     told_ms: Mutex<Option<u64>>,
 }
 
@@ -128,7 +128,7 @@ impl std::fmt::Debug for Upkeep {
 }
 
 impl Upkeep {
-    /// `farewells` is told what repair finds of the coordinators that are leaving, `known` what it finds of the copies of files.
+    /// Repair reports leaving coordinators to `farewells`, and the copies of files to `known`.
     pub fn new(
         storage: Storage,
         network: Network,
@@ -163,7 +163,7 @@ impl Upkeep {
         tokio::spawn(self.clone().verify());
     }
 
-    /// Ends what goes on, within a chunk or so.
+    /// Stops the running passes after about one more chunk.
     pub fn stop(&self) {
         self.inner.stopping.store(true, Ordering::Relaxed);
         [&self.inner.free, &self.inner.repair, &self.inner.verify].into_iter().for_each(Notify::notify_one);
@@ -184,15 +184,15 @@ impl Upkeep {
         self.inner.deferred_ms.fetch_max(until, Ordering::Relaxed);
     }
 
-    /// For how long nothing is removed here, as a request asked for.
+    /// How much longer collection is deferred on this coordinator.
     fn deferred(&self) -> Option<Duration> {
         let until = self.inner.deferred_ms.load(Ordering::Relaxed);
         let left = until.saturating_sub(Clock::now().monotonic_ms);
         (left > 0).then(|| Duration::from_millis(left))
     }
 
-    /// Has nothing removed on any coordinator for a while: for whoever reads by an older state, as a backup does. Tells the
-    /// others at most once a minute, and before it returns.
+    /// Defers collection on all coordinators, for a reader of an older state such as a backup. Notifies the others before it
+    /// returns, at most once a minute.
     pub async fn defer(&self) {
         self.defer_here();
         let now = Clock::now().monotonic_ms;
@@ -243,9 +243,9 @@ impl Upkeep {
             let mut busy = Duration::ZERO;
             let work = collecting::collect(&self, &mut collector, pace, &mut busy);
             self.pass(|status| &mut status.collection, work).await;
-            // Who writes to a full disk where nothing is to be had does not keep it busy.
+            // The rest keeps repeated uploads to a full disk from causing endless passes that free nothing.
             rest = if pace == Pace::Soon { collecting::rest(busy) } else { Duration::ZERO };
-            // What a backup keeps is not to wait for long after it.
+            // Collect soon after a backup has stopped deferring collection.
             let after_backup = self.deferred().map(|left| left + Duration::from_secs(1));
             pause = after_backup.unwrap_or(self.inner.settings.every).min(self.inner.settings.every);
         }

@@ -1,4 +1,4 @@
-//! One pass of repair: everything that the state refers to, who holds it, and for what those are needed that are leaving.
+//! One pass of repair. It finds the holders of every referenced chunk, and the chunks that depend on leaving coordinators.
 
 use super::super::copies::RepairCounts;
 use super::super::others::Others;
@@ -36,7 +36,7 @@ pub(super) async fn pass(
         // The others see to it; a copy made here would be none.
         return Ok(());
     }
-    // An older state refers to what has long been deleted and collected.
+    // A stale state would refer to chunks that were collected long ago.
     upkeep.inner.storage.backend.linearize().await.map_err(behind)?;
     let (work, mut silent, runtime) = (upkeep.clone(), std::mem::take(silence), Handle::current());
     let task = tokio::task::spawn_blocking(move || {
@@ -62,15 +62,15 @@ struct Pass<'a> {
     others: Others,
     /// Other coordinators keep chunks than when the pass began, so it is of no more use.
     is_outdated: Rc<Cell<bool>>,
-    /// Those that are to hold the chunks, this coordinator first.
+    /// The coordinators that should hold chunks, this one first.
     peers: Vec<PeerId>,
-    /// Those that are on their way out, and for how many chunks each is needed.
+    /// The leaving coordinators, and how many chunks depend on each.
     leaving: BTreeMap<PeerId, u64>,
     /// Did not answer in this pass, and are not asked again in it.
     quiet: BTreeSet<PeerId>,
     /// Conversations with the others, as they are needed.
     open: BTreeMap<PeerId, PeerConversation>,
-    /// Chunks, and on how many coordinators each is to lie.
+    /// Chunks, each with the number of copies that it needs.
     batch: Vec<(ChunkId, u8)>,
     /// Lie on no coordinator, while nothing says that their files are still there.
     suspects: BTreeSet<ChunkId>,
@@ -87,13 +87,13 @@ struct Pass<'a> {
 /// Files whose lists of chunks cannot be read.
 #[derive(Default)]
 struct Unreadable {
-    /// What is said of the first of them.
+    /// The messages about the first unreadable lists.
     named: Vec<String>,
     /// The lists that are not here.
     lists: Vec<ChunkId>,
-    /// Those that are here, and of no use to anybody.
+    /// The number of lists that are present but unusable.
     useless: u64,
-    /// Those that may be read another time.
+    /// The number of lists that a later pass may be able to read.
     unclear: u64,
 }
 
@@ -153,7 +153,7 @@ impl<'a> Pass<'a> {
             unreadable = self.look_again()?;
         }
         if !self.leaving.is_empty() && (unreadable.unclear > 0 || self.may_be_somewhere(&unreadable.lists)) {
-            // What else their files consist of was not looked at. Those that are gone for good cannot help.
+            // The chunks of unreadable lists were not checked, so leaving coordinators must stay, unless they are gone for good.
             for peer in self.leaving.keys().copied().collect::<Vec<_>>() {
                 let is_there = self.ask(peer, &[]).is_some();
                 if let Some(needed) = self.leaving.get_mut(&peer).filter(|_| is_there) {
@@ -190,7 +190,7 @@ impl<'a> Pass<'a> {
         let is_outdated = Rc::clone(&self.is_outdated);
         let stopping = || upkeep.is_stopping() || is_outdated.get();
         let mut unreadable = Unreadable::default();
-        // Its file is beyond help, the others are not.
+        // An unreadable list must not stop the repair of other files.
         let note = |error: references::Error| {
             unreadable.note(&error);
             Ok(())
@@ -218,8 +218,8 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// Files are deleted while a pass goes on, and their chunks with them: what was found nowhere is lost only if it is still
-    /// referred to.
+    /// Checks the missing chunks again. Files are deleted during a pass, so a missing chunk is lost only if it is still
+    /// referenced.
     fn look_again(&mut self) -> Result<Unreadable, String> {
         let backend = self.upkeep.inner.storage.backend.clone();
         self.runtime.block_on(backend.linearize()).map_err(behind)?;
@@ -242,7 +242,7 @@ impl<'a> Pass<'a> {
         Ok(unreadable)
     }
 
-    /// Whether to go on.
+    /// Whether the pass should continue.
     fn is_of_use(&self) -> bool {
         if (self.upkeep.inner.others)() != self.others {
             self.is_outdated.set(true);
@@ -298,7 +298,7 @@ impl<'a> Pass<'a> {
             } else {
                 self.ask(peer, &ids)
             };
-            // Those that are gone for good are left out: the copies are for the others to hold.
+            // Coordinators that are gone for good are left out, so that the others make the copies.
             if let Some(said) = said {
                 peers.push(peer.to_bytes());
                 answers.push(said);
@@ -357,7 +357,7 @@ impl<'a> Pass<'a> {
         status.repair.total = status.references.max(self.references);
     }
 
-    /// Notes for which of those that are leaving this verdict says that they have to stay.
+    /// Records which leaving coordinators must stay because of this verdict.
     fn need(&mut self, leaving: &[(PeerId, Vec<Holding>)], verdict: &Verdict, said: &[Holding]) {
         for ((peer, _), said) in leaving.iter().zip(said) {
             if is_needed(verdict, *said)
@@ -381,7 +381,7 @@ impl<'a> Pass<'a> {
         copied.made
     }
 
-    /// What another coordinator says; `None` if it has been silent for so long that it counts as gone.
+    /// Asks `peer` which chunks it holds; `None` if it has been silent for so long that it counts as gone.
     fn ask(&mut self, peer: PeerId, ids: &[ChunkId]) -> Option<Vec<Holding>> {
         if self.quiet.contains(&peer) {
             return self.silent(peer, ids, "it did not answer before");

@@ -4,7 +4,7 @@ use super::Upkeep;
 use lote_shared::chunks::{ChunkId, Error};
 use std::time::Duration;
 
-/// Pause after each chunk when nobody waits for the pass: at most 10 MiB/s.
+/// A background pass pauses this long after each chunk, so it reads at most 10 MiB/s.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// `asked`: an operator waits for it.
@@ -30,7 +30,7 @@ fn verify(upkeep: &Upkeep, pause: Duration) -> Result<(), String> {
                 return Err("the coordinator stops".to_owned());
             }
             match store.read(id) {
-                // What is collected meanwhile is not missing.
+                // A chunk that was collected during the pass is no loss.
                 Ok(_) | Err(Error::Missing(_)) => {}
                 Err(Error::Damaged { .. }) => upkeep.inner.status.lock().damaged = store.damaged_count(),
                 // The others are to be read all the same.

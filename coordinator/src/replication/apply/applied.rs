@@ -16,7 +16,7 @@ const SIZE_MAX: u64 = 4 * 1024 * 1024;
 pub struct Applied {
     /// The last entry; `None` before the first one.
     pub id: Option<EntryId>,
-    /// Its time; entries without commands keep the one before.
+    /// The entry's time. An entry without commands keeps the previous time.
     pub now: Timestamp,
     pub membership_id: Option<EntryId>,
     pub membership: MembershipRow,
@@ -24,7 +24,7 @@ pub struct Applied {
     pub hash: [u8; 32],
 }
 
-/// As it is stored.
+/// The stored form of the position.
 #[derive(Serialize, Deserialize)]
 struct Row {
     id: Option<(u64, u64, u64)>,
@@ -97,7 +97,7 @@ impl Applied {
         *hasher.finalize().as_bytes()
     }
 
-    /// What a snapshot at this position is called.
+    /// Returns the name of a snapshot at this position.
     pub fn name(&self) -> String {
         match self.id {
             None => "empty".to_owned(),

@@ -1,7 +1,7 @@
 //! Brings the state forward, entry by entry; builds and installs snapshots. The only writer of machine and store.
 //!
-//! An entry is applied once: its position is stored in the same batch as its rows. What cannot be decoded, or
-//! panics, stops this member for good, naming the entry: to skip it on one replica would be worse.
+//! An entry is applied once, because its position is stored in the same batch as its rows. An entry that cannot be decoded, or
+//! panics, stops this member with an error that names the entry. Skipping it would make the replicas differ.
 
 use super::applied::Applied;
 use super::build::Build;
@@ -19,7 +19,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Why a member does not go on.
+/// The reason why a member stops.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("entry {index} cannot be applied: {why}")]
@@ -44,11 +44,11 @@ pub enum Error {
 
 /// Where fresh stores come from.
 pub trait Home: Send + 'static {
-    /// An empty store that is nobody's yet.
+    /// Creates an empty store that is not in use yet.
     fn fresh(&mut self) -> Result<Arc<dyn Store>, Error>;
     /// The last fresh store is the one to be found after a restart.
     fn adopt(&mut self) -> Result<(), Error>;
-    /// The last fresh store, if it was not adopted, is not wanted; nobody holds it any more.
+    /// Deletes the last fresh store unless it was adopted. All its handles must have been dropped.
     fn discard(&mut self);
 }
 
@@ -68,7 +68,7 @@ impl Home for MemoryHome {
     fn discard(&mut self) {}
 }
 
-/// What others may see of the applier at any time.
+/// The applier's status, which other threads may read at any time.
 #[derive(Debug, Default)]
 pub struct View {
     inner: Mutex<ViewInner>,
@@ -106,7 +106,7 @@ impl View {
         self.inner.lock().applied.clone()
     }
 
-    /// Follows what is applied.
+    /// Watches the applied position.
     pub fn position(&self) -> watch::Receiver<Position> {
         self.position.subscribe()
     }
@@ -166,7 +166,7 @@ pub struct Applier<M> {
 }
 
 impl<M: Machine> Applier<M> {
-    /// The machine holds its state as of what its store says was applied.
+    /// `machine` must already have the state at the position that its store records.
     pub fn open(machine: Arc<M>, home: Box<dyn Home>, snapshots: Snapshots) -> Result<Applier<M>, Error> {
         let applied = read_applied(&*machine.store())?;
         let view = Arc::new(View::default());
@@ -260,7 +260,7 @@ impl<M: Machine> Applier<M> {
         self.applied = applied;
     }
 
-    /// What another module of this one builds with.
+    /// Returns the folder of snapshots, for the module that builds them.
     pub(in crate::replication) fn snapshots(&self) -> &Snapshots {
         &self.snapshots
     }
@@ -273,7 +273,7 @@ impl<M: Machine> Applier<M> {
         self.build.as_mut()
     }
 
-    /// From now on entries keep aside what they change; the number of the build and what it reads.
+    /// Starts saving the old values of rows that entries change. Returns the build's number and its source.
     pub(in crate::replication) fn start_build(&mut self) -> (u64, Arc<dyn Store>) {
         let store = self.machine.store();
         self.builds += 1;
@@ -304,14 +304,14 @@ impl<M: Machine> Applier<M> {
         self.prepared = Some((position, store));
     }
 
-    /// What was prepared and not installed goes.
+    /// Drops a state that was prepared but not installed.
     pub fn discard(&mut self) {
         self.prepared = None;
         self.home.discard();
     }
 
-    /// Replaces the state by a snapshot's: the prepared one, or what is filled into a fresh store now. A snapshot that
-    /// is being built is not.
+    /// Replaces the state with a snapshot's, using the prepared store or filling a fresh one. Aborts a running build of a
+    /// snapshot.
     pub fn install(&mut self, expected: &str, file: &SnapshotFile) -> Result<(), Error> {
         self.check_running()?;
         let prepared = self.prepared.take().filter(|(position, _)| position.name() == expected);

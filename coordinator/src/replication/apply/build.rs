@@ -1,4 +1,4 @@
-//! Building a snapshot while entries go on being applied.
+//! Builds a snapshot while entries are still being applied.
 //!
 //! ```text
 //! lote-raft (a task)          lote-apply                                   a thread for blocking work
@@ -10,14 +10,14 @@
 //! finish ─────────────────────────────────────────────────────► sync, name, flush the store
 //! end ──────────────────────► it is the current one
 //! ```
-//! An entry waits for one slice at most ([`SLICE`]), and no disk is waited for between entries. What is kept aside
-//! takes memory until the cursor has passed it, so slices grow with it, up to [`SLICE_GROWTH`] times; where even that
+//! An entry waits for one slice at most ([`SLICE`]), and no disk is waited for between entries. Each saved old row
+//! takes memory until the cursor has passed it, so slices grow with those rows, up to [`SLICE_GROWTH`] times; where even that
 //! is not enough, at [`KEPT_BYTES_MAX`], entries wait until a slice has made room. A build is not given up for that:
 //! under a load that never ends it would never succeed, and the log would grow for ever.
 //!
-//! A snapshot that is installed meanwhile ends the build: what it froze is no longer this member's state. For want of
-//! room it ends too, and what there is stays; it is begun anew after a pause, until there is room. openraft does not hear
-//! of that: it would take an error for the end of this member, and the old snapshot for a reason to ask again at once.
+//! Installing a snapshot aborts the build, because the frozen rows are no longer this member's state. A full disk aborts it too;
+//! the old snapshot stays, and the build is retried after a pause. openraft is not informed: it would treat an error as fatal,
+//! and would ask again at once if it got the old snapshot.
 
 use super::applied::Applied;
 use super::applier::{Applier, Error, View};
@@ -47,7 +47,7 @@ pub struct Build {
     frozen: Frozen,
 }
 
-/// What [`Applier::begin_build`] froze.
+/// The view of the rows that [`Applier::begin_build`] froze.
 pub struct SnapshotBuild {
     number: u64,
     position: Applied,
@@ -55,7 +55,7 @@ pub struct SnapshotBuild {
     create: Box<dyn FnOnce() -> Result<Writer, snapshot::Error> + Send>,
 }
 
-/// What a slice brought.
+/// The result of reading one slice of rows.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Slice {
     Rows(Vec<Row>),
@@ -165,9 +165,9 @@ pub async fn build<M: Machine>(machine: &StateMachine<M>) -> Result<Current, Err
     machine.call(|applier| Ok(applier.current_snapshot())).await
 }
 
-/// Whether it may go better later, and nothing is wrong with what there is.
+/// Whether the error is temporary and has damaged nothing.
 fn is_passing(error: &Error) -> bool {
-    // The store says so in words only if it is for want of room; damage is another kind.
+    // The store reports a full disk as this kind of error, and damage as another.
     matches!(error, Error::Snapshot(snapshot::Error::NoRoom { .. }) | Error::Unflushed(_))
 }
 
@@ -214,7 +214,7 @@ async fn write_slices<M: Machine>(
         writer = machine.blocking(write).await??;
     }
     let finish = move || -> Result<PathBuf, Error> {
-        // The log may be purged next, so the store must have what it loses.
+        // The log may be purged next, so the store must be durable first.
         store.flush().map_err(|error| match error {
             store::Error::Io(why) | store::Error::Full(why) => Error::Unflushed(why),
             damaged => damaged.into(),

@@ -1,4 +1,4 @@
-//! What committed commands are applied to.
+//! The state machine to which committed commands are applied.
 
 use crate::engine::Engine;
 use crate::replication::types::MemberId;
@@ -27,8 +27,8 @@ pub trait Machine: Send + Sync + 'static {
     /// The store of the state.
     fn store(&self) -> Arc<dyn Store>;
 
-    /// Which rules hold, as far as it was brought: what replication itself writes that an older build does not know has to
-    /// wait for a version too.
+    /// The cluster version of the applied state. Replication also waits for a version before it writes a format that older builds
+    /// do not know.
     fn version(&self) -> ClusterVersion {
         version::OLDEST
     }

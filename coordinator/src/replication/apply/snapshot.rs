@@ -44,7 +44,7 @@ pub enum Error {
     NewerFormat { path: PathBuf, found: u32 },
     #[error(transparent)]
     Store(#[from] store::Error),
-    /// What is there stays as it is; to be tried again when there is room.
+    /// The disk is too full. Existing snapshots are unchanged, and the caller may retry.
     #[error("there is no room on the disk for snapshot `{path}`")]
     NoRoom { path: PathBuf },
 }
@@ -83,7 +83,7 @@ pub fn load(file: &SnapshotFile, into: &dyn Store) -> Result<Applied, Error> {
     load_while(file, into, &Room::boundless())
 }
 
-/// As [`load`], as long as there is room for it.
+/// Like [`load`], but fails when disk space runs low.
 pub fn load_while(file: &SnapshotFile, into: &dyn Store, room: &Room) -> Result<Applied, Error> {
     let mut reader = Reader::open(&file.path)?;
     let mut batch: Vec<StoreWrite> = Vec::new();

@@ -78,7 +78,7 @@ impl<M: Machine> StateMachine<M> {
         StateMachine { way: Way::Inline(Arc::new(Mutex::new(applier))), view, room }
     }
 
-    /// What others may see.
+    /// Returns the applier's status for other threads.
     pub fn view(&self) -> Arc<View> {
         self.view.clone()
     }
@@ -96,7 +96,7 @@ impl<M: Machine> StateMachine<M> {
         let filled = move || -> Result<Applied, Error> {
             let position = snapshot::load_while(&file, &*store, &room)?;
             applier::check_position(&*store, &position)?;
-            // What is to be installed is on the disk by then.
+            // The snapshot must be durable before it is installed.
             file.sync()?;
             Ok(position)
         };
@@ -123,7 +123,7 @@ impl<M: Machine> StateMachine<M> {
         }
     }
 
-    /// What was prepared is not wanted, unless it is installed.
+    /// Drops the prepared state, unless it was installed.
     pub async fn discard(&self) -> Result<(), Error> {
         self.call(|applier| {
             applier.discard();
@@ -132,7 +132,7 @@ impl<M: Machine> StateMachine<M> {
         .await
     }
 
-    /// Where this one does what waits for a disk.
+    /// Returns where this state machine runs its blocking disk work.
     pub fn place(&self) -> Blocking {
         match self.way {
             Way::Thread(_) => Blocking::OnThreads,
@@ -187,7 +187,7 @@ fn write_error(error: Error) -> StorageError<MemberId> {
 impl<C: Types, M: Machine> RaftSnapshotBuilder<C> for StateMachine<M> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<C>, StorageError<MemberId>> {
         let built = build::build(self).await.map_err(write_error)?;
-        // Without any, openraft is told of none: it looks at nothing but the position.
+        // Without a snapshot, empty metadata is enough, because openraft reads only the position.
         let (meta, file) = built.unwrap_or_default();
         Ok(Snapshot { meta, snapshot: Box::new(file) })
     }

@@ -1,4 +1,4 @@
-//! Who leads, as far as this member knows, and when it may say that it is itself.
+//! Tracks the leader that this member knows, and decides when this member may call itself the leader.
 
 use super::{Destination, Driver, Metrics, TermAndLeader};
 use crate::leadership::{Leader, Leadership};

@@ -54,7 +54,7 @@ async fn rig() -> Rig {
 }
 
 impl Rig {
-    /// What a caller with a handle of `term` asks, taken in by the driver.
+    /// Hands the driver a proposal from a handle of `term`.
     async fn ask(&mut self, term: Option<u64>, name: &'static str) -> PendingReply {
         let engine = match term {
             Some(term) => {
@@ -89,7 +89,7 @@ impl Rig {
         self.raft.wait(within).metrics(is_elected, "be elected again").await.unwrap();
     }
 
-    /// What is under way lands, and its callers are answered.
+    /// Completes the batch in flight, and answers its callers.
     async fn land(&mut self) {
         let landed = (&mut self.driver.flight.as_mut().unwrap().landing).await;
         self.driver.on_landed(landed);
@@ -115,7 +115,7 @@ async fn the_same_member_elected_anew_in_between_changes_nothing_for_its_old_ter
 
     let fenced = rig.ask(Some(term), "of the old term").await;
     let free = rig.ask(None, "of any term").await;
-    // What the driver saw last is from before the election: its own look at the term lets both through.
+    // The driver's view is from before the election, so its own check of the term passes both proposals.
     rig.elect_again().await;
     rig.driver.advance(&before, reached);
     assert!(rig.driver.waiting.is_empty() && rig.driver.flight.is_some());

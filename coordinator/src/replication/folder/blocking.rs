@@ -7,7 +7,7 @@ use std::task::Poll;
 pub enum Blocking {
     /// On a thread of the runtime's that others do not need.
     OnThreads,
-    /// By whoever asks: deterministic, for the simulator.
+    /// On the caller's thread, which is deterministic, for the simulator.
     InPlace,
 }
 
@@ -16,7 +16,7 @@ impl Blocking {
     pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         match self {
             Blocking::OnThreads => Ok(tokio::task::spawn_blocking(work).await?),
-            // Whoever waits for a disk lets others go first now and then, also here.
+            // Real disk work lets other tasks run, so this yields too.
             Blocking::InPlace => {
                 let done = work();
                 let mut others_had_their_turn = false;

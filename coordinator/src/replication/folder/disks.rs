@@ -1,5 +1,4 @@
-//! What a member's data lie on: the disk below its folder. The simulator has disks of its own, which are slow, run full
-//! and lose what was not synced.
+//! The disk below a member's folder. The simulator's disks are slow, run full and lose unsynced writes.
 
 use super::Folder;
 use super::log::{self, Log};
@@ -25,7 +24,7 @@ pub trait Disks: Debug + Send + Sync + 'static {
     }
 }
 
-/// Those of this machine.
+/// The real disks of this machine.
 #[derive(Debug, Clone, Copy)]
 pub struct MachineDisks {
     /// Memory for sled's pages.

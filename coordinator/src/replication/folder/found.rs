@@ -1,4 +1,4 @@
-//! Founding a cluster of one on a state from elsewhere: what `lote recover` salvaged, or what `lote restore` brings.
+//! Founds a cluster of one member on the state from `lote recover` or `lote restore`.
 //!
 //! ```text
 //! recovering.new/raft/   being written           recovering/raft/   whole, about to be put in place
@@ -72,7 +72,7 @@ pub(in crate::replication) fn found(
         log.purge(id, Box::new(drop))?;
     }
     log.close();
-    // What a start would find counts, not what was meant to be written.
+    // Read the log back, to check it as the next start will find it.
     let written = open_log(false)?.state();
     if written.purged != applied.id
         || written.last != applied.id
@@ -89,7 +89,8 @@ pub(in crate::replication) fn found(
     finish(root)
 }
 
-/// Puts what is ready in place. The old state goes first: beside the new log it would bring the old members back.
+/// Moves the prepared folder into place. The old state is moved away first, because with the new log it would bring the old
+/// members back.
 pub(in crate::replication) fn finish(root: &Path) -> Result<(), Error> {
     let ready = root.join(READY);
     let replaced = root.join(REPLACED);

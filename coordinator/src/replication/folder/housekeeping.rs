@@ -14,7 +14,7 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// Whenever the log takes more on disk than the last snapshot, within these bounds, has a new one made and purges what it covers.
+/// Makes a snapshot and purges the entries that it covers whenever the log outgrows the last snapshot, within the given bounds.
 /// Ends with Raft.
 pub async fn keep_log_short<C: Types, M: Machine>(
     raft: Raft<C>,

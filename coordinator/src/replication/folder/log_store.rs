@@ -31,9 +31,8 @@ impl LogStore {
         LogStore { log, me: None }
     }
 
-    /// The log of a member that may have led before it was stopped. openraft would have it go on as the leader of its old
-    /// term at once; on an older copy of its disk it would then give the same places to other entries. It stands for
-    /// election like everybody else.
+    /// Wraps the log so that a former leader must stand for election again. openraft would let it resume its old term at once,
+    /// and on an older copy of its disk it would then reuse indexes for other entries.
     pub fn of_member(log: Arc<Log>, me: MemberId) -> LogStore {
         LogStore { log, me: Some(me) }
     }

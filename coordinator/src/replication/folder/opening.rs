@@ -22,12 +22,11 @@ pub struct Opened {
     pub log: Arc<Log>,
     /// Goes on after the greatest stamp there is.
     pub clock: ClockCore,
-    /// To be dropped last: nobody else may open it before.
+    /// Dropped last, because its lock keeps other processes out of the folder.
     pub folder: Folder,
 }
 
-/// Opens a folder that was used before, or makes it what `start` says. The machine then has the state as far as it was
-/// stored.
+/// Opens an existing folder, or sets up a new one as `start` says. Loads the stored state into the machine.
 pub fn open<M: Machine>(
     config: &Config,
     start: &Start,
@@ -38,8 +37,8 @@ pub fn open<M: Machine>(
     room::make_way(&config.folder);
     let known = folder.member()?;
     let member = match (known, start) {
-        // Recovered since it joined, a folder has a number beyond all that were given; one that was emptied and joined
-        // anew would have been given a later one than it has.
+        // A folder that was recovered after its join has a higher number, which is fine. A lower number means that the folder is
+        // from before this join.
         (Some(found), Start::Join { member }) if found < *member => {
             return Err(Error::OtherMember { path: config.folder.clone(), found, asked: *member });
         }
@@ -65,11 +64,11 @@ pub fn open<M: Machine>(
     let mut states = folder.states(disks.clone())?;
     let state = log.state();
     let snapshot = snapshots.current().and_then(|(applied, _)| applied.id);
-    // One that came from the leader lies here before the state is made of it and the log goes.
+    // A snapshot from the leader is stored before the state is replaced and the log is purged.
     let begin = if snapshot > state.last { snapshot } else { state.purged };
     states.open_state(begin, &snapshots, |store| Ok(machine.load(store)?))?;
     snapshots.drop_before(state.purged)?;
-    // For an older build that is started here one day; what is raised later is noted by `versions`.
+    // The note keeps older builds out of this folder. `versions` notes later rises.
     note_version(&config.folder, machine.version())?;
     let applier = Applier::open(machine, Box::new(states), snapshots)?;
     check_log(&state, applier.applied().id, snapshot)?;
@@ -77,8 +76,8 @@ pub fn open<M: Machine>(
     Ok((Opened { member, log, clock, folder }, applier))
 }
 
-/// The log comes before the state: only what a snapshot brought was not in it. A log that is behind is an older copy,
-/// and the vote in it too.
+/// Checks that the log is not behind the state, apart from entries that a snapshot brought. A log that is behind is an older
+/// copy, and so is its vote.
 fn check_log(log: &log::State, applied: Option<EntryId>, snapshot: Option<EntryId>) -> Result<(), Error> {
     let is_behind = applied > log.last && snapshot < applied;
     let has_voted = applied.is_none_or(|id| log.vote.is_some_and(|vote| vote.term >= id.term));

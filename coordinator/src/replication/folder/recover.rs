@@ -1,9 +1,8 @@
 //! `lote recover --force-single`: the best state a folder still has becomes a cluster of one, under a new member number.
 //!
-//! Candidates are every snapshot that verifies, the state on sled if all of it does, and nothing at all; each is
-//! brought forward by the entries of the log that can be read and follow without a gap. Whatever comes furthest is
-//! taken. With several coordinators the log may hold entries that no quorum had; they are applied too: nobody was told
-//! that they were not.
+//! The candidates are each valid snapshot, the stored state if it is valid, and the empty state. Each gets the readable log
+//! entries that follow it without a gap, and the candidate that comes furthest wins. Entries that reached no quorum are applied
+//! too, since no client has learnt that they failed.
 
 use super::found::{self, found};
 use super::log::salvage::{Salvage, salvage};
@@ -25,7 +24,7 @@ use std::sync::Arc;
 const SCRATCH: &str = "recovering.scratch";
 const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 
-/// What came of it.
+/// The result of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
     /// Number of the one member there is now.
@@ -34,11 +33,11 @@ pub struct Recovery {
     pub index: Option<u64>,
     /// Running hash of the state as of `index`, in hex.
     pub state_hash: String,
-    /// What the state was made from.
+    /// Describes the source of the recovered state.
     pub source: String,
-    /// The last entry that the folder knows of, if that is further: what lies between is lost.
+    /// The last entry that the folder knows of, if recovery did not reach it. The entries in between are lost.
     pub known_until: Option<u64>,
-    /// What is damaged or missing, in words.
+    /// A message for each damaged or missing part.
     pub flaws: Vec<String>,
     /// The folder was a sound cluster of one already, and nothing was changed.
     pub unchanged: bool,
@@ -88,7 +87,7 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
         flaws.push("the log is missing".to_owned());
     }
     flaws.extend(found_log.flaws.iter().cloned());
-    // The judge of a log is whoever opens it at a start: what is missing as a whole shows only there.
+    // Open the log as a start would, because only that detects parts that are missing entirely.
     if found_log.found && found_log.flaws.is_empty() {
         let disk = FolderDisk::open(&log_folder).map_err(io_error(&log_folder))?;
         let options = log::Options { inline: true, may_create: false, ..log::Options::default() };
@@ -194,7 +193,7 @@ fn candidates(root: &Path, log: &Salvage, flaws: &mut Vec<String>) -> Vec<Candid
             found.push(("the stored state".to_owned(), Rows::Store(store), applied));
         }
         Ok(None) => {}
-        // It can be built again from the others, and is then no loss.
+        // This is no loss if the snapshot and the log can rebuild the state.
         Err(why) => tracing::warn!(why, "the stored state cannot be used"),
     }
     let candidates = found.into_iter().map(|(source, rows, applied)| {
@@ -204,7 +203,7 @@ fn candidates(root: &Path, log: &Salvage, flaws: &mut Vec<String>) -> Vec<Candid
     candidates.collect()
 }
 
-/// A store and what was applied to it.
+/// A store and its applied position.
 type Stored = (Arc<dyn Store>, Applied);
 
 fn current_state(root: &Path) -> Result<Option<Stored>, String> {
@@ -236,7 +235,7 @@ fn reach(applied: &Applied, log: &Salvage) -> Option<u64> {
     next.checked_sub(1)
 }
 
-/// Copies the rows and applies what follows. An entry that cannot be applied ends the story before it.
+/// Copies the rows and applies the later entries. Stops before an entry that cannot be applied.
 fn bring_forward(
     candidate: Candidate,
     log: &Salvage,
@@ -281,7 +280,7 @@ fn bring_forward(
         }
         match stuck {
             None => return Ok((applier.applied().clone(), store)),
-            // What is in memory and on the store may be half of that entry.
+            // The memory and the store may hold half of that entry.
             Some((index, why)) => {
                 flaws.push(format!("entry {index} cannot be applied: {why}"));
                 reach = index.checked_sub(1).filter(|before| Some(*before) >= candidate.applied.index());

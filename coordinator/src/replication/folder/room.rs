@@ -1,10 +1,9 @@
-//! Room on the disk: a member whose disk is nearly full steps back before a write fails, and goes on by itself.
+//! Disk space: a member whose disk is nearly full pauses before a write fails, and resumes automatically.
 //!
-//! [`next`] decides and is pure, [`watch_disk`] looks. While there is too little, the driver turns proposals away as
-//! busy, entries of a leader are refused, this member asks for no votes, and if it leads others it falls silent, so
-//! that they elect one of them. The **ballast**, a file of nothing, is given up then: what must be written all the same
-//! (a vote, the end of what was under way, the store) finds its bytes there, even if somebody else has filled the disk
-//! to the last one.
+//! [`next`] decides and is pure; [`watch_disk`] measures. While space is low, the member refuses proposals and the leader's
+//! entries, and asks for no votes. A leader falls silent, so that the others elect a new one. The member also deletes the
+//! **ballast**, a file that only reserves space. So unavoidable writes (a vote, the batch in flight, the store) succeed even if
+//! another program has filled the disk.
 
 use super::disks::{self, Disks};
 use crate::replication::skew::watch::Clocks;
@@ -26,22 +25,22 @@ const MIB: u64 = 1024 * 1024;
 const RESERVE_BYTES: u64 = 64 * MIB;
 const RESERVE_PART: u64 = 16;
 const BALLAST_BYTES: u64 = 8 * MIB;
-/// What content leaves free beyond that, or this part of a small disk.
+/// Uploads leave this much more space free, or a fixed fraction of a small disk.
 const CONTENT_RESERVE_BYTES: u64 = 1024 * MIB;
 const CONTENT_RESERVE_PART: u64 = 8;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LARGEST_AGAIN: Duration = Duration::from_secs(10);
 const BALLAST: &str = "ballast";
 
-/// What a disk of some size is measured by, in bytes.
+/// The thresholds of free space for one disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Limits {
-    /// With less there is no room.
+    /// Below this, the member pauses.
     low: u64,
-    /// With so much there is room again, also when the ballast has been laid down.
+    /// From this on, the member resumes. It includes the space for a new ballast.
     enough: u64,
     ballast: u64,
-    /// With less no content is taken.
+    /// Below this, uploads are refused.
     content: u64,
 }
 
@@ -83,29 +82,29 @@ impl Drop for Ballast {
     }
 }
 
-/// Where the ballast of a member's folder lies.
+/// Returns the path of the ballast in a member's folder.
 pub fn ballast(folder: &Path) -> PathBuf {
     folder.join(BALLAST)
 }
 
-/// Gives up what a process that was killed left lying: on a full disk a start needs the bytes.
+/// Deletes the ballast that a killed process left, because a start on a full disk needs the space.
 pub fn make_way(folder: &Path) {
     Ballast { path: ballast(folder) }.give_up();
 }
 
-/// What asks before an entry is written.
+/// Checks for disk space before an entry is written.
 #[derive(Debug, Clone)]
 pub struct Gate {
     disks: Arc<dyn Disks>,
     folder: PathBuf,
     has_room: watch::Receiver<bool>,
     clocks: watch::Receiver<Clocks>,
-    /// What takes most room, while there is too little.
+    /// Names the largest user of the disk while space is low.
     largest: Arc<Mutex<Option<String>>>,
 }
 
 impl Gate {
-    /// With the sender for [`watch_disk`].
+    /// Also returns the sender for [`watch_disk`].
     pub fn new(
         disks: Arc<dyn Disks>,
         folder: &Path,
@@ -147,7 +146,8 @@ impl Gate {
         })
     }
 
-    /// Finds out what fills the disk whenever it is full. Data of workers on this machine are beside the member's folder.
+    /// Finds the largest user of the disk whenever the disk is full. Workers on this machine keep their data next to the member's
+    /// folder.
     pub async fn watch_largest(self) {
         let mut has_room = self.has_room.clone();
         while has_room.wait_for(|has_room| !has_room).await.is_ok() {
@@ -160,7 +160,7 @@ impl Gate {
     }
 }
 
-/// Who writes much at once, a snapshot say, asks here: it must not be what makes this member step back.
+/// Checks for space before a large write such as a snapshot, so that the write does not make this member pause.
 #[derive(Clone)]
 pub struct Room(Arc<dyn Fn(u64) -> bool + Send + Sync>);
 
@@ -175,7 +175,7 @@ impl Room {
         }))
     }
 
-    /// Where nobody has to step back.
+    /// Allows every write, for callers that run no member.
     pub fn boundless() -> Room {
         Room(Arc::new(|_| true))
     }
@@ -197,7 +197,7 @@ impl fmt::Debug for Room {
     }
 }
 
-/// Room for content. It ends long before that of the log: what makes room again, as deleting does, needs entries.
+/// Checks for space for uploads. Uploads are refused long before entries are, because deleting files needs entries.
 #[derive(Debug)]
 pub struct ContentRoom {
     folder: PathBuf,
@@ -230,8 +230,8 @@ impl chunks::store::Room for ContentRoom {
     }
 }
 
-/// Tells whether there is room and has Raft behave accordingly, until Raft ends.
-/// What the clocks forbid ([`crate::replication::skew`]) is forbidden here as well: one place speaks to Raft.
+/// Publishes whether there is disk space, and pauses or resumes Raft, until Raft ends. It also applies the clocks' restrictions
+/// ([`crate::replication::skew`]), so that only one task sets Raft's switches.
 pub async fn watch_disk<C: Types>(
     raft: Raft<C>,
     disks: Arc<dyn Disks>,

@@ -1,7 +1,7 @@
 //! One long-lived stream to a peer that carries numbered questions, and the other end of it.
 //!
-//! A [`Link`] opens its stream when it is first asked something and again after it broke. Whoever waits when it
-//! breaks is told so and asks again if that is sensible. Answers come in any order; the number tells whose they are.
+//! A [`Link`] opens its stream at the first request, and again after the stream broke. A break fails all waiting requests, and
+//! their callers decide whether to retry. Answers come in any order, each with the number of its request.
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -31,7 +31,7 @@ struct Call<Q, A> {
     answer: oneshot::Sender<A>,
 }
 
-/// The question was not answered. Nobody knows whether it was heard.
+/// The request got no answer. The peer may or may not have received it.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("no answer from peer `{peer}`: {why}")]
 pub struct Unanswered {
@@ -101,14 +101,14 @@ async fn keep_open<Q, A>(
         );
         *failure.lock() = why;
         drop(first);
-        // They were asked of a peer that cannot be reached; who asks from now on finds a new attempt.
+        // Fail the queued requests, since the peer is unreachable. The next request connects again.
         while calls.try_recv().is_ok() {}
     }
 }
 
 type Open<A> = Mutex<BTreeMap<u64, oneshot::Sender<A>>>;
 
-/// Ends with an error when the stream breaks, in order when nobody holds the link any more.
+/// Returns an error when the stream breaks, and `Ok` when the link is dropped.
 async fn converse<Q: Serialize, A: DeserializeOwned>(
     stream: Stream,
     first: &mut Option<Call<Q, A>>,
@@ -158,8 +158,8 @@ async fn converse<Q: Serialize, A: DeserializeOwned>(
     }
 }
 
-/// Answers a peer's questions until its stream ends. `answer` is called in the order of the questions; what it
-/// returns may take its time, up to `at_once_max` of them together.
+/// Answers a peer's requests until its stream ends. `answer` is called in their order, and up to `at_once_max` of its futures run
+/// at once.
 pub async fn answer_all<Q, A, F>(
     stream: Stream,
     at_once_max: usize,

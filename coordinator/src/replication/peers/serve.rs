@@ -1,9 +1,8 @@
-//! What this member does for the others: takes in entries, votes, snapshots and forwarded proposals.
+//! Serves the other members: receives entries, votes, snapshots and forwarded proposals.
 //!
-//! Only coordinators may open these streams; the network sees to that. That a peer speaks for no member but itself is
-//! checked here, against the membership as this member knows it. A member it does not know yet is believed: a new
-//! leader may have joined since, and a new member knows nobody. So is one without a peer: a cluster that was recovered
-//! names its member's peer in a later entry than the one that a snapshot may have brought here.
+//! The network lets only coordinators open these streams. This module checks against the known membership that a peer speaks only
+//! for itself. An unknown member is believed, because a new leader may have joined since, and a new member knows no others. A
+//! member without a peer is believed too, because a recovered cluster may name that peer in an entry after the snapshot.
 
 use super::forward::{self, Forwarded, HasLost};
 use super::link;
@@ -24,14 +23,14 @@ use tokio::sync::{Semaphore, mpsc, watch};
 /// Requests of one stream that are with Raft at a time.
 const AT_ONCE_MAX: usize = 32;
 
-/// What is looked at before Raft hears of a question.
+/// The checks that a request passes before it reaches Raft.
 #[derive(Clone)]
 pub struct Guard {
     pub gate: Gate,
     pub links: Arc<Links>,
     /// Whether this member takes part yet (see [`crate::replication::witness`]).
     pub takes_part: watch::Receiver<bool>,
-    /// Where it listens to what leaders say of it.
+    /// Receives the leaders' reports of how much this member has confirmed.
     pub told: mpsc::Sender<LeaderTestimony>,
     pub time: Arc<dyn Time>,
 }

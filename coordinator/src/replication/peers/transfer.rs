@@ -1,9 +1,8 @@
 //! Snapshots between coordinators, each on a stream of its own, so that heartbeats do not wait behind it.
 //!
-//! The file goes as it lies on the disk, after a small head. The receiver believes nothing: the length is bounded,
-//! position and membership are read out of the file itself, and the file is verified to its last byte and filled into
-//! a fresh store before the state is replaced by that. Whatever fails until then, a full disk above all, is refused: the
-//! sender comes back, and meanwhile everything is as it was.
+//! The file is sent unchanged, after a small header. The receiver trusts nothing: it bounds the length, reads position and
+//! membership from the file itself, verifies every byte, and fills a fresh store before it replaces the state. A failure before
+//! then, such as a full disk, changes nothing, and the sender retries.
 
 use super::wire::{SnapshotAnswer, SnapshotHead};
 use crate::replication::apply::applier;
@@ -22,9 +21,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 /// The largest snapshot that is taken in.
 const SIZE_MAX: u64 = 1024 * 1024 * 1024 * 1024;
 const PIECE_BYTES: usize = 256 * 1024;
-/// Bytes written between two looks at what is left of the disk.
+/// Bytes written between two checks of the free disk space.
 const LOOK_EVERY_BYTES: u64 = 4 * 1024 * 1024;
-/// What a snapshot and the store that it is filled into take, in sizes of the snapshot.
+/// A snapshot and its new store need this many times the snapshot's size.
 const ROOM_FACTOR: u64 = 3;
 /// A transfer in which nothing moves for so long is given up.
 const STALL_AFTER: Duration = Duration::from_secs(20);
@@ -132,14 +131,14 @@ async fn take_in<C: Types, M: Machine>(
     if head.size_bytes > SIZE_MAX {
         return Err(Error::TooLarge(head.size_bytes));
     }
-    // The sender comes back again and again, so it is told before it has sent everything.
+    // Refuse before the transfer, because the sender keeps retrying.
     if !machine.room().has(head.size_bytes.saturating_mul(ROOM_FACTOR)) {
         return Err(Error::NoRoom(head.size_bytes));
     }
     let file = raft.begin_receiving_snapshot().await.map_err(|error| Error::Raft(error.to_string()))?;
     let path = file.path.clone();
     let installed = fill_and_install(raft, machine, stream, head, file).await;
-    // What is installed is nothing to be discarded any more.
+    // This does nothing if the snapshot was installed.
     let _ = machine.discard().await;
     // An installed one was renamed; one that was not needed or is no good goes, if it was created at all.
     let _ = machine.place().run(move || fs::remove_file(path)).await;

@@ -27,11 +27,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between attempts to reach a member that cannot be reached; far below the time after which it would stand for
-/// election, since it hears no heartbeat meanwhile.
+/// The pauses between attempts to reach a member. They are far below the election timeout, because the member gets no heartbeat
+/// during a pause.
 const RETRY_AFTER_MS: [u64; 4] = [100, 200, 400, 800];
 
-/// How long somebody is told something that need not arrive.
+/// The time limit for a message that need not arrive.
 const TELL_WITHIN: Duration = Duration::from_secs(1);
 
 pub type RaftLink = Link<RaftQuestion, RaftAnswer>;
@@ -49,7 +49,7 @@ pub struct Links {
     engine: Mutex<BTreeMap<PeerId, EngineLink>>,
     /// Members that were out of reach when they were last asked.
     missed: Mutex<BTreeSet<PeerId>>,
-    /// What the others confirmed to this member.
+    /// The log positions that the other members have confirmed to this one.
     pub memory: Memory,
 }
 
@@ -80,7 +80,7 @@ impl Links {
         self.engine.lock().entry(peer).or_insert_with(start).clone()
     }
 
-    /// Learns where members are, and lets go of those that are none any more.
+    /// Updates the members' addresses, and drops the links to former members.
     pub fn set_members<'a>(&self, members: impl Iterator<Item = &'a Member>) {
         let mut peers = BTreeSet::new();
         for member in members {
@@ -124,7 +124,7 @@ pub fn peer_of(member: &Member) -> Option<PeerId> {
     member.peer.parse().ok()
 }
 
-/// Makes openraft's connections; without a network nobody can be reached.
+/// Makes openraft's connections. Without a network, every member is unreachable.
 #[derive(Debug, Clone)]
 pub struct Transport {
     links: Option<Arc<Links>>,
@@ -180,7 +180,7 @@ impl Connection {
             links.tell_of(peer, self.target, answered.as_ref().err());
         }
         match asked {
-            // As if it were away: after any other failure openraft asks again at once, and so without end.
+            // Report the member as unreachable, because openraft retries any other failure without a pause.
             Ok(Ok(RaftAnswer::Refused(why))) => {
                 let why = format!("member {} refused: {why}", self.target);
                 Err(RPCError::Unreachable(Unreachable::new(&AnyError::error(why))))
@@ -237,7 +237,7 @@ impl<C: Types> RaftNetwork<C> for Connection {
                     some => AppendEntriesResponse::PartialSuccess(some),
                 })
             }
-            // openraft takes it for granted that nobody loses what it confirmed, and ends where somebody does.
+            // openraft assumes that no member loses confirmed entries, and would stop at this answer.
             RaftAnswer::Conflict if self.has_confirmed(vote, before) => {
                 tracing::error!(
                     member = self.target,

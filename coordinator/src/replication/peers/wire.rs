@@ -1,4 +1,4 @@
-//! What coordinators say to each other, as it goes over the wire.
+//! The wire format of messages between coordinators.
 //!
 //! These are our own types, not openraft's derived ones: two builds of Lote may use different versions of it. The
 //! network's codec puts format and schema version before each message and checks every length.
@@ -77,8 +77,7 @@ impl From<WireVote> for Vote<MemberId> {
     }
 }
 
-/// Place of an entry: term and member of the leader that made it, index. Of two logs the one with the greater last
-/// entry has more.
+/// An entry's id: the term and number of its leader, and its index. The log with the greater last id is more up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WireId(u64, MemberId, u64);
 
@@ -113,7 +112,7 @@ pub struct WireEntry {
     body: WireBytes,
 }
 
-/// What a member asks on a Raft stream. Grows only at the end.
+/// A request on a Raft stream. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RaftQuestion {
     Append {
@@ -130,12 +129,12 @@ pub enum RaftQuestion {
     Remembered {
         member: MemberId,
     },
-    /// From the leader with this vote: so far it saw the one who is told have its log on stable storage.
+    /// The leader with this vote reports how much of the log the receiver has confirmed as durable.
     Confirmed {
         vote: WireVote,
         last: Option<WireId>,
     },
-    /// What time is it? Asked by this member.
+    /// The named member asks for the receiver's time.
     Clock {
         member: MemberId,
     },
@@ -186,7 +185,7 @@ impl RaftQuestion {
         }
     }
 
-    /// As many of the request's entries as fit, and the last one of them if that is not all.
+    /// Encodes as many of the request's entries as fit. If some are left out, also returns the last one that fits.
     pub fn append<C: Types>(
         request: AppendEntriesRequest<C>,
     ) -> Result<(RaftQuestion, Option<LogId<MemberId>>), codec::Error> {
@@ -215,7 +214,7 @@ impl RaftQuestion {
     }
 }
 
-/// The request for openraft. What it asserts of its callers is checked here.
+/// Builds the request for openraft, and checks the conditions that openraft would assert.
 pub fn append_request<C: Types>(
     vote: WireVote,
     prev: Option<WireId>,
@@ -273,10 +272,10 @@ pub struct SnapshotHead {
     pub size_bytes: u64,
 }
 
-/// What the receiver of a snapshot answers once it is installed, or not.
+/// The receiver's answer after it has installed or refused a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotAnswer {
-    /// Its vote afterwards.
+    /// The snapshot is installed, and this is the receiver's vote.
     Done(WireVote),
     Refused(String),
 }
@@ -337,8 +336,7 @@ mod tests {
         }
     }
 
-    /// Two builds that speak to each other agree on these bytes; whoever changes them raises the version of the
-    /// protocol's frames.
+    /// Different builds must agree on these bytes. A change needs a new version of the protocol's frames.
     #[test]
     fn the_bytes_on_the_wire_stay() {
         use crate::replication::{EngineAnswer, EngineQuestion};

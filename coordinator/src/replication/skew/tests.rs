@@ -1,4 +1,4 @@
-//! Tables: who is off by which clocks, and what a member does about it.
+//! Tests which clocks count as wrong, and how a member reacts.
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn off(voters: usize, clocks: &[i64]) -> Vec<i64> {
 fn who_is_off_the_median() {
     for (voters, clocks, expected) in [
         (1, &[0][..], &[0][..]),
-        // Of two nobody can say which is wrong.
+        // With two clocks, neither can be blamed.
         (2, &[0, HOUR], &[0, 0]),
         (2, &[0], &[0]),
         (3, &[0, 0, 0], &[0, 0, 0]),
@@ -79,7 +79,7 @@ fn a_clock_is_known_to_within_half_the_round_trip() {
         (reading(1_000, 0), 1_005, reading(1_010, 10_000), (0, 6)),
         (reading(1_000, 0), 9_005, reading(1_010, 10_000), (8_000, 6)),
         (reading(9_000, 0), 1_005, reading(9_010, 10_000), (-8_000, 6)),
-        // This member's own clock leapt meanwhile; that is seen next time.
+        // This member's own clock jumped during the request; the next measurement shows that.
         (reading(1_000, 0), 1_005, reading(HOUR as u64, 10_000), (0, 6)),
         (reading(1_000, 7), 1_000, reading(1_000, 7), (0, 1)),
         (reading(0, 0), u64::MAX, reading(0, 0), (i64::MAX, 1)),
@@ -92,8 +92,7 @@ fn a_clock_is_known_to_within_half_the_round_trip() {
 
 type Change = fn(&mut ClockFacts);
 
-/// Looks at (second, change of what was known before), and what comes of each: `-` nothing is forbidden, `e` no
-/// election, `s` silent.
+/// Applies each change at its second, and returns a letter for each result: `-` no restriction, `e` no election, `s` silent.
 fn duties(looks: &[(u64, Change)]) -> String {
     let (mut keeper, mut look) = (Keeper::default(), ClockFacts::default());
     let mut said = String::new();

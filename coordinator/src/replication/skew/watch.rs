@@ -1,4 +1,4 @@
-//! Asks the other voters for their clocks, once a second, and tells what this member may do.
+//! Asks the other voters for their clocks once a second, and publishes whether this member may lead.
 
 use super::{ClockFacts, ElectionPermission, Keeper, Offset, is_off, judge};
 use crate::replication::clock::Time;
@@ -24,8 +24,8 @@ const LAG_MAX: u64 = 200;
 /// The clocks as this member sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Clocks {
-    /// How far the clocks of voters, and this member's own, are off their median at least, in milliseconds, ahead if
-    /// positive; those that are known.
+    /// The least distance of each known clock from the median, in milliseconds; positive if the clock is ahead. It covers the
+    /// voters and this member.
     pub off_ms: BTreeMap<MemberId, i64>,
     /// This member's own is too far off, so it does not lead if another can.
     pub is_off: bool,
@@ -60,7 +60,7 @@ pub async fn watch_clocks<C: Types>(
         heard.retain(|member, (at, _)| *at + ROUNDS_KEPT > round && voting.contains_key(member));
         let mut known: BTreeMap<MemberId, Offset> =
             heard.iter().map(|(member, (_, offset))| (*member, *offset)).collect();
-        // One that does not vote serves clients as well.
+        // A member without a vote serves clients too, so its clock matters.
         known.insert(now.id, Offset::default());
         let off_ms = judge(&known, voting.len() + usize::from(!voting.contains_key(&now.id)));
         let look = look(&now, &off_ms, time.read().monotonic_us / 1_000);

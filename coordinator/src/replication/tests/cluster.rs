@@ -1,5 +1,5 @@
-//! Members that talk through memory: what a network will ask of log, applier and snapshots, and what the consensus
-//! simulator builds on. Also a log whose disk runs full.
+//! Tests log, applier and snapshots with members that talk through memory, as in the consensus simulator. Also tests a log whose
+//! disk runs full.
 
 use super::toy::{Toy, command};
 use crate::engine::{Engine, Unavailable};
@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Who can be reached; members that are cut off are missing.
+/// The reachable members. A member that is cut off is missing here.
 #[derive(Clone, Default)]
 struct Net(Arc<Mutex<BTreeMap<MemberId, Raft<TypeConfig>>>>);
 
@@ -192,7 +192,7 @@ async fn members_agree_through_failover_conflict_and_snapshot() {
         engine.propose_command(command(&format!("a{n}"))).await.unwrap().unwrap();
     }
 
-    // The leader is cut off with an entry that nobody else gets: it must go when it comes back.
+    // The leader is cut off with an entry that no other member gets. It must drop that entry when it returns.
     net.0.lock().remove(&first);
     let lost = tokio::spawn({
         let engine = engine.clone();
@@ -201,7 +201,8 @@ async fn members_agree_through_failover_conflict_and_snapshot() {
     let rest: BTreeSet<MemberId> = all.iter().copied().filter(|id| *id != first).collect();
     let second = leader(&nodes, &rest).await;
     let (engine, _stop) = serve(&nodes[&second]);
-    // Far enough that the log it needs is purged meanwhile. Entries that come while a snapshot is built begin no other.
+    // Write until the entries that the old leader needs are purged. Entries that arrive during a snapshot's build start no second
+    // build.
     let purged = || nodes[&second].raft.metrics().borrow().purged.map_or(0, |id| id.index);
     let mut written = 20;
     while purged() <= 40 {
@@ -220,7 +221,7 @@ async fn members_agree_through_failover_conflict_and_snapshot() {
         assert_eq!(counts.len(), written);
         assert!(counts.values().all(|count| *count == 1) && !counts.contains_key("lost"));
     }
-    // The same entry, the same hash of everything ever written.
+    // All members have the same last entry and the same hash of their history.
     let views: BTreeSet<_> =
         nodes.values().map(|node| (node.view.applied().index(), node.view.applied().hash)).collect();
     assert_eq!(views.len(), 1, "{views:?}");
@@ -249,15 +250,15 @@ async fn a_full_disk_makes_the_member_unavailable_and_loses_nothing() {
     assert!(acknowledged > 10);
     assert_eq!(engine.linearize().await, Err(Unavailable::NoQuorum));
     let counts = node.toy.counts();
-    // What was not acknowledged may have been stored, if the disk was full only after it.
+    // An unacknowledged write may have been stored just before the disk ran full.
     assert!((acknowledged..=acknowledged + 1).contains(&counts.len()), "{acknowledged}: {}", counts.len());
     let log = Log::open(Arc::new(disk.kill()), &Options::default()).unwrap();
     // Entry 0 is the membership, entry 1 the leader's blank one.
     assert!(log.state().last.unwrap().index > acknowledged as u64);
 }
 
-/// What leases and the actor tree rest on ([`Engine::in_term`]): a leader is confirmed by a quorum that answered after
-/// it was asked, in its own term and by its own leadership, and what it proposes enters the log in that term or never.
+/// Leases and the actor tree rely on this ([`Engine::in_term`]): only fresh answers of a quorum in its own term confirm a leader,
+/// and its proposals enter the log in that term or never.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_deposed_is_not_confirmed_and_proposes_nothing() {
     let net = Net::default();
@@ -275,7 +276,7 @@ async fn a_leader_that_was_deposed_is_not_confirmed_and_proposes_nothing() {
     // From here on the driver knows that it leads.
     engine.linearize().await.unwrap();
     let term = nodes[&first].raft.metrics().borrow().current_term;
-    // Nobody ever tells this handle that its leadership is over: it is the log that must say no.
+    // This handle never learns that its leadership is over, so the log must refuse it.
     let fenced = |term| {
         let (_, leads) = watch::channel(Leadership { term, leader: None, is_ours: true });
         engine.in_term(term, leads, true)

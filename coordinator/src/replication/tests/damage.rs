@@ -1,11 +1,9 @@
 //! The campaign of damage with three members that talk over libp2p: one of them, two or all are stopped, files of theirs
 //! are cut, zeroed, flipped, removed or replaced by older copies, and they start again.
 //!
-//! Of each member that was damaged one of three things may come: it has the state of the others at the same entry, from
-//! its disk or by a snapshot; it is refused with the remedy in words, by its own start or by what the others remember
-//! of it; whoever is refused is replaced by a new member with an empty disk, and if that leaves no quorum, the one that
-//! is left is recovered first. After every case all members have the same state and every task that was acknowledged,
-//! and no term has had two leaders.
+//! A damaged member either reaches the others' state, from its disk or by a snapshot, or is refused with an error that names the
+//! remedy. A refused member is replaced by one with an empty disk; if no quorum is left, the remaining member is recovered first.
+//! After every case, all members have the same state with every acknowledged task, and no term has had two leaders.
 //!
 //! Rounds of [`CASES`] cases begin with a new cluster each; the seed names the round. `LOTE_FAULTS` sets the number of
 //! cases (`LOTE_SLOW=1`: 1 000), `LOTE_SEED` the first round.
@@ -20,7 +18,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 const CASES: u64 = 25;
-/// In CI.
+/// The number of cases in a short run.
 const CASES_SHORT: u64 = 10;
 
 /// Says where the campaign is when it fails.
@@ -44,7 +42,7 @@ impl Drop for CampaignProgress {
     }
 }
 
-/// What came of the members that were damaged, by kind of damage.
+/// Counts the outcomes for damaged members, by kind of damage.
 type Outcomes = BTreeMap<(String, &'static str), u64>;
 
 struct Round {
@@ -52,7 +50,7 @@ struct Round {
     desired: Desired,
     dice: Dice,
     acknowledged: BTreeSet<String>,
-    /// Who was seen to lead a term.
+    /// The observed leader of each term.
     leaders: BTreeMap<u64, MemberId>,
     /// Copies of folders that were taken while their members were stopped.
     copies: BTreeMap<MemberId, PathBuf>,
@@ -111,7 +109,7 @@ impl Round {
         Some((format!("older {part}"), format!("member {} has an older copy of {part}", member.id)))
     }
 
-    /// One case; says what came of it.
+    /// Runs one case and records its outcome.
     async fn case(&mut self, place: &mut CampaignProgress, outcomes: &mut Outcomes) {
         let written = [0, 1, 3, 8, 70][self.dice.below(5)];
         self.write(written).await;
@@ -182,7 +180,7 @@ impl Round {
         self.check(place).await;
     }
 
-    /// Waits until everybody who runs has the same state, or has been told by the others that its disk is old.
+    /// Waits until each running member has the common state, or has learnt that its disk is an older copy.
     async fn settle(
         &mut self,
         kinds: &BTreeMap<MemberId, String>,
@@ -215,7 +213,7 @@ impl Round {
         }
     }
 
-    /// What an operator does about a quorum that is lost for good.
+    /// Recovers from a lost quorum, as an operator would.
     async fn recover(&mut self) {
         let last = self.nodes.remove(0).stop().await;
         let recovery = force_single(last.folder.path()).unwrap();
@@ -227,7 +225,7 @@ impl Round {
         self.nodes.push(node);
     }
 
-    /// New members with empty disks for those that are gone.
+    /// Replaces each lost member by one with an empty disk.
     async fn replace_missing(&mut self) {
         let present: BTreeSet<MemberId> = self.nodes.iter().map(|node| node.id).collect();
         let gone: Vec<MemberId> =
@@ -261,7 +259,7 @@ impl Round {
         self.copies.insert(member.id, path);
     }
 
-    /// All of it is there, everywhere, and goes on.
+    /// Checks that every member has all writes, and that the cluster still works.
     async fn check(&mut self, place: &mut CampaignProgress) {
         leader(self.nodes.iter()).await;
         self.write(1).await;
@@ -277,7 +275,7 @@ impl Round {
     }
 }
 
-/// Shows what everybody was at when nothing came of it.
+/// Prints the status of each member when the test fails.
 struct Looking<'a>(&'a [Node]);
 
 impl Drop for Looking<'_> {

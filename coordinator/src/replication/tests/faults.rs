@@ -1,10 +1,9 @@
 //! A campaign of damage: a folder written by a real member with real commands, stopped, one of its files cut, zeroed,
 //! flipped or removed, and started again.
 //!
-//! Only two things may happen: the state has the same hash at the same entry as without the damage, or the start is
-//! refused with an error that names the remedy. What was refused is then recovered, and the state that this gives has
-//! the hash that was seen at that entry when it was written. `LOTE_FAULTS` sets the number of cases (`LOTE_SLOW=1`:
-//! 1 000), `LOTE_SEED` where they begin.
+//! Only two outcomes are allowed: the state has the same hash as without the damage, or the start fails with an error that names
+//! the remedy. A refused folder is then recovered, and must have the hash that its last entry had when it was written.
+//! `LOTE_FAULTS` sets the number of cases (`LOTE_SLOW=1`: 1 000), and `LOTE_SEED` the first seed.
 
 use crate::engine::Engine;
 use crate::replication::recover::{force_single, read_snapshot, restore};
@@ -34,7 +33,7 @@ struct Member {
     replica: Replica,
 }
 
-/// What a member shows: its last entry, the hash there, and all of its state.
+/// A member's last entry, the hash at that entry, and a hash of its whole state.
 type Seen = (Option<u64>, String, [u8; 32]);
 
 impl Member {
@@ -291,7 +290,7 @@ async fn missing_folders_are_made_anew_or_refused() {
     let base = tempfile::tempdir().unwrap();
     let original = base.path().join("original");
     let hashes = write(&original).await;
-    // What is missing; whether it can start, else whether it can be recovered.
+    // Columns: the missing paths, whether the member starts, and whether it can be recovered otherwise.
     let cases: [(&[&str], bool, bool); 7] = [
         (&["state"], true, true),
         (&["raft/snapshots"], true, true),
@@ -397,7 +396,7 @@ async fn an_interrupted_recovery_is_finished_by_the_next_one() {
     copy(&folder, &done);
     let expected = force_single(&done).unwrap();
     assert_eq!((expected.member, expected.index), (2, hashes.keys().last().copied()));
-    // As it stands before each of the moves.
+    // Recreate the folder as it is before each of the moves.
     for moved in [&[][..], &["state"], &["state", "raft"]] {
         let half = base.path().join(format!("half-{}", moved.len()));
         copy(&folder, &half);

@@ -1,4 +1,4 @@
-//! Recorded logs: what an earlier cluster version wrote must come to the same state for ever.
+//! Recorded logs of earlier cluster versions must always lead to the same state.
 //!
 //! `coordinator/golden/version-N/` holds the log of a member whose cluster was at version N while every kind of command
 //! went by, and the index and state hash it had at its end. From version 10 on, its folder `new` holds a second log with the raise to that
@@ -207,7 +207,7 @@ fn arrays() -> Vec<Command> {
     (1_000..).zip(actions).map(command).collect()
 }
 
-/// What cluster version 9 brought, and random histories have little of.
+/// Returns commands of cluster version 9 that random histories rarely contain.
 fn since_version_9() -> Vec<Command> {
     let (job, limit, thumbprint) = (job_id("asks"), "licence".to_owned(), "0".repeat(40));
     let expires = Timestamp(u64::MAX);
@@ -256,7 +256,7 @@ fn since_version_9() -> Vec<Command> {
 async fn record(version: u32) {
     let scratch = tempfile::tempdir().unwrap();
     let (engine, replica) = open(Config::new(scratch.path())).await.unwrap();
-    // The version comes first; in a cluster without coordinators nobody has to be asked.
+    // The version is raised first. A cluster without coordinators needs no agreement for that.
     let raise = Command {
         account: ACCOUNT,
         key: IdempotencyKey(u128::MAX / 2),

@@ -216,7 +216,7 @@ async fn the_real_engine_opens_answers_and_opens_again() {
     for _ in 0..2 {
         let (engine, replica) = crate::replication::open(config(folder.path())).await.unwrap();
         assert!(replica.status().applied > applied);
-        // What it answers is the state's business; that it answers is ours.
+        // This test needs an answer, but does not care which.
         engine.propose_command(toy::command("name")).await.unwrap().ok();
         engine.linearize().await.unwrap();
         applied = replica.status().applied;
@@ -269,7 +269,7 @@ fn what_was_acknowledged_survives_a_kill() {
             }
         }
         child.kill().unwrap();
-        // What it said before it died counts too, except a line cut short.
+        // The child's last lines count too, except one that was cut short.
         let rest: Vec<String> = lines.map_while(Result::ok).collect();
         child.wait().unwrap();
         let whole = rest.len().saturating_sub(1);

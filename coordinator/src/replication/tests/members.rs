@@ -1,7 +1,7 @@
 //! Members that talk over libp2p on loopback: the real engine, real folders, real sockets.
 //!
-//! A member is "killed" by ending the runtime of its network at once: to the others that is what a killed process
-//! is. What a process leaves on its disk when it is killed is tested in `life.rs`.
+//! A test "kills" a member by ending the runtime of its network, which looks like a killed process to the others. `life.rs` tests
+//! the disk of a killed process.
 
 use crate::engine::{Engine, Unavailable};
 use crate::replication::peers::link::Link;
@@ -38,7 +38,7 @@ pub(super) struct Node {
     folder: tempfile::TempDir,
 }
 
-/// What is left of a node whose process has ended.
+/// The remains of a node whose process has ended.
 pub(super) struct Stopped {
     pub id: MemberId,
     identity: Identity,
@@ -47,13 +47,13 @@ pub(super) struct Stopped {
 }
 
 impl Stopped {
-    /// Starts on what is on its disk.
+    /// Starts the node from its existing folder.
     pub async fn start(self, desired: &Desired) -> Result<Node, (Stopped, Error)> {
         let (network, runtime) = network(&self.identity, &self.address).await;
         match open_member(config(&self.folder), Start::Resume, Some(network.clone())).await {
             Ok((engine, replica)) => {
                 let Stopped { identity, address, folder, .. } = self;
-                // It has another number since it was recovered.
+                // A recovered member has a new number.
                 let id = replica.status().member;
                 let node = Node { id, engine, replica, network, runtime, identity, address, folder };
                 node.keep_membership(desired);
@@ -135,7 +135,7 @@ impl Node {
         Member { peer: self.network.peer().to_string(), addresses: vec![self.address.to_string()] }
     }
 
-    /// To the others it is as if its process had been killed.
+    /// Cuts the node off, as if its process had been killed.
     pub fn kill(&mut self) {
         self.runtime.end();
     }
@@ -149,7 +149,7 @@ impl Node {
         Stopped { id, identity, address, folder }
     }
 
-    /// Starts again on what is on its disk.
+    /// Restarts the node from its existing folder.
     async fn restart(self, desired: &Desired) -> Node {
         assert!(self.runtime.0.is_none(), "it was killed before");
         self.stop().await.start(desired).await.map_err(|(_, error)| error).unwrap()
@@ -311,7 +311,7 @@ async fn the_leader_dies_under_load_and_comes_back() {
     let first = leader(nodes.iter()).await;
     let place = nodes.iter().position(|node| node.id == first).unwrap();
     let mut dead = nodes.remove(place);
-    // Writers at the two others, each a task at a time; what is under way when the leader dies is answered once.
+    // Clients of the two followers write one task at a time. A write in flight when the leader dies is answered once.
     let stop = Arc::new(AtomicBool::new(false));
     let acknowledged = Arc::new(Mutex::new(BTreeSet::new()));
     let writers: Vec<_> = (0..8)
@@ -376,7 +376,8 @@ async fn a_new_member_is_brought_up_by_a_snapshot_and_members_leave() {
     assert_eq!((status.role, voters(&nodes[3]).len()), (RaftRole::Learner, 3), "a fourth does not vote");
     nodes[3].add("through-a-learner").await.unwrap();
 
-    // It takes the place of one that goes, and then only one is left: always an odd number, no write refused.
+    // The new member replaces a leaving one, and then the cluster shrinks to one. The number of voters stays odd, and no write is
+    // refused.
     let gone = if first == 3 { 2 } else { 3 };
     desired.lock().remove(&gone);
     let expected: BTreeSet<MemberId> = desired.lock().keys().copied().collect();
@@ -430,7 +431,7 @@ async fn a_leader_that_is_to_go_hands_over() {
     desired.lock().remove(&first);
     let rest: Vec<&Node> = nodes.iter().filter(|node| node.id != first).collect();
     let expected: BTreeSet<MemberId> = rest.iter().map(|node| node.id).collect();
-    // Writes go on all the while.
+    // Writes continue throughout.
     for n in 0.. {
         rest[n % 3].add(&format!("t{n}")).await.unwrap();
         let has_left =
@@ -492,7 +493,7 @@ async fn a_member_whose_clock_is_off_does_not_lead() {
         };
         assert_ne!(second, first);
         until("it follows", || (node(first).replica.status().leader == Some(second)).then_some(())).await;
-        // It serves, and everybody sees how far it is off; cluster time did not follow it.
+        // The member still serves, and all members see its offset. Cluster time has not followed its clock.
         for node in &nodes {
             count += 1;
             node.add(&format!("t{count}")).await.unwrap();
@@ -630,14 +631,14 @@ async fn a_folder_keeps_its_number() {
     let (_engine, replica) = open_member(config(&folder), Start::Join { member: 5 }, None).await.unwrap();
     assert_eq!((replica.status().member, replica.status().role), (5, RaftRole::Learner));
     replica.shutdown().await;
-    // One that waits to be added founds no second cluster.
+    // A member that waits to be added founds no second cluster.
     let found = Start::Found { me: Member::default() };
     let (_engine, replica) = open_member(config(&folder), found, None).await.unwrap();
     assert_eq!((replica.status().member, replica.status().role), (5, RaftRole::Learner));
     replica.shutdown().await;
     let other = open_member(config(&folder), Start::Join { member: 6 }, None).await.map(|_| ());
     assert!(matches!(other, Err(Error::OtherMember { found: 5, asked: 6, .. })), "{other:?}");
-    // Recovered after it had joined as number 4, it goes on under the number that it then got.
+    // The folder joined as number 4 and was recovered later, so it keeps the number from the recovery.
     let (_engine, replica) = open_member(config(&folder), Start::Join { member: 4 }, None).await.unwrap();
     assert_eq!(replica.status().member, 5);
     replica.shutdown().await;

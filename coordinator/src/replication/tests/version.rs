@@ -57,7 +57,7 @@ async fn a_member_stops_at_a_raise_that_its_build_does_not_support_and_stores_no
     // The entry is in the log and waits for a build that can apply it.
     let again = start(folder.path()).await.map(|_| ()).unwrap_err().to_string();
     assert!(again.contains(&format!("version {BEYOND}")) && again.contains("start a newer build"), "{again}");
-    // What follows the raise must not be lost by a recovery with this build either.
+    // A recovery with this build must not lose the entries after the raise either.
     let error = loop {
         match crate::replication::recover::force_single(folder.path()) {
             // The member that did not start still lets go of its folder.

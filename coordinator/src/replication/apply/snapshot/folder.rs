@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 const SUFFIX: &str = ".snapshot";
 const TEMPORARY_SUFFIX: &str = ".new";
-/// Rows that are written at a time when nobody waits meanwhile.
+/// The number of rows in one write, when no entry waits for the build.
 const PIECE_ROWS: usize = 1_024;
 
 /// A snapshot as openraft passes it round: the file that holds it or will hold it.
@@ -21,7 +21,7 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Its content is on the disk when this returns.
+    /// Syncs the file's content to the disk.
     pub fn sync(&self) -> Result<(), Error> {
         File::open(&self.path).and_then(|file| file.sync_all()).map_err(|error| Error::io(&self.path, error))
     }
@@ -37,7 +37,7 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// Finds the newest snapshot; removes older ones and what was left unfinished.
+    /// Finds the newest snapshot, and removes older and unfinished ones.
     pub fn open(folder: &Path) -> Result<Snapshots, Error> {
         let at = |source| Error::Io { path: folder.to_owned(), source };
         create_folder(folder).map_err(at)?;
@@ -48,7 +48,7 @@ impl Snapshots {
             if name.ends_with(TEMPORARY_SUFFIX) {
                 fs::remove_file(&path).map_err(at)?;
             } else if name.ends_with(SUFFIX) {
-                // Its head alone could name a position that it does not have.
+                // Verify the whole file, because the header alone could name a position that the file does not hold.
                 let position = match verify(&SnapshotFile { path: path.clone() }) {
                     Ok(position) => position,
                     Err(Error::Damaged { path, why }) => {
@@ -74,7 +74,7 @@ impl Snapshots {
         Snapshots { room, ..self }
     }
 
-    /// What is asked before much is written.
+    /// Returns the check for disk space that precedes large writes.
     pub fn room(&self) -> Room {
         self.room.clone()
     }
@@ -98,7 +98,7 @@ impl Snapshots {
         SnapshotFile { path: self.folder.join(format!("received-{}{TEMPORARY_SUFFIX}", self.received)) }
     }
 
-    /// What writes the snapshot at `position`, once it is asked to: that touches the disk, which may be slow.
+    /// Returns a function that opens the writer for `position`. Opening may be slow, so the caller chooses the thread.
     pub fn writer(&self, position: &Applied) -> impl FnOnce() -> Result<Writer, Error> + Send + use<> {
         let (folder, room, position) = (self.folder.clone(), self.room.clone(), position.clone());
         let names = (folder.join(format!("{}{TEMPORARY_SUFFIX}", position.name())), self.path(&position));
@@ -109,7 +109,7 @@ impl Snapshots {
         self.folder.join(format!("{}{SUFFIX}", position.name()))
     }
 
-    /// Writes all rows of the store, which nobody may change meanwhile, as the snapshot at `position`.
+    /// Writes all rows as the snapshot at `position`. The store must not change during the call.
     pub fn build(&mut self, position: &Applied, store: &dyn Store) -> Result<(), Error> {
         let mut writer = self.writer(position)()?;
         let mut piece = Vec::with_capacity(PIECE_ROWS);

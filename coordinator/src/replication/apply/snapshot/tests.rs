@@ -90,7 +90,7 @@ fn a_snapshot_for_which_there_is_no_room_leaves_the_old_one_and_nothing_else() {
         assert!(matches!(built, Err(Error::NoRoom { .. })), "{looks}: {built:?}");
         assert_eq!(names(folder.path()), before, "{looks}");
     }
-    // The disk itself says so.
+    // Now the write itself reports the full disk.
     left.store(i64::MAX, Ordering::Relaxed);
     let temporary = folder.path().join(format!("{}.new", Applied::at_index(2).name()));
     symlink("/dev/full", temporary).unwrap();

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-/// Bytes written between two looks at what is left of the disk.
+/// Bytes written between two checks of the free disk space.
 const LOOK_EVERY_BYTES: u64 = 4 * 1024 * 1024;
 
 /// A file that is being written.

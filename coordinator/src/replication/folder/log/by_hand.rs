@@ -1,5 +1,5 @@
-//! A log without a thread of its own: whoever holds the [`Hand`] has it write when he likes. The simulator's disks are
-//! slow that way, and a machine can lose power between an append and its sync.
+//! A log without a thread: the holder of the [`Hand`] decides when it writes. The simulator uses this for slow disks, and for a
+//! power loss between an append and its sync.
 
 use super::writer::{Op, Writer};
 use parking_lot::Mutex;
@@ -33,7 +33,7 @@ impl Hand {
         }
     }
 
-    /// Writes and syncs what has gathered, as one batch, and answers it.
+    /// Writes and syncs the queued requests as one batch, and answers them.
     pub fn write(&self) {
         let batch = std::mem::take(&mut *self.0.gathered.lock());
         if !batch.is_empty() {
@@ -41,7 +41,7 @@ impl Hand {
         }
     }
 
-    /// As the thread does when it has been idle for a moment.
+    /// Syncs everything, as the writer's thread does when it is idle.
     pub fn settle(&self) {
         self.write();
         self.0.writer.lock().settle();

@@ -59,8 +59,8 @@ impl FolderDisk {
     }
 }
 
-/// A file whose writes take the ballast's bytes if there are no others: whoever watches the disk looks now and then, and
-/// somebody else may have filled it in between.
+/// A file that deletes the ballast when a write finds the disk full. Another program may fill the disk between two checks of the
+/// free space.
 #[derive(Debug)]
 struct GivingWay<F> {
     file: F,
@@ -76,7 +76,7 @@ impl<F: File> File for GivingWay<F> {
         self.file.read_at(offset, into)
     }
 
-    /// What was written before the disk was full is written again, to the same place.
+    /// After a full disk, the whole write is repeated at the same offset.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         match self.file.write_at(offset, bytes) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
@@ -99,7 +99,7 @@ impl<F: File> File for GivingWay<F> {
     }
 }
 
-/// Makes a folder and those above it, each one's name durable before anything is put into it.
+/// Creates a folder and its parents. Each folder is durable before anything is put into it.
 pub fn create_folder(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
@@ -173,7 +173,7 @@ impl File for std::fs::File {
 
     fn sync(&self) -> io::Result<()> {
         self.sync_data()?;
-        // The kernel writes to a file without a name as well; whoever starts next finds nothing of it.
+        // Writes to a deleted file succeed, but the next start would not find them.
         match self.metadata()?.nlink() {
             0 => Err(io::Error::new(
                 io::ErrorKind::NotFound,
@@ -233,7 +233,7 @@ mod tests {
         let mut found = [0; 5];
         file.read_at(3, &mut found).unwrap();
         assert_eq!(&found, b"entry");
-        // With nothing left to give up the error stands.
+        // If no ballast can be deleted, the write fails.
         std::fs::create_dir(&ballast).unwrap();
         assert_eq!(file.write_at(3, b"entry").unwrap_err().kind(), io::ErrorKind::StorageFull);
     }

@@ -1,4 +1,4 @@
-//! What the log holds, in memory: where each entry lies, and the recent ones themselves.
+//! The log's index in memory: the location of each entry, and the content of recent entries.
 //!
 //! Pure. The same [`Index::apply`] replays a journal on opening and follows the writer while running.
 
@@ -6,7 +6,7 @@ use super::record::{Entry, EntryId, Record, State};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Where an entry's record lies.
+/// The location of an entry's record on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordLocation {
     pub segment: u64,
@@ -59,7 +59,7 @@ impl Index {
         Index { state, ..Index::default() }
     }
 
-    /// As [`Index::apply`] for somebody who wants the state alone.
+    /// Like [`Index::apply`], but tracks only the state and no entries.
     pub fn follow(&mut self, record: &Record) -> Result<(), Contradiction> {
         self.apply(record, None, false)?;
         self.slots.clear();
@@ -124,7 +124,7 @@ impl Index {
         }
         self.cached_from = self.cached_from.min(self.slots.len());
         self.state.last = last;
-        // What is gone cannot be committed.
+        // A truncated entry cannot be committed.
         self.state.committed = self.state.committed.min(last);
         Ok(())
     }
@@ -159,7 +159,7 @@ impl Index {
         if first == Some(from) { Ok(()) } else { Err(Contradiction::Missing { from, first }) }
     }
 
-    /// The writer tells where an entry went; it may have been truncated meanwhile.
+    /// Records where the writer put an entry. The entry may have been truncated since.
     pub fn place(&mut self, id: EntryId, place: RecordLocation) {
         if let Some(slot) = self.slot_mut(id.index)
             && slot.id == id

@@ -10,7 +10,7 @@
 //! accepts: a torn tail beyond the mark is cut; anything else that is unreadable is an error naming file and
 //! offset. `segment` has the layout of a file, `record` that of a record.
 //!
-//! What survives a crash: everything whose callback was called with success.
+//! A write survives a crash once its callback has reported success.
 
 mod by_hand;
 pub mod disk;
@@ -106,7 +106,7 @@ impl Default for Options {
     }
 }
 
-/// What the log has done since it was opened.
+/// The log's counters since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Counts {
     pub syncs: u64,
@@ -179,7 +179,7 @@ fn refuse(op: Op) {
     }
 }
 
-/// Reads what is there; what may not be durable yet is made so.
+/// Reads the existing log and makes all of it durable.
 fn open_writer(disk: Arc<dyn Disk>, options: &Options) -> Result<Writer, Error> {
     let recovered = recover::recover(&*disk, options.may_create)?;
     let written = Index::without_entries(recovered.index.state());
@@ -198,7 +198,7 @@ fn open_writer(disk: Arc<dyn Disk>, options: &Options) -> Result<Writer, Error> 
         segments: recovered.segments,
         segment_bytes: options.segment_bytes,
     };
-    // What was read may be in the page cache only; from here on it counts as durable.
+    // The records just read may be only in the page cache, so sync them before they count as durable.
     writer.settle();
     if let Some(failure) = shared.failure() {
         return Err(failure);
@@ -241,7 +241,7 @@ impl Log {
         Ok(Log { shared, way: Mutex::new(way) })
     }
 
-    /// As [`Log::open`], with a writer that works by [`Hand`].
+    /// Like [`Log::open`], but the caller drives the writer through a [`Hand`].
     pub fn open_by_hand(disk: Arc<dyn Disk>, options: &Options) -> Result<(Log, Hand), Error> {
         let writer = open_writer(disk, options)?;
         let shared = writer.shared.clone();
@@ -365,7 +365,7 @@ impl Log {
 }
 
 impl Log {
-    /// Writes what is queued and leaves nothing ambiguous on disk. Nothing is taken afterwards.
+    /// Writes and syncs the queued requests. Later requests are refused.
     pub fn close(&self) {
         match &mut *self.way.lock() {
             Way::Thread(queue, thread) => {

@@ -16,7 +16,7 @@ pub const SIZE_MAX: usize = 16 * 1024 * 1024;
 /// Length and checksum.
 pub const PREFIX_SIZE: usize = 8;
 const CHAIN_SIZE: usize = 16;
-/// From the start of a record to the start of an entry's own bytes.
+/// The offset of an entry's body in its record.
 pub const ENTRY_BODY_AT: usize = PREFIX_SIZE + CHAIN_SIZE + 1 + ID_SIZE;
 const ID_SIZE: usize = 24;
 
@@ -35,7 +35,7 @@ impl Chain {
     }
 }
 
-/// What identifies an entry: the leadership that proposed it and its place.
+/// Identifies an entry by the leadership that proposed it and by its index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct EntryId {
     pub term: u64,
@@ -58,7 +58,7 @@ pub struct Entry {
     pub body: Bytes,
 }
 
-/// What the log knows besides its entries. Stands first in every segment, so that older ones can go.
+/// The log's state apart from its entries. Every segment begins with it, so that older segments can be deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct State {
     pub vote: Option<Vote>,

@@ -34,7 +34,7 @@ pub(super) struct Recovered {
 /// For each segment the greatest index of an entry in it, truncated or not.
 pub(super) type Segments = BTreeMap<u64, Option<u64>>;
 
-/// Reads what is there; makes the first segment if there is nothing and `may_create`.
+/// Reads the existing segments. If there are none and `may_create` is set, creates the first.
 pub(super) fn recover(disk: &dyn Disk, may_create: bool) -> Result<Recovered, Error> {
     let names = disk.list().map_err(|error| io_error(".", "list", error))?;
     for name in names.iter().filter(|name| name.ends_with(TEMPORARY_SUFFIX)) {
@@ -163,7 +163,7 @@ impl Replay {
         self.chain = Some(scan.chain());
         self.files.insert(number, file.clone());
         self.segments.insert(number, greatest);
-        // What was readable may still be in the page cache only, if the process was killed before its sync.
+        // Readable records may be only in the page cache, if the process was killed before its sync.
         let durable = promised;
         Ok(Current { number, file, end, durable, mark: head.mark, chain: scan.chain() })
     }

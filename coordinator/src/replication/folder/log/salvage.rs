@@ -1,7 +1,7 @@
-//! Reading what a damaged log still has, for `lote recover`: nothing is written and nothing is refused.
+//! Reads the remains of a damaged log for `lote recover`. It writes nothing and tolerates any damage.
 //!
-//! A segment is read from its start to its first flaw. What lies behind that in the same segment cannot be told from
-//! garbage; the next segment names the chain value it continues, so it is readable again.
+//! A segment is read up to its first flaw, because later bytes cannot be told from garbage. The next segment is readable again,
+//! since it names the chain value that it continues.
 
 use super::disk::Disk;
 use super::record::{Entry, EntryId, Record, State, Vote};
@@ -9,7 +9,7 @@ use super::segment::{self, Scan};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// What was found.
+/// The readable part of a damaged log.
 #[derive(Debug, Default)]
 pub struct Salvage {
     /// Entries by index; there may be gaps.
@@ -17,7 +17,7 @@ pub struct Salvage {
     pub vote: Option<Vote>,
     /// The greatest position that the log itself, or its state, speaks of.
     pub greatest: Option<EntryId>,
-    /// What is missing or unreadable, in words.
+    /// A message for each missing or unreadable part.
     pub flaws: Vec<String>,
     /// Whether there was a segment at all.
     pub found: bool,
@@ -99,7 +99,7 @@ impl Salvage {
         }
     }
 
-    /// What the next segment says the log was when it began.
+    /// Adopts the state with which the next segment begins.
     fn take_state(&mut self, state: State) {
         if let Some(vote) = state.vote {
             self.take_vote(vote);
@@ -108,7 +108,7 @@ impl Salvage {
         let Some(last) = state.last else { return };
         self.entries.split_off(&last.index.saturating_add(1));
         if self.entries.get(&last.index).is_some_and(|entry| entry.id != last) {
-            // They were replaced where the damage is; which of them still hold cannot be said.
+            // Entries were replaced in the damaged part, so it is unknown which of the earlier ones are valid.
             self.entries.clear();
         }
     }

@@ -42,7 +42,7 @@ pub struct Mark {
     pub sequence: u64,
     /// Offset in the file.
     pub end: u64,
-    /// The log goes on in the next segment.
+    /// The log continues in the next segment.
     pub sealed: bool,
 }
 
@@ -98,7 +98,7 @@ fn check_crc(bytes: &[u8]) -> Option<&[u8]> {
     (crc32c::crc32c(body) == u32::from_le_bytes(*crc)).then_some(body)
 }
 
-/// What the first pages of a segment say.
+/// The header in the first pages of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
     pub chain: Chain,

@@ -1,8 +1,7 @@
 //! A disk in memory that can lose power.
 //!
-//! It keeps apart what was written and what was synced. At a crash every page written since the last sync of its
-//! file survives or not by the toss of a coin, and of the changes of names since the last sync of the folder some
-//! first part survives. It can also stop at the n-th change (the machine is off) or run full.
+//! The disk tells written data from synced data. At a crash, each unsynced page survives or is lost at random, and a prefix of
+//! the folder's unsynced changes survives. The disk can also run full, or lose power at the n-th change.
 
 use super::disk::{Disk, File};
 use parking_lot::Mutex;
@@ -60,7 +59,7 @@ impl SimulatedDisk {
         self.inner.lock().full_after_bytes = Some(bytes);
     }
 
-    /// From now on syncs of files fail; whether what was written before stays is left open, as with a real disk.
+    /// Makes all later syncs of files fail. As on a real disk, earlier writes may or may not survive.
     pub fn fail_syncs(&self) {
         self.inner.lock().syncs_fail = true;
     }
@@ -71,7 +70,7 @@ impl SimulatedDisk {
         (inner.changes, inner.syncs)
     }
 
-    /// What a new start finds after the power went away now.
+    /// Returns the disk as it would be after a power loss now.
     pub fn crash(&self, rng: &mut impl Rng) -> SimulatedDisk {
         let inner = self.inner.lock();
         let kept = rng.random_range(0..=inner.pending_names.len());
@@ -84,7 +83,7 @@ impl SimulatedDisk {
         SimulatedDisk { inner: Arc::new(Mutex::new(after)) }
     }
 
-    /// What a new start finds after only the process was killed.
+    /// Returns the disk as it would be after only the process was killed.
     pub fn kill(&self) -> SimulatedDisk {
         let inner = self.inner.lock();
         let files = inner

@@ -112,7 +112,7 @@ fn a_purge_removes_whole_segments_and_keeps_the_vote() {
     assert_eq!(indexes(&open(&disk).unwrap()), [501]);
 }
 
-/// What a correct log holds.
+/// The expected content of the log.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Model {
     vote: Option<Vote>,

@@ -1,4 +1,4 @@
-//! The one writer: takes what gathered, writes it with one `write` and one sync, then tells everybody.
+//! The log's only writer. It stores the queued requests with one `write` and one sync, and then answers them.
 
 use super::disk::Disk;
 use super::index::{Index, RecordLocation};
@@ -38,14 +38,14 @@ pub(super) struct Writer {
     pub disk: Arc<dyn Disk>,
     pub shared: Arc<Shared>,
     pub current: Current,
-    /// The state as of what was written, without entries; the shared one is ahead of it.
+    /// The state as far as it was written, without entries. The shared index is ahead of it.
     pub written: Index,
     pub segments: Segments,
     pub segment_bytes: u64,
 }
 
 impl Writer {
-    /// Works until all senders are gone; what was sent is written first.
+    /// Writes requests until all senders are gone and the queue is empty.
     pub fn run(mut self, queue: &Receiver<Op>) {
         loop {
             let first = match queue.recv_timeout(IDLE) {
@@ -74,8 +74,8 @@ impl Writer {
         }
     }
 
-    /// Writes a batch and answers it. After a failure everything is refused: what a failed sync left behind is
-    /// unknown, so nothing may be built on it.
+    /// Writes a batch and answers it. After a failure every request is refused, because a failed sync leaves the file's content
+    /// unknown.
     pub fn process(&mut self, batch: Vec<Op>) {
         let result = match self.shared.failure() {
             Some(failure) => Err(failure),
@@ -142,7 +142,7 @@ impl Writer {
         Ok(())
     }
 
-    /// With nothing to do: leaves nothing unsynced and the mark durable.
+    /// Syncs all data and the mark. Called when the writer is idle.
     pub fn settle(&mut self) {
         if self.shared.failure().is_some() {
             return;
