@@ -58,7 +58,7 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
             ("drain machine", peer.clone())
         }
         Action::HostDrainAt { peer, .. } => ("drain machine", peer.clone()),
-        Action::PoolRulesSet { pool, .. } => ("change pool", pool.to_string()),
+        Action::PoolRulesSet { pool, .. } | Action::PoolSpread { pool } => ("change pool", pool.to_string()),
         Action::ClockSet { .. } => ("set time", String::new()),
         Action::LeaseSet { .. } => ("change lease", String::new()),
         Action::HostMaintain { peer, begins: false } => ("resume machine", peer.clone()),

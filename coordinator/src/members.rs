@@ -181,7 +181,7 @@ async fn forget_workers(engine: &Engine, own: &[Admission]) -> Result<(), Error>
 
 /// Proposes `action`, retrying while the engine's queue or the disk is full. A coordinator that starts on a full disk
 /// waits for space, just like a coordinator that was running when the disk filled.
-async fn insist(engine: &Engine, action: Action) -> Result<Reply, Unavailable> {
+pub(crate) async fn insist(engine: &Engine, action: Action) -> Result<Reply, Unavailable> {
     let mut is_told = false;
     loop {
         match engine.propose(keys::CLUSTER, action.clone()).await {

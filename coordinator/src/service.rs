@@ -31,7 +31,7 @@ use crate::replication::{self, Replica};
 use crate::state::access::Rights;
 use crate::state::{Admission, Endpoints};
 use crate::versions::{self, Versions};
-use crate::web::{bind, serve};
+use crate::web::{Configure, bind, serve};
 use actix_web::dev::ServerHandle;
 use futures::future::LocalBoxFuture;
 use libp2p::{Multiaddr, PeerId};
@@ -71,7 +71,7 @@ pub struct CoordinatorConfig {
     /// Members admitted without a token because the caller starts them itself, such as the workers of `lote up`.
     pub admit: Vec<Admission>,
     pub front: Front,
-    /// Extra settings of a cluster that others can join; `None` for an embedded cluster.
+    /// Extra settings of a cluster that others can join.
     pub joinable: Option<Joinable>,
     /// The information that this coordinator received when it joined; `None` for the founding coordinator.
     pub joined: Option<JoinInfo>,
@@ -80,6 +80,26 @@ pub struct CoordinatorConfig {
     pub storage: upkeep::Settings,
     /// Injected faults; empty except in tests.
     pub faults: Faults,
+}
+
+impl CoordinatorConfig {
+    /// Whether this is the coordinator of a `lote up`.
+    fn is_embedded(&self) -> bool {
+        self.joinable.as_ref().is_none_or(|joinable| joinable.is_embedded)
+    }
+
+    /// A builder that gives tasks a Batch endpoint which their machines can reach.
+    fn message_builder(&self, endpoints: &Endpoints) -> MessageBuilder {
+        match self.joinable.as_ref().zip(endpoints.join.as_ref()) {
+            Some((joinable, address)) if joinable.is_embedded => {
+                let https =
+                    Https { tls: joinable.tls.clone(), authority: joinable.authority.certificate.clone() };
+                let front = Front { https: Some(https), ..self.front.clone() };
+                MessageBuilder::new(&format!("https://{address}"), &endpoints.blob, &front)
+            }
+            _ => MessageBuilder::new(&endpoints.batch, &endpoints.blob, &self.front),
+        }
+    }
 }
 
 /// Test overrides for values that a coordinator normally gets from its replica and configuration.
@@ -139,12 +159,13 @@ struct Listeners {
 impl Listeners {
     fn bind(config: &CoordinatorConfig) -> Result<Listeners, Error> {
         // The flag to name in an error: `lote up` takes ports, `lote coordinator` takes bind addresses.
-        let flag = |up, member| if config.joinable.is_some() { member } else { up };
+        let flag = |up, member| if config.is_embedded() { up } else { member };
         let batch = bind(config.batch_bind, flag("--batch-port", "--batch-bind"))?;
         let blob = bind(config.blob_bind, flag("--blob-port", "--blob-bind"))?;
         // The network layer binds this address later. A trial bind here gives the same clear error as for the other ports.
         drop(bind(config.p2p_bind, flag("--p2p-port", "--p2p-bind"))?);
-        let join = config.joinable.as_ref().map(|joinable| bind(joinable.bind, "--join-bind")).transpose()?;
+        let join_flag = flag("--join-port", "--join-bind");
+        let join = config.joinable.as_ref().map(|joinable| bind(joinable.bind, join_flag)).transpose()?;
         Ok(Listeners { batch, blob, join })
     }
 }
@@ -221,14 +242,19 @@ impl Coordinator {
         background.spawn("telling others the build", versions::serve(network.accept(Protocol::Build)?));
         if replica.leadership().borrow().is_ours {
             // This member is the only voter. In a new cluster, these are the first commands.
+            let settings = config.joinable.as_ref().map(|joinable| &joinable.settings);
+            let undecided = join::embedded::undecided(&engine, &config.admit);
             let founding = InitialClusterSetup {
                 account: (config.account_name.clone(), config.account_key.clone()),
-                settings: config.joinable.as_ref().map(|joinable| joinable.settings.clone()),
+                settings: settings.filter(|_| !config.is_embedded()).cloned(),
                 admit: config.admit.clone(),
             };
             members::found(&engine, &seat, &founding, replica.only_voter()).await?;
             // A single-coordinator cluster starts at its newest version, unless the version is held.
             versions.raise().await;
+            if config.is_embedded() {
+                join::embedded::prepare(&engine, undecided, settings).await?;
+            }
         } else {
             tokio::spawn(members::announce(engine.clone(), seat.admission()));
         }
@@ -249,7 +275,7 @@ impl Coordinator {
             )
         });
 
-        let builder = MessageBuilder::new(&endpoints.batch, &endpoints.blob, &config.front);
+        let builder = config.message_builder(&endpoints);
         let blob_url = endpoints.blob.clone();
         let holdings = Holdings::default();
         let inputs = InputLocator::new(engine.clone(), builder.clone(), holdings.clone());
@@ -346,7 +372,13 @@ impl Coordinator {
                 let network = network.clone();
                 Box::pin(async move { crate::versions::answers(&network, &peer).await })
             }));
-            join::server::JoinPort { engine: engine.clone(), authority, address, answers }
+            join::server::JoinPort {
+                engine: engine.clone(),
+                authority,
+                address,
+                answers,
+                is_embedded: joinable.is_embedded,
+            }
         });
         let admin = crate::api::native::members::Admin {
             lease_ms: config.lease_ms,
@@ -367,8 +399,9 @@ impl Coordinator {
             passes,
             stores,
         };
+        let pages: Arc<Configure> = Arc::new(move |cfg| pages.register(cfg));
         let mut servers = vec![
-            serve(batch, tls.clone(), &config.front.origins, Arc::new(move |cfg| pages.register(cfg)))?,
+            serve(batch, tls.clone(), &config.front.origins, Arc::clone(&pages))?,
             serve(
                 blob,
                 tls,
@@ -378,7 +411,12 @@ impl Coordinator {
         ];
         if let (Some(listener), Some(doors), Some(joinable)) = (join_port, doors, &config.joinable) {
             let tls = Some(joinable.tls.clone());
-            let configure = Arc::new(move |cfg: &mut _| join::server::service(cfg, doors.clone()));
+            let configure: Arc<Configure> = Arc::new(move |cfg| {
+                join::server::service(cfg, doors.clone());
+                if doors.is_embedded {
+                    pages(cfg);
+                }
+            });
             servers.push(serve(listener, tls, &[], configure)?);
         }
         Ok(Coordinator {
@@ -424,7 +462,7 @@ impl Coordinator {
         (status.applied.unwrap_or(0), status.last_log.unwrap_or(0))
     }
 
-    /// The address of the join port; `None` for an embedded cluster.
+    /// The address of the join port; `None` if no machine can join.
     pub fn join_address(&self) -> Option<SocketAddr> {
         self.join_address
     }

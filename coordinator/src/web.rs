@@ -1,4 +1,4 @@
-//! How the HTTP interfaces listen, and how long they wait for clients. Who answers is for the interfaces.
+//! How the HTTP interfaces listen, and how long they wait for clients.
 
 use crate::service::Error;
 use actix_cors::Cors;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// HTTP worker threads of each of the two servers.
 const HTTP_WORKERS: usize = 2;
-/// Of each worker thread.
+/// The most connections of one worker thread.
 const CONNECTIONS_MAX: usize = 25_000;
 /// Longer than most clients wait before they use a connection again: one that is closed at that moment fails the request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,13 +36,13 @@ pub fn bind(address: SocketAddr, flag: &'static str) -> Result<TcpListener, Erro
     })
 }
 
-/// What a browser lets pages of these origins do; `*` = pages of any.
+/// The CORS rules for web pages of these origins; `*` allows any origin.
 fn cors(origins: &[String]) -> Cors {
     let allow = |cors: Cors, origin: &String| match origin.as_str() {
         "*" => cors.allow_any_origin(),
         origin => cors.allowed_origin(origin),
     };
-    // Whoever is not allowed is no browser's page, or is kept out by the browser, which is who this is for.
+    // Browsers enforce CORS themselves, so the server need not block other origins.
     let cors = origins.iter().fold(Cors::default(), allow).block_on_origin_mismatch(false);
     cors.allow_any_method().allow_any_header().expose_any_header().max_age(PREFLIGHT_S)
 }
@@ -83,7 +83,7 @@ pub fn serve(
     Ok(handle)
 }
 
-/// So many for each worker that both servers leave half of the open files to everything else. Who comes then waits.
+/// The connection limit of one worker thread. Both servers together use at most half of the open files; further clients wait.
 fn connections() -> usize {
     let share = open_files::limit() / 2 / 2 / HTTP_WORKERS as u64;
     usize::try_from(share).unwrap_or(CONNECTIONS_MAX).min(CONNECTIONS_MAX)

@@ -77,6 +77,21 @@ def test_unknown_arguments():
     assert code == 0 and "up" in said and "demo" in said and "status" in said
 
 
+@pytest.mark.parametrize(
+    ("options", "remedy"),
+    [
+        ("--advertise localhost", "add --allow-join"),
+        ("--allow-join --advertise localhost:80", "without a port"),
+        ("--allow-join --join-port 7 --p2p-port 7", "must differ"),
+        ("--allow-join -- true", "leave out the command"),
+    ],
+)
+def test_wrong_options_for_other_machines(tmp_path, options, remedy):
+    code, said = run("up", "--data-dir", str(tmp_path / "d"), *options.split())
+    assert code != 0 and remedy in said, said
+    assert not (tmp_path / "d").exists()
+
+
 def test_two_clusters_side_by_side(cluster, own_cluster):
     other = own_cluster("second", workers=1)
     endpoints = other.start()

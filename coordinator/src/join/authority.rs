@@ -102,7 +102,7 @@ fn term(now: Timestamp, days: u64) -> (Timestamp, Timestamp) {
     (from, from.plus_ms(days * DAY_MS))
 }
 
-/// What an authority's certificate says of it, which its issues repeat.
+/// The parameters of the authority's certificate, which also name the issuer of server certificates.
 fn of_authority(now: Timestamp) -> Result<CertificateParams, Error> {
     let mut params = parameters(term(now, AUTHORITY_DAYS), &[])?;
     params.distinguished_name.push(DnType::CommonName, "Lote cluster authority");

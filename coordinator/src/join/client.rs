@@ -29,7 +29,7 @@ pub enum Error {
     Client(String),
 }
 
-/// What the newcomer says of itself.
+/// The description that a joining machine sends.
 #[derive(Debug, Clone, Default)]
 pub struct Newcomer {
     pub name: String,

@@ -1,4 +1,4 @@
-//! What a newcomer and a coordinator say to each other: JSON, bounded and checked for shape before anything believes it.
+//! The messages between a joining machine and a coordinator: JSON of limited size, validated before use.
 
 use super::authority::{Authority, hex};
 use crate::state::Admission;
@@ -85,7 +85,7 @@ pub struct Refused {
 }
 
 impl Request {
-    /// What the newcomer signs: everything it asks for, and in which cluster, so that nothing of it can be used for
+    /// The text that the newcomer signs: everything it asks for, and in which cluster, so that nothing of it can be used for
     /// anything else.
     pub fn statement(&self, authority: &[u8; 32]) -> String {
         format!(

@@ -12,6 +12,7 @@
 
 pub mod authority;
 pub mod client;
+pub(crate) mod embedded;
 pub mod message;
 pub mod pin;
 pub mod server;
@@ -27,11 +28,11 @@ use rustls::pki_types::pem::PemObject;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// What a coordinator of a cluster that others can join is started with.
+/// The settings of a coordinator whose cluster other machines can join.
 #[derive(Clone)]
 pub struct Joinable {
     pub settings: ClusterSettings,
-    /// Of this coordinator, for people.
+    /// This coordinator's display name.
     pub name: String,
     pub authority: Arc<Authority>,
     /// Serves under a certificate of the authority.
@@ -42,6 +43,8 @@ pub struct Joinable {
     pub advertise: Option<String>,
     /// Where other coordinators may be as well, should all have moved since they last spoke.
     pub peers: Vec<Multiaddr>,
+    /// Whether this is a `lote up`. Its interfaces stay on loopback, so the join port also serves Batch, for tasks.
+    pub is_embedded: bool,
 }
 
 impl std::fmt::Debug for Joinable {
@@ -100,7 +103,7 @@ pub struct Front {
     pub domain: Option<String>,
     /// Further names that lead here, such as that of a load balancer.
     pub names: Vec<String>,
-    /// Whose pages may use them from a browser: `https://host`, or `*` for any.
+    /// The origins whose web pages may use the interfaces: `https://host`, or `*` for any.
     pub origins: Vec<String>,
 }
 
@@ -112,7 +115,7 @@ pub fn base_url(joinable: Option<&Joinable>, https: bool, bound: SocketAddr) -> 
 }
 
 fn public(advertise: Option<&str>, bound: SocketAddr) -> String {
-    // What is bound to this machine alone is not reached by its name.
+    // The advertised name does not lead to a loopback port.
     let advertise = advertise.filter(|_| !bound.ip().is_loopback());
     match advertise.map(|host| (host, host.parse::<IpAddr>())) {
         None => bound.to_string(),

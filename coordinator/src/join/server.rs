@@ -25,6 +25,10 @@ use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+/// The reason why a `lote up` admits no coordinator.
+pub const ONLY_WORKERS: &str =
+    "only workers can join a `lote up`; for more coordinators, stop it and run `lote init`";
+
 /// Shared state of the join port's handler.
 #[derive(Debug, Clone)]
 pub struct JoinPort {
@@ -34,6 +38,8 @@ pub struct JoinPort {
     pub address: String,
     /// Checks whether the coordinator with a given peer id is reachable.
     pub answers: CoordinatorProbe,
+    /// Whether this is a `lote up`, which must be able to start without other coordinators.
+    pub is_embedded: bool,
 }
 
 /// A callback that probes whether the coordinator with a given peer id answers.
@@ -64,13 +70,14 @@ fn no(status: StatusCode, code: &str, message: impl Into<String>) -> JoinRefusal
     JoinRefusal(status, code.to_owned(), message.into())
 }
 
-/// Registers the join port's only route.
+/// Registers the route for join requests.
 pub fn service(config: &mut web::ServiceConfig, doors: JoinPort) {
-    config
+    let resource = web::resource(PATH)
         .app_data(web::Data::new(doors))
         .app_data(web::Data::new(Mutex::new(Throttle::default())))
         .app_data(web::PayloadConfig::new(BODY_MAX))
-        .route(PATH, web::post().to(join));
+        .route(web::post().to(join));
+    config.service(resource);
 }
 
 async fn join(
@@ -141,6 +148,9 @@ async fn answer(asked: ParsedJoin, build: Option<&str>, doors: &JoinPort) -> Res
     prove(&request, &authority)?;
 
     if admission.role == MemberRole::Coordinator {
+        if doors.is_embedded {
+            return Err(no(StatusCode::CONFLICT, "NotJoinable", ONLY_WORKERS));
+        }
         let judged = judge_build(build, doors.engine.version());
         judged.map_err(|why| no(StatusCode::CONFLICT, "VersionNotSupported", why.to_string()))?;
     }

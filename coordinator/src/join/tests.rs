@@ -126,6 +126,7 @@ impl Port {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let doors = JoinPort {
+            is_embedded: false,
             engine: engine.clone(),
             authority: Arc::new(authority.clone()),
             address: address.clone(),

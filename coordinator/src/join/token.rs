@@ -47,7 +47,7 @@ pub enum Error {
     NoAddress,
 }
 
-/// What the state keeps of a secret.
+/// The state keeps only this hash of a secret.
 pub fn hash(secret: &[u8; 32]) -> [u8; 32] {
     *blake3::hash(secret).as_bytes()
 }

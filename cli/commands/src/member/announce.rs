@@ -101,7 +101,7 @@ pub async fn announce(
     Ok(pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
 }
 
-/// What clients are to know, as variables. What they need beside it is written into the folder.
+/// Returns the variables for clients, and writes the list of trusted authorities into the folder.
 pub fn settings(
     folder: &Path,
     account: &Account,

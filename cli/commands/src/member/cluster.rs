@@ -7,6 +7,7 @@
 //! ```
 
 use crate::member::folder::{Folder, write_private};
+use crate::member::{allow_join, https};
 use anyhow::{Context, bail, ensure};
 use lote_coordinator::clock;
 use lote_coordinator::join::authority::{Authority, ServerCertificate, fingerprint, hex};
@@ -81,6 +82,19 @@ pub struct SavedWorker {
 }
 
 impl SavedCoordinator {
+    /// The first coordinator of a cluster. It keeps the id and authority of a `lote up` in this folder, which workers and clients know.
+    pub fn founder(folder: &Folder, name: String, lease_ms: u64) -> anyhow::Result<SavedCoordinator> {
+        let known = allow_join::saved(folder.path())?.map(|saved| saved.coordinator.cluster_id);
+        let cluster_id = known.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
+        Ok(SavedCoordinator {
+            name,
+            cluster_id,
+            lease_ms,
+            authority: https::authority(folder)?,
+            joined: None,
+        })
+    }
+
     /// Whether this coordinator may have joined with `token`. Such a token, left in a unit file, is not a request to join again.
     pub fn has_joined_by(&self, token: &Token) -> bool {
         let joined = self.joined.as_ref();
@@ -159,16 +173,16 @@ pub fn check_token(
     Ok(())
 }
 
-/// Whether the folder belongs to a cluster that other machines can join.
+/// Whether the folder belongs to a `lote coordinator` or a `lote worker`.
 pub fn exists(folder: &Path) -> bool {
     folder.join(FILE).exists()
 }
 
-fn write<T: Serialize>(folder: &Folder, name: &str, value: &T) -> anyhow::Result<()> {
+pub(super) fn write<T: Serialize>(folder: &Folder, name: &str, value: &T) -> anyhow::Result<()> {
     write_private(&folder.path().join(name), &serde_json::to_vec_pretty(value)?)
 }
 
-fn read<T: DeserializeOwned>(folder: &Path, name: &str) -> anyhow::Result<Option<T>> {
+pub(super) fn read<T: DeserializeOwned>(folder: &Path, name: &str) -> anyhow::Result<Option<T>> {
     let path = folder.join(name);
     match fs::metadata(&path) {
         Ok(metadata) if metadata.len() > FILE_MAX => bail!("{} is no file of lote", path.display()),

@@ -60,7 +60,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
             facts
         }
         (None, Some(token)) => {
-            // Whoever has joined and cannot serve costs the others a vote.
+            // Check first: a coordinator that joins and cannot listen costs the cluster a vote.
             settings.check_ports()?;
             join(&settings, &folder, &token).await?
         }
@@ -112,7 +112,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         ca_file: settings.https.then(|| folder.path().join(CA_FILE)),
         others: coordinator.others(),
     };
-    // Whoever reads that we are up may ask us to stop at once.
+    // Listen before announcing the start, because a script may send a signal at once.
     let mut signals = Signals::listen()?;
     let mut workers = Vec::new();
     let serves = async {
@@ -202,6 +202,7 @@ fn joinable(
         bind: settings.join_bind,
         advertise: settings.advertise.clone(),
         peers: settings.peers.clone(),
+        is_embedded: false,
     })
 }
 

@@ -5,6 +5,7 @@
 //!            format-version  what wrote it; newer than this build is refused
 //!            account.json    name and key of the account, made once
 //!            lote.env        endpoints and keys while it runs
+//!            joinable.json   id, authority and port, once started with --allow-join
 //!            coordinator/    identity, raft, state, chunks
 //!            workers/N/      identity, keeper, nodes
 //! ```
@@ -26,7 +27,7 @@ use std::path::{Path, PathBuf};
 const FORMAT_VERSION: u32 = 1;
 const ACCOUNT_NAME: &str = "lote";
 pub const ACCOUNT_FILE: &str = "account.json";
-/// What clients read.
+/// The file from which clients read endpoints and keys.
 pub const ENV_FILE: &str = "lote.env";
 /// The `lote.env` of a stopped coordinator whose cluster has other coordinators.
 pub const STOPPED_ENV_FILE: &str = "stopped.lote.env";
@@ -35,16 +36,36 @@ const KEY_BYTES: usize = 64;
 const UNFINISHED: &str = "restore-unfinished";
 
 /// Where commands look for the cluster if no folder is named.
-const NEAREST: &str = ".lote";
+pub const NEAREST: &str = ".lote";
 
 /// How commands read `--data-dir`: from a subfolder they find the cluster of a folder above.
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(|named| match std::env::current_dir() {
+    PathBufValueParser::new().map(find)
+}
+
+/// The named folder; for [`NEAREST`], the closest one here or above.
+pub fn find(named: PathBuf) -> PathBuf {
+    match std::env::current_dir() {
         Ok(here) if named == Path::new(NEAREST) && !named.exists() => {
             above(&here, rustix::process::geteuid().as_raw()).unwrap_or(named)
         }
         _ => named,
-    })
+    }
+}
+
+/// The default data folder of a worker. Machines may share home folders, so the name includes the machine's. Root's home is closed to the
+/// users of tasks.
+pub fn of_worker() -> Option<PathBuf> {
+    if rustix::process::geteuid().is_root() {
+        return Some("/var/lib/lote-worker".into());
+    }
+    Some(state_home()?.join(format!("lote/worker-{}", super::cluster::machine_name())))
+}
+
+/// The folder in which programs keep this user's state.
+pub fn state_home() -> Option<PathBuf> {
+    let named = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    named("XDG_STATE_HOME").or_else(|| Some(named("HOME")?.join(".local/state")))
 }
 
 /// Another user's folder could name another cluster, which would then get what we submit. One of root that is closed to us is for those
@@ -211,7 +232,7 @@ impl Folder {
     }
 }
 
-fn remove(path: &Path) -> anyhow::Result<()> {
+pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("removing {}", path.display()))

@@ -35,8 +35,12 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
         ..arguments
     };
     let settings = settings.resolve()?;
+    anyhow::ensure!(
+        settings.join.is_none(),
+        "--allow-join needs a cluster that keeps running; leave out the command after --"
+    );
     crate::block_on(async move {
-        // Whoever asks us to stop while the cluster starts has the command told.
+        // Listen first, so that a signal during the start reaches the command.
         let mut signals = Signals::listen()?;
         let mut cluster = Cluster::start(&settings).await?;
         cluster.announce().await?;
@@ -46,7 +50,7 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
             Ok(child) => until_it_ends(child, &cluster, &mut signals).await,
             Err(refused) => Ok(refused),
         };
-        // The command has ended. What goes wrong from here on changes nothing about that.
+        // A failure from here on must not replace the command's exit code.
         if let Err(error) = cluster.stop().await {
             eprintln!("lote: warning: {error:#}");
         }

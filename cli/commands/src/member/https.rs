@@ -14,6 +14,10 @@ pub const DOMAIN: &str = "localhost";
 
 /// The folder's own authority, made when it is first asked for.
 pub fn authority(folder: &Folder) -> anyhow::Result<Authority> {
+    // A restored folder has only this copy.
+    if let Some(saved) = super::allow_join::saved(folder.path())? {
+        return Ok(saved.coordinator.authority);
+    }
     let path = folder.path().join(FILE);
     match fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes)
@@ -27,7 +31,7 @@ pub fn authority(folder: &Folder) -> anyhow::Result<Authority> {
     }
 }
 
-/// What the interfaces are served with on loopback, and by these names too.
+/// The certificate for the interfaces on loopback, which is also valid for `more_names`.
 pub fn on_loopback(folder: &Folder, domain: &str, more_names: &[String]) -> anyhow::Result<Https> {
     let authority = authority(folder)?;
     write_private(&folder.path().join(CA_FILE), authority.certificate.as_bytes())?;

@@ -2,8 +2,7 @@
 
 use crate::duration::Seconds;
 use crate::member::cluster::{self, SavedCoordinator};
-use crate::member::folder::Folder;
-use crate::member::https;
+use crate::member::folder::{self, Folder};
 use crate::output::Output;
 use anyhow::{bail, ensure};
 use lote_coordinator::join::authority::hex;
@@ -14,8 +13,8 @@ use std::process::ExitCode;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Where the coordinator is to keep everything.
-    #[arg(long, env = "LOTE_DATA_DIR")]
+    /// Data folder of the coordinator: a new one, or that of a stopped `lote up`.
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = folder::NEAREST, value_parser = folder::parser())]
     data_dir: PathBuf,
     /// How long a worker runs tasks without reaching a coordinator; `lote host lease` changes it later.
     #[arg(long, default_value = "60s")]
@@ -37,14 +36,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     }
     let has_grown = folder.path().join("coordinator").exists();
     folder.account()?;
-    let facts = SavedCoordinator {
-        name,
-        cluster_id: uuid::Uuid::new_v4().to_string(),
-        lease_ms: arguments.lease.0 * 1000,
-        // Clients of `lote up --tls` believe it already.
-        authority: https::authority(&folder)?,
-        joined: None,
-    };
+    let facts = SavedCoordinator::founder(&folder, name, arguments.lease.0 * 1000)?;
     // Last, because it makes the folder a cluster's.
     facts.write(&folder)?;
     let authority = hex(&facts.authority.fingerprint()?);
@@ -78,6 +70,9 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
             if has_grown {
                 println!(
                     "The workers of `lote up` keep running in it until `lote host remove` removes them."
+                );
+                println!(
+                    "Make a pool that grows to every machine with:  lote pool create main --machines --here"
                 );
             }
         }

@@ -33,7 +33,7 @@ impl KeptWorkers {
         self.0.iter().filter(|(home, _)| !cluster::exists(home))
     }
 
-    /// Those that the cluster has not admitted yet. Each is admitted once, so that a removal lasts.
+    /// The workers that the cluster has not admitted yet. Each is admitted once, so that a removal lasts.
     pub fn admissions(&self) -> Vec<Admission> {
         self.newcomers().map(|(_, admission)| admission.clone()).collect()
     }
@@ -61,7 +61,7 @@ impl KeptWorkers {
         Ok(())
     }
 
-    /// Starts those that are still members. Each stops at the process's next signal. One that cannot start, e.g. because it runs as a
+    /// Starts the workers that are still members. Each stops at the process's next signal. One that cannot start, e.g. because it runs as a
     /// service of its own, does not stop the coordinator.
     pub fn start(
         self,

@@ -1,6 +1,7 @@
 //! Settings of `lote coordinator` and `lote worker`: flags beat environment beats file.
 
 use crate::member::settings::{self, read_file};
+use crate::member::{cluster, folder};
 use anyhow::{Context, bail, ensure};
 use lote_coordinator::data::upkeep;
 use lote_shared::network::{Multiaddr, multiaddr};
@@ -14,15 +15,15 @@ use std::time::Duration;
 
 const BATCH_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 11_000);
 const BLOB_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 11_001);
-const P2P_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 11_010);
-const JOIN_PORT: u16 = 11_012;
+pub(super) const P2P_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 11_010);
+pub(super) const JOIN_PORT: u16 = 11_012;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct CoordinatorArguments {
     /// Settings file (TOML); the keys are the long flags with `_`.
     #[arg(long, env = "LOTE_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Data folder, created by `lote init` or `--join`.
+    /// Data folder, created by `lote init` or `--join` [default: .lote]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
     /// Join the cluster of this token (`lote token create --role coordinator`).
@@ -79,10 +80,10 @@ pub struct WorkerArguments {
     /// Settings file (TOML); the keys are the long flags with `_`.
     #[arg(long, env = "LOTE_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Data folder: identity, nodes, files of tasks.
+    /// Data folder: identity, nodes, files of tasks [default: ~/.local/state/lote/worker-HOSTNAME; for root /var/lib/lote-worker]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Join the cluster of this token (`lote token create`); needed once.
+    /// Join the cluster of this token (`lote up --allow-join`, `lote token create`); needed once.
     #[arg(long, env = "LOTE_JOIN")]
     pub join: Option<String>,
     /// Name of this host [default: the machine's]
@@ -176,7 +177,7 @@ struct File {
     epilog: Option<String>,
 }
 
-/// What a coordinator is started with.
+/// The resolved settings of a coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoordinatorSettings {
     pub data_dir: PathBuf,
@@ -192,11 +193,11 @@ pub struct CoordinatorSettings {
     pub peers: Vec<Multiaddr>,
     /// Whether others are looked for on the local network.
     pub discover: bool,
-    /// Under which accounts have names of their own.
+    /// The domain under which each account has a host name.
     pub domain: Option<String>,
-    /// Whose pages may use the interfaces from a browser.
+    /// The origins whose web pages may use the interfaces.
     pub origins: Vec<String>,
-    /// What the certificate is for besides this machine.
+    /// Further names for the server certificate.
     pub certificate_names: Vec<String>,
     /// Whether Batch and Blob are served over HTTPS: beyond this machine they are, unless the operator says not to.
     pub https: bool,
@@ -204,7 +205,7 @@ pub struct CoordinatorSettings {
     pub storage: upkeep::Settings,
 }
 
-/// What a worker is started with.
+/// The resolved settings of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerSettings {
     pub data_dir: PathBuf,
@@ -269,7 +270,21 @@ fn peer_address(text: &str) -> anyhow::Result<Multiaddr> {
     }
 }
 
-const NO_FOLDER: &str = "no data folder is given; choose one with --data-dir";
+/// The default data folder of a coordinator. Joining never uses a `lote up`'s folder, whose account it would replace.
+fn nearest_cluster() -> Option<PathBuf> {
+    Some(folder::find(folder::NEAREST.into())).filter(|folder| cluster::exists(folder))
+}
+
+/// The default data folder of a worker, if it belongs to a cluster or is about to. A mistaken start thus leaves no folder behind.
+fn worker_folder(joins: bool) -> anyhow::Result<PathBuf> {
+    let folder = folder::of_worker().context("HOME is not set; choose a data folder with --data-dir")?;
+    ensure!(
+        joins || cluster::exists(&folder),
+        "{} belongs to no cluster; join one with --join TOKEN, or choose another folder with --data-dir",
+        folder.display()
+    );
+    Ok(folder)
+}
 
 impl CoordinatorArguments {
     pub fn resolve(self) -> anyhow::Result<CoordinatorSettings> {
@@ -280,7 +295,10 @@ impl CoordinatorArguments {
         let on_this_machine = batch_bind.ip().is_loopback() && blob_bind.ip().is_loopback();
         let insecure = self.insecure_http || file.insecure_http.unwrap_or(false);
         let peers = if self.peer.is_empty() { file.peer.unwrap_or_default() } else { self.peer };
-        let Some(data_dir) = self.data_dir.or(file.data_dir) else { anyhow::bail!(NO_FOLDER) };
+        let data_dir = self.data_dir.or(file.data_dir).or_else(nearest_cluster);
+        let data_dir = data_dir.context(
+            "no .lote here belongs to a cluster; run `lote init`, or choose a folder with --data-dir",
+        )?;
         let settings = CoordinatorSettings {
             data_dir,
             join: self.join.or(file.join),
@@ -310,7 +328,8 @@ impl CoordinatorArguments {
 impl WorkerArguments {
     pub fn resolve(self) -> anyhow::Result<WorkerSettings> {
         let file: File = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
-        let Some(data_dir) = self.data_dir.or(file.data_dir) else { anyhow::bail!(NO_FOLDER) };
+        let joins = self.join.is_some() || file.join.is_some();
+        let data_dir = self.data_dir.or(file.data_dir).map_or_else(|| worker_folder(joins), Ok)?;
         let settings = WorkerSettings {
             data_dir,
             join: self.join.or(file.join),

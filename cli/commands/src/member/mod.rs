@@ -1,5 +1,6 @@
 //! The commands that run coordinators and workers, with their settings and data folders.
 
+pub mod allow_join;
 pub mod announce;
 pub mod cluster;
 pub mod coordinator;

@@ -1,5 +1,6 @@
 //! Settings of `lote up`: flags beat environment beats file.
 
+use crate::member::member_settings::{JOIN_PORT, P2P_BIND};
 use anyhow::Context;
 use lote_coordinator::data::upkeep;
 use lote_shared::spec::slurm;
@@ -25,6 +26,15 @@ pub struct UpArguments {
     /// Data folder [default: ./.lote]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
+    /// Let other machines join as workers, and print the line to run there. No new task runs as root, unless --task-users allows it
+    #[arg(long, env = "LOTE_ALLOW_JOIN", value_parser = clap::builder::BoolishValueParser::new())]
+    pub allow_join: bool,
+    /// With --allow-join: name or address by which other machines reach this one [default: that of the default route]
+    #[arg(long, value_name = "HOST")]
+    pub advertise: Option<String>,
+    /// With --allow-join: TLS port for machines that join and for their tasks, 0 = any free [default: 11012]
+    #[arg(long, env = "LOTE_JOIN_PORT")]
+    pub join_port: Option<u16>,
     /// Worker hosts in this process [default: 2]
     #[arg(long, env = "LOTE_WORKERS")]
     pub workers: Option<u32>,
@@ -54,7 +64,7 @@ pub struct UpArguments {
     /// Further name or address for the certificate of HTTPS, such as that of a load balancer; may be repeated
     #[arg(long, env = "LOTE_CERTIFICATE_NAME", value_name = "NAME", value_delimiter = ',')]
     pub certificate_name: Vec<String>,
-    /// Port between coordinator and workers [default: any free]
+    /// Port between coordinator and workers [default: any free; 11010 with --allow-join]
     #[arg(long, env = "LOTE_P2P_PORT")]
     pub p2p_port: Option<u16>,
     /// Seconds that a worker may be silent before its tasks run elsewhere, 2 to 3600 [default: 60]
@@ -91,6 +101,9 @@ pub struct UpArguments {
 #[serde(deny_unknown_fields)]
 struct File {
     data_dir: Option<PathBuf>,
+    allow_join: Option<bool>,
+    advertise: Option<String>,
+    join_port: Option<u16>,
     workers: Option<u32>,
     cores: Option<u32>,
     gpus: Option<u32>,
@@ -109,21 +122,30 @@ struct File {
     ready_file: Option<PathBuf>,
 }
 
-/// What an embedded cluster is started with.
+/// The settings that belong to `--allow-join`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinSettings {
+    pub advertise: Option<String>,
+    pub port: u16,
+}
+
+/// The resolved settings of an embedded cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpSettings {
     pub data_dir: PathBuf,
+    /// `None` keeps the cluster on loopback.
+    pub join: Option<JoinSettings>,
     pub workers: u32,
     pub cores: u32,
     pub gpus: Option<u32>,
     pub batch_port: u16,
     pub blob_port: u16,
     pub tls: bool,
-    /// Under which accounts have names of their own, if it is not this machine's to itself.
+    /// The domain under which each account has a host name.
     pub domain: Option<String>,
-    /// Whose pages may use the interfaces from a browser.
+    /// The origins whose web pages may use the interfaces.
     pub origins: Vec<String>,
-    /// What the certificate is for besides this machine.
+    /// Further names for the server certificate.
     pub certificate_names: Vec<String>,
     pub p2p_port: u16,
     pub lease_ms: u64,
@@ -142,7 +164,14 @@ pub struct UpSettings {
 impl UpArguments {
     pub fn resolve(self) -> anyhow::Result<UpSettings> {
         let file: File = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
+        let allows_join = self.allow_join || file.allow_join.unwrap_or(false);
+        let (advertise, join_port) = (self.advertise.or(file.advertise), self.join_port.or(file.join_port));
+        anyhow::ensure!(
+            allows_join || (advertise.is_none() && join_port.is_none()),
+            "--advertise and --join-port are for other machines; add --allow-join"
+        );
         let settings = UpSettings {
+            join: allows_join.then_some(JoinSettings { advertise, port: join_port.unwrap_or(JOIN_PORT) }),
             data_dir: self.data_dir.or(file.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into()),
             workers: self.workers.or(file.workers).unwrap_or(DEFAULT_WORKERS),
             cores: self.cores.or(file.cores).unwrap_or(DEFAULT_CORES),
@@ -153,7 +182,11 @@ impl UpArguments {
             domain: self.domain.or(file.domain),
             origins: origins(self.allow_origin, file.allow_origin)?,
             certificate_names: certificate_names(self.certificate_name, file.certificate_name)?,
-            p2p_port: self.p2p_port.or(file.p2p_port).unwrap_or(0),
+            p2p_port: self.p2p_port.or(file.p2p_port).unwrap_or(if allows_join {
+                P2P_BIND.port()
+            } else {
+                0
+            }),
             lease_ms: self
                 .lease_seconds
                 .or(file.lease_seconds)
@@ -186,6 +219,7 @@ impl UpSettings {
     pub fn embedded(data_dir: &Path) -> UpSettings {
         UpSettings {
             data_dir: data_dir.to_owned(),
+            join: None,
             workers: DEFAULT_WORKERS,
             cores: DEFAULT_CORES,
             gpus: None,
@@ -232,15 +266,22 @@ impl UpSettings {
             self.tls || self.certificate_names.is_empty(),
             "--certificate-name is for the certificate of HTTPS, which --tls turns on"
         );
-        let ports = [self.batch_port, self.blob_port, self.p2p_port];
+        if let Some(host) = self.join.as_ref().and_then(|join| join.advertise.as_ref()) {
+            anyhow::ensure!(
+                is_host(host) && !host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()),
+                "--advertise `{host}` must be a name or address of this machine, without a port"
+            );
+        }
+        let mut ports = vec![self.batch_port, self.blob_port, self.p2p_port];
+        ports.extend(self.join.as_ref().map(|join| join.port));
         let fixed = ports.iter().filter(|port| **port != 0);
         let distinct: std::collections::BTreeSet<_> = fixed.clone().collect();
-        anyhow::ensure!(distinct.len() == fixed.count(), "the three ports must differ: {ports:?}");
+        anyhow::ensure!(distinct.len() == fixed.count(), "the ports must differ: {ports:?}");
         Ok(())
     }
 }
 
-/// Those of the command line, or else of the file.
+/// Checks and returns the origins from the command line, or else from the file.
 pub fn origins(given: Vec<String>, of_file: Option<Vec<String>>) -> anyhow::Result<Vec<String>> {
     let all = if given.is_empty() { of_file.unwrap_or_default() } else { given };
     for origin in &all {
@@ -254,7 +295,7 @@ pub fn origins(given: Vec<String>, of_file: Option<Vec<String>>) -> anyhow::Resu
     Ok(all)
 }
 
-/// Those of the command line, or else of the file.
+/// Checks and returns the names from the command line, or else from the file.
 pub fn certificate_names(given: Vec<String>, of_file: Option<Vec<String>>) -> anyhow::Result<Vec<String>> {
     let all = if given.is_empty() { of_file.unwrap_or_default() } else { given };
     for name in &all {

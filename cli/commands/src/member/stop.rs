@@ -12,7 +12,7 @@ pub enum Stop {
     Terminate,
 }
 
-/// What asks us to stop, from now on: before, either signal ends the process at once.
+/// Catches SIGINT and SIGTERM. Until this value exists, either signal ends the process at once.
 #[derive(Debug)]
 pub struct Signals {
     terminate: Signal,
@@ -35,7 +35,7 @@ impl Signals {
     }
 }
 
-/// What ends a command: Ctrl-C, SIGTERM, and the end of its terminal. What we were started to ignore stays ignored, as with `nohup`.
+/// Catches the signals that end a command: SIGINT, SIGTERM and SIGHUP. A signal that was ignored at the start, as by `nohup`, stays so.
 #[derive(Debug)]
 pub struct Ends(Vec<(Signal, u8)>);
 

@@ -129,8 +129,8 @@ pub fn open_logs(folder: &Path) -> anyhow::Result<File> {
     open().map_err(|error| anyhow!("--keep-logs {}: {error:#}", folder.display()))
 }
 
-/// What to do next: these commands. If the cluster will be gone when this is read, in a log, then where its logs are: `place` is
-/// below the folder for them.
+/// Suggests these commands as the next step. A temporary cluster is gone by then, so the hint names its logs instead: `place` is a
+/// path below the log folder.
 pub fn next_step(commands: String, place: &str) -> String {
     match std::env::var_os(VARIABLE) {
         Some(logs) if !io::stdout().is_terminal() => match logs.is_empty() {

@@ -1,16 +1,17 @@
-//! `lote up`: one coordinator and some workers in this process, over real sockets on loopback.
+//! `lote up`: one coordinator and some workers in this process, over real sockets. Without `--allow-join` all are on loopback.
 
+use crate::member::allow_join::{self, Opening};
 use crate::member::announce::{Endpoints, announce};
 use crate::member::cluster::CA_FILE;
-use crate::member::folder::{Account, Folder, write_private};
+use crate::member::folder::{Account, Folder, NEAREST, write_private};
 use crate::member::https;
 use crate::member::settings::{UpArguments, UpSettings};
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use lote_coordinator::join::{Front, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_coordinator::state::Admission;
 use lote_shared::model::{HostCapacity, MemberRole};
-use lote_shared::network::Identity;
+use lote_shared::network::{Identity, multiaddr};
 use lote_worker::machine::Machine;
 use lote_worker::users::TaskUsers;
 use lote_worker::users::rights::let_through;
@@ -23,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// What a stop may take before it is called a failure.
+/// A stop that takes longer counts as a failure.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the start waits for its workers, and how often it looks.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
@@ -36,20 +37,12 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
     let settings = arguments.resolve()?;
     crate::block_on(async move {
         let mut cluster = Cluster::start(&settings).await?;
-        // Whoever reads that we are up may ask us to stop at once.
+        // Listen before announcing the start, because a script may send a signal at once.
         let mut signals = crate::member::stop::Signals::listen()?;
         // Announce the cluster even if its workers cannot connect, because the operator needs `lote.env` to find the cause.
         let _ = tokio::time::timeout(CONNECT_WITHIN, cluster.workers_connected()).await;
         cluster.announce().await?;
-        println!("lote is up");
-        println!("  batch     {}", cluster.batch_endpoint);
-        println!("  blob      {}", cluster.blob_endpoint);
-        println!("  account   {}", cluster.account.name);
-        println!("  console   {}", cluster.console().await);
-        println!("  settings  {}", cluster.folder.env_path().display());
-        let path = cluster.folder.env_path().display().to_string();
-        println!("Point a client at it with:  set -a; . {}; set +a", shell_words::quote(&path));
-        println!("Stop it with Ctrl-C.");
+        cluster.print_banner(settings.join.is_some()).await;
         let failure = loop {
             let known = cluster.account.key_bytes()?;
             let key = tokio::select! {
@@ -73,7 +66,7 @@ pub struct Cluster {
     pub folder: Folder,
     pub account: Account,
     pub batch_endpoint: String,
-    /// Of the account.
+    /// The Blob endpoint, including the account's name.
     pub blob_endpoint: String,
     /// The certificate of the authority they are served under; `None` = plain HTTP.
     ca_file: Option<PathBuf>,
@@ -99,7 +92,7 @@ impl Cluster {
         );
         // A package that was being unpacked may have filled the disk, on which the coordinator could not start.
         lote_worker::reclaim::clear_unfinished(folder.path());
-        // What tasks ask for beyond slots is this machine's, whatever pools are offered.
+        // Tasks claim the machine's real cores, memory and GPUs, whatever capacity the workers offer to pools.
         let machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
         let mut admit = Vec::new();
         let mut homes = Vec::new();
@@ -110,6 +103,7 @@ impl Cluster {
             admit.push(admission(number, &identity));
             homes.push((home, identity));
         }
+        let task_users = whom(settings, &folder)?;
         let domain = settings.domain.as_deref().unwrap_or(https::DOMAIN);
         if settings.domain.is_some() {
             for kind in ["blob", "batch"] {
@@ -128,17 +122,20 @@ impl Cluster {
             origins: settings.origins.clone(),
         };
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let opening =
+            settings.join.as_ref().map(|join| Opening::prepare(&folder, settings, join)).transpose()?;
+        let p2p_bind = opening.as_ref().map_or(loopback(settings.p2p_port), |opening| opening.p2p_bind);
         let coordinator = Coordinator::start(CoordinatorConfig {
             data_dir: folder.path().join("coordinator"),
             account_name: account.name.clone(),
             account_key: account.key_bytes()?,
             batch_bind: loopback(settings.batch_port),
             blob_bind: loopback(settings.blob_port),
-            p2p_bind: loopback(settings.p2p_port),
+            p2p_bind,
             discover: false,
             admit,
             front,
-            joinable: None,
+            joinable: opening.as_ref().map(|opening| opening.joinable.clone()),
             joined: None,
             lease_ms: settings.lease_ms,
             storage: settings.storage,
@@ -157,8 +154,6 @@ impl Cluster {
             folder,
             account,
         };
-        let task_users = whom(settings, &cluster.folder)?;
-
         for (number, (home, identity)) in homes.into_iter().enumerate() {
             let share =
                 |cores: u32| cores / settings.workers + u32::from((number as u32) < cores % settings.workers);
@@ -180,8 +175,15 @@ impl Cluster {
             config.serves_root = true;
             config.login_port = settings.node_users;
             config.kept_logs = settings.kept_logs.clone();
-            config.listen = "/ip4/127.0.0.1/tcp/0".parse().into_iter().collect();
+            config.listen = vec![multiaddr(&p2p_bind.ip().to_string(), 0)];
+            if let Some(opening) = &opening {
+                config.address.clone_from(&opening.host);
+            }
             cluster.workers.push(Worker::start(config).await?);
+        }
+        if opening.is_some() && rustix::process::geteuid().is_root() {
+            cluster.workers.iter().map(Worker::peer).try_for_each(allow_join::stop_vouching_for_root)?;
+            eprintln!("lote: {}", allow_join::root_notice(task_users));
         }
         Ok(cluster)
     }
@@ -210,6 +212,39 @@ impl Cluster {
             write_private(&path, &std::fs::read(self.folder.env_path())?)?;
         }
         Ok(())
+    }
+
+    async fn print_banner(&self, allows_join: bool) {
+        let quoted = |path: &Path| shell_words::quote(&path.display().to_string()).into_owned();
+        let found = std::env::var_os("LOTE_DATA_DIR").map_or_else(|| NEAREST.into(), PathBuf::from);
+        let option = match found.canonicalize().is_ok_and(|found| found == self.folder.path()) {
+            true => String::new(),
+            false => format!(" --data-dir {}", quoted(self.folder.path())),
+        };
+        println!("lote is up. Run a command with:  lote run{option} -- hostname");
+        println!("  batch     {}", self.batch_endpoint);
+        println!("  blob      {}", self.blob_endpoint);
+        println!("  account   {}", self.account.name);
+        println!("  console   {}", self.console().await);
+        println!("  settings  {}", self.folder.env_path().display());
+        println!("Point a client at it with:  set -a; . {}; set +a", quoted(&self.folder.env_path()));
+        if allows_join {
+            match allow_join::line(&self.env).await {
+                Ok(line) => println!(
+                    "To add a machine, run this line there. It works once, within an hour; `lote token create` makes another token:\n  {line}"
+                ),
+                // The machines that have joined need no token, so the cluster keeps running.
+                Err(error) => {
+                    eprintln!("lote: could not make a join token: {error:#}; try `lote token create`")
+                }
+            }
+        }
+        if let Some(warning) =
+            self.coordinator.engine().read(|cluster| allow_join::warning(cluster, allows_join))
+        {
+            eprintln!("lote: {warning}");
+        }
+        println!("Stop it with Ctrl-C.");
     }
 
     /// How to come to the console. Logs are read by others and kept, so they have no link.
@@ -288,7 +323,7 @@ pub(super) fn admission(number: u32, identity: &Identity) -> Admission {
     }
 }
 
-/// Whom tasks run as. A cluster on one machine works wherever its folder is; it says so if that makes tasks root.
+/// Chooses the users of tasks. A cluster on one machine works wherever its folder is, and warns if that makes tasks root.
 fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
     let workers = folder.path().join("workers");
     if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
@@ -298,6 +333,9 @@ fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
         }
     }
     match TaskUsers::choose(settings.task_users, &workers) {
+        Err(why) if settings.task_users.is_none() && settings.join.is_some() => bail!(
+            "--allow-join: tasks would run as root, since {why}; if they may be root, add --task-users worker"
+        ),
         Err(why) if settings.task_users.is_none() => {
             eprintln!("lote: tasks run as root, since {why}");
             Ok(TaskUsers::Worker)
@@ -306,7 +344,7 @@ fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
     }
 }
 
-/// One that is there says that the cluster answers.
+/// Removes the ready file, whose presence means that the cluster answers.
 fn remove_ready(file: Option<&Path>) -> anyhow::Result<()> {
     let Some(file) = file else { return Ok(()) };
     match std::fs::remove_file(file) {
@@ -317,7 +355,7 @@ fn remove_ready(file: Option<&Path>) -> anyhow::Result<()> {
     }
 }
 
-/// What one embedded worker offers to pools, whatever the machine has: programs carry the sizes of a cloud.
+/// The capacity that an embedded worker offers to pools. It may exceed the machine's, because programs ask for the sizes of a cloud.
 fn capacity(cores: u32) -> HostCapacity {
     const MEMORY_MIB_PER_CORE: u64 = 4 * 1024;
     HostCapacity {

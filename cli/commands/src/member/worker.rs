@@ -28,7 +28,7 @@ use std::time::Duration;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// For each so many, the network gets a thread.
+/// The network gets one thread for this many cores.
 const CORES_PER_THREAD: usize = 8;
 
 pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
@@ -86,7 +86,7 @@ pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> a
     config.rates = Rates::of_mbit(settings.upload_mbit, settings.download_mbit);
     let grace = config.grace;
     let worker = Worker::start(config).await?;
-    // Whoever reads that we are up may ask us to stop at once.
+    // Listen before announcing the start, because a script may send a signal at once.
     let mut signals = signals.map_or_else(Signals::listen, Ok)?;
     println!("worker {} ({}) of cluster {} is up", facts.name, worker.peer(), facts.cluster_id);
     let how = signals.next().await;
@@ -109,7 +109,7 @@ pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> a
     Ok(ExitCode::SUCCESS)
 }
 
-/// Becomes a member, and writes down of what.
+/// Joins the cluster, and saves the cluster's id and coordinators.
 async fn join(
     settings: &WorkerSettings,
     folder: &Folder,
@@ -180,7 +180,7 @@ fn address(settings: &WorkerSettings, coordinators: &[(PeerId, Vec<Multiaddr>)])
     settings.advertise.clone().unwrap_or_else(|| here().to_string())
 }
 
-/// What this machine offers: what it has, or less if told so.
+/// The machine's whole capacity, unless the settings name other amounts.
 fn capacity(settings: &WorkerSettings, folder: &Path) -> anyhow::Result<HostCapacity> {
     let cores =
         std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));

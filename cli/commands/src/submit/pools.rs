@@ -2,10 +2,11 @@
 
 use super::person::Person;
 use crate::client::{Client, code_of};
-use crate::member::folder;
+use crate::member::{allow_join, folder};
 use crate::pool;
 use anyhow::{Context, bail};
 use lote_api::pools::{PATH, PoolView};
+use lote_coordinator::api::made;
 use lote_coordinator::state::machines::FIRST_POOL as FIRST;
 use serde_json::Value;
 use std::path::Path;
@@ -14,14 +15,13 @@ use std::time::Duration;
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 40;
 
-/// The default pool, as the cluster tells it. On a `lote up` that has none it is made of the whole machine: that is what whoever tries a
-/// first command means.
+/// The default pool, as the cluster tells it. On a `lote up` without pools, makes one with all cores.
 pub async fn only(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
     let pools = client.list("/pools", usize::MAX).await.context("looking for a pool")?;
     let mut there: Vec<Value> = pools.into_iter().filter(|pool| pool["state"] != "deleting").collect();
     match there.len() {
         1 => Ok(there.remove(0)),
-        0 if folder::is_up(data_dir) => first(client).await,
+        0 if folder::is_up(data_dir) => first(client, allow_join::saved(data_dir)?.is_some()).await,
         0 => bail!("there is no pool; `lote pool create main --machines --wait` makes one of all machines"),
         _ => {
             let views: Vec<PoolView> =
@@ -34,8 +34,12 @@ pub async fn only(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
     }
 }
 
-async fn first(client: &Client) -> anyhow::Result<Value> {
-    let mut body = pool::of_machine(FIRST);
+async fn first(client: &Client, may_grow: bool) -> anyhow::Result<Value> {
+    let mut body = if may_grow { made::pool_of_machines(FIRST) } else { pool::of_machine(FIRST) };
+    let size = match may_grow {
+        true => "with the cores of every machine".to_owned(),
+        false => format!("for {} tasks at the same time", body["taskSlotsPerNode"]),
+    };
     // Others could neither read nor write there.
     let place = if are_us(client).await {
         pool::run_here(&mut body);
@@ -48,10 +52,7 @@ async fn first(client: &Client) -> anyhow::Result<Value> {
         Err(error) if code_of(&error) == "PoolExists" => {}
         made => {
             made.context("making a pool")?;
-            eprintln!(
-                "lote: made the pool `{FIRST}` for {} tasks at the same time; {place}",
-                body["taskSlotsPerNode"]
-            );
+            eprintln!("lote: made the pool `{FIRST}` {size}; {place}");
         }
     }
     Ok(body)
@@ -67,7 +68,8 @@ async fn are_us(client: &Client) -> bool {
     for _ in 0..LOOKS {
         let status = client.get("/lote/status").await.unwrap_or_default();
         match status["hosts"].as_array() {
-            Some(hosts) if !hosts.is_empty() => return hosts.iter().all(is_us) || Person::is_among(hosts),
+            // The same person may have another user id on a machine that has joined.
+            Some(hosts) if !hosts.is_empty() => return hosts.iter().any(is_us) || Person::is_among(hosts),
             _ => tokio::time::sleep(LOOK_AGAIN).await,
         }
     }

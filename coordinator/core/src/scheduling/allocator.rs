@@ -399,7 +399,9 @@ impl Allocator {
         let mut nodes: Vec<_> = staying_nodes.collect();
         excess -= excess.min(nodes.iter().filter(|node| self.revoking.contains(&node.key)).count());
         nodes.retain(|node| !self.revoking.contains(&node.key));
-        nodes.sort_by_cached_key(|node| leaves_before(cluster, node));
+        // Two workers of one machine count as two machines while only one has reported a new machine id. The second node goes first.
+        let needed = if pool.spec.follows_machines { cluster.hosts_for(pool.key) } else { BTreeSet::new() };
+        nodes.sort_by_cached_key(|node| (needed.contains(&node.host), leaves_before(cluster, node)));
         for node in nodes.into_iter().take(excess.min(DECISIONS_MAX.saturating_sub(out.len()))) {
             self.revoking.insert(node.key);
             out.push(Allocation::Revoke { node: node.key, option: pool.deallocation });

@@ -385,6 +385,7 @@ impl Cluster {
             Action::LeaseSet { lease_ms } => self.set_lease(step, *lease_ms),
             Action::LeaseSettled { revision } => self.settle_lease(step, *revision),
             Action::HostFailed { host, reason } => self.drain_failed_host(step, *host, reason),
+            Action::PoolSpread { pool } => self.spread_pool(step, pool),
             Action::PoolMachines { pool } => self.follow_machines(step, *pool),
             #[cfg(debug_assertions)]
             Action::Rehearse { software } => self.rehearse(step, software),

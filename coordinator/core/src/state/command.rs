@@ -661,6 +661,10 @@ pub enum Action {
         host: HostKey,
         condition: HostCondition,
     },
+    /// Turns a pool of one node into a pool with a node on each machine. The node stays, with its tasks and their output.
+    PoolSpread {
+        pool: PoolId,
+    },
     /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]
     Rehearse {

@@ -269,6 +269,7 @@ impl Action {
             | Action::CertificateChange { .. } => ClusterVersion::V9,
             Action::MakeRoom { .. }
             | Action::PoolRulesSet { .. }
+            | Action::PoolSpread { .. }
             | Action::HostDrainAt { .. }
             | Action::LeaseExpired { .. }
             | Action::Resume { .. }

@@ -134,13 +134,22 @@ impl Cluster {
     /// Records what a host says of its machine. Claims and charges depend on the machine's size, so they are counted again if it changed.
     pub(in crate::state) fn change_machine(&mut self, host: HostKey, capacity: &HostCapacity) {
         let has_changed = self.supplies.machines.get(&host) != Machine::of(capacity).as_ref();
-        let nodes =
-            self.nodes_on_host(host).filter(|_| has_changed).filter_map(|node| self.nodes.get(node.key));
+        let nodes: Vec<_> = self.nodes_on_host(host).filter(|_| has_changed).map(|node| node.key).collect();
+        self.recount(&nodes, Cluster::has_new_claims, |cluster| cluster.supplies.enter_host(host, capacity));
+    }
+
+    /// Makes a change that alters claims and charges on these nodes, and counts them again for the affected jobs.
+    pub(super) fn recount(
+        &mut self,
+        nodes: &[NodeKey],
+        is_affected: fn(&Cluster, &Job) -> bool,
+        change: impl FnOnce(&mut Cluster),
+    ) {
         let (mut tasks, mut subtasks) = (Vec::new(), Vec::new());
-        for node in nodes {
-            let is_new =
-                |task: &&TaskRecord| self.jobs.get(&task.job).is_some_and(|job| self.has_new_claims(job));
-            let held = node.held.iter().filter_map(|task| self.tasks.get(task)).filter(is_new);
+        for node in nodes.iter().filter_map(|node| self.nodes.get(*node)) {
+            let counts =
+                |task: &&TaskRecord| self.jobs.get(&task.job).is_some_and(|job| is_affected(self, job));
+            let held = node.held.iter().filter_map(|task| self.tasks.get(task)).filter(counts);
             tasks.extend(held.map(|task| (task.key, task.job, Some(TaskIndexEntry::of(task)))));
             subtasks.extend(node.subtasks.iter().filter_map(|key| self.subtasks.get(key)).cloned());
         }
@@ -154,7 +163,7 @@ impl Cluster {
             }
         };
         count(self, false);
-        self.supplies.enter_host(host, capacity);
+        change(self);
         count(self, true);
     }
 

@@ -7,12 +7,15 @@ pub use super::rules::FIRST_POOL;
 use crate::autoscale::Targets;
 use crate::state::cluster::Cluster;
 use crate::state::cluster::Event;
+use crate::state::command::Condition;
 use crate::state::cursors::Work;
 use crate::state::records::{HostRecord, HostState, NodeRecord};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::rows::PoolChange;
 use crate::state::step::Step;
-use lote_types::model::{AllocationState, DeallocationOption, HostKey, Machine, PoolKey, PoolState};
+use lote_types::model::{
+    AllocationState, DeallocationOption, HostKey, IfCutOff, Machine, PoolId, PoolKey, PoolState,
+};
 use std::collections::BTreeSet;
 
 /// The node size that the API shows for per-machine pools.
@@ -26,11 +29,11 @@ impl Cluster {
         self.pools.get(&pool).is_some_and(|pool| pool.record.spec.follows_machines)
     }
 
-    /// The hosts that should carry a node of a per-machine pool: one host per machine, preferring hosts that already have a node.
+    /// The hosts that should carry a node of a per-machine pool: one host per machine, preferring the host with the oldest node.
     pub fn hosts_for(&self, pool: PoolKey) -> BTreeSet<HostKey> {
         let stays = |node: &&NodeRecord| node.leaving.is_none() || self.is_renewed(node.key);
-        let there: BTreeSet<HostKey> =
-            self.nodes_of(pool, None).filter(stays).map(|node| node.host).collect();
+        let by_age = || self.nodes_of(pool, None).filter(stays).map(|node| node.host);
+        let there: BTreeSet<HostKey> = by_age().collect();
         let takes_nodes = |host: &&HostRecord| {
             host.state == HostState::Joined && !self.is_draining(host.key) && !there.contains(&host.key)
         };
@@ -39,7 +42,7 @@ impl Cluster {
             let machine = Machine::of(&host.capacity).map(|machine| machine.id);
             machines.insert(machine.unwrap_or_else(|| host.peer.clone()))
         };
-        let there = there.iter().filter_map(|host| self.host(*host));
+        let there = by_age().filter_map(|host| self.host(host));
         there.chain(self.hosts().filter(takes_nodes)).filter(&mut is_first).map(|host| host.key).collect()
     }
 
@@ -77,6 +80,41 @@ impl Cluster {
             self.start_pool_cursor(step, key, Work::PoolKeepNodes);
         }
         step.pools.insert(key);
+        Ok(Outcome::Done)
+    }
+
+    /// Turns a pool of one node into a per-machine pool. Refuses a pool that its owner has sized in another way.
+    pub(in crate::state) fn spread_pool(&mut self, step: &mut Step, id: &PoolId) -> Reply {
+        let pool = self.pool_to_change(step, id, &Condition::default())?;
+        let (key, spec) = (pool.record.key, &pool.record.spec);
+        if spec.follows_machines {
+            return Ok(Outcome::Done);
+        }
+        let has_one_node = (spec.target_dedicated, spec.target_low_priority) == (1, 0);
+        if !has_one_node || pool.scaling.is_on() || spec.inter_node_communication {
+            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
+                .because("only a plain pool of one node can become a pool of machines"));
+        }
+        let nodes: Vec<_> = pool.nodes.iter().copied().collect();
+        let version = self.next_version(step);
+        let spread = |cluster: &mut Cluster| {
+            let Some(pool) = cluster.pools.get_mut(&key) else { return };
+            let spec = pool.record.spec_mut();
+            spec.follows_machines = true;
+            WHOLE_MACHINE.clone_into(&mut spec.vm_size);
+            spec.task_slots_per_node = SLOTS_MAX;
+            spec.rules.if_cut_off.get_or_insert(IfCutOff::Run);
+            pool.record.version = version;
+            pool.store(step, PoolChange::Spec { has_packages: false });
+            for node in &nodes {
+                if let Some(node) = cluster.nodes.get_mut(*node) {
+                    node.millicores_per_slot = 1_000;
+                }
+            }
+        };
+        self.recount(&nodes, |_, _| true, spread);
+        step.event(Event::PoolChanged(key));
+        step.dispatch.insert(key);
         Ok(Outcome::Done)
     }
 
@@ -121,6 +159,35 @@ mod tests {
         let refused = w.resize("main", 5, DeallocationOption::Requeue);
         assert_eq!(code(refused), RefusalCode::OperationInvalidForCurrentState);
         assert_eq!(w.reload().digest(), w.cluster.digest());
+    }
+
+    #[test]
+    fn a_pool_of_one_node_spreads_while_a_task_runs() {
+        let mut w = World::new();
+        let host = w.host("a", 4);
+        w.machine("a", Resources { cores: 4, memory_mib: 8_192, gpus: 0 });
+        w.ok(Action::PoolAdd { spec: Box::new(pool_spec("one", 1, 4)) });
+        let pool = w.pool_key("one");
+        let node = w.grant(pool, host, true);
+        w.ready(node);
+        w.job("j", "one");
+        let task = w.task("j", "t");
+        let attempt = w.run(node, task);
+        let free_cores = |cluster: &Cluster| cluster.machine_of(host).unwrap().1.cores;
+        let mut watch = Watch::every_step();
+        for _ in 0..2 {
+            w.ok(Action::PoolSpread { pool: pool_id("one") });
+            assert_eq!((free_cores(&w.cluster), free_cores(&w.reload())), (3, 3));
+            assert_eq!(w.reload().digest(), w.cluster.digest());
+            watch.look(&w.cluster).unwrap();
+        }
+        w.exit(node, attempt, 0);
+        assert_eq!(free_cores(&w.cluster), 4);
+        w.host("b", 2);
+        assert!(w.cluster.is_to_follow_machines(pool));
+        w.ok(Action::PoolAdd { spec: Box::new(pool_spec("two", 2, 4)) });
+        let refused = w.act(Action::PoolSpread { pool: pool_id("two") });
+        assert_eq!(code(refused), RefusalCode::OperationInvalidForCurrentState);
     }
 
     #[test]

@@ -1,0 +1,50 @@
+//! Prepares the state of an embedded cluster for other machines (`lote up --allow-join`).
+//!
+//! The steps run at every start, before the join port answers. Each can be repeated, so the next start completes an interrupted one.
+
+use crate::engine::Engine;
+use crate::members::{Error, insist};
+use crate::state::machines::FIRST_POOL;
+use crate::state::{Action, Admission, ClusterSettings};
+
+/// The embedded workers whose trust is not recorded yet. Call this before admitting them. A recorded `lote host distrust` lasts.
+pub fn undecided(engine: &Engine, own: &[Admission]) -> Vec<String> {
+    engine.read(|cluster| {
+        let peers = own.iter().map(|worker| worker.peer.clone());
+        peers.filter(|peer| cluster.settings().is_none() || cluster.member(peer).is_none()).collect()
+    })
+}
+
+/// Keeps the embedded workers trusted. With `settings`, also lets other machines join, and the first pool grow to them.
+pub async fn prepare(
+    engine: &Engine,
+    undecided: Vec<String>,
+    settings: Option<&ClusterSettings>,
+) -> Result<(), Error> {
+    let was_opened = engine.read(|cluster| cluster.settings().is_some());
+    if was_opened || settings.is_some() {
+        // Once any worker is trusted by name, the others cannot vouch for users.
+        for peer in undecided {
+            insist(engine, Action::HostTrust { peer, is_trusted: true }).await??;
+        }
+    }
+    let Some(settings) = settings else { return Ok(()) };
+    spread_first_pool(engine).await?;
+    if !was_opened {
+        insist(engine, Action::ClusterInit { settings: Box::new(settings.clone()) }).await??;
+    }
+    Ok(())
+}
+
+async fn spread_first_pool(engine: &Engine) -> Result<(), Error> {
+    let first = engine.read(|cluster| {
+        let pool = cluster.pools(cluster.operator()?, None).find(|pool| pool.id.as_str() == FIRST_POOL)?;
+        (!pool.spec.follows_machines).then(|| (pool.account, pool.id.clone()))
+    });
+    if let Some((account, pool)) = first
+        && let Err(refusal) = engine.propose(account, Action::PoolSpread { pool }).await?
+    {
+        tracing::info!(%refusal, "the pool `{FIRST_POOL}` keeps its size");
+    }
+    Ok(())
+}

@@ -1,0 +1,169 @@
+"""`lote up --allow-join` prints a line that makes a second machine a worker. The machines share the home folder."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.unix_users import new_user_id
+from lote_cluster import binary, wait_for
+from rig.network import Network
+from rig.process import Process
+from test_sharing import Machine
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(240)]
+
+ASKS_BATCH = "import os, urllib.request as r; print(r.urlopen(os.environ['AZ_BATCH_ACCOUNT_URL'] + '/healthz').url)"
+
+
+class Pair:
+    """Two machines, and one user who types on both. `None` is root."""
+
+    def __init__(self, network: Network, folder: Path, user: str | None):
+        folder.chmod(0o755)
+        self.folder, self.user, self.home = folder, user, folder / "home"
+        for name in ("bin", "home", "var"):
+            (folder / name).mkdir()
+        shutil.copy(binary(), folder / "bin/lote")
+        ids = {"anna": new_user_id()}
+        self.id = ids[user] if user else 0
+        os.chown(self.home, self.id, self.id)
+        hosts = [network.add(name) for name in ("first", "second")]
+        self.first, self.second = (Machine(host, folder, self.home, ids) for host in hosts)
+        self.path = f"{folder}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+    def start(self, machine: Machine, line: str, until: str) -> Process:
+        """Runs a line until it prints `until`. Root's worker writes to /var/lib, so the test has its own."""
+        log = self.folder / f"{len(list(self.folder.glob('*.log')))}-{machine.host.name}.log"
+        become = f"setpriv --reuid {self.id} --regid {self.id} --clear-groups env -i HOME={self.home} PATH={self.path}"
+        script = f"mount --bind {self.folder}/var /var/lib; cd {self.home}; exec {become} {line}"
+        process = machine.start(f"sh -ec '{script}'", log, {})
+        wait_for(f"`{until}`", lambda: until in log.read_text() or not process.is_running(), 60)
+        assert until in log.read_text(), process.log_tail()
+        return process
+
+    def up(self, options: str = "") -> Process:
+        return self.start(self.first, f"lote up {options}", "Stop it")
+
+    def join(self, line: str) -> Process:
+        return self.start(self.second, f"{line} --label far", "is up")
+
+    def type(self, line: str) -> str:
+        done = self.first.shell(line, self.user, {"PATH": self.path})
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout.strip()
+
+    def listed(self, noun: str) -> list[dict]:
+        (items,) = json.loads(self.type(f"lote {noun} list --output json")).values()
+        return items
+
+    def on_second(self, command: str) -> str:
+        wait_for("the second machine", lambda: "far" in self.type("lote host list --output json"), 60)
+        return self.type(f"timeout 90 lote run --label far -- {command}")
+
+    def listening(self) -> set[str]:
+        return {line.split()[3].rpartition(":")[0] for line in self.type("ss -Hltn").splitlines()}
+
+
+def line_of(up: Process) -> str:
+    (line,) = re.findall(r"^  (lote worker --join \S+)$", up.log.read_text(), re.MULTILINE)
+    return line
+
+
+@pytest.mark.parametrize("user", ["anna", None], ids=["user", "root"])
+def test_a_second_machine_in_two_commands(network, folder, user):
+    pair = Pair(network, folder, user)
+    up = pair.up()
+    assert "lote is up. Run a command with:  lote run -- hostname\n" in up.log.read_text()
+    pair.type("lote job submit --id old --wait -- id -u")
+    pair.type("lote job submit --id waits --hold -- id -u")
+    settings = pair.type("cat .lote/lote.env")
+    assert pair.listening() == {"127.0.0.1"}
+    up.stop()
+
+    up = pair.up("--allow-join")
+    assert pair.type("cat .lote/lote.env") == settings
+    pair.type("lote job release waits; lote job wait waits")
+    assert pair.type("lote job cat waits") == str(pair.id)
+    ids = {pair.type("lote run --here -- id -u")}
+    line = line_of(up)
+    worker = pair.join(line)
+    assert pair.on_second("hostname") == "second"
+    assert [(pool["id"], pool["currentDedicatedNodes"]) for pool in pair.listed("pool")] == [("machine", 2)]
+    assert pair.on_second(f'python3 -c "{ASKS_BATCH}"') == f"https://{pair.first.host.address}:11012/healthz"
+    ids.add(pair.on_second("id -u"))
+    assert ("no new task runs as root" in up.log.read_text()) == (user is None)
+    with promise(RIGHTS_ARE_KEPT):
+        assert ids == {str(pair.id)} if user else "0" not in ids
+        trusted = {host["name"] for host in pair.listed("host") if host["isTrusted"]}
+        assert trusted == {"worker-0", "worker-1"}
+        pair.start(pair.second, f"{line} --data-dir another", "TokenUsedUp")
+        (token,) = pair.listed("token")
+        lifetime = datetime.fromisoformat(token["expires"]) - datetime.fromisoformat(token["made"])
+        assert round(lifetime.total_seconds() / 60) == 60
+
+    for again in (line, "lote worker"):
+        worker.stop()
+        worker = pair.join(again)
+        assert pair.on_second("hostname") == "second"
+
+    up.stop()
+    up = pair.up()
+    with promise(RIGHTS_ARE_KEPT):
+        assert pair.listening() == {"127.0.0.1"}
+    assert "second cannot connect without --allow-join" in up.log.read_text()
+    assert pair.type("lote run -- hostname") == "first"
+    up.kill()
+    pair.up("--allow-join")
+    assert pair.on_second("hostname") == "second"
+    assert pair.type("lote job cat old") == str(pair.id)
+
+
+def test_a_new_cluster_takes_a_machine_and_keeps_it_after_init(network, folder):
+    pair = Pair(network, folder, "anna")
+    up = pair.up("--allow-join --tls")
+    pair.type("lote job submit --id near --wait -- hostname")
+    pair.join(line_of(up))
+    assert pair.on_second("pwd") == str(pair.home)
+    pair.type("lote job submit --id far --label far --wait -- hostname")
+    up.stop()
+    pair.type("lote init")
+    pair.start(pair.first, "lote coordinator", "worker worker-1")
+    assert pair.on_second("hostname") == "second"
+    assert pair.type("lote job cat near; lote job cat far").split() == ["first", "second"]
+
+
+def test_a_running_task_and_a_free_port_survive_restarts(network, folder):
+    pair = Pair(network, folder, "anna")
+    up = pair.up()
+    pair.type("lote job submit --id runs -- sh -c 'echo once >>starts; until [ -e go ]; do sleep 0.1; done'")
+    wait_for("the task", (pair.home / "starts").exists, 60)
+    up.kill()
+    options = "--allow-join --p2p-port 0 --join-port 0 --advertise first"
+    up = pair.up(options)
+    pair.join(line_of(up))
+    pair.type("touch go; lote job wait runs")
+    assert pair.type("cat starts") == "once"
+    assert pair.on_second("hostname") == "second"
+    up.stop()
+    pair.up(options)
+    assert pair.on_second(f'python3 -c "{ASKS_BATCH}"').startswith("https://first:")
+
+
+def test_tasks_run_as_root_only_on_request(network, folder):
+    pair = Pair(network, folder, None)
+    pair.home.chmod(0o700)
+    with promise(RIGHTS_ARE_KEPT):
+        refused = pair.start(pair.first, "lote up --allow-join", "add --task-users worker")
+        assert wait_for("its end", refused.exit_code) != 0
+    up = pair.up("--allow-join --task-users worker")
+    assert "tasks on this machine run as root" in up.log.read_text()
+    assert pair.type("lote run -- id -u") == "0"
+    with promise(RIGHTS_ARE_KEPT):
+        assert pair.first.shell("cd /; lote run -- id -u", "anna", {"PATH": pair.path}).returncode != 0
