@@ -4,7 +4,7 @@ use super::address::link;
 use super::layout::{self, Page};
 use super::operate;
 use super::retry::run_again;
-use super::words::count;
+use super::words::counted;
 use super::{PageRequest, ROOT, chosen, deletion, guarded, schedules};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::operations::Operation;
@@ -111,7 +111,7 @@ impl Said {
 }
 
 fn tasks(number: u64) -> String {
-    if number == 1 { "1 task".to_owned() } else { format!("{} tasks", count(number)) }
+    counted(number, "task")
 }
 
 async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {

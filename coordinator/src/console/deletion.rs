@@ -4,7 +4,7 @@ use super::PageRequest;
 use super::actions::{Form, Said};
 use super::address::{Address, link};
 use super::layout::{FormAction, Page, button};
-use super::words::count;
+use super::words;
 use crate::api::batch::errors::{Code, Error};
 use crate::auth::rights::{Right, Thing, refusal};
 use crate::state::Action;
@@ -75,7 +75,7 @@ pub async fn page(ask: &PageRequest, address: &Address, container: &str) -> Page
 }
 
 fn counted(files: u64) -> String {
-    if files == 1 { "1 file".to_owned() } else { format!("{} files", count(files)) }
+    words::counted(files, "file")
 }
 
 pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {

@@ -29,12 +29,12 @@ const PAGE: usize = 1_000;
 const LINK_MS: u64 = 10 * 60_000;
 
 /// The log of a task, which the page's script fills and follows.
-pub fn log(job: &str, task: &str, is_running: bool) -> Markup {
+pub fn log(job: &str, task: &str, name: &str, is_running: bool) -> Markup {
     let file = |name: &str| format!("{ROOT}/file/{}/{}/{name}", encoded(job), encoded(task));
     html! {
         div.log data-follow=[is_running.then_some("yes")] {
             div.head {
-                h2 { (task) }
+                h2 { (name) }
                 button type="button" data-log=(file("stderr.txt")) aria-pressed="true" { "stderr" }
                 button type="button" data-log=(file("stdout.txt")) aria-pressed="false" { "stdout" }
                 label { "Find " input type="search" data-find; }

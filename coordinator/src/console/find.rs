@@ -1,10 +1,10 @@
 //! The search page: finds jobs, tasks, pools and nodes by name.
 
-use super::PageRequest;
 use super::address::{Address, link};
 use super::layout::Page;
 use super::nodes::each;
-use crate::state::{JobRecord, TaskRecord};
+use super::{PageRequest, inputs};
+use crate::state::JobRecord;
 use lote_shared::model::{JobId, PoolKey, TaskId};
 use maud::html;
 use std::ops::ControlFlow;
@@ -18,14 +18,15 @@ fn job_found(job: &JobRecord) -> (String, String) {
     (format!("job {}", job.id), link(&["jobs", job.id.as_str()]))
 }
 
-fn task_found(job: &JobRecord, task: &TaskRecord) -> (String, String) {
-    (format!("task {} of {}", task.id, job.id), link(&["jobs", job.id.as_str(), task.id.as_str()]))
+fn task_found(ask: &PageRequest, (job, task): (JobId, TaskId)) -> (String, String) {
+    let (job, task) = (job.as_str(), task.as_str());
+    (format!("task {} of {job}", inputs::name_by_id(ask, job, task)), link(&["jobs", job, task]))
 }
 
 /// Jobs that have it in their names, and tasks that are called so.
 async fn jobs(ask: &PageRequest, wanted: &str) -> (SearchHits, SearchHits) {
     let task = TaskId::new(wanted).ok();
-    let (mut jobs, mut tasks, mut seen) = (SearchHits::new(), SearchHits::new(), None);
+    let (mut jobs, mut tasks, mut seen) = (SearchHits::new(), Vec::new(), None);
     let looking = ask.console.api.engine.by_turns(|cluster, turn| {
         let after: Option<JobId> = seen.take();
         for job in cluster.jobs(ask.visitor.caller.account, after.as_ref()) {
@@ -34,7 +35,7 @@ async fn jobs(ask: &PageRequest, wanted: &str) -> (SearchHits, SearchHits) {
             }
             let task = task.as_ref().filter(|_| tasks.len() <= FOUND);
             let task = task.and_then(|task| cluster.task_by_id(job.key, task));
-            tasks.extend(task.map(|task| task_found(job, task)));
+            tasks.extend(task.map(|task| (job.id.clone(), task.id.clone())));
             if turn.is_over() {
                 seen = Some(job.id.clone());
                 return ControlFlow::Continue(());
@@ -43,7 +44,7 @@ async fn jobs(ask: &PageRequest, wanted: &str) -> (SearchHits, SearchHits) {
         ControlFlow::Break(())
     });
     looking.await;
-    (jobs, tasks)
+    (jobs, tasks.into_iter().map(|ids| task_found(ask, ids)).collect())
 }
 
 /// Pools and nodes that have it in their names or those of their machines.
@@ -72,11 +73,12 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let (mut found, mut has_more) = (SearchHits::new(), false);
     if !wanted.is_empty() {
         // `job task` and `job/task` name a task.
-        found.extend(ask.console.api.engine.read(|cluster| {
+        let named = ask.console.api.engine.read(|cluster| {
             let (job, task) = wanted.split_once(['/', ' '])?;
             let job = cluster.job_by_id(ask.visitor.caller.account, &JobId::new(job.trim()).ok()?)?;
-            Some(task_found(job, cluster.task_by_id(job.key, &TaskId::new(task.trim()).ok()?)?))
-        }));
+            Some((job.id.clone(), cluster.task_by_id(job.key, &TaskId::new(task.trim()).ok()?)?.id.clone()))
+        });
+        found.extend(named.map(|ids| task_found(ask, ids)));
         let (jobs, tasks) = jobs(ask, &wanted).await;
         for kind in [jobs, tasks, nodes(ask, &wanted).await] {
             has_more |= kind.len() > FOUND;

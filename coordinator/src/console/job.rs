@@ -4,11 +4,12 @@ use super::address::{Address, encoded, link};
 use super::job_tasks::TaskFilter;
 use super::jobs::{is_over, left, obstacle, sense, standing};
 use super::layout::{FormAction, Page, button, form, main_button};
+use super::waiting::Outlook;
 use super::words::{self, Kind, count, moment};
 use super::{PageRequest, job_facts, job_failures, job_tasks, map, results};
 use crate::auth::rights::Right;
 use crate::state::{Cluster, JobRecord};
-use lote_shared::model::{JobId, JobState, Timestamp};
+use lote_shared::model::{JobId, JobState};
 use maud::{Markup, html};
 
 /// The data from which the sections of the job page are rendered.
@@ -17,7 +18,7 @@ struct View<'a> {
     address: &'a Address,
     cluster: &'a Cluster,
     job: &'a JobRecord,
-    now: Timestamp,
+    outlook: &'a Outlook<'a>,
 }
 
 pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page> {
@@ -28,15 +29,16 @@ pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page
         Some((job.id.to_string(), job.key, job.spec.uses_task_dependencies))
     })?;
     map::prepare(&ask.console, &[key]).await;
+    let outlook = Outlook::new(ask, now);
     // Each section takes the read lock separately, so that other requests do not wait for the whole page.
     let section = |make: fn(&View) -> Markup| {
         engine.read(|cluster| {
             let job = &cluster.with_retries(cluster.job_by_id(ask.visitor.caller.account, &id)?);
-            Some(make(&View { ask, address, cluster, job, now }))
+            Some(make(&View { ask, address, cluster, job, outlook: &outlook }))
         })
     };
-    let mut sections =
-        vec![("head", section(|view| view.head())?), ("progress", section(|view| view.progress())?)];
+    let progress = html! { (section(|view| view.progress())?) (outlook.of_job(key).await) (section(|view| view.priority())?) };
+    let mut sections = vec![("head", section(|view| view.head())?), ("progress", progress)];
     if let Err(why) = ask.check(Right::Read, id.as_str()) {
         sections.push(("closed", html! { p.note { (why.detail) } }));
         return Some(Page::new(id.as_str(), sections));
@@ -51,13 +53,13 @@ pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page
         "results" => sections.push(("results", results::sheet::shown(ask, address, key).await)),
         "times" => sections.push((
             "times",
-            html! { h2 { "When tasks ran, by machine" } (map::times(&ask.console, key, now).await) },
+            html! { h2 { "When tasks ran, by machine" } (map::times(ask, key, now).await) },
         )),
         "graph" => sections.push((
             "graph",
             html! {
                 h2 { "Dependencies" }
-                @if ties { (map::graph(&ask.console, key).await) } @else { p { "Its tasks wait for nothing of each other." } }
+                @if ties { (map::graph(&ask.console, key).await) } @else { p { "No task of this job depends on another." } }
             },
         )),
         "events" => sections.push(("events", job_facts::events(ask, &id))),
@@ -142,9 +144,15 @@ impl View<'_> {
                     }
                 }
                 a href=(self.filter("all")) aria-current=[(are_listed && wanted == TaskFilter::All).then_some("true")] { "all" }
-                @if let Some(left) = left(self.cluster, job, self.now) { span.note { (left) } }
+                @if let Some(left) = left(self.cluster, job, self.outlook.now) { span.note { (left) } }
             }
-            @if let Some(why) = obstacle(self.cluster, &self.ask.visitor.caller, job) { p.warning { @if !is_over(job) { "Nothing runs: " } (why) } }
+            @if let Some(why) = obstacle(self.cluster, &self.ask.visitor.caller, self.outlook, job) { p.warning { @if !is_over(job) { "Nothing runs: " } (why) } }
+        }
+    }
+
+    fn priority(&self) -> Markup {
+        let job = self.job;
+        html! {
             @if self.ask.visitor.may_act && !is_over(job) {
                 details {
                     summary { "Priority" }

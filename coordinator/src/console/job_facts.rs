@@ -1,10 +1,10 @@
 //! The Events and Settings tabs of a job.
 
-use super::PageRequest;
 use super::address::link;
 use super::forms::like;
 use super::specs::{self, SpecRedaction};
 use super::words::{moment, state};
+use super::{PageRequest, inputs};
 use crate::api::batch::operations::Operation;
 use crate::api::native::events::TaskEvents;
 use crate::state::{TaskEvent, TaskEventKind};
@@ -48,13 +48,13 @@ pub fn events(ask: &PageRequest, job: &JobId) -> Markup {
         }
         @else {
             table {
-                thead { tr { th { "At" } th { "Task" } th { "What" } th { "Node" } th.number { "Exit code" } th { "Why" } } }
+                thead { tr { th { "At" } th { "Task" } th { "Event" } th { "Node" } th.number { "Exit code" } th { "Why" } } }
                 tbody {
                     @for event in &events {
                         @let (class, text) = happened(event);
                         tr {
                             td { (moment(event.at)) }
-                            th scope="row" { a href=(link(&["jobs", job.as_str(), event.task.as_str()])) { (event.task) } }
+                            th scope="row" { a href=(link(&["jobs", job.as_str(), event.task.as_str()])) { (inputs::name_by_id(ask, job.as_str(), event.task.as_str())) } }
                             td { (state(class, text)) }
                             td { @if let Some(node) = &event.node { (node) } }
                             td.number { @if let Some(code) = event.exit_code { (code) } }

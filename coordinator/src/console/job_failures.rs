@@ -1,13 +1,13 @@
 //! The table of a job's failures: failed tasks grouped by cause, with the hosts on which they failed.
 
-use super::PageRequest;
 use super::address::Address;
 use super::job_tasks::{TaskFilter, wanted};
 use super::jobs::sense;
 use super::layout::{FormAction, button};
 use super::map::letter;
 use super::specs::SpecRedaction;
-use super::words::count;
+use super::words::{count, counted};
+use super::{PageRequest, inputs};
 use crate::api::native::inspect::node_name;
 use crate::state::{Cluster, FailureGroup, TaskRecord};
 use lote_shared::model::{JobKey, TaskKey};
@@ -38,11 +38,17 @@ fn groups(ask: &PageRequest, job: JobKey) -> Vec<Group> {
         cluster.failure_groups(job).map(|(number, group, tasks)| (number, group.clone(), tasks)).collect()
     });
     groups.sort_by_key(|(_, _, tasks)| Reverse(*tasks));
-    let described = |(number, like, tasks)| {
-        let (which, places) = engine.read(|cluster| {
+    let described = |(number, like, tasks): (u32, FailureGroup, u64)| {
+        let (first, range, places) = engine.read(|cluster| {
             let some = cluster.failed_alike(job, number, TaskKey::default()).take(DESCRIBED_BY);
             let some: Vec<&TaskRecord> = some.collect();
-            (which(&some, tasks), places(cluster, &some))
+            let first: Vec<_> = some.iter().take(NAMED).map(|task| (task.key, task.id.clone())).collect();
+            (first, range(&some, tasks), places(cluster, &some))
+        });
+        let has_inputs = first.iter().any(|(task, _)| inputs::of_task(ask, *task).is_some());
+        let which = range.filter(|_| !has_inputs).unwrap_or_else(|| {
+            let names = first.iter().map(|(task, id)| inputs::name(ask, *task, id.as_str()));
+            named(names.collect(), tasks.saturating_sub(NAMED as u64))
         });
         Group { number, like, tasks, which, places }
     };
@@ -60,7 +66,7 @@ pub fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup {
     let others = job.counts.failed.saturating_sub(groups.iter().map(|group| group.tasks).sum());
     let (wanted, veil) = (wanted(address, &job.counts), SpecRedaction::of(ask));
     html! {
-        h2 { "Why " (count(job.counts.failed)) " tasks failed" }
+        h2 { "Why " (counted(job.counts.failed, "task")) " failed" }
         table {
             thead { tr { th {} th { "Result" } th { "Reason" } th.number { "Tasks" } th { "Which" } th { "Where" } th {} } }
             tbody {
@@ -74,7 +80,7 @@ pub fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup {
                         td { (result(&like)) }
                         td.line { a.view href=(url) { @if like.line.is_empty() { "(nothing)" } @else { (veil.text(&like.line)) } } }
                         td.number { (count(tasks)) }
-                        td { (which) }
+                        td.input { (which) }
                         td { (places) }
                         td { (button(ask, "Retry", &FormAction {
                             what: "retry", names: &[("job", job.id.as_str()), ("group", &number.to_string())], asks: None,
@@ -104,17 +110,11 @@ fn named(some: Vec<String>, more: u64) -> String {
     if more > 0 { format!("{}, {} more", some.join(", "), count(more)) } else { some.join(", ") }
 }
 
-/// Describes a group of `all` tasks from the sample `some`: a range if the ids are consecutive, else the first ids and a count of the rest.
-fn which(some: &[&TaskRecord], all: u64) -> String {
-    let numbers: Option<BTreeSet<i64>> = some.iter().map(|task| task.id.as_str().parse().ok()).collect();
-    if let Some((first, last)) =
-        numbers.as_ref().and_then(|numbers| Some((*numbers.first()?, *numbers.last()?)))
-        && some.len() > 2
-        && some.len() as u64 == all
-        && last - first + 1 == some.len() as i64
-    {
-        return format!("{first}–{last}");
-    }
-    let first = some.iter().take(NAMED).map(|task| task.id.to_string());
-    named(first.collect(), all.saturating_sub(NAMED as u64))
+/// Returns the range of a group's ids, if the sample `some` has all `all` tasks and their ids are consecutive numbers.
+fn range(some: &[&TaskRecord], all: u64) -> Option<String> {
+    let numbers: BTreeSet<i64> =
+        some.iter().map(|task| task.id.as_str().parse().ok()).collect::<Option<_>>()?;
+    let (first, last) = (*numbers.first()?, *numbers.last()?);
+    (all > 2 && some.len() as u64 == all && last.abs_diff(first) == all - 1)
+        .then(|| format!("{first}–{last}"))
 }

@@ -2,8 +2,9 @@
 
 use super::address::{Address, link};
 use super::jobs::{is_over, more, sense};
-use super::words::{Kind, maybe_moment, state};
-use super::{PageRequest, files, job_failures};
+use super::sweep::{self, Input, SortKey};
+use super::words::{Kind, count, maybe_moment, state};
+use super::{PageRequest, files, inputs, job_failures};
 use crate::api::batch::lookup::{Slice, slice};
 use crate::api::native::inspect::node_name;
 use crate::clock::monotonic;
@@ -12,9 +13,12 @@ use crate::state::{Cluster, JobRecord, TaskCounts, TaskRecord};
 use lote_shared::model::{JobKey, TaskId, TaskKey, Timestamp};
 use lote_shared::words::duration;
 use maud::{Markup, html};
+use std::cmp::Ordering;
 use std::time::Duration;
 
 const ROWS: usize = 100;
+/// Sorting reads the spec of every task, so larger jobs cannot be sorted.
+const SORTED_MAX: usize = 10_000;
 /// A search for few tasks among many stops after this, and the page shows what it has found.
 const WITHIN: Duration = Duration::from_millis(300);
 
@@ -128,7 +132,75 @@ async fn found(
     }
 }
 
-/// The list, and the log of the picked task.
+/// Returns a page of tasks in the order of the address's `sort`, and the offset of the next page. Empty cells come last.
+async fn sorted(
+    ask: &PageRequest,
+    address: &Address,
+    job: JobKey,
+    wanted: TaskFilter,
+    now: Timestamp,
+) -> (Vec<TaskKey>, Option<String>) {
+    let (engine, sort) = (&ask.console.api.engine, address.get("sort"));
+    let column = sort.trim_start_matches('-');
+    let key = |task: TaskKey| match column.parse() {
+        Ok(column) => inputs::of_task(ask, task).map(|input| SortKey::of(input.cell(column))),
+        Err(_) => engine.read(|cluster| {
+            let task = cluster.latest_of(job, cluster.task(task)?);
+            match column {
+                "took" => took_ms(task, now).map(|ms| SortKey::Number(ms as f64)),
+                "result" => Some(SortKey::of(&outcome(task, false))),
+                _ => Some(SortKey::of(task.id.as_str())),
+            }
+        }),
+    };
+    let (mut all, mut after) = (Vec::new(), Some(String::new()));
+    while let Some(place) = after {
+        let part = engine.read(|cluster| some(cluster, job, wanted, &place, ROWS));
+        all.extend(part.items.into_iter().map(|task| (key(task), task)));
+        after = part.next;
+        tokio::task::yield_now().await;
+    }
+    all.sort_by(|(one, _), (other, _)| {
+        let order = one.partial_cmp(other).unwrap_or(Ordering::Equal);
+        one.is_none().cmp(&other.is_none()).then(if sort == column { order } else { order.reverse() })
+    });
+    let from = address.get("after").parse().unwrap_or(0).min(all.len());
+    let page = all.iter().skip(from).take(ROWS).map(|(_, task)| *task).collect();
+    (page, (from + ROWS < all.len()).then(|| (from + ROWS).to_string()))
+}
+
+/// Renders a column's heading. If the table sorts, a click sorts by the column, and a second click reverses the order.
+fn heading(address: &Address, is_sortable: bool, column: &str, text: &str) -> Markup {
+    let reversed = format!("-{column}");
+    let (order, next) = match address.get("sort") {
+        sort if sort == column => (Some("ascending"), reversed.as_str()),
+        sort => ((sort == reversed).then_some("descending"), column),
+    };
+    html! {
+        th.number[column == "took"] aria-sort=[order.filter(|_| is_sortable)] {
+            @if is_sortable { a.view href=(address.with(&[("sort", next), ("after", "")])) { (text) } } @else { (text) }
+        }
+    }
+}
+
+/// Returns a failed task's exit code or failure code, and the state of any other task.
+fn outcome(task: &TaskRecord, is_job_over: bool) -> String {
+    match (Kind::of(task), task.exit_code, &task.failure) {
+        (Kind::Failed, Some(code), _) => format!("exit {code}"),
+        (Kind::Failed, None, Some(failure)) => failure.code.clone(),
+        (kind, ..) => kind.word(is_job_over).to_owned(),
+    }
+}
+
+fn began(task: &TaskRecord) -> Option<Timestamp> {
+    task.started.filter(|_| Kind::of(task) != Kind::Waiting)
+}
+
+fn took_ms(task: &TaskRecord, now: Timestamp) -> Option<u64> {
+    Some(task.ended.unwrap_or(now).since_ms(began(task)?))
+}
+
+/// Renders the task table, and the log of the picked task.
 pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Timestamp) -> (Markup, Markup) {
     let engine = &ask.console.api.engine;
     let Some(job) = engine.read(|cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned())) else {
@@ -137,9 +209,9 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Times
     let wanted = wanted(address, &job.counts);
     let title = match wanted {
         TaskFilter::Of(Kind::Failed) if engine.read(|cluster| sense(cluster, &job).are_cancelled) => {
-            "Cancelled tasks, newest first".to_owned()
+            "Cancelled tasks".to_owned()
         }
-        TaskFilter::Of(Kind::Failed) => "Failed tasks, newest first".to_owned(),
+        TaskFilter::Of(Kind::Failed) => "Failed tasks".to_owned(),
         TaskFilter::Group(group) => {
             let like = engine.read(|cluster| {
                 let like = cluster.failure_groups(job.key).find(|(number, ..)| *number == group);
@@ -150,23 +222,50 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Times
         TaskFilter::Of(kind) => format!("Tasks: {}", kind.word(is_over(&job))),
         TaskFilter::All => "Tasks".to_owned(),
     };
-    let (tasks, next) = found(ask, job.key, wanted, address.get("after")).await;
-    let (rows, panel) = engine.read(|cluster| {
+    let is_sortable = engine.read(|cluster| cluster.task_count(job.key)) <= SORTED_MAX;
+    let wants_order = !address.get("sort").is_empty();
+    let (tasks, next) = if is_sortable && wants_order {
+        sorted(ask, address, job.key, wanted, now).await
+    } else {
+        found(ask, job.key, wanted, address.get("after")).await
+    };
+    let inputs: Vec<_> = tasks.iter().map(|task| inputs::of_task(ask, *task)).collect();
+    let columns = sweep::columns(&inputs.iter().filter_map(Option::as_deref).collect::<Vec<_>>());
+    let picked = engine.read(|cluster| {
         let asked = TaskId::new(address.get("task")).ok().and_then(|id| cluster.latest_task(job.key, &id));
-        let latest = |task: &TaskKey| Some(cluster.latest_of(job.key, cluster.task(*task)?));
-        // Without a wish it is the first that may have written something.
-        let first = || tasks.iter().filter_map(latest).find(|task| task.started.is_some());
-        let picked = asked.or_else(first);
-        let table = Table { ask, address, cluster, job: &job, now, picked: picked.map(|task| task.key) };
-        let rows = tasks.iter().filter_map(|task| Some(table.row(latest(task)?)));
-        (rows.collect::<Vec<_>>(), picked.map(|task| table.panel(task)))
+        let mut listed =
+            tasks.iter().filter_map(|task| Some(cluster.latest_of(job.key, cluster.task(*task)?)));
+        // By default, show the first task that can have a log.
+        asked.or_else(|| listed.find(|task| task.started.is_some())).cloned()
     });
+    let name = picked.as_ref().map(|task| inputs::name(ask, task.key, task.id.as_str())).unwrap_or_default();
+    let (rows, panel) = engine.read(|cluster| {
+        let table = Table {
+            ask,
+            address,
+            cluster,
+            job: &job,
+            now,
+            picked: picked.as_ref().map(|task| task.key),
+            columns: &columns,
+        };
+        let rows = tasks.iter().zip(&inputs).filter_map(|(task, input)| {
+            Some(table.row(cluster.latest_of(job.key, cluster.task(*task)?), input.as_deref()))
+        });
+        (rows.collect::<Vec<_>>(), picked.as_ref().map(|task| table.panel(task, &name)))
+    });
+    let heading = |column: &str, text: &str| heading(address, is_sortable, column, text);
     let list = html! {
         h2 { (title) }
         (chosen(ask, &job))
+        @if !is_sortable && (wants_order || !columns.is_empty()) { p.note { "Only jobs of up to " (count(SORTED_MAX as u64)) " tasks can be sorted." } }
         @if !rows.is_empty() {
             table.tasks {
-                thead { tr { th { "Task" } th { "Result" } th.number { "Retries" } th.number { "Took" } th { "Node" } th { "At" } } }
+                thead { tr {
+                    (heading("task", "Task"))
+                    @for (column, text) in &columns { (heading(&column.to_string(), text)) }
+                    (heading("result", "Result")) th.number { "Retries" } (heading("took", "Took")) th { "Machine" } th { "At" }
+                } }
                 tbody { @for row in &rows { (row) } }
             }
         } @else if next.is_some() { p { "None so far; there are more to look at." } }
@@ -202,27 +301,16 @@ struct Table<'a> {
     job: &'a JobRecord,
     now: Timestamp,
     picked: Option<TaskKey>,
+    columns: &'a [(usize, String)],
 }
 
 impl Table<'_> {
-    /// How a task ended, or stands.
     fn result(&self, task: &TaskRecord) -> Markup {
-        let kind = Kind::of(task);
-        let end = match (kind, task.exit_code, &task.failure) {
-            (Kind::Failed, Some(code), _) => format!("exit {code}"),
-            (Kind::Failed, None, Some(failure)) => failure.code.clone(),
-            _ => kind.word(is_over(self.job)).to_owned(),
-        };
-        state(kind.name(), &end)
-    }
-
-    fn began(task: &TaskRecord) -> Option<Timestamp> {
-        task.started.filter(|_| Kind::of(task) != Kind::Waiting)
+        state(Kind::of(task).name(), &outcome(task, is_over(self.job)))
     }
 
     fn took(&self, task: &TaskRecord) -> Option<String> {
-        let began = Self::began(task)?;
-        Some(duration(task.ended.unwrap_or(self.now).0.saturating_sub(began.0)))
+        took_ms(task, self.now).map(duration)
     }
 
     fn host(&self, task: &TaskRecord) -> Option<String> {
@@ -240,7 +328,7 @@ impl Table<'_> {
         link(&["jobs", self.run_of(task), task.id.as_str()])
     }
 
-    fn row(&self, task: &TaskRecord) -> Markup {
+    fn row(&self, task: &TaskRecord, input: Option<&Input>) -> Markup {
         let id = task.id.as_str();
         html! {
             tr aria-current=[(self.picked == Some(task.key)).then_some("true")] {
@@ -251,17 +339,18 @@ impl Table<'_> {
                     a.pick href=(self.address.with(&[("task", id)])) title="Its log beside" { (id) }
                     " " a.open href=(self.page_of(task)) aria-label=(format!("All about {id}")) { "›" }
                 }
+                @for (column, _) in self.columns { td.input { @if let Some(input) = input { (input.cell(*column)) } } }
                 td { (self.result(task)) }
                 td.number { (task.retry_count) }
                 td.number { @if let Some(took) = self.took(task) { (took) } }
                 td { @if let Some(host) = self.host(task) { (host) } }
-                td { (maybe_moment(task.ended.or(Self::began(task)))) }
+                td { (maybe_moment(task.ended.or(began(task)))) }
             }
         }
     }
 
     /// The log of the picked task, with what people ask first.
-    fn panel(&self, task: &TaskRecord) -> Markup {
+    fn panel(&self, task: &TaskRecord, name: &str) -> Markup {
         html! {
             p.note data-picked=(task.id) {
                 (self.result(task))
@@ -269,7 +358,7 @@ impl Table<'_> {
                 @if let Some(host) = self.host(task) { " · " (host) }
                 " · " a href=(self.page_of(task)) { "all about it" }
             }
-            (files::log(self.run_of(task), task.id.as_str(), Kind::of(task) == Kind::Running))
+            (files::log(self.run_of(task), task.id.as_str(), name, Kind::of(task) == Kind::Running))
         }
     }
 }

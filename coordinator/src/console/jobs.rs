@@ -2,10 +2,10 @@
 
 use super::address::{Address, link};
 use super::layout::Page;
+use super::waiting::Outlook;
 use super::words::{self, Kind, Sense, count, moment};
 use super::{PageRequest, attention, map};
 use crate::api::batch::Caller;
-use crate::api::native::inspect::reason;
 use crate::api::native::jobs::{self, JobCursor, JobStatus, Order, find};
 use crate::state::{Cluster, JobRecord};
 use lote_shared::model::{AFTER_VARIABLE, JobKey, JobState, Timestamp};
@@ -41,7 +41,7 @@ pub fn sense(cluster: &Cluster, job: &JobRecord) -> Sense {
 }
 
 /// Explains why a job has no running task or never started; `None` if nothing blocks it.
-pub fn obstacle(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Option<String> {
+pub fn obstacle(cluster: &Cluster, caller: &Caller, outlook: &Outlook, job: &JobRecord) -> Option<String> {
     if jobs::standing(cluster, job) == JobStatus::Skipped {
         let told = job.spec.environment.iter().find(|one| one.name == AFTER_VARIABLE);
         let told = told.filter(|_| caller.may_read(cluster, job.id.as_str()));
@@ -49,8 +49,7 @@ pub fn obstacle(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Option<S
         return Some(format!("Never started, because of how another job ended{told}"));
     }
     let is_stuck = job.counts.active > 0 && job.counts.running == 0 && !is_over(job);
-    let first = is_stuck.then(|| cluster.waiting(job.key).next())??;
-    Some(reason(cluster, caller, Some(job), &first.reason))
+    is_stuck.then(|| outlook.why(cluster, cluster.current_run(job)))?
 }
 
 /// Describes the job's completion rate so far and the time left at that rate.
@@ -88,9 +87,10 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     };
     let (found, next) = find(engine, account, from, passes, SHOWN, LOOKED_AT).await;
     map::prepare(&ask.console, &found).await;
+    let outlook = Outlook::new(ask, now);
     // Finding a job's wait reason may scan all nodes of its pool, so each row takes the read lock separately.
     let row = |key: JobKey| {
-        engine.read(|cluster| Some(row(ask, cluster, &cluster.with_retries(cluster.job(key)?), now)))
+        engine.read(|cluster| Some(row(ask, cluster, &cluster.with_retries(cluster.job(key)?), &outlook)))
     };
     let rows: Vec<Markup> = found.into_iter().filter_map(row).collect();
     let total = engine.read(|cluster| cluster.job_count(account));
@@ -98,7 +98,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     Page::new("Jobs", vec![("attention", attention), ("jobs", shown(ask, address, &rows, next, total))])
 }
 
-fn row(ask: &PageRequest, cluster: &Cluster, job: &JobRecord, now: Timestamp) -> Markup {
+fn row(ask: &PageRequest, cluster: &Cluster, job: &JobRecord, outlook: &Outlook) -> Markup {
     let id = job.id.as_str();
     html! {
         tr {
@@ -110,8 +110,8 @@ fn row(ask: &PageRequest, cluster: &Cluster, job: &JobRecord, now: Timestamp) ->
             td { a href=(link(&["pools", job.spec.pool.as_str()])) { (job.spec.pool) } }
             td.wide {
                 (map::strip(&ask.console, job, sense(cluster, job)))
-                @if let Some(why) = obstacle(cluster, &ask.visitor.caller, job) { p.note { (why) } }
-                @else if let Some(left) = left(cluster, job, now) { p.note { (left) } }
+                @if let Some(why) = obstacle(cluster, &ask.visitor.caller, outlook, job) { p.note { (why) } }
+                @else if let Some(left) = left(cluster, job, outlook.now) { p.note { (left) } }
             }
             td.number { (count(job.counts.succeeded + job.counts.failed)) " of " (count(cluster.task_count(job.key) as u64)) }
             td.number {
@@ -168,8 +168,8 @@ pub fn more(address: &Address, next: Option<String>) -> Markup {
     html! {
         @if !is_first || next.is_some() {
             nav.pages aria-label="More" {
-                @if !is_first { a rel="prev" href=(address.with(&[("after", "")])) { "first" } }
-                @if let Some(next) = next { a rel="next" href=(address.with(&[("after", &next)])) { "after" } }
+                @if !is_first { a rel="prev" href=(address.with(&[("after", "")])) { "First page" } }
+                @if let Some(next) = next { a rel="next" href=(address.with(&[("after", &next)])) { "Next page" } }
             }
         }
     }

@@ -34,6 +34,7 @@ const ASSETS: [(&str, &str, &str); 8] = [
         concat!(
             include_str!("assets/console.css"),
             include_str!("assets/usage.css"),
+            include_str!("assets/timeline.css"),
             include_str!("assets/forms.css")
         ),
     ),
@@ -58,8 +59,9 @@ pub async fn asset(name: web::Path<String>) -> HttpResponse {
     }
 }
 
-const TABS: [(&str, &str); 8] = [
+const TABS: [(&str, &str); 9] = [
     ("", "Jobs"),
+    ("timeline", "Timeline"),
     ("schedules", "Schedules"),
     ("stuck", "Stuck"),
     ("nodes", "Nodes"),

@@ -27,7 +27,7 @@ pub async fn page(ask: &PageRequest) -> Page {
         h1 { "Cluster" }
         @if problems.is_empty() { p { (state("done", "All is well.")) } }
         @for problem in &problems { p.warning { (text(problem)) } }
-        p.note { "Version " (text(&facts["software"])) " · the log is at " (facts["replica"]["appliedIndex"]) }
+        p.note { "Version " (text(&facts["software"])) }
     };
     let members = html! {
         h2 { "Coordinators" }
@@ -110,7 +110,7 @@ fn in_use(load: &Value) -> [Markup; 3] {
 }
 
 fn remove(ask: &PageRequest, member: &Value) -> Markup {
-    let asks = format!("Remove {}? What runs there starts on others.", text(&member["name"]));
+    let asks = format!("Remove {}? Its running tasks start again on other machines.", text(&member["name"]));
     let names = [("peer", text(&member["peer"]))];
     button(ask, "Remove …", &FormAction { what: "member-remove", names: &names, asks: Some(&asks) })
 }

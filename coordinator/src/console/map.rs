@@ -141,10 +141,10 @@ pub async fn task(ask: PageRequest, path: web::Path<(String, usize)>) -> HttpRes
     }
 }
 
-/// When a job's tasks ran.
-pub async fn times(console: &Console, job: JobKey, now: Timestamp) -> Markup {
-    let make = async { times::draw(console, job, now).await.into_string() };
-    PreEscaped(console.kept.get((job, "times"), make).await.to_string())
+/// Renders when a job's tasks ran. The cached drawing names inputs, so the visitor must have the right to read the job.
+pub async fn times(ask: &PageRequest, job: JobKey, now: Timestamp) -> Markup {
+    let make = async { times::draw(ask, job, now).await.into_string() };
+    PreEscaped(ask.console.kept.get((job, "times"), make).await.to_string())
 }
 
 /// Renders a job's dependency graph.

@@ -17,6 +17,7 @@ mod files;
 mod find;
 mod forms;
 mod help;
+mod inputs;
 mod job;
 mod job_facts;
 mod job_failures;
@@ -36,9 +37,12 @@ pub mod sign_in;
 mod specs;
 mod storage;
 mod stuck;
+mod sweep;
 mod task;
+mod timeline;
 mod upload;
 mod usage;
+mod waiting;
 mod words;
 
 use crate::api::batch::access::{self, AccessProperties};
@@ -81,6 +85,7 @@ pub struct Console {
     live: Live,
     kept: Arc<DrawingCache>,
     strips: Arc<Strips>,
+    inputs: Arc<inputs::InputCache>,
     made: Arc<results::sheet::ResultsCache>,
     past: Arc<usage::PastUsageCache>,
 }
@@ -97,6 +102,7 @@ impl Console {
             live,
             kept: Arc::default(),
             strips: Arc::default(),
+            inputs: Arc::default(),
             made: Arc::default(),
             past: Arc::default(),
         }
@@ -115,6 +121,7 @@ pub fn service(config: &mut web::ServiceConfig, console: Console) {
         .route("/lote/ui/assets/{name}", web::get().to(layout::asset))
         .route("/lote/ui/map/{job}", web::get().to(map::grid))
         .route("/lote/ui/map/{job}/{number}", web::get().to(map::task))
+        .route("/lote/ui/map/{job}/name/{task}", web::get().to(inputs::serve))
         .route("/lote/ui/file/{job}/{task}/{path:.*}", web::get().to(files::of_task))
         .route("/lote/ui/node-file/{pool}/{node}/{path:.*}", web::get().to(files::of_node))
         .route("/lote/ui/blob/{container}/{path:.*}", web::get().to(files::blob))
@@ -275,6 +282,7 @@ async fn page(ask: &PageRequest) -> Option<Page> {
         ["nodes", pool, node] => nodes::one(ask, pool, node).await,
         ["pools"] => Some(pools::page(ask)),
         ["pools", pool] => pools::one(ask, pool).await,
+        ["timeline"] => timeline::page(ask, &address).await,
         ["usage"] => Some(usage::page(ask, &address).await),
         ["storage"] => Some(storage::page(ask, &address).await),
         ["cluster"] => Some(machines::page(ask).await),

@@ -2,8 +2,8 @@
 
 use super::address::{Address, encoded, link};
 use super::layout::{FormAction, Page, button};
-use super::words::{self, count, maybe_moment, moment, node_class, node_state};
-use super::{PageRequest, ROOT};
+use super::words::{self, count, counted, maybe_moment, moment, node_class, node_state};
+use super::{PageRequest, ROOT, inputs};
 use crate::api::batch::operations::Operation;
 use crate::api::native::inspect::of_node;
 use crate::state::{Cluster, NodeRecord};
@@ -105,7 +105,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         div.head {
             h1 { "Nodes" }
             p.note {
-                (count(total as u64)) " in " (pools.len()) " pools · " (count(of("running"))) " busy · " (count(of("failed"))) " failed · "
+                (counted(total as u64, "node")) " in " (counted(pools.len() as u64, "pool")) " · " (count(of("running"))) " busy · " (count(of("failed"))) " failed · "
                 (count(of("unknown"))) " unknown"
             }
         }
@@ -169,10 +169,10 @@ fn pages(address: &Address, from: usize, found: usize) -> Markup {
         @if from > 0 || found > from + ROWS {
             nav.pages aria-label="More" {
                 @if from > 0 {
-                    a rel="prev" href=(address.with(&[("from", &if back == 0 { String::new() } else { back.to_string() })])) { "before" }
+                    a rel="prev" href=(address.with(&[("from", &if back == 0 { String::new() } else { back.to_string() })])) { "Previous page" }
                 }
                 span { (from + 1) "–" (found.min(from + ROWS)) " of " (count(found as u64)) }
-                @if found > from + ROWS { a rel="next" href=(address.with(&[("from", &(from + ROWS).to_string())])) { "after" } }
+                @if found > from + ROWS { a rel="next" href=(address.with(&[("from", &(from + ROWS).to_string())])) { "Next page" } }
             }
         }
     }
@@ -195,7 +195,7 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
             h1 { (text(&facts["node"])) }
             p.note {
                 (words::node(known)) " · pool " a href=(link(&["pools", pool])) { (pool) }
-                " · on " (text(&facts["host"])) " · " (facts["tasksRun"]) " tasks run, " (facts["tasksSucceeded"]) " succeeded"
+                " · on " (text(&facts["host"])) " · " (counted(facts["tasksRun"].as_u64().unwrap_or(0), "task")) " run, " (facts["tasksSucceeded"]) " succeeded"
             }
             div.deeds {
                 @if known == NodeState::Deallocated { (button(ask, "Start", &deed("node-start", None))) }
@@ -219,7 +219,7 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
                     @for held in &holds {
                         @let (job, task) = (text(&held["job"]), text(&held["task"]));
                         tr {
-                            th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (task) } }
+                            th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (inputs::name_by_id(ask, job, task)) } }
                             td.number { (held["attempt"]) } td.number { (held["slots"]) }
                             td { @if held["started"] == true { "runs" } @else { "will start" } @if let Some(ending) = held["ending"].as_str() { ", " (ending) } }
                         }
@@ -239,7 +239,7 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
                     @for recent in &recent {
                         @let (job, task, info) = (text(&recent["jobId"]), text(&recent["taskId"]), &recent["executionInfo"]);
                         tr {
-                            th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (task) } }
+                            th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (inputs::name_by_id(ask, job, task)) } }
                             td { (text(&recent["taskState"])) }
                             td { (maybe_moment(info["startTime"].as_str().and_then(Timestamp::parse))) }
                             td.number { @if let Some(code) = info["exitCode"].as_i64() { (code) } }

@@ -3,7 +3,7 @@
 use super::PageRequest;
 use super::address::link;
 use super::layout::{FormAction, Page, button, form};
-use super::words::{self, node_state, state};
+use super::words::{self, counted, node_state, state};
 use crate::api::batch::operations::Operation;
 use crate::api::native::inspect::whole_pool;
 use lote_shared::model::NodeState;
@@ -36,7 +36,7 @@ pub fn page(ask: &PageRequest) -> Page {
                                 td { (pool.spec.vm_size) }
                                 td {
                                     @for error in pool.resize_errors.iter().take(1) { span.failed { (error.message) } }
-                                    @if cluster.nodes_failed(pool.key) > 0 { " " (state("failed", &format!("{} nodes failed", cluster.nodes_failed(pool.key)))) }
+                                    @if cluster.nodes_failed(pool.key) > 0 { " " (state("failed", &format!("{} failed", counted(cluster.nodes_failed(pool.key) as u64, "node")))) }
                                 }
                             }
                         }
@@ -64,13 +64,13 @@ pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
     let head = html! {
         div.head {
             h1 { (id) }
-            p.note { (text(&facts["allocation"])) " · " (nodes.len()) " of " (facts["target"]) " nodes · " (pool["taskSlotsPerNode"]) " slots each · " (text(&pool["vmSize"])) }
+            p.note { (text(&facts["allocation"])) " · " (nodes.len()) " of " (counted(facts["target"].as_u64().unwrap_or(0), "node")) " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · " (text(&pool["vmSize"])) }
             div.deeds { (button(ask, "Delete …", &FormAction { what: "pool-delete", names: &[("pool", id)], asks: Some("Delete the pool, and give its machines back?") })) }
         }
         @for error in facts["resizeErrors"].as_array().into_iter().flatten() { p.warning { (text(error)) } }
         @if let Some(first) = failed.first() {
             p.warning {
-                "The start task failed on " (failed.len()) " nodes. " a href=(link(&["nodes", id, first])) { "What it wrote on the first" }
+                "The start task failed on " (counted(failed.len() as u64, "node")) ". " a href=(link(&["nodes", id, first])) { "Its log on the first" }
                 "; once the pool's start task is mended, reboot them. "
                 (button(ask, "Reboot them", &FormAction { what: "pool-reboot-failed", names: &[("pool", id)], asks: None }))
             }

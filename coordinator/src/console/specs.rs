@@ -16,6 +16,8 @@ pub struct SpecRedaction {
 }
 
 impl SpecRedaction {
+    pub const READ_ONLY: SpecRedaction = SpecRedaction { looks_only: true, notifies: false };
+
     pub fn of(ask: &PageRequest) -> SpecRedaction {
         SpecRedaction { looks_only: !ask.visitor.may_act, notifies: false }
     }

@@ -3,7 +3,7 @@
 use super::address::{Address, encoded, link, path};
 use super::layout::{FormAction, Page, button, form};
 use super::results::{Made, ResultLocation, look};
-use super::words::{count, moment, state};
+use super::words::{counted, moment, state};
 use super::{PageRequest, ROOT, deletion};
 use crate::api::blob::people;
 use crate::api::native::storage::{Stores, shown};
@@ -180,7 +180,7 @@ fn kept(ask: &PageRequest, facts: &Value) -> Markup {
     ]
     .into_iter()
     .filter(|(name, _)| number(&facts[*name]) > 0)
-    .map(|(name, what)| format!("{} pieces {what}", count(number(&facts[name]))))
+    .map(|(name, what)| format!("{} {what}", counted(number(&facts[name]), "piece")))
     .collect();
     let checked =
         |one: &Value| one["storage"]["verification"]["finished"].as_str().and_then(Timestamp::parse);
@@ -188,8 +188,8 @@ fn kept(ask: &PageRequest, facts: &Value) -> Markup {
     html! {
         h2 { "Copies" }
         p {
-            (count(number(&facts["files"]))) " files, " (size(number(&facts["fileBytes"]))) ", each on " (facts["copies"]) " of "
-            (facts["coordinators"].as_array().map_or(0, Vec::len)) " coordinators."
+            (counted(number(&facts["files"]), "file")) ", " (size(number(&facts["fileBytes"]))) ", each on " (facts["copies"]) " of "
+            (counted(facts["coordinators"].as_array().map_or(0, Vec::len) as u64, "coordinator")) "."
         }
         @if wrong.is_empty() {
             @if facts["areWhole"] == true { p { (state("done", "All copies exist.")) } }

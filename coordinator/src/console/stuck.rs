@@ -1,9 +1,9 @@
 //! Stuck tasks: those that run and have written nothing for long. Their hosts are asked when their logs last grew, of those that run longest.
 
-use super::PageRequest;
 use super::address::{Address, link};
 use super::layout::{FormAction, Page, button};
 use super::words::{self, count};
+use super::{PageRequest, inputs};
 use futures::future::join_all;
 use lote_shared::model::{JobKey, NodeKey, TaskKey, Timestamp, task_directory};
 use lote_shared::words::duration;
@@ -118,7 +118,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
                     @for (ms, task) in stuck.into_iter().take(SHOWN) {
                         @let names = [("job", task.job.as_str()), ("task", task.task.as_str())];
                         tr {
-                            th scope="row" { a href=(link(&["jobs", &task.job, &task.task])) { (task.job) " › " (task.task) } }
+                            th scope="row" { a href=(link(&["jobs", &task.job, &task.task])) { (task.job) " › " (inputs::name_by_id(ask, &task.job, &task.task)) } }
                             td.number { (duration(ms / 1_000 * 1_000)) }
                             td.number { (duration(now.0.saturating_sub(task.began.0) / 1_000 * 1_000)) }
                             td.number { @if task.usual_ms > 0 { (duration(task.usual_ms)) } }

@@ -1,6 +1,5 @@
 //! The task page: why the task waits or how it ended, its log and files, and its settings.
 
-use super::PageRequest;
 use super::address::{Address, link};
 use super::files::{self, Listed};
 use super::jobs::is_over;
@@ -8,6 +7,7 @@ use super::layout::{FormAction, Page, button, main_button};
 use super::results::{Made, ResultLocation, look};
 use super::specs::{self, SpecRedaction};
 use super::words::{self, Kind, state};
+use super::{PageRequest, inputs};
 use crate::api::batch::errors::Error;
 use crate::api::batch::operations::Operation;
 use crate::api::native::inspect::whole_task;
@@ -63,11 +63,12 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
         let place = ResultLocation::Task { job: job.to_owned(), task: task.to_owned() };
         Made::new(place, file.name.clone(), file.length)
     });
+    let name = inputs::name_by_id(ask, job, task);
     let mut sections = vec![
         ("head", head((ask, veil), (job, task), &facts, &state(kind.name(), word))),
         ("use", in_use(ask, (job, task)).await),
         ("attempts", attempts(&facts)),
-        ("log", html! { (elsewhere(&spec)) (files::log(job, task, is_running)) }),
+        ("log", html! { (elsewhere(&spec)) (files::log(job, task, &name, is_running)) }),
         ("files", listed(address, (job, task), &files)),
         ("made", made(veil, &spec)),
     ];
@@ -80,7 +81,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
         };
         sections.insert(5, ("file", shown));
     }
-    Some(Page::new(format!("{task} of {job}"), sections))
+    Some(Page::new(format!("{name} of {job}"), sections))
 }
 
 fn head(
@@ -99,7 +100,7 @@ fn head(
     let is_job_over = matches!(text(&facts["jobState"]), "terminating" | "completed" | "deleting");
     html! {
         div.head {
-            h1 { a href=(link(&["jobs", job])) { (job) } " › " (task) }
+            h1 { a href=(link(&["jobs", job])) { (job) } " › " (inputs::name_by_id(ask, job, task)) }
             p.note { (standing) " · pool " a href=(link(&["pools", text(&facts["pool"])])) { (text(&facts["pool"])) } }
             div.deeds {
                 @if is_over && !failure.is_empty() { (main_button(ask, words::RETRY, &deed("task-again", None))) }

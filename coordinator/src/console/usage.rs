@@ -1,17 +1,17 @@
 //! Who uses the cluster: processors in use by person over time, and what waits.
 
-mod chart;
+pub mod chart;
 mod past;
-mod waiting;
 
 pub use past::PastUsageCache;
 
 use super::address::Address;
 use super::layout::Page;
-use super::words::{count, moment};
+use super::waiting::Outlook;
+use super::words::{count, counted, moment};
 use super::{PageRequest, nodes};
 use chart::{Chart, Of};
-use lote_shared::model::{AccountId, NodeState, Timestamp};
+use lote_shared::model::{AccountId, NodeState};
 use maud::{Markup, html};
 
 /// How far back a chart goes.
@@ -61,7 +61,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         div.head {
             h1 { "Usage" }
             p.note {
-                @if all > 0 { (count(busy)) " of " (count(all)) " slots are busy" } @else { "No node takes tasks" }
+                @if all > 0 { (count(busy)) " of " (counted(all, "slot")) @if all == 1 { " is busy" } @else { " are busy" } } @else { "No node takes tasks" }
             }
         }
     };
@@ -76,24 +76,24 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
             }
         }
         @match &chart {
-            Ok(chart) => (shown(chart, span, of, now)),
-            Err(why) => p.warning { "What was used cannot be read: " (why) },
+            Ok(chart) => (shown(chart, span, of)),
+            Err(why) => p.warning { "Past usage cannot be read: " (why) },
         }
     };
-    let waiting = waiting::shown(ask, account, now).await;
+    let waiting = Outlook::new(ask, now).table(None).await;
     Page::new("Usage", vec![("usage", head), ("over-time", over_time), ("waiting", waiting)])
 }
 
-fn shown(chart: &Chart, span: Span, of: Of, now: Timestamp) -> Markup {
+fn shown(chart: &Chart, span: Span, of: Of) -> Markup {
     let word = if of == Of::Gpus { "GPU" } else { "Core" };
     let is_by_day = matches!(span, Span::Week | Span::Month);
     html! {
-        (chart.draw(of, &if is_by_day { format!("{word} hours a day") } else { format!("{word}s in use") }, now))
+        (chart.draw(of, &if is_by_day { format!("{word} hours a day") } else { format!("{word}s in use") }))
         p.note {
             @if is_by_day {
                 "As " code { "lote usage" } " counts them: what tasks asked for, on the day on which they ended, by UTC."
             } @else {
-                "What running tasks asked for; a slot counts as its share of the node."
+                "The chart counts the resources that running tasks asked for; a slot counts as its share of the node."
                 @if let Some(since) = chart.since { " Nothing is known of the time before " (moment(since)) "." }
             }
         }

@@ -11,7 +11,7 @@ pub const RETRY_RUNNING: &str = "Retry …";
 pub const ASKS_RETRY: &str = "Cancel this attempt, and run the task again?";
 pub const CANCEL: &str = "Cancel …";
 
-/// With thin spaces between thousands.
+/// Formats a number with thin spaces between thousands.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -22,6 +22,22 @@ pub fn count(number: u64) -> String {
         text.push(digit);
     }
     text
+}
+
+/// Formats a number with a regular noun: `1 task`, `2 tasks`.
+pub fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// Returns a key that sorts `node-9` before `node-10`, ignoring case.
+pub fn natural_key(name: &str) -> String {
+    let letters: Vec<char> = name.to_lowercase().chars().collect();
+    let runs = letters.chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
+    let padded = |run: &[char]| {
+        let width = if run[0].is_ascii_digit() { 20 } else { 0 };
+        format!("{:0>width$}", String::from_iter(run))
+    };
+    runs.map(padded).collect()
 }
 
 /// A moment; the page's script writes it in the reader's own time.

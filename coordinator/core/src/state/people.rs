@@ -3,6 +3,7 @@
 //! A `Person` is the user name of a job's owner. Jobs without an owner belong to the account itself, which counts as one more user.
 
 pub mod ledger;
+mod occupants;
 mod overdue;
 pub mod quotas;
 pub mod recent;

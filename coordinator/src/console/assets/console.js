@@ -16,12 +16,28 @@ const say = (text) => {
 
 // -- what a part of a page needs once it is there ---------------------------------------------------------------------
 
+/** Labels a tick with its time of day, or with its date on an axis of several days. Usage counts days by UTC. */
+const tick = (at, axis) => {
+  const isByDay = Date.now() - new Date(axis.querySelector("time").dateTime) > 2 * 86_400_000;
+  return at.toLocaleString([], isByDay ? { month: "short", day: "numeric", timeZone: "UTC" } : { timeStyle: "short" });
+};
+
 const times = (part) => {
   const today = new Date().toDateString();
   for (const time of part.querySelectorAll("time")) {
     const at = new Date(time.dateTime);
     time.title = at.toString();
-    time.textContent = at.toDateString() === today ? at.toLocaleTimeString() : at.toLocaleString();
+    if (time.closest(".ticks")) time.textContent = tick(at, time.closest(".ticks"));
+    else time.textContent = at.toDateString() === today ? at.toLocaleTimeString() : at.toLocaleString();
+  }
+};
+
+/** Copies the headings of wide tables to their cells, so that the style sheet can wrap the rows on a phone. */
+const labelCells = (part) => {
+  for (const table of part.querySelectorAll("table:not(.data):has(thead th:nth-child(4))")) {
+    const headings = [...table.tHead.rows[0].cells].map((cell) => cell.textContent);
+    table.classList.add("wrapped");
+    for (const cell of table.querySelectorAll("td")) if (headings[cell.cellIndex]) cell.dataset.label = headings[cell.cellIndex];
   }
 };
 
@@ -29,6 +45,7 @@ const map = (canvas) => (canvas.dataset.cells ? drawNodes(canvas, canvas.dataset
 
 const dress = (part) => {
   times(part);
+  labelCells(part);
   part.querySelectorAll("canvas").forEach(map);
   part.querySelectorAll(".log").forEach(readLog);
 };
@@ -109,9 +126,10 @@ const place = ({ id, html }, isWanted) => {
   const pictures = new Map([...section.querySelectorAll("img")].map((image) => [image.src, image]));
   for (const image of fresh.querySelectorAll("img")) if (pictures.has(image.src)) image.replaceWith(pictures.get(image.src));
   section.replaceChildren(...fresh.childNodes);
-  const again = active?.isConnected ? active : active && [...section.querySelectorAll("a")].find((link) => link.href === active.href);
+  const again = active?.isConnected ? active : active && [...section.querySelectorAll("a")].find((link) => link.getAttribute("href") === active.getAttribute("href"));
   again?.focus({ preventScroll: true });
   times(section);
+  labelCells(section);
   section.querySelectorAll("canvas").forEach(map);
   section.querySelectorAll(".log").forEach((log) => isRead(log) || readLog(log));
   if (id === "tasks" || id === "picked") tally();
@@ -303,11 +321,23 @@ document.addEventListener("submit", async (event) => {
   document.activeElement?.blur();
 });
 
+/** Returns whether the text was copied. Over plain HTTP there is no clipboard object, but a selection can still be copied. */
+const copyText = async (text) => {
+  if (navigator.clipboard) return navigator.clipboard.writeText(text).then(() => true, () => false);
+  const focused = document.activeElement;
+  const field = Object.assign(document.createElement("textarea"), { className: "clipboard", value: text, readOnly: true });
+  document.body.append(field);
+  field.select();
+  const isDone = document.execCommand("copy");
+  field.remove();
+  focused?.focus();
+  return isDone;
+};
+
 document.addEventListener("click", (event) => {
   const { close, copy, news } = event.target.dataset;
   if (close !== undefined) say("");
-  // Browsers have no clipboard object on a page of plain HTTP.
-  if (copy !== undefined) (navigator.clipboard?.writeText(copy) ?? Promise.reject()).then(() => say("Copied."), () => say("Copy it by hand: this page is not served over HTTPS."));
+  if (copy !== undefined) copyText(copy).then((isDone) => say(isDone ? "Copied." : "The browser refused to copy. Select the text and copy it by hand."));
   if (news !== undefined) {
     for (const row of document.querySelectorAll("tbody tr[hidden]")) row.hidden = false;
     event.target.remove();
@@ -324,7 +354,7 @@ document.addEventListener("input", (event) => {
 });
 
 const KEYS = [
-  ["/", "find"], ["g j", "jobs"], ["g n", "nodes"], ["g p", "pools"], ["j, k", "next and previous row; of a job, the log of the next and previous task"], ["Enter", "open the row"],
+  ["/", "find"], ["g j", "jobs"], ["g t", "timeline"], ["g n", "nodes"], ["g p", "pools"], ["j, k", "next and previous row; of a job, the log of the next and previous task"], ["Enter", "open the row"],
   ["x", "choose the row"], ["l", "to the log"], ["f", "follow the log, or not"], ["r", "retry what failed"], ["?", "this list"],
 ];
 const help = () => {
@@ -353,7 +383,7 @@ document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.matches("input:not([type=checkbox]), textarea, select")) return;
   const key = before === "g" ? `g ${event.key}` : event.key;
   before = event.key === "g" ? "g" : "";
-  const pages = { "g j": "", "g n": "/nodes", "g p": "/pools" };
+  const pages = { "g j": "", "g t": "/timeline", "g n": "/nodes", "g p": "/pools" };
   if (key in pages) location.href = `/lote/ui${pages[key]}`;
   else if (key === "/") document.querySelector("header input").focus();
   else if (key === "j" || key === "k") (isTasks() ? step : move)(key === "j" ? 1 : -1);

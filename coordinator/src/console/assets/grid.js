@@ -148,15 +148,29 @@ export const chooseTo = (event) => {
   tally();
 };
 
-document.addEventListener("pointermove", (event) => {
+/** The names of tasks with their inputs, by id. A name is fetched once the pointer rests on its task. */
+const names = new Map();
+let resting;
+let pointer;
+const readName = async (url, id) => {
+  const answer = await fetch(`${url}/name/${encodeURIComponent(id)}`).catch(() => undefined);
+  if (!answer?.ok) return;
+  names.set(id, await answer.text());
+  showTip(pointer);
+};
+
+const showTip = (event) => {
+  clearTimeout(resting);
   const tip = document.querySelector(".tip");
   if (!tip) return;
   const found = event.target.matches?.("canvas[data-map]") ? under(event) : undefined;
   tip.hidden = !found;
   if (!found) return;
   const state = STATES[found.look] ?? `failed, reason ${found.look}`;
-  tip.textContent = `${found.id ?? `number ${found.place + 1}`}: ${state}`;
+  if (found.id !== undefined && !names.has(found.id)) resting = setTimeout(readName, 80, event.target.dataset.map, found.id);
+  tip.textContent = `${names.get(found.id) ?? found.id ?? `number ${found.place + 1}`}: ${state}`;
   const { offsetLeft, offsetTop, offsetWidth } = event.target;
   tip.style.left = `${offsetLeft + Math.min(event.offsetX + 12, offsetWidth - tip.offsetWidth)}px`;
   tip.style.top = `${offsetTop + event.offsetY + 18}px`;
-});
+};
+document.addEventListener("pointermove", ({ target, offsetX, offsetY }) => showTip((pointer = { target, offsetX, offsetY })));

@@ -54,14 +54,12 @@ impl NotCopyable {
     pub fn text(self) -> &'static str {
         match self {
             NotCopyable::HasMore => {
-                "One command cannot create this job again: it has files from elsewhere, dependencies or other settings."
+                "The console cannot copy this job: it has files from elsewhere, dependencies or other settings."
             }
             NotCopyable::Differ => {
-                "One command cannot create this job again: its tasks differ in more than a number or a line."
+                "The console cannot copy this job: its form fills in only `{}`, and these tasks differ in other ways."
             }
-            NotCopyable::TooMany => {
-                "One command cannot create this job again: it has too many different tasks."
-            }
+            NotCopyable::TooMany => "The console cannot copy this job: it has too many different tasks.",
         }
     }
 }

@@ -60,7 +60,9 @@ impl Parts {
     fn draw(&self) -> Drawn {
         let are_apart = self.looks.len() <= APART;
         let step = if are_apart { 8 } else { 1 };
-        let mut drawn = Drawn { width: self.looks.len() * step, are_apart, ..Drawn::default() };
+        // No gap follows the last task.
+        let width = (self.looks.len() * step).saturating_sub(are_apart.into());
+        let mut drawn = Drawn { width, are_apart, ..Drawn::default() };
         let mut from = 0;
         for run in self.looks.chunk_by(|one, next| one == next) {
             // A text takes whatever it is given.
@@ -169,7 +171,7 @@ mod tests {
     #[test]
     fn a_few_tasks_are_drawn_apart() {
         let drawn = drawn(3, |task| if task == 1 { Kind::Running } else { Kind::Done });
-        assert_eq!((drawn.width, &drawn.paths[0][..], &drawn.paths[3][..]), (24, "M0 7h8M16 7h8", "M8 7h8"));
+        assert_eq!((drawn.width, &drawn.paths[0][..], &drawn.paths[3][..]), (23, "M0 7h8M16 7h8", "M8 7h8"));
     }
 
     #[test]

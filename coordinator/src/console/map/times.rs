@@ -1,7 +1,7 @@
 //! When the tasks of a job ran, a lane for each machine.
 
-use super::super::Console;
-use super::super::words::{Kind, count};
+use super::super::words::{Kind, count, counted};
+use super::super::{Console, PageRequest, inputs};
 use super::Walk;
 use crate::api::native::inspect::node_name;
 use crate::state::{Cluster, TaskRecord};
@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 /// Tasks that are drawn: those that began last.
 const DRAWN: usize = 1_000;
 const LANES: usize = 60;
+const TICKS: u64 = 5;
 const LANE: usize = 14;
 
 /// The fields of a task that are copied while the state is locked.
@@ -55,7 +56,8 @@ async fn latest(console: &Console, job: JobKey) -> (Vec<Run>, usize) {
     (latest, all)
 }
 
-pub async fn draw(console: &Console, job: JobKey, now: Timestamp) -> Markup {
+pub async fn draw(ask: &PageRequest, job: JobKey, now: Timestamp) -> Markup {
+    let console = &ask.console;
     let (latest, all) = latest(console, job).await;
     let hidden = all - latest.len();
     let mut machines: BTreeMap<String, Vec<(Run, TaskId)>> = BTreeMap::new();
@@ -93,15 +95,16 @@ pub async fn draw(console: &Console, job: JobKey, now: Timestamp) -> Markup {
                     @for (run, task) in runs {
                         rect.(run.kind.name()) x=(format!("{:.1}", at(run.began.0))) y=(lane * LANE + 1)
                             width=(format!("{:.1}", (at(end(run).0) - at(run.began.0)).max(1.0))) height=(LANE - 3) {
-                            title { (task) ", " (duration(end(run).0.saturating_sub(run.began.0))) }
+                            title { (inputs::name(ask, run.task, task.as_str())) ", " (duration(end(run).0.saturating_sub(run.began.0))) }
                         }
                     }
                 }
             }
+            div.ticks.of-times { @for tick in 0..TICKS { span { (duration((until - from) * tick / TICKS)) } } }
             p.note {
-                "From left to right " (duration(until - from)) "."
-                @if hidden > 0 { " These are the latest " (DRAWN) "; " (count(hidden as u64)) " earlier ones are not drawn." }
-                @if lanes.len() > LANES { " " (lanes.len() - LANES) " more lanes are not drawn." }
+                "The drawing covers " (duration(until - from)) "."
+                @if hidden > 0 { " It shows the latest " (count(DRAWN as u64)) " of " (counted(all as u64, "task")) "." }
+                @if lanes.len() > LANES { " It shows " (LANES) " of " (lanes.len()) " lanes." }
             }
         }
     }

@@ -132,7 +132,7 @@ fn text(made: &Made, text: &str) -> Markup {
     html! {
         @if let [head, rest @ ..] = &rows[..] {
             div.scrolled tabindex="0" role="group" aria-label=(made.name()) {
-                table {
+                table.data {
                     thead { tr { @for cell in head.iter().take(COLUMNS) { th { (cell) } } } }
                     tbody { @for row in rest.iter().take(ROWS) { tr { @for cell in row.iter().take(COLUMNS) { td { (cell) } } } } }
                 }

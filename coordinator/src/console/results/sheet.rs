@@ -3,10 +3,10 @@
 use super::look::is_picture;
 use super::{Finder, Made, ResultLocation, Shared, Span, TaskResults, stored};
 use crate::clock::monotonic;
-use crate::console::PageRequest;
 use crate::console::address::{Address, encoded, link};
 use crate::console::jobs::{is_over, more};
 use crate::console::words::{Kind, count, state};
+use crate::console::{PageRequest, inputs};
 use crate::state::{JobRecord, TaskRecord};
 use futures::{StreamExt, stream};
 use lote_shared::model::{Attempt, JobKey, TaskKey};
@@ -84,6 +84,10 @@ struct Seen {
 }
 
 impl Seen {
+    fn name(&self, ask: &PageRequest) -> String {
+        inputs::name(ask, self.key.0, &self.id)
+    }
+
     fn of(task: &TaskRecord) -> Seen {
         let ran = Span::of(task);
         Seen { key: (task.key, task.attempt), id: task.id.to_string(), kind: Kind::of(task), ran }
@@ -165,17 +169,17 @@ fn page_of(made: &Made) -> String {
     }
 }
 
-fn picture(made: &Made, of: &str) -> Markup {
+fn picture(made: &Made, of: &str, is_input: bool) -> Markup {
     html! {
         figure {
             a href=(page_of(made)) { img src=(format!("{}?show=yes", made.url())) alt=(format!("{} of {of}", made.name())) loading="lazy"; }
-            figcaption { (made.name()) }
+            figcaption { @if is_input { (of) br; } (made.name()) }
         }
     }
 }
 
 /// A task that has no picture, in the place of one.
-fn gap(job: &JobRecord, task: &Seen, is_missing: bool) -> Markup {
+fn gap(ask: &PageRequest, job: &JobRecord, task: &Seen, is_missing: bool) -> Markup {
     let text = match task.kind {
         _ if is_missing => "files missing",
         Kind::Done => "no picture",
@@ -184,7 +188,7 @@ fn gap(job: &JobRecord, task: &Seen, is_missing: bool) -> Markup {
     html! {
         figure {
             a.gap href=(link(&["jobs", job.id.as_str(), &task.id])) { (state(task.kind.name(), text)) }
-            figcaption { (task.id) }
+            figcaption { (task.name(ask)) }
         }
     }
 }
@@ -196,6 +200,11 @@ fn other(made: &Made, of: Option<&str>) -> Markup {
             a href=(page_of(made)) { (made.name()) } " " span.note { (size(made.length)) }
         }
     }
+}
+
+/// Returns the user's folder in which a task runs instead of its working directory.
+fn own_folder(ask: &PageRequest, task: TaskKey) -> Option<String> {
+    ask.console.api.engine.task_spec(ask.visitor.caller.account, task).ok()??.process?.folder
 }
 
 /// The first of these tasks that has no room on the page.
@@ -242,32 +251,36 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup 
     let is_empty = !has_pictures && !has_others && together.is_empty();
     html! {
         div.head {
-            h2 { "What its tasks made" }
+            h2 { "Result files" }
             @if !is_empty || next.is_some() { a.button href=(link(&["zip", job.id.as_str()])) { "Download all as a zip" } }
         }
         @if let Some(why) = missing.first() {
             p.warning { "Files of " (count(missing.len() as u64)) " of these tasks are missing. " (why) }
         }
-        @if is_empty && missing.is_empty() { p { "No files yet. They appear when a task has ended." } }
+        @if is_empty && missing.is_empty() {
+            @if let Some(folder) = own_folder(ask, first()) { p { "This job runs in " code { (folder) } ". The console does not list files there." } }
+            @else if is_over(&job) || tasks.iter().all(|task| task.ran.is_some()) { p { "These tasks left no files in their working directories." } }
+            @else { p { "No files yet. The files of a task appear here when it has ended." } }
+        }
         @if has_pictures {
             div.sheet {
                 @for (task, sheet) in &sheets {
                     @let pictures: Vec<&Made> = sheet.iter().flat_map(|sheet| sheet.only(true)).collect();
-                    @for made in &pictures { (picture(made, &task.id)) }
-                    @if pictures.is_empty() { (gap(&job, task, sheet.is_none() && task.ran.is_some())) }
+                    @for made in &pictures { (picture(made, &task.name(ask), inputs::of_task(ask, task.key.0).is_some())) }
+                    @if pictures.is_empty() { (gap(ask, &job, task, sheet.is_none() && task.ran.is_some())) }
                 }
             }
         }
         @if has_others {
             h2 { "Other files" }
-            ul.files { @for (task, sheet) in made() { @for made in sheet.only(false) { (other(made, Some(&task.id))) } } }
+            ul.files { @for (task, sheet) in made() { @for made in sheet.only(false) { (other(made, Some(&task.name(ask)))) } } }
         }
         @if made().any(|(_, sheet)| sheet.has_more) {
-            p.note { "Of each task " (EACH) " files are shown; its page lists more, and the zip contains all." }
+            p.note { "This page shows " (EACH) " files of each task. A task's page lists more, and the zip contains all." }
         }
         @for (container, sheet) in &together {
             h2 { "Stored by several tasks in " (container) }
-            div.sheet { @for made in sheet.only(true) { (picture(made, container)) } }
+            div.sheet { @for made in sheet.only(true) { (picture(made, container, false)) } }
             ul.files { @for made in sheet.only(false) { (other(made, None)) } }
             @if sheet.has_more { p.note { "Only the first " (SHARED) " are shown; the zip contains all." } }
         }

@@ -3,7 +3,7 @@
 use super::{Finder, Made, ResultLocation, Shared, Span, open, stored};
 use crate::auth::rights::Right;
 use crate::console::address::{encoded, link};
-use crate::console::words::{Kind, count};
+use crate::console::words::{Kind, count, counted};
 use crate::console::{PageRequest, guarded, layout};
 use crate::state::JobRecord;
 use actix_web::http::header;
@@ -164,14 +164,14 @@ fn told(job: &JobRecord, plan: &Plan) -> HttpResponse {
         @if plan.is_too_much {
             p { "There are too many for one zip. " code { "lote job collect " (id) " '*' --to FOLDER" } " downloads them." }
         } @else {
-            @if plan.running > 0 { p { (count(plan.running)) " tasks are still running; the zip does not contain their files." } }
+            @if plan.running > 0 { p { "The zip does not contain the files of " (counted(plan.running, "running task")) "." } }
             @if missing > 0 {
-                p.warning { "Files of " (count(missing as u64)) " tasks are missing:" }
+                p.warning { "Files of " (counted(missing as u64, "task")) " are missing:" }
                 ul { @for (task, why) in plan.missing.iter().take(NAMED) { li { a href=(link(&["jobs", id, task])) { (task) } ": " (why) } } }
                 @if missing > NAMED { p { "And " (count((missing - NAMED) as u64)) " more." } }
             }
             @if files == 0 { p { "There are no other files." } }
-            @else { p { a href=(format!("{}?without={missing}", link(&["zip", id]))) { "Download the other " (count(files)) " files, " (size(bytes)) } } }
+            @else { p { a href=(format!("{}?without={missing}", link(&["zip", id]))) { "Download the other " (counted(files, "file")) ", " (size(bytes)) } } }
         }
     };
     layout::still("Files", &body)

@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// People with a colour of their own.
-const SHOWN: usize = 7;
+/// The number of users who get a colour of their own.
+pub const COLORS: usize = 7;
 /// Height of the drawing; it is as wide as it has columns.
 const HEIGHT: u64 = 1_000;
 
@@ -32,7 +32,7 @@ impl Who {
         owner.map_or(Who::Account, |name| Who::Person(name.to_owned()))
     }
 
-    fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         match self {
             Who::Person(name) => name,
             Who::Account => "(the account)",
@@ -88,6 +88,13 @@ pub fn amount(thousandths: u64) -> String {
     }
 }
 
+/// Returns a round step for the vertical axis, in thousandths, and how many steps reach `most`.
+fn ticks(most: u64) -> (u64, u64) {
+    let mut steps = (2..19).flat_map(|power| [1, 2, 5].map(|digit| digit * 10_u64.pow(power)));
+    let step = steps.find(|step| most.div_ceil(*step) <= 5).unwrap_or(most);
+    (step, most.div_ceil(step).max(1))
+}
+
 /// Returns the SVG path of the area between two step lines.
 fn area(lower: &[u64], upper: &[u64]) -> String {
     let mut path = format!("M0 {}", lower.first().copied().unwrap_or(HEIGHT));
@@ -120,7 +127,7 @@ impl Chart {
         let mut people: Vec<(&Who, u64)> =
             sums.into_iter().filter(|(who, sum)| *sum > 0 && **who != Who::Others).collect();
         people.sort_by_key(|(who, sum)| (Reverse(*sum), *who));
-        people.into_iter().take(SHOWN).map(|(who, _)| who.clone()).collect()
+        people.into_iter().take(COLORS).map(|(who, _)| who.clone()).collect()
     }
 
     /// Returns the amount of each user in `shown`, followed by the sum of all other users.
@@ -132,16 +139,23 @@ impl Chart {
         split
     }
 
-    /// `what`: is shown, as `cores in use`.
-    pub fn draw(&self, of: Of, what: &str, until: Timestamp) -> Markup {
+    /// Ticks are evenly spaced, so their number must divide the number of columns.
+    fn columns_per_tick(&self) -> usize {
+        let all = self.columns.len().max(1);
+        all / [4, 5, 7].into_iter().find(|ticks| all.is_multiple_of(*ticks)).unwrap_or(1)
+    }
+
+    /// Renders the chart with the caption `what`, such as `cores in use`.
+    pub fn draw(&self, of: Of, what: &str) -> Markup {
         let shown = self.shown(of);
         let columns: Vec<Vec<u64>> =
             self.columns.iter().map(|column| Chart::split(&column.people, &shown, of)).collect();
         let most = columns.iter().map(|column| column.iter().sum()).max().unwrap_or(0);
+        let (step, ticks) = ticks(most);
         let mut lower = vec![HEIGHT; columns.len()];
         let mut areas = Vec::new();
         for (rank, who) in shown.iter().chain([&Who::Others]).enumerate() {
-            let has = |column: &Vec<u64>| column.get(rank).copied().unwrap_or(0) * HEIGHT / most.max(1);
+            let has = |column: &Vec<u64>| column.get(rank).copied().unwrap_or(0) * HEIGHT / (step * ticks);
             let upper: Vec<u64> =
                 columns.iter().zip(&lower).map(|(column, below)| below.saturating_sub(has(column))).collect();
             if upper != lower {
@@ -154,11 +168,12 @@ impl Chart {
             @else {
                 figure.over-time {
                     figcaption { (what) ", at most " b { (amount(most)) } }
+                    div.levels { @for tick in (1..=ticks).rev() { span { (amount(step * tick)) } } }
                     svg viewBox=(format!("0 0 {} {HEIGHT}", columns.len())) preserveAspectRatio="none" role="img"
                         aria-label=(format!("{what}, by person; the table below has the numbers")) {
                         @for (color, name, area) in &areas { path.(color) d=(area) { title { (name) } } }
                     }
-                    div.axis { @if let Some(column) = self.columns.first() { (moment(column.from)) } (moment(until)) }
+                    div.ticks { @for part in self.columns.chunks(self.columns_per_tick()) { span { (moment(part[0].from)) } } }
                 }
                 details {
                     summary { "As a table" }
@@ -219,7 +234,7 @@ impl Chart {
 }
 
 /// The class of a person by rank; others are grey.
-fn color(rank: usize, shown: usize) -> String {
+pub fn color(rank: usize, shown: usize) -> String {
     if rank < shown { format!("who-{rank}") } else { "who-others".to_owned() }
 }
 
@@ -246,17 +261,17 @@ mod tests {
         let people: People = (1..=9).map(person).collect();
         let column = Column { from: Timestamp(0), people: people.clone() };
         let chart = Chart { columns: vec![column; 2], together: 2, sums: people, since: None };
-        let drawn = chart.draw(Of::Cores, "cores in use", Timestamp(60_000)).into_string();
+        let drawn = chart.draw(Of::Cores, "cores in use").into_string();
         assert!(drawn.contains("at most <b>45</b>"), "{drawn}");
         assert!(
-            drawn.contains("<path class=\"who-0\" d=\"M0 1000V800H2V1000H0Z\"><title>p9</title>"),
+            drawn.contains("<path class=\"who-0\" d=\"M0 1000V820H2V1000H0Z\"><title>p9</title>"),
             "{drawn}"
         );
         // 1 and 2 of 45.
         assert!(drawn.contains("<title>(others)</title>"), "{drawn}");
         assert!(drawn.contains("<td class=\"number\">3</td></tr></tbody>"), "{drawn}");
         assert!(!chart.has(Of::Gpus));
-        let nothing = Chart::default().draw(Of::Cores, "cores in use", Timestamp(0)).into_string();
+        let nothing = Chart::default().draw(Of::Cores, "cores in use").into_string();
         assert!(nothing.contains("Nothing ran"), "{nothing}");
     }
 }

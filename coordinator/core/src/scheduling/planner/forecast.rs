@@ -1,10 +1,11 @@
 //! The one answer to "when does my job start" and "why does it wait": the plan for this moment, as any coordinator can work it out.
 
 use super::order::{Order, Verdict};
+use super::reservations::{end_by_estimate, end_by_limit};
 use super::tasks::ReadyTasks;
 use super::{Planner, Purpose, Reservation};
 use crate::state::query::{ReadyPool, WaitReason};
-use crate::state::{Cluster, JobRecord};
+use crate::state::{Cluster, JobRecord, TaskRecord};
 use lote_types::model::{AccountId, HostKey, JobKey, PoolKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +39,27 @@ impl Forecast {
         let mut others = self.reservations.iter().filter_map(|reservation| cluster.job(reservation.job));
         self.reservation(job.key).is_none()
             && others.any(|other| (other.account, &other.spec.pool) == (job.account, &job.spec.pool))
+    }
+
+    /// When the planner expects a task to end that starts at `started`, and whether that is an estimate and not a time limit.
+    pub fn end_of(
+        cluster: &Cluster,
+        task: &TaskRecord,
+        started: Timestamp,
+        now: Timestamp,
+    ) -> (Timestamp, bool) {
+        match end_by_limit(task, started) {
+            Some(end) => (end.max(now), false),
+            None => (end_by_estimate(started, cluster.estimate_ms(task.job, now), now), true),
+        }
+    }
+
+    /// Whether [`Forecast::explain`] can add anything to `reason`. Other reasons are not worth the cost of a plan.
+    pub fn explains(reason: &WaitReason) -> bool {
+        matches!(
+            reason,
+            WaitReason::InLine | WaitReason::MachineBusy { .. } | WaitReason::MachinesBusy { .. }
+        )
     }
 
     /// Says why a task of `job` waits, with what the plan adds to the state's `reason`.

@@ -28,6 +28,8 @@ pub struct Reservation {
     pub job: JobKey,
     pub task: TaskKey,
     pub hosts: Vec<HostKey>,
+    /// The task's claim on each of `hosts`.
+    pub claims: Vec<Resources>,
     /// When all of them have room; `None` if the job is overdue and waits for a task without a time limit.
     pub start: Option<Timestamp>,
     /// Whether `start` depends on estimates, because tasks in the way have no time limit.
@@ -128,6 +130,10 @@ impl<'a> Planner<'a> {
                 .iter()
                 .map(|candidate| self.machines.node(candidate.site).record.host)
                 .collect(),
+            claims: candidates
+                .iter()
+                .map(|candidate| task.claim(self.machines.node(candidate.site)))
+                .collect(),
             start: (start < Timestamp::MAX).then_some(start),
             is_estimate: candidates.iter().any(|candidate| candidate.opening.is_estimate),
             is_overdue: turn.is_overdue,
@@ -161,7 +167,7 @@ impl<'a> Planner<'a> {
             return (self.now, false);
         }
         let started = holder.running_since().unwrap_or(self.now);
-        let by_limit = holder.constraints.max_wall_clock.as_limit_ms().map(|ms| started.plus_ms(ms));
+        let by_limit = end_by_limit(holder, started);
         let by_preemption = self
             .cluster
             .gives_way(holder.job, started, waiter.job)
@@ -178,9 +184,7 @@ impl<'a> Planner<'a> {
             .estimates
             .entry(holder.job)
             .or_insert_with(|| cluster.estimate_ms(holder.job, now));
-        // A task that has outlived its estimate takes as long again as it has run.
-        let ran_ms = now.since_ms(started);
-        (if ran_ms < estimate_ms { started.plus_ms(estimate_ms) } else { now.plus_ms(ran_ms) }, true)
+        (end_by_estimate(started, estimate_ms, now), true)
     }
 
     /// The best sites on which a task may start although they are restricted, as many as it needs.
@@ -240,6 +244,16 @@ impl<'a> Planner<'a> {
             }
         }
     }
+}
+
+pub(super) fn end_by_limit(task: &TaskRecord, started: Timestamp) -> Option<Timestamp> {
+    task.constraints.max_wall_clock.as_limit_ms().map(|ms| started.plus_ms(ms))
+}
+
+/// A task that has outlived its estimate takes as long again as it has run.
+pub(super) fn end_by_estimate(started: Timestamp, estimate_ms: u64, now: Timestamp) -> Timestamp {
+    let ran_ms = now.since_ms(started);
+    if ran_ms < estimate_ms { started.plus_ms(estimate_ms) } else { now.plus_ms(ran_ms) }
 }
 
 /// Whether a task that starts at `start` has certainly ended when its machine is drained.

@@ -1,0 +1,35 @@
+//! The tasks that occupy a machine, with the cores and GPUs that each holds there.
+
+use super::Work;
+use crate::state::cluster::Cluster;
+use crate::state::records::{HostRecord, TaskRecord};
+use lote_types::model::{HostKey, TaskKey};
+use std::collections::BTreeSet;
+
+impl Cluster {
+    /// The present hosts, grouped by machine. A host that does not report its machine is a group of its own.
+    pub fn hosts_by_machine(&self) -> impl Iterator<Item = Vec<&HostRecord>> {
+        self.present_hosts().filter_map(|host| {
+            let group = self.supplies.hosts_of_machine(host.key).filter_map(|key| self.host(key));
+            let group: Vec<&HostRecord> = group.filter(|host| self.is_present(host)).collect();
+            match group.first() {
+                None => Some(vec![host]),
+                Some(first) => (first.key == host.key).then_some(group),
+            }
+        })
+    }
+
+    /// The tasks on a host's nodes, including tasks that take only slots. A multi-node task appears once on each of its nodes.
+    pub fn occupants(&self, host: HostKey) -> impl Iterator<Item = (&TaskRecord, Work)> {
+        self.nodes_on_host(host).filter_map(|node| self.nodes.get(node.key)).flat_map(move |node| {
+            let subtasks = node.subtasks.iter().filter_map(|key| self.subtasks.get(key));
+            let of_subtasks = subtasks.filter(|subtask| subtask.is_open()).map(|subtask| subtask.task);
+            let tasks: BTreeSet<TaskKey> = node.held.iter().chain(of_subtasks).collect();
+            tasks.into_iter().filter_map(move |key| {
+                let task = self.tasks.get(key)?;
+                let job = self.jobs.get(&task.job)?;
+                Some((task, self.work_on(job, node, job.needs(task).slots(node.record.slots))))
+            })
+        })
+    }
+}
