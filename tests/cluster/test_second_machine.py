@@ -156,6 +156,32 @@ def test_a_running_task_and_a_free_port_survive_restarts(network, folder):
     assert pair.on_second(f'python3 -c "{ASKS_BATCH}"').startswith("https://first:")
 
 
+def test_a_machine_joins_a_restored_cluster_with_the_new_line(network, folder):
+    pair = Pair(network, folder, "anna")
+    up = pair.up("--allow-join")
+    worker = pair.join(line_of(up))
+    assert pair.on_second("hostname") == "second"
+    assert "only workers can join" in pair.type("! lote token create --role coordinator 2>&1")
+    assert "--lease-seconds" in pair.type("! lote host lease 9s 2>&1")
+    pair.type("lote backup saved")
+    worker.stop()
+    up.stop()
+    pair.type("mv .lote lost; lote restore saved --data-dir .lote")
+    pair.join(line_of(pair.up("--allow-join")))
+    assert pair.on_second("hostname") == "second"
+
+
+def test_waiting_tasks_of_root_stay_on_the_first_machine(network, folder):
+    pair = Pair(network, folder, None)
+    up = pair.up()
+    pair.type("lote job submit --id old --hold -- sh -c 'hostname >>ran' ::: $(seq $((4 * $(nproc))))")
+    up.stop()
+    pair.join(line_of(pair.up("--allow-join")))
+    assert pair.on_second("hostname") == "second"
+    pair.type("lote job release old; lote job wait old")
+    assert pair.type("sort -u ran") == "first"
+
+
 def test_tasks_run_as_root_only_on_request(network, folder):
     pair = Pair(network, folder, None)
     pair.home.chmod(0o700)
