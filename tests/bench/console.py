@@ -2,6 +2,8 @@
 
 One `lote up` with all of them; some tasks of the large job run all the time. Printed are the time to the first paint in Chromium, the size of the page
 and of an update, and the processor time of the server while nobody looks, which is the baseline, and with twenty open pages.
+
+The timeline is measured on a second cluster: a thousand full machines that start no processes (`hosts/`), and a queue.
 """
 
 from __future__ import annotations
@@ -14,9 +16,10 @@ import threading
 import time
 import urllib.request
 
+import leader
 from browsing import link, sign_in
 from jobs import ready_nodes
-from lote_cluster import Cluster, binary
+from lote_cluster import Cluster, binary, wait_for
 from playwright.sync_api import sync_playwright
 from sdk import load
 
@@ -25,6 +28,7 @@ NODES = 10_000
 #: Jobs beside the large one, and the tasks of each.
 JOBS = 999
 TASKS_EACH = 60
+MACHINES = 1_000
 LOADS = 8
 READERS = 20
 SECONDS = 15
@@ -74,19 +78,20 @@ def paints(page, url: str) -> str:
     return f"{loads[0][0]:.0f} ms (server {loads[0][1]:.0f}), then {later[0]:.0f} ms (server {later[1]:.0f})"
 
 
-def measure(cluster: Cluster, page, url: str, cookies: str) -> None:
+def measure(pid: int, page, url: str, goal_ms: int = 150) -> None:
+    cookies = "; ".join(f"{cookie['name']}={cookie['value']}" for cookie in page.context.cookies())
     paint = paints(page, url)
     page.goto("about:blank")
     with urllib.request.urlopen(urllib.request.Request(url, headers={"Cookie": cookies})) as answer:
         size = len(answer.read())
-    nobody = share(cluster.pid)
+    nobody = share(pid)
     readers = [Reader(url, cookies) for _ in range(READERS)]
     time.sleep(2)
-    looked_at = share(cluster.pid)
+    looked_at = share(pid)
     updates = readers[0].sizes[len(readers[0].sizes) // 2 :]
     for reader in readers:
         reader.is_closed = True
-    print(f"  first paint   {paint} (goal: 150)")
+    print(f"  first paint   {paint} (goal: {goal_ms})")
     print(f"  page          {size / 1000:.1f} KB (goal: 60)")
     print(f"  an update     {sum(updates) / max(len(updates), 1) / 1000:.1f} KB (goal: 100)")
     print(
@@ -98,6 +103,34 @@ def submit(cluster: Cluster, job: str, tasks: int, *command: str) -> None:
     arguments = ["job", "submit", "--pool", "busy", "--id", job, "--array", f"1-{tasks}", *command]
     environment = {**os.environ, "LOTE_DATA_DIR": str(cluster.data_dir)}
     subprocess.run([str(binary()), *arguments], env=environment, check=True, stdout=subprocess.DEVNULL)
+
+
+def timeline() -> None:
+    cluster = leader.Cluster(os.environ["LOTE_BENCH_HOSTS"], 1, MACHINES)
+    members = cluster.members
+    at = ("--data-dir", str(members.data("c1")))
+
+    def add(job: str, tasks: int, cores: int) -> None:
+        options = f"--pool machines --id {job} --array 1-{tasks} --cores {cores} --time-limit 2h"
+        members.ok("job", "submit", *at, *options.split(), "--", "sleep", "7000")
+
+    try:
+        members.ok("pool", "create", "machines", "--machines", *at)
+        # Two tasks of one size never fit together, so each machine gets one task of each job.
+        for cores in (9, 4, 2, 1):
+            add(f"running-{cores}", MACHINES, cores)
+            counts = lambda cores=cores: cluster.batch.send("GET", f"/jobs/running-{cores}/taskcounts").json()
+            wait_for("its tasks", lambda counts=counts: counts()["taskCounts"]["running"] == MACHINES, 300, 1)
+        for number in range(100):
+            add(f"waiting-{number}", 10, 4 << number % 3)
+        with sync_playwright() as player:
+            page = player.chromium.launch(executable_path=shutil.which("chromium")).new_page()
+            sign_in(page, members.operate("console", "--print")["link"])
+            print(f"baseline, the empty list of schedules\n  first paint   {paints(page, page.base + '/schedules')}")
+            print(f"the timeline of {MACHINES:,} machines, with {4 * MACHINES:,} running tasks and 100 waiting jobs")
+            measure(cluster.coordinators[0].pid, page, page.base + "/timeline", 200)
+    finally:
+        members.end()
 
 
 def main() -> None:
@@ -115,7 +148,6 @@ def main() -> None:
             submit(cluster, f"job-{number}", TASKS_EACH, "--", "/bin/sleep", "0.5")
         with sync_playwright() as player:
             page = sign_in(player.chromium.launch(executable_path=shutil.which("chromium")).new_page(), link(cluster))
-            cookies = "; ".join(f"{cookie['name']}={cookie['value']}" for cookie in page.context.cookies())
             pages = [
                 (f"a job of {TASKS:,} tasks", "/jobs/big"),
                 (f"the list of {JOBS + 1:,} jobs", ""),
@@ -124,9 +156,10 @@ def main() -> None:
             print(f"baseline, the empty list of schedules\n  first paint   {paints(page, page.base + '/schedules')}")
             for what, path in pages:
                 print(what)
-                measure(cluster, page, page.base + path, cookies)
+                measure(cluster.pid, page, page.base + path)
     finally:
         cluster.remove()
+    timeline()
     os._exit(0)
 
 

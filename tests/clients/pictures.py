@@ -15,7 +15,7 @@ from pathlib import Path
 
 from browsing import link, settled, sign_in
 from playwright.sync_api import sync_playwright
-from studio import Studio
+from studio import Lab, Studio
 
 BYTES_MAX = 150_000
 
@@ -32,8 +32,11 @@ FONTS = """<?xml version="1.0"?><!DOCTYPE fontconfig SYSTEM "urn:fontconfig:font
 </fontconfig>
 """
 
-#: Their addresses and heights.
-PAGES = {"jobs": ("", 530), "job": ("/jobs/forest-010", 800), "results": ("/jobs/forest-010?view=results", 800)}
+#: The pictures of each cluster, with their addresses and heights.
+PAGES = {
+    Lab: {"cluster": ("/timeline", 1030)},
+    Studio: {"jobs": ("", 530), "job": ("/jobs/forest-010", 800), "results": ("/jobs/forest-010?view=results", 800)},
+}
 
 
 def take(page, path: Path) -> None:
@@ -55,7 +58,7 @@ def shoot(studio: Studio, folder: Path) -> None:
         page = browser.new_context(ignore_https_errors=True).new_page()
         page.set_default_timeout(120_000)
         sign_in(page, link(studio))
-        for name, (path, height) in PAGES.items():
+        for name, (path, height) in PAGES[type(studio)].items():
             page.set_viewport_size({"width": 1280, "height": height})
             settled(page, path)
             page.wait_for_timeout(3000)
@@ -67,13 +70,14 @@ def main(folder: Path) -> None:
     for font in ("Inter", "JetBrains Mono"):
         found = subprocess.run(["fc-list", font], capture_output=True, text=True, check=True).stdout
         assert found, f"there is no font {font}"
-    studio = Studio()
-    try:
-        studio.open()
-        studio.work()
-        shoot(studio, folder)
-    finally:
-        studio.end()
+    for kind in PAGES:
+        studio = kind()
+        try:
+            studio.open()
+            studio.work()
+            shoot(studio, folder)
+        finally:
+            studio.end()
 
 
 if __name__ == "__main__":

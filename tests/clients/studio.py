@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import tempfile
+import time
 from pathlib import Path
 
 from lote_cluster import wait_for
@@ -120,3 +121,40 @@ class Studio:
         self.submit("ben", "train-baseline", "1-4", "--file", "train.sh", "--", "sh", "train.sh", "0.00{}")
         self.submit("anna", "forest-020", "1-960", *render("forest-020", "40"))
         self.submit("mia", "align-batch-13", "1-480", "--file", "align.sh", "--", "sh", "align.sh", "{}")
+
+
+class Lab(Studio):
+    """Six machines in one pool, with jobs that ask for cores and GPUs. The GPUs are only declared."""
+
+    def open(self) -> None:
+        self.endpoints = self.members.found("--advertise=localhost", batch="0.0.0.0:0", blob="0.0.0.0:0")
+        token = self.members.token("--uses", "10")
+        # A host name of its own makes a worker a machine of its own.
+        named = self.machine.folder / "named"
+        os.environ["LOTE_BIN"] = str(named)
+        for name, gpus in {"cpu-1": 0, "cpu-2": 0, "cpu-3": 0, "cpu-4": 0, "gpu-1": 2, "gpu-2": 2}.items():
+            inside = f'hostname {name} && exec {self.machine.lote} "$@"'
+            named.write_text(f"#!/bin/sh\nexec unshare --uts sh -c '{inside}' sh \"$@\"\n")
+            named.chmod(0o755)
+            offer = ["--name", name, "--cores", "2", "--gpus", str(gpus), "--label", name[:3]]
+            self.members.start(name, "worker", "--data-dir", str(self.members.data(name)), "--join", token, *offer)
+            wait_for(f"worker {name}", lambda name=name: "is up" in self.members.log(name), 120)
+        os.environ["LOTE_BIN"] = str(self.machine.lote)
+        self.lote("host", "trust", "cpu-1")
+        self.lote("pool", "create", "main", "--machines", "--wait")
+
+    def work(self, pause_s: float = 20) -> None:
+        """Fills the machines. The last three jobs wait, and two of them get reservations."""
+        for person, job, numbers, options in [
+            ("ben", "train-baseline", "1", "--cores 2 --gpus 2 --time-limit 19m --host gpu-2"),
+            ("mia", "assemble", "1", "--cores 2 --time-limit 17m --label cpu"),
+            ("ben", "sweep-lr", "1", "--gpus 1 --time-limit 11m"),
+            ("anna", "forest-020", "1-3", "--time-limit 13m --label cpu"),
+            ("mia", "align-batch-13", "1-3", "--time-limit 7m --label cpu"),
+            ("anna", "denoise", "1", "--gpus 1 --time-limit 6m"),
+            ("mia", "fold-proteins", "1", "--cores 2 --gpus 2 --time-limit 9m"),
+            ("ben", "simulate", "1", "--cores 2 --time-limit 8m --label cpu"),
+            ("anna", "forest-020-video", "1", "--after forest-020"),
+        ]:
+            self.submit(person, job, numbers, *options.split(), "--", "sleep", "1200")
+            time.sleep(pause_s)

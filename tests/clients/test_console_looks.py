@@ -20,6 +20,8 @@ pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"),
 #: A phone, a laptop at 200 %, and a tablet.
 WIDTHS = (390, 640, 820)
 NO_PAGES = re.compile("/lote/ui/(file|node-file|blob|zip|map|assets|help|out)")
+CUT_OFF = """[...document.querySelectorAll('table:not(.data)')]
+    .filter((table) => table.scrollWidth > table.clientWidth + 1).map((table) => table.innerText.slice(0, 60))"""
 FAINT = Path(__file__).with_name("faint.js").read_text()
 
 
@@ -78,6 +80,8 @@ def test_every_page_fits_and_can_be_seen(farm, visit):
             over = page.evaluate("document.documentElement.scrollWidth - innerWidth")
             head = page.locator("header").bounding_box()["height"]
             wrong += [(path, width, f"{over} px too wide")] * (over > 0)
+            if width == WIDTHS[0]:
+                wrong += [(path, "a table is cut off", text) for text in page.evaluate(CUT_OFF)]
             wrong += [(path, width, f"a head of {head} px")] * (head > 64)
         for scheme in ("dark", "light"):
             page.emulate_media(color_scheme=scheme)

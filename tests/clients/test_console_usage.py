@@ -43,6 +43,9 @@ def test_who_has_how_much_and_what_waits(shared, visit, browser):
     assert people.all_inner_texts() == ["anna", "ben"]
     # Who has most is the lowest on the chart.
     assert page.locator("#over-time svg title").all_text_contents() == ["anna", "ben"]
+    levels = [float(text) for text in page.locator(".levels span").all_inner_texts()]
+    assert levels[0] >= float(page.inner_text("figcaption b")) > levels[1]
+    assert page.locator(".ticks time").count() == 4
     waiting = page.locator("#waiting tbody tr")
     assert waiting.count() == 1 and waiting.inner_text().split()[:3] == ["his", "ben", "2"]
     assert not faults(page)

@@ -1,8 +1,8 @@
 //! Tasks that a form names: those that are ticked, and those that people write: `7`, `100-150` by their numbers, or `first..last` as
 //! they lie in the grid.
 
-use super::PageRequest;
 use super::actions::Form;
+use super::{PageRequest, runs};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::operations::Operation;
 use crate::state::{Cluster, TaskRecord};
@@ -25,7 +25,7 @@ enum Part {
 
 impl Part {
     fn read(cluster: &Cluster, job: JobKey, text: &str) -> Result<Part, Error> {
-        let task = |id: &str| Some(cluster.task_by_id(job, &TaskId::new(id.trim()).ok()?)?.key);
+        let task = |id: &str| Some(runs::first(cluster, job, &TaskId::new(id.trim()).ok()?)?.key);
         let keys = |(first, last)| Some((task(first)?, task(last)?));
         let number = |text: &str| text.trim().parse::<u64>().ok();
         let numbers = |(first, last)| Some((number(first)?, number(last)?));
@@ -61,7 +61,8 @@ pub async fn tasks(ask: &PageRequest, form: &Form, job: &str) -> Result<Vec<Task
     })?;
     let (mut from, mut chosen) = (None, Vec::new());
     let looking = engine.by_turns(|cluster, turn| {
-        for task in cluster.tasks_of(job, from.clone().as_ref()) {
+        for task in cluster.latest_tasks(job, from.clone().as_ref()) {
+            let task = runs::first(cluster, job, &task.id).unwrap_or(task);
             if parts.iter().any(|part| part.has(task)) {
                 chosen.push(task.id.clone());
             }
@@ -86,7 +87,12 @@ pub async fn end(ask: &PageRequest, job: &str, tasks: &[TaskId]) -> Result<usize
     let nothing = Value::Null;
     let ending = stream::iter(tasks).map(|task| {
         let nothing = &nothing;
+        let run = ask.console.api.engine.read(|cluster| {
+            let job = cluster.job_by_id(ask.visitor.caller.account, &JobId::new(job).ok()?)?;
+            Some(cluster.job(cluster.latest_task(job.key, task)?.job)?.id.clone())
+        });
         async move {
+            let job = run.as_ref().map_or(job, |run| run.as_str());
             match ask.perform(Operation::TaskTerminate, &[job, task.as_str()], nothing).await {
                 Ok(_) => Ok(1),
                 // It was faster.

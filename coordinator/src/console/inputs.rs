@@ -4,7 +4,7 @@
 
 use super::specs::SpecRedaction;
 use super::sweep::Input;
-use super::{PageRequest, guarded};
+use super::{PageRequest, guarded, runs};
 use actix_web::{HttpResponse, web};
 use lote_shared::model::{JobId, TaskId, TaskKey};
 use parking_lot::Mutex;
@@ -55,7 +55,7 @@ pub fn name(ask: &PageRequest, task: TaskKey, id: &str) -> String {
 pub fn name_by_id(ask: &PageRequest, job: &str, task: &str) -> String {
     let key = ask.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(ask.visitor.caller.account, &JobId::new(job).ok()?)?;
-        Some(cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?.key)
+        Some(runs::first(cluster, job.key, &TaskId::new(task).ok()?)?.key)
     });
     key.map_or_else(|| task.to_owned(), |key| name(ask, key, task))
 }

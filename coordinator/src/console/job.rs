@@ -6,7 +6,7 @@ use super::jobs::{is_over, left, obstacle, sense, standing};
 use super::layout::{FormAction, Page, button, form, main_button};
 use super::waiting::Outlook;
 use super::words::{self, Kind, count, moment};
-use super::{PageRequest, job_facts, job_failures, job_tasks, map, results};
+use super::{PageRequest, job_facts, job_failures, job_tasks, map, results, runs};
 use crate::auth::rights::Right;
 use crate::state::{Cluster, JobRecord};
 use lote_shared::model::{JobId, JobState};
@@ -176,7 +176,7 @@ impl View<'_> {
     /// Renders the task grid, which the page's script draws; without JavaScript a strip is shown instead.
     fn map(&self) -> Markup {
         let counts = &self.job.counts;
-        let total = self.cluster.task_count(self.job.key);
+        let total = runs::task_count(self.cluster, self.job.key);
         // The page's script reloads the task grid whenever these counts change.
         let stamp = format!("{} {} {}", counts.succeeded, counts.failed, counts.running);
         let lit = match job_tasks::wanted(self.address, counts) {

@@ -4,7 +4,7 @@ use super::address::{Address, link};
 use super::jobs::{is_over, more, sense};
 use super::sweep::{self, Input, SortKey};
 use super::words::{Kind, count, maybe_moment, state};
-use super::{PageRequest, files, inputs, job_failures};
+use super::{PageRequest, files, inputs, job_failures, runs};
 use crate::api::batch::lookup::{Slice, slice};
 use crate::api::native::inspect::node_name;
 use crate::clock::monotonic;
@@ -95,7 +95,7 @@ fn in_order(
     most: usize,
     passes: impl Fn(&&TaskRecord) -> bool,
 ) -> Slice<TaskKey> {
-    let (total, mut seen, mut turn) = (cluster.task_count(job), before, Turn::begin());
+    let (total, mut seen, mut turn) = (runs::task_count(cluster, job), before, Turn::begin());
     let mut items = Vec::new();
     for task in cluster.tasks_from(from.max(cluster.first_task(job).unwrap_or_default())) {
         if seen >= total {
@@ -104,7 +104,7 @@ fn in_order(
         if items.len() == most || turn.is_over() {
             return Slice { items, next: Some(format!("{}.{seen}", task.key)) };
         }
-        if task.job == job {
+        if runs::is_first(cluster, job, task) {
             seen += 1;
             items.extend(passes(&task).then_some(task.key));
         }
@@ -222,7 +222,7 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Times
         TaskFilter::Of(kind) => format!("Tasks: {}", kind.word(is_over(&job))),
         TaskFilter::All => "Tasks".to_owned(),
     };
-    let is_sortable = engine.read(|cluster| cluster.task_count(job.key)) <= SORTED_MAX;
+    let is_sortable = engine.read(|cluster| runs::task_count(cluster, job.key)) <= SORTED_MAX;
     let wants_order = !address.get("sort").is_empty();
     let (tasks, next) = if is_sortable && wants_order {
         sorted(ask, address, job.key, wanted, now).await

@@ -4,7 +4,7 @@ use super::address::{Address, link};
 use super::layout::Page;
 use super::waiting::Outlook;
 use super::words::{self, Kind, Sense, count, moment};
-use super::{PageRequest, attention, map};
+use super::{PageRequest, attention, map, runs};
 use crate::api::batch::Caller;
 use crate::api::native::jobs::{self, JobCursor, JobStatus, Order, find};
 use crate::state::{Cluster, JobRecord};
@@ -113,7 +113,7 @@ fn row(ask: &PageRequest, cluster: &Cluster, job: &JobRecord, outlook: &Outlook)
                 @if let Some(why) = obstacle(cluster, &ask.visitor.caller, outlook, job) { p.note { (why) } }
                 @else if let Some(left) = left(cluster, job, outlook.now) { p.note { (left) } }
             }
-            td.number { (count(job.counts.succeeded + job.counts.failed)) " of " (count(cluster.task_count(job.key) as u64)) }
+            td.number { (count(job.counts.succeeded + job.counts.failed)) " of " (count(runs::task_count(cluster, job.key) as u64)) }
             td.number {
                 @if job.counts.failed > 0 {
                     a.(sense(cluster, job).kind(Kind::Failed).name()) href=(format!("{}?state=failed", link(&["jobs", id]))) { (count(job.counts.failed)) }

@@ -9,7 +9,7 @@ mod strip;
 mod times;
 
 use super::address::link;
-use super::{Console, PageRequest, guarded};
+use super::{Console, PageRequest, guarded, runs};
 use crate::clock;
 use crate::engine::Turn;
 use crate::state::{Cluster, TaskRecord};
@@ -61,7 +61,7 @@ fn find(ask: &PageRequest, job: &str) -> Option<JobKey> {
     ask.console.api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key))
 }
 
-/// Goes through a job's tasks in the order of adding, a part at a time.
+/// Visits the first run of each task of a job, in the order of adding, in short batches.
 struct Walk {
     job: JobKey,
     from: TaskKey,
@@ -73,7 +73,7 @@ impl Walk {
         let (from, left) = console
             .api
             .engine
-            .read(|cluster| (cluster.first_task(job).unwrap_or_default(), cluster.task_count(job)));
+            .read(|cluster| (cluster.first_task(job).unwrap_or_default(), runs::task_count(cluster, job)));
         Walk { job, from, left }
     }
 
@@ -96,7 +96,7 @@ impl Walk {
             let (mut part, mut turn) = (Vec::new(), Turn::begin());
             for task in cluster.tasks_from(self.from) {
                 self.from = TaskKey(task.key.0 + 1);
-                if task.job == self.job {
+                if runs::is_first(cluster, self.job, task) {
                     self.left -= 1;
                     part.push(copy(cluster, task));
                 }

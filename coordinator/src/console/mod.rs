@@ -32,6 +32,7 @@ mod operate;
 mod pools;
 mod results;
 mod retry;
+mod runs;
 mod schedules;
 pub mod sign_in;
 mod specs;

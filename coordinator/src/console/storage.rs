@@ -173,15 +173,12 @@ fn rows(
 /// Renders the report of `lote storage status`.
 fn kept(ask: &PageRequest, facts: &Value) -> Markup {
     let number = |value: &Value| value.as_u64().unwrap_or(0);
-    let wrong: Vec<String> = [
-        ("underReplicated", "are on too few coordinators"),
-        ("lost", "are lost"),
-        ("damaged", "are damaged"),
-    ]
-    .into_iter()
-    .filter(|(name, _)| number(&facts[*name]) > 0)
-    .map(|(name, what)| format!("{} {what}", counted(number(&facts[name]), "piece")))
-    .collect();
+    let wrong: Vec<String> =
+        [("underReplicated", "on too few coordinators"), ("lost", "lost"), ("damaged", "damaged")]
+            .into_iter()
+            .filter(|(name, _)| number(&facts[*name]) > 0)
+            .map(|(name, what)| format!("{} {what}", counted(number(&facts[name]), "piece")))
+            .collect();
     let checked =
         |one: &Value| one["storage"]["verification"]["finished"].as_str().and_then(Timestamp::parse);
     let deed = |what| FormAction { what, names: &[], asks: None };

@@ -12,7 +12,7 @@ use super::waiting::Outlook;
 use super::words::{count, counted, natural_key};
 use crate::api::native::status::host_state;
 use crate::scheduling::{Forecast, Reservation};
-use crate::state::{Cluster, HostRecord};
+use crate::state::{Cluster, HostRecord, TaskPlace};
 use draw::{Bar, Holder, Reserved, Row, SPANS, Scale};
 use lote_shared::model::{AccountId, HostKey, JobId, JobKey, PoolId, Resources, Timestamp};
 use maud::html;
@@ -82,7 +82,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
                 @if all.gpus > 0 { " · " (counted(all.gpus.into(), "GPU")) }
                 @if let Some(pool) = &pool { " in pool " (pool) " · " a href=(link(&["timeline"])) { "All machines" } }
             }
-            nav.chips.deeds aria-label="How far ahead" {
+            nav.chips aria-label="How far ahead" {
                 @for (ms, name) in SPANS {
                     a href=(address.with(&[("ahead", name)])) aria-current=[(ms == scale.ahead_ms).then_some("true")] { (name) }
                 }
@@ -122,6 +122,10 @@ impl Reader<'_> {
         let (cluster, now) = (self.cluster, self.now);
         let mut by_job: BTreeMap<JobKey, Vec<Bar>> = BTreeMap::new();
         for (task, work) in machine.hosts.iter().flat_map(|host| cluster.occupants(*host)) {
+            // Nodes fetch tasks ahead, which hold nothing until they start.
+            if matches!(task.place, TaskPlace::Assigned { .. }) {
+                continue;
+            }
             let from = task.running_since().unwrap_or(now);
             let (until, is_estimate) = if task.is_leaving_node() {
                 (now, false)

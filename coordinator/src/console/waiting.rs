@@ -70,13 +70,16 @@ impl<'a> Outlook<'a> {
         let engine = &self.ask.console.api.engine;
         let run = engine.read(|cluster| {
             let run = cluster.current_run(cluster.job(job)?);
-            waits(cluster, run).then(|| (run.key, run.id.clone()))
+            // If nothing runs, the page's warning already gives the reason.
+            let why = || (run.counts.running > 0).then(|| self.why(cluster, run)).flatten();
+            waits(cluster, run).then(|| (run.key, run.id.clone(), why()))
         });
-        let Some((run, id)) = run else { return html! {} };
+        let Some((run, id, why)) = run else { return html! {} };
         let positions = turn::of_jobs(engine, self.ask.visitor.caller.account, &[run]).await;
         html! {
             p.start {
                 "Next start: " (engine.read(|cluster| self.start(cluster, run, positions.get(&run))))
+                @if let Some(why) = why { span.note { " · " (why) } }
                 " · " a href=(Address::at(&["timeline"]).with(&[("job", id.as_str())])) { "Timeline of its pool" }
             }
         }

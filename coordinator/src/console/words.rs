@@ -154,9 +154,7 @@ pub fn job(standing: JobStatus, failed: u64, is_blocked: bool) -> Markup {
     let word = match standing {
         JobStatus::Failed => return state("failed", &format!("{} failed", count(failed))),
         JobStatus::Waiting if is_blocked => return state("failed", "can't start"),
-        JobStatus::Disabled => "paused",
-        JobStatus::TimedOut => "timed out",
-        other => other.as_str(),
+        other => other.word(),
     };
     state(Kind::of_job(standing).name(), word)
 }

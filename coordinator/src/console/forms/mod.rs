@@ -217,6 +217,7 @@ fn shown(ask: &PageRequest, kind: Kind, typed: &Typed, command: &str) -> Page {
                     h2 { "The same as a command" }
                     pre tabindex="0" { (command) }
                     button type="button" data-copy=(command) { "Copy" }
+                    @if kind == Kind::Job { p.note { "The form's tasks start in an empty folder. From a terminal, the command may use your current folder and environment." } }
                 }
             }
         }

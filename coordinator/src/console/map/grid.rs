@@ -18,9 +18,10 @@ pub fn letter(group: u32) -> Option<char> {
 }
 
 /// `d`, `r`, `w`, `c` and `f` for the states, and the letter of its reason for a task that failed.
-fn look(cluster: &Cluster, task: &TaskRecord) -> char {
+fn look(cluster: &Cluster, job: JobKey, task: &TaskRecord) -> char {
+    let task = cluster.latest_of(job, task);
     let kind = Kind::of(task);
-    let reason = (kind == Kind::Failed).then(|| letter(cluster.failure_group(task)?)).flatten();
+    let reason = (kind == Kind::Failed).then(|| letter(cluster.failure_group_in(job, task)?)).flatten();
     reason.or_else(|| kind.name().chars().next()).unwrap_or('w')
 }
 
@@ -116,7 +117,9 @@ impl Ids {
 
 pub async fn write(console: &Console, job: JobKey) -> String {
     let (mut looks, mut ids, mut walk) = (Looks::default(), Ids::default(), Walk::of(console, job));
-    while let Some(part) = walk.next(console, |cluster, task| (look(cluster, task), task.id.clone())).await {
+    while let Some(part) =
+        walk.next(console, |cluster, task| (look(cluster, job, task), task.id.clone())).await
+    {
         for (look, id) in part {
             looks.add(look);
             ids.add(&id);

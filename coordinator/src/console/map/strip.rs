@@ -92,7 +92,7 @@ impl Strips {
         let known = strips.get(&job);
         let is_due = known.is_none_or(|known| {
             let is_same = (known.counts, known.has_ended) == (counts, has_ended);
-            !is_same && (now >= known.again_at || has_ended && !known.has_ended)
+            !is_same && (now >= known.again_at || has_ended)
         });
         if is_due {
             let drawn = known.and_then(|known| known.drawn.clone());
@@ -108,7 +108,7 @@ impl Strips {
 /// Has the strips of these jobs made where that is due, small jobs first.
 pub async fn prepare(console: &Console, jobs: &[JobKey]) {
     let mut due: Vec<(usize, JobKey)> = console.api.engine.read(|cluster| {
-        let jobs = jobs.iter().filter_map(|job| cluster.job(*job));
+        let jobs = jobs.iter().filter_map(|job| cluster.job(*job)).map(|job| cluster.with_retries(job));
         let due = jobs.filter(|job| console.strips.is_due(job.key, job.counts, job.ended.is_some()));
         due.map(|job| (cluster.task_count(job.key), job.key)).collect()
     });
@@ -121,7 +121,9 @@ pub async fn prepare(console: &Console, jobs: &[JobKey]) {
         for (_, job) in due {
             let mut walk = Walk::of(&console, job);
             let mut parts = Parts::of(walk.left());
-            while let Some(some) = walk.next(&console, |_, task| Kind::of(task)).await {
+            while let Some(some) =
+                walk.next(&console, |cluster, task| Kind::of(cluster.latest_of(job, task))).await
+            {
                 some.into_iter().for_each(|kind| parts.add(kind));
             }
             if let Some(strip) = console.strips.0.lock().get_mut(&job) {

@@ -4,7 +4,7 @@ use super::super::words::{Kind, count, counted};
 use super::super::{Console, PageRequest, inputs};
 use super::Walk;
 use crate::api::native::inspect::node_name;
-use crate::state::{Cluster, TaskRecord};
+use crate::state::TaskRecord;
 use lote_shared::model::{JobKey, NodeKey, TaskId, TaskKey, Timestamp};
 use lote_shared::words::duration;
 use maud::{Markup, html};
@@ -28,7 +28,7 @@ struct Run {
 }
 
 impl Run {
-    fn of(_: &Cluster, task: &TaskRecord) -> Option<Run> {
+    fn of(task: &TaskRecord) -> Option<Run> {
         let kind = Kind::of(task);
         let (began, node) = task.started.zip(task.last_node).filter(|_| kind != Kind::Waiting)?;
         Some(Run { task: task.key, kind, began, ended: task.ended, node })
@@ -43,7 +43,7 @@ impl Run {
 async fn latest(console: &Console, job: JobKey) -> (Vec<Run>, usize) {
     let (mut latest, mut all) = (Vec::new(), 0);
     let mut walk = Walk::of(console, job);
-    while let Some(part) = walk.next(console, Run::of).await {
+    while let Some(part) = walk.next(console, |cluster, task| Run::of(cluster.latest_of(job, task))).await {
         let before = latest.len();
         latest.extend(part.into_iter().flatten());
         all += latest.len() - before;

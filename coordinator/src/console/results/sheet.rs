@@ -248,11 +248,20 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup 
     let made = || sheets.iter().filter_map(|(task, sheet)| Some((*task, (*sheet)?)));
     let has_pictures = made().any(|(_, sheet)| sheet.only(true).next().is_some());
     let has_others = made().any(|(_, sheet)| sheet.only(false).next().is_some());
+    let later: Vec<_> = ask
+        .console
+        .api
+        .engine
+        .read(|cluster| cluster.runs(job.key).skip(1).map(|run| run.id.clone()).collect());
     let is_empty = !has_pictures && !has_others && together.is_empty();
     html! {
         div.head {
             h2 { "Result files" }
             @if !is_empty || next.is_some() { a.button href=(link(&["zip", job.id.as_str()])) { "Download all as a zip" } }
+        }
+        @if !later.is_empty() {
+            p { "These files are from the first run. Later runs have their own:"
+                @for run in &later { " " a href=(Address::at(&["jobs", run.as_str()]).with(&[("view", "results")])) { (run) } } }
         }
         @if let Some(why) = missing.first() {
             p.warning { "Files of " (count(missing.len() as u64)) " of these tasks are missing. " (why) }

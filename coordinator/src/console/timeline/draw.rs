@@ -25,6 +25,8 @@ pub const SPANS: [(u64, &str); 5] = [
 const NOW: f64 = 20.0;
 /// A row has a band for each of these resources. Arrays of amounts have this order, and count thousandths.
 const BANDS: [&str; 2] = ["core", "GPU"];
+/// The height of one core or GPU on a small machine, in pixels.
+const UNIT: f64 = 18.0;
 /// The least height of a block with a label, in pixels.
 const LINE: f64 = 14.0;
 
@@ -199,7 +201,7 @@ impl Painter {
 
     fn band(&self, row: &Row, band: usize) -> Markup {
         let (has, used) = (row.has[band], row.bars().map(|bar| bar.amounts[band]).sum::<u64>());
-        let height = (has as f64 / 1_000.0 * LINE).clamp(2.0 * LINE, 4.0 * LINE);
+        let height = (has as f64 / 1_000.0).clamp(2.0, 4.0) * UNIT;
         // Pools of Azure's sizes can hold more than the machine has.
         let pixels = |bar: &Bar| bar.amounts[band] as f64 * height / has.max(used) as f64;
         let (mut top, mut shapes) = (0.0, Vec::new());

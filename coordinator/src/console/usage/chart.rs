@@ -164,7 +164,7 @@ impl Chart {
             lower = upper;
         }
         html! {
-            @if most == 0 { p { "Nothing ran in this time." } }
+            @if most == 0 { p { "No usage was recorded in this time." } }
             @else {
                 figure.over-time {
                     figcaption { (what) ", at most " b { (amount(most)) } }
@@ -272,6 +272,6 @@ mod tests {
         assert!(drawn.contains("<td class=\"number\">3</td></tr></tbody>"), "{drawn}");
         assert!(!chart.has(Of::Gpus));
         let nothing = Chart::default().draw(Of::Cores, "cores in use").into_string();
-        assert!(nothing.contains("Nothing ran"), "{nothing}");
+        assert!(nothing.contains("No usage"), "{nothing}");
     }
 }
