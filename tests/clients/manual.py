@@ -20,3 +20,13 @@ def lines_of(page: str, block: str) -> list[str]:
     """The commands of the block of shell in which this text stands."""
     (found,) = [one for one in blocks_of(PROJECT / page) if block in one]
     return [line for line in found.splitlines() if line.strip()]
+
+
+def lab_set_up() -> list[str]:
+    """The operator's commands that set up a cluster, in their order."""
+    return [
+        *lines_of("docs/sharing.md", "lote init"),
+        *lines_of("docs/sharing.md", "lote token create"),
+        *lines_of("docs/sharing.md", "lote worker"),
+        *lines_of("docs/sharing.md", "lote host trust"),
+    ]

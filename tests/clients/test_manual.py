@@ -44,19 +44,20 @@ def test_pages_can_be_followed_one_after_the_other():
     given = [
         (name, page.name)
         for page in PAGES
-        for block in blocks_of(page)
-        for name in re.findall(r"^lote (?:job submit .*--id|pool create) ([\w-]+)", block, re.MULTILINE)
+        for name in set(re.findall(r"(?m)^(?:\$ )?lote (?:job submit .*--id|pool create) ([\w-]+)", page.read_text()))
     ]
     names = [name for name, _ in given]
     assert len(names) > 3 and len(names) == len(set(names)), given
 
 
 def test_every_block_of_commands_is_run():
-    """By a test that takes it out of the page with `lines_of`. What builds Lote is run by whoever runs the tests."""
-    tests = "".join(path.read_text() for path in Path(__file__).parents[1].glob("*/test_*.py"))
+    """By a test that takes it out of the page with `lines_of` or `follow`. Commands that build Lote are exempt."""
+    tests = "".join(path.read_text() for path in Path(__file__).parents[1].glob("*/*.py"))
     run = re.findall(r'lines_of\("([^"]+)", "([^"]+)"\)', tests)
     for page in PAGES:
         name = str(page.relative_to(PROJECT))
+        if page.parent.name == "examples":
+            assert f'follow("{name}"' in tests, name
         for block in blocks_of(page):
             is_run = any(of == name and text in block for of, text in run)
             assert is_run or all(line.startswith(("cargo ", "podman ")) for line in block.splitlines()), (

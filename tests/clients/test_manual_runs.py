@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
+import shlex
 import signal
 import subprocess
 import sys
@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 from lote_cluster import Cluster, binary, free_ports, wait_for
-from manual import PROJECT, lines_of
+from manual import lab_set_up, lines_of
 from member_processes import Members, voters
+from transcript import follow
 
 pytestmark = pytest.mark.once
 
@@ -72,14 +73,15 @@ def test_the_first_screen(tmp_path):
     programs, clone = tmp_path / "home/.cargo/bin", tmp_path / "clone"
     programs.mkdir(parents=True)
     clone.mkdir()
-    for page in PROJECT.glob("*.md"):
-        shutil.copy(page, clone)
+    (clone / "count.sh").write_text("wc -w *.txt\n")
     (programs / "cargo").write_text(CARGO.format(lote=binary()))
     (programs / "cargo").chmod(0o755)
     path = f"{programs}:/usr/local/bin:/usr/bin:/bin"
     fresh = {"HOME": str(tmp_path / "home"), "PATH": path, "LANG": "C.UTF-8"}
     first = shell(clone, fresh)
-    demo, install, up = lines_of("README.md", "cargo install")
+    install, up = lines_of("README.md", "cargo install")
+    assert up.startswith(*lines_of("docs/getting-started.md", "lote up"))
+    demo, *_ = lines_of("README.md", "-- demo")
     assert "every count equals the local computation" in first(demo)
     first(install)
     # Other tests have the usual ports.
@@ -91,19 +93,9 @@ def test_the_first_screen(tmp_path):
     try:
         wait_for("Lote", lambda: "lote is up" in (tmp_path / "terminal").read_text())
         second = shell(clone, fresh)
-        works, _, words, _, console = [second(line) for line in lines_of("README.md", "lote run -- echo")]
-        assert works == "it works\n"
-        assert words.split()[1] == "README.md" and int(words.split()[0]) > 100
-        assert second("lote job cat hello 42") == "hello 42\n"
-        assert "/lote/ui/in?code=" in console
-        # The next page, in the same two terminals.
-        for line in lines_of("docs/getting-started.md", "lote run -- "):
-            second(line)
-        for line in lines_of("docs/getting-started.md", "lote storage cp"):
-            second(line)
-        assert (clone / "copy/scene.txt").read_text() == "a small scene\n"
-        assert (clone / "words.out").read_text().split() == ["3", "scene.txt"] and (clone / "scene.bak").exists()
-        _, planned, _, changed, _ = [second(line) for line in lines_of("docs/getting-started.md", "schedule create")]
+        follow("README.md", second)
+        follow("docs/getting-started.md", second)
+        _, planned, _, changed, _ = [second(line) for line in lines_of("docs/starting.md", "schedule create")]
         assert "nightly" in planned and "1d" in planned and "its next job in" in changed, planned + changed
         os.killpg(process.pid, signal.SIGINT)
         assert process.wait(30) == 0
@@ -126,10 +118,10 @@ def test_from_the_shell(person):
 
 def test_clusters_of_ones_own(tmp_path):
     """`lote up` in a shell, around a command, and behind a script."""
-    up, read = lines_of("docs/getting-started.md", "# leave it running")
+    up, read = lines_of("docs/azure-getting-started.md", "# leave it running")
     (again,) = lines_of("docs/azure-batch.md", "set -a")
     assert read.startswith(again)
-    around, ready = lines_of("docs/getting-started.md", "--ready-file")
+    around, ready = lines_of("docs/temporary.md", "--ready-file")
     (tmp_path / "tests").mkdir()
     (tmp_path / "tests/test_own.py").write_text(
         "import os, urllib.request\n"
@@ -176,6 +168,21 @@ def test_two_thousand_frames(person):
     person(retry)
 
 
+def test_a_second_machine():
+    up, join, hosts = lines_of("docs/cluster.md", "--allow-join")
+    members = Members()
+    try:
+        members.home.chmod(0o755)
+        first = ["--data-dir", str(members.home / "first")]
+        ports = [f"--{name}-port=0" for name in ("batch", "blob", "p2p", "join")]
+        members.start("first", *shlex.split(up, comments=True)[1:], *first, *ports, "--advertise=127.0.0.1")
+        printed = wait_for("the line", lambda: re.search(join.split("…")[0] + r"\S+", members.log("first")), 60)
+        members.start("second", *printed[0].split()[1:], "--name=second", f"--data-dir={members.home}/second")
+        wait_for("the worker", lambda: "second" in members.ok(*shlex.split(hosts, comments=True)[1:], *first))
+    finally:
+        members.end()
+
+
 def test_several_machines(monkeypatch):
     """Ports and names alone are set: these machines are one."""
     members = Members()
@@ -185,35 +192,38 @@ def test_several_machines(monkeypatch):
 
         def words(line: str) -> list[str]:
             line = re.split(r"\s+#", line)[0].replace("/var/lib/lote", home).replace("lote1.…", token)
-            return line.split()[1:]
+            return re.sub(r" --(advertise|batch-bind|blob-bind|task-users) \S+", "", line).split()[1:]
 
         def start(name: str, line: str) -> None:
             monkeypatch.setenv("LOTE_JOIN_BIND", "127.0.0.1:0")
             monkeypatch.setenv("LOTE_NAME", name)
+            monkeypatch.setenv("LOTE_DATA_DIR", f"{home}/{name}")
             for interface, port in free_ports().items():
                 monkeypatch.setenv(f"LOTE_{interface.upper()}_BIND", f"127.0.0.1:{port}")
             process = members.start(name, *words(line))
             wait_for(f"{name}", lambda: "is up" in members.log(name) or process.poll() is not None, 60)
             assert process.poll() is None, members.log(name)
+            monkeypatch.setenv("LOTE_DATA_DIR", f"{home}/coordinator")
 
-        init, coordinator, create, worker, export, hosts = lines_of("docs/cluster.md", "lote init")
+        init, coordinator, export, create, worker, *_ = lab_set_up()
+        hosts = "lote host list"
         members.ok(*words(init))
-        start("c1", coordinator)
+        start("coordinator", coordinator)
         token = members.ok(*words(create)).split()[-1]
-        start("w", worker)
-        assert export.startswith("export LOTE_DATA_DIR=/var/lib/lote/c1 ")
-        monkeypatch.setenv("LOTE_DATA_DIR", f"{home}/c1")
+        start("worker", worker)
         wait_for("the worker", lambda: "joined" in members.ok(*words(hosts)))
 
-        create, further, status, replace, wait = lines_of("docs/cluster.md", "--role coordinator")
+        same, create, further, status = lines_of("docs/cluster.md", "--role coordinator")
+        assert same.startswith(export)
+        replace, wait = lines_of("docs/cluster.md", "--replace")
         token = next(word for word in members.ok(*words(create)).split() if word.startswith("lote1."))
-        start("c2", further)
-        start("c3", further.replace("c2", "c3"))
-        wait_for("three voters", lambda: len(voters(members, "c1")) == 3, 60)
-        assert "c3" in members.ok(*words(status))
-        members.kill("c3")
+        start("node2", further)
+        start("node3", further)
+        wait_for("three voters", lambda: len(voters(members, "coordinator")) == 3, 60)
+        assert "node3" in members.ok(*words(status))
+        members.kill("node3")
         token = next(word for word in members.ok(*words(create)).split() if word.startswith("lote1."))
-        start("c4", replace)
+        start("node4", replace)
         members.ok(*words(wait))
         for line in lines_of("docs/cluster.md", "lote upgrade hold"):
             members.ok(*words(line))
@@ -222,7 +232,7 @@ def test_several_machines(monkeypatch):
             line.replace("/backups", f"{home}/backups") for line in lines_of("docs/cluster.md", "lote backup")
         ]
         members.ok(*words(backup))
-        members.kill("c1", "c2", "c4")
+        members.kill("coordinator", "node2", "node4")
         members.ok(*words(restore))
         start("new", again)
         monkeypatch.setenv("LOTE_DATA_DIR", f"{home}/new")

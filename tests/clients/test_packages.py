@@ -14,7 +14,7 @@ import own_systemd
 import pytest
 import runtimes
 from lote_cluster import free_ports, processes_naming, wait_for
-from manual import lines_of
+from manual import lab_set_up, lines_of
 
 pytestmark = pytest.mark.once
 
@@ -180,34 +180,43 @@ until_there() { for _ in $(seq 300); do if "$@" >/dev/null 2>&1; then return; fi
 
 def test_by_systemd(packages, debian, tmp_path):
     """The commands of `deploy/README.md`, as they stand there."""
-    root, inside = machine(packages, debian, tmp_path)
-    *found, token = lines_of("deploy/README.md", "enable --now lote-coordinator")
-    join, enable = lines_of("deploy/README.md", "enable --now lote-worker")
+    _, inside = machine(packages, debian, tmp_path)
+    init, coordinator, export, token, join, trust, pool, _ = lab_set_up()
+    services = [
+        *lines_of("deploy/README.md", "enable --now lote-coordinator"),
+        *lines_of("deploy/README.md", "enable --now lote-worker"),
+    ]
     ports = free_ports()
-    binds = [f"LOTE_{name.upper()}_BIND=127.0.0.1:{port}" for name, port in ports.items()]
-    (root / "settings").write_text("\n".join([*binds, "LOTE_JOIN_BIND=127.0.0.1:0"]))
-    said = inside(
-        f"""
+    script = f"""
 dpkg --install /lote.deb >/dev/null
-cp /settings /etc/default/lote-coordinator
+export LOTE_P2P_BIND=127.0.0.1:{ports["p2p"]} LOTE_JOIN_BIND=127.0.0.1:0
+echo LOTE_P2P_BIND=127.0.0.1:0 >/etc/default/lote-worker
 {UNITS}
-{chr(10).join(found)}
-until_there test -e /var/lib/lote/coordinator/lote.env
+{init}
+{coordinator} >/coordinator.log 2>&1 &
+coordinator=$!
+until_there grep 'is up' /coordinator.log
+{export}
 said=$(
 {token}
 )
 token=$(echo "$said" | grep -o 'lote1[^ ]*')
-{join.replace("lote1.…", "$token")} >/first.log 2>&1 &
-first=$!
-until_there grep 'is up' /first.log
-kill -INT $first
-wait $first
-{enable}
+{join.replace("lote1.…", "$token")} --name node1 --p2p-bind 127.0.0.1:0 >/worker.log 2>&1 &
+worker=$!
+until_there grep 'is up' /worker.log
+{trust}
+kill -INT $worker $coordinator
+wait
+{chr(10).join(services)}
+until_there grep 'is up' /lote-coordinator.log
 until_there grep 'is up' /lote-worker.log
-lote host list --data-dir /var/lib/lote/coordinator
+{pool}
+lote run -- echo it works
 """
-    )
-    assert "worker" in said and "coordinator" in said, said
+    script = re.sub(r"(?i)(advertise.)node1", r"\g<1>127.0.0.1", script)
+    for name, port in [("batch", 11000), ("blob", 11001)]:
+        script = script.replace(f"0.0.0.0:{port}", f"127.0.0.1:{ports[name]}")
+    assert inside(script).endswith("it works\n")
 
 
 #: `until_there` as above; `long` starts a task that needs its `/tmp` from begin to end, which `ends` has it say.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from lote_cluster import Endpoints
 
-PAGE = Path(__file__).parents[2] / "docs/getting-started.md"
+PAGE = Path(__file__).parents[2] / "docs/azure-getting-started.md"
 
 
 def test_the_example_in_the_readme(sdk, cluster, tmp_path):

@@ -15,10 +15,11 @@ import pytest
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.unix_users import new_user_id
 from lote_cluster import binary, wait_for
-from manual import lines_of
+from manual import lab_set_up, lines_of
 from rig import cli
 from rig.network import Host
 from rig.process import Process
+from transcript import follow
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(180)]
 
@@ -84,7 +85,7 @@ class Lab:
         self.operator = {"PATH": f"{folder}/bin:{os.environ['PATH']}", "LOTE_LOG": "warn", "LOTE_GPUS": "2"}
         self.operator |= variables
         token = ""
-        for line in lines_of("docs/sharing.md", "lote init"):
+        for line in lab_set_up():
             line = line.replace("/var/lib/lote", str(folder)).replace("lote1.…", token).split(" #")[0].strip()
             line = line.replace("node1", self.HOSTS[0])
             if line.startswith("export "):
@@ -94,7 +95,7 @@ class Lab:
                 self.keep(self.machines[0], line)
             elif line.startswith("lote worker"):
                 for machine in self.machines:
-                    self.keep(machine, line.replace("/w ", f"/w-{machine.host.name} "))
+                    self.keep(machine, line.replace("/worker ", f"/w-{machine.host.name} "))
                 # A worker is up before the coordinator has heard from it, and the pool waits only for those it knows.
                 wait_for("both machines", lambda: len(self.sessions()) == len(self.machines))
             elif line.startswith("lote host trust"):
@@ -128,6 +129,10 @@ class Lab:
         done = self.machines[machine].shell(lines, name, environment)
         return done.returncode, done.stdout, done.stderr
 
+    def reader(self, line: str) -> str:
+        """The shell of a user who follows a page of the manual."""
+        return self.person("anna", line)[1]
+
     def close(self) -> None:
         for process in reversed(self.processes):
             process.stop()
@@ -147,10 +152,8 @@ def test_people_share_two_machines(lab):
     assert [(pool["id"], pool["currentDedicatedNodes"]) for pool in pools] == [("main", 2)]
 
     # Each line of the page, as it stands there, on the machine without a coordinator.
-    first = "\n".join(lines_of("docs/sharing.md", "lote whoami"))
-    code, said, complained = lab.person("anna", first)
-    assert code == 0, f"{said}{complained}"
-    assert said.startswith("anna, by the word of this machine") and "\nanna\n" in said, said
+    follow("docs/sharing.md", lab.reader)
+    assert lab.reader("lote whoami").startswith("anna, by the word of this machine")
 
     # What is whose: the outline for all, the rest for its owner, changes for its owner and the operator.
     code, _, complained = lab.person("ben", "lote job submit --id bens --wait -- echo secret")

@@ -169,7 +169,7 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
         }
         return;
     }
-    if matches!(bench, Bench::Leader | Bench::Ended)
+    if matches!(bench, Bench::Leader | Bench::Ended | Bench::Console)
         && !steps.run("the hosts of the bench", || {
             let hosts = ["--package", "lote-tests", "--bin", "lote-bench-hosts"];
             workspace::run(cargo().args(["build", "--profile", "dist", "--quiet"]).args(hosts))

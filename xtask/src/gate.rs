@@ -20,6 +20,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_storage_command.py::test_a_large_file_continues_where_it_broke_off",
     "test_hosts_as_they_are.py::test_what_comes_for_tasks_does_not_fill_the_disk",
     // They need packages, Terraform or workflow engines.
+    "test_manual_examples.py::test_python",
     "test_packages.py",
     "test_terraform.py",
     "test_slurm.py::test_hydra",
@@ -61,9 +62,10 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
 pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// The tests of `tests/cluster` that the gate runs.
-pub const CLUSTER_TESTS: [&str; 9] = [
+pub const CLUSTER_TESTS: [&str; 10] = [
     "test_apart.py",
     "test_disk.py::test_the_only_disk_is_full",
+    "test_examples.py::test_gpus_pipeline_and_output",
     "test_invariants.py",
     "test_kills.py::test_any_process_is_killed_at_random",
     "test_lost_hosts.py::test_spec_e_f3_a_host_that_is_cut_off",

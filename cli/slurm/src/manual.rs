@@ -27,18 +27,19 @@ const BEGIN: &str = include_str!("manual.txt");
 
 /// Everything that the tests of these programs install, with versions.
 const PINNED: &str = include_str!("../../../tests/clients/requirements/slurm.txt");
-/// Programs that `tests/clients/test_slurm.py` runs unmodified, and how they call the commands.
-const PROGRAMS: [(&str, &str); 4] = [
+/// Programs that the tests in `tests/clients` run unmodified, and how they call the commands.
+const PROGRAMS: [(&str, &str); 5] = [
     ("submitit", "single functions and arrays; a failure and a cancellation"),
     (
         "snakemake-executor-plugin-slurm",
         "workflows of single jobs and of arrays, with an account; a failure, a cancellation, and jobs over their memory and time",
     ),
+    ("dask-jobqueue", "a map on two workers"),
     ("hydra-submitit-launcher", "a sweep with the defaults; jobs over their memory and time"),
     ("parsl", "functions in a block of `srun`; a failure, and the end of the block"),
 ];
 /// Programs that no test runs.
-const BY_HAND: &str = "Tried by hand, each with a few jobs: Cromwell 89, dask-jobqueue 0.9.0, executorlib 1.11.0, ipyparallel 9.2.0, psij-python 0.9.11, \
+const BY_HAND: &str = "These have run a few jobs each, but have no automatic test: Cromwell 89, executorlib 1.11.0, ipyparallel 9.2.0, psij-python 0.9.11, \
     pysqa 1.1.1, qtoolkit 0.1.7, reframe-hpc 4.10.4 and toil 9.6.0.";
 
 fn cell(text: &str) -> String {
@@ -65,8 +66,8 @@ fn write_command(page: &mut String, command: &Command) {
     }
     let kinds = [
         (Does::Works, "works", "what it does here"),
-        (Does::Nothing, "has no effect", "as"),
-        (Does::Warns, "has no effect, with a warning", "as"),
+        (Does::Nothing, "has no effect", "because"),
+        (Does::Warns, "has no effect, with a warning", "because"),
         (Does::Refused, "refused", "instead"),
     ];
     for (does, title, note) in kinds {

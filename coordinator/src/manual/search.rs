@@ -21,7 +21,7 @@ const COMMON: [&str; 41] = [
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SearchHit<'a> {
     pub path: &'a str,
-    /// Of the page.
+    /// The page's title.
     pub title: &'static str,
     pub heading: &'static str,
     /// The line that fits best.
@@ -35,7 +35,7 @@ struct Section<'a> {
     lines: Vec<&'static str>,
 }
 
-/// What forms of a word have in common: `upgrades`, `upgrading` and `upgraded` are `upgrad`.
+/// Strips the ending of a word: `upgrades`, `upgrading` and `upgraded` are `upgrad`.
 fn stem(word: &str) -> String {
     let word = word.to_lowercase();
     let singular =
@@ -88,10 +88,15 @@ impl Section<'_> {
         let line = self.lines.iter().copied().max_by_key(|line| (fits(wanted, line), Reverse(line.len())));
         let line = line.unwrap_or_default();
         let place = 2 * fits(wanted, self.heading) + fits(wanted, self.title) + fits(wanted, line);
-        // Users and operators ask more often than developers do.
-        let is_for_users = !self.path.contains("/development/") && !self.path.contains("/behaviour/");
-        Some(((3 * all + place) * if is_for_users { 3 } else { 2 }, line))
+        // The detailed rules of the interfaces come after the guides.
+        let is_guide = !self.path.contains("/behaviour/");
+        Some(((3 * all + place) * if is_guide { 3 } else { 2 }, line))
     }
+}
+
+/// Developers' notes use words such as "sweep" and "pipeline" in other senses, so the search leaves them out.
+fn is_for_users(path: &str) -> bool {
+    !path.starts_with("docs/development/") && path != "ARCHITECTURE.md"
 }
 
 impl Manual {
@@ -100,7 +105,8 @@ impl Manual {
         let question = question.chars().take(QUESTION_MAX).collect::<String>().to_lowercase();
         let stems: BTreeSet<String> =
             words(&question).filter(|word| !COMMON.contains(word)).take(WORDS_MAX).map(stem).collect();
-        let all: Vec<Section> = self.pages().flat_map(|(path, text)| sections(path, text)).collect();
+        let pages = self.pages().filter(|(path, _)| is_for_users(path));
+        let all: Vec<Section> = pages.flat_map(|(path, text)| sections(path, text)).collect();
         let stems_of = |section: &Section| -> BTreeSet<String> {
             let lines = section.lines.iter().chain([&section.heading, &section.title]);
             lines.flat_map(|line| words(line)).map(stem).collect()
@@ -132,12 +138,15 @@ impl Manual {
 mod tests {
     use super::super::of_this_checkout;
 
-    /// What users, operators and developers ask, and the page that answers.
-    const QUESTIONS: [(&str, &str); 20] = [
+    /// Questions of users and operators, each with the page that answers it.
+    const QUESTIONS: [(&str, &str); 23] = [
         ("which ports", "requirements.md"),
         ("how do I remove a dead coordinator", "cluster.md"),
         ("why 503", "troubleshooting.md"),
-        ("adding something to Lote", "development/README.md"),
+        ("virtualenv", "examples/sweep.md"),
+        ("pipeline", "examples/pipeline.md"),
+        ("docker", "examples/containers.md"),
+        ("jupyter", "shell.md"),
         ("why does my task wait", "troubleshooting.md"),
         ("run failed tasks again", "starting.md"),
         ("sbatch", "coming-from.md"),
@@ -153,7 +162,7 @@ mod tests {
         ("should I use Slurm or Nomad", "comparison.md"),
         ("what changed in the last release", "changelog.md"),
         ("how fast are short tasks", "reference/performance.md"),
-        ("fuzz the parsers", "development/README.md"),
+        ("how long does output stay", "examples/output.md"),
     ];
 
     #[test]
@@ -169,5 +178,6 @@ mod tests {
         assert!(missed.is_empty(), "{missed:#?}");
         assert!(manual.search("").is_empty());
         assert!(manual.search("xyzzy").is_empty());
+        assert!(manual.search("openraft").is_empty(), "only the notes for developers have this word");
     }
 }

@@ -1,0 +1,56 @@
+"""The worked pages of the manual, each on a fresh `lote up`. `tests/cluster/test_examples.py` runs them in a lab."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+from lote_cluster import Cluster, binary
+from transcript import Step, follow
+
+pytestmark = pytest.mark.once
+
+
+@pytest.fixture
+def reader(tmp_path):
+    cluster = Cluster("examples")
+
+    def shell(line: str) -> str:
+        variables = {"LOTE_DATA_DIR": str(cluster.data_dir), "PATH": f"{binary().parent}:{os.environ['PATH']}"}
+        return subprocess.check_output(["sh", "-c", line], cwd=tmp_path, env=os.environ | variables, text=True)
+
+    try:
+        cluster.start()
+        yield shell
+    finally:
+        cluster.remove()
+
+
+def test_a_wrong_page_is_noticed():
+    step = Step("lote job list", ["a  done  3  12 ms", "b …"])
+    assert step.agrees_with("JOB\na done 3 1.5 s\nb failed\n", 0)
+    assert not step.agrees_with("a done 3 12 ms\nb failed\n", 1)
+    assert not step.agrees_with("a done 4 12 ms\nb failed\n", 0)
+    assert not step.agrees_with("b failed\na done 3 12 ms\n", 0)
+
+
+def test_a_pipeline(reader):
+    follow("docs/examples/pipeline.md", reader)
+
+
+def test_where_output_goes(reader):
+    follow("docs/examples/output.md", reader)
+
+
+@pytest.mark.timeout(600)
+def test_python_sweep(reader):
+    follow("docs/examples/sweep.md", reader)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.skipif("LOTE_SLURM_PYTHON" not in os.environ, reason="LOTE_SLURM_PYTHON is not set")
+def test_python_tools(reader, monkeypatch):
+    monkeypatch.setenv("PATH", str(Path(os.environ["LOTE_SLURM_PYTHON"]).parent), prepend=":")
+    follow("docs/examples/python-tools.md", reader)
