@@ -49,8 +49,10 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     // A browser keeps a core busy. The console's other tests are in the gate.
     "test_console.py",
     "test_console_forms.py",
+    "test_console_inputs.py",
     "test_console_looks.py",
     "test_console_results.py",
+    "test_console_timeline.py",
     "test_console_usage.py",
     "test_console_actions.py::test_files",
     "test_console_actions.py::test_pools",
