@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-/// What `lote` is made of.
+/// The paths of the sources that `lote` is built from.
 const SOURCES: [&str; 6] =
     ["../Cargo.toml", "../Cargo.lock", "../cli", "../coordinator", "../shared", "../worker"];
 
@@ -29,7 +29,7 @@ fn name() -> String {
     format!("{version}+{commit}{}", if is_of_commit { "" } else { ".changed" })
 }
 
-/// What git prints; `None` if it fails or is missing.
+/// Runs git and returns its output; `None` if git fails or is missing.
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).env("TZ", "UTC").output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())

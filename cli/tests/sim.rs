@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
-/// What comes of these arguments where a script that tells its own lies in the simulator's place.
+/// Runs `lote` with a stand-in for the simulator that prints its arguments.
 fn run(arguments: &[&str]) -> Output {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
     let (lote, sim) = (folder.path().join("lote"), folder.path().join("lote-sim"));

@@ -20,6 +20,7 @@ from raw import RawBatch
 from registry import Registry
 from runtimes import IMAGE
 from sdk import Output
+from typed import typed
 
 
 @pytest.fixture(scope="module", params=[runtimes.podman, runtimes.docker], ids=["podman", "docker"])
@@ -50,6 +51,7 @@ def job(runtime):
         assert json.loads(cluster.lote("status", "--output", "json"))["hosts"][0]["containers"] == runtime.name
         job = Job(sdk, "j")
         job.raw = RawBatch(cluster.endpoints)
+        job.data_dir = cluster.data_dir
         yield job
     finally:
         cluster.remove()
@@ -59,6 +61,22 @@ def contained(info):
     """Its container is known, and has ended."""
     container = info.container_info
     assert len(container.container_id) == 64 and (container.state, container.error) == ("exited", None)
+
+
+@pytest.mark.once
+def test_a_command_runs_in_an_image(job, tmp_path):
+    lote = typed(job.data_dir, tmp_path)
+    assert lote("pool", "create", "images", "--machines", "--here", "--allow-images", "--wait")[0] == 0
+    run = ["run", "--pool", "images", "--image", IMAGE]
+    (tmp_path / "look.sh").write_text("ls /etc/of-the-image; cat > copy; exit 3\n")
+    code, printed, said = lote(*run, "--id", "look", "--stdin", "--collect", "copy", "--", "sh", "look.sh", input="piped")
+    assert (code, printed) == (3, "/etc/of-the-image\n"), said
+    assert (tmp_path / "copy").read_text() == "piped"
+    lote("job", "retry", "look", "--wait")
+    assert lote("job", "cat", "look-retry-1")[1] == printed
+    assert lote(*run, input="ls /etc/of-the-image\n")[:2] == (0, printed)
+    assert "cannot be used with" in lote(*run, "--here", "--", "pwd")[2]
+    lote("pool", "delete", "images")
 
 
 def test_a_task_runs_in_its_container(job):

@@ -88,7 +88,7 @@ def test_azure_sees_disabled_and_enables_whatever_the_job_waits_for(own, lote, g
     assert lote("job", "submit", "--pool", "p", "--id", "late", "--after", "long", "--", "true")[0] == 0
     assert lote("job", "hold", "late")[0] == 0
     code, _, complaint = lote("job", "wait", "late")
-    assert code != 0 and "is disabled" in complaint
+    assert code != 0 and "is held" in complaint
     assert batch.send("GET", "/jobs/late").json()["state"] == "disabled"
     batch.send("POST", "/jobs/late/enable").expect(202)
     assert lote("job", "wait", "late")[0] == 0

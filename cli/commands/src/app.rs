@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 /// Bytes of one Put Blob.
 const ZIP_MAX: u64 = 5_000 * 1024 * 1024;
-/// What a zip begins with: a first entry, or the end of an empty one.
+/// A zip file starts with its first entry, or with the end record if it is empty.
 const ZIP_STARTS: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
 
 #[derive(Debug, clap::Subcommand)]

@@ -8,7 +8,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
-/// What opens a file on a desktop.
+/// This program opens a file in the desktop's default application.
 const OPENER: &str = "xdg-open";
 
 #[derive(Debug, clap::Args)]

@@ -17,6 +17,7 @@ mod schedule;
 mod secrets;
 pub mod shell;
 mod sim;
+mod spreadsheet;
 mod storage;
 pub mod submit;
 mod times;
@@ -51,7 +52,7 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Batch computing on your own machines, with the Azure Batch interface.
+/// Run commands on your own machines: `lote up` starts a cluster, and `lote run -- COMMAND` runs a command on it.
 #[derive(Debug, Parser)]
 #[command(name = "lote", version = software::name(), propagate_version = true)]
 struct Arguments {
@@ -79,6 +80,15 @@ enum Command {
     /// Submit jobs, follow them and read their output.
     #[command(subcommand)]
     Job(job::Job),
+    /// List the jobs; the same as `lote job list`.
+    #[command(aliases = ["jobs", "ls", "ps"])]
+    Queue(job::list::List),
+    /// Print the output of a job's tasks; the same as `lote job cat`.
+    #[command(aliases = ["log", "cat"])]
+    Logs(job::cat::Cat),
+    /// End jobs or tasks; the same as `lote job cancel`.
+    #[command(alias = "kill")]
+    Cancel(job::several::Cancel),
     /// Create jobs at set times.
     #[command(subcommand)]
     Schedule(schedule::Schedule),
@@ -86,7 +96,7 @@ enum Command {
     Run(submit::Submit),
     /// Open a shell on a node, or run a command there in this terminal.
     Shell(submit::shell::Shell),
-    /// Have a port of a running task's machine answer on this one.
+    /// Forward a local port to a running task.
     Forward(forward::Forward),
     /// The same as `lote job submit`.
     #[command(hide = true)]
@@ -100,9 +110,9 @@ enum Command {
     /// List the people of a shared cluster, or shut out one who has left.
     #[command(subcommand)]
     Person(person::Person),
-    /// See what people used lately, by which they take turns, and change what counts.
-    #[command(subcommand)]
-    Turn(turn::Turn),
+    /// Show the fair share of each user, and set how past usage counts.
+    #[command(subcommand, visible_alias = "turn", alias = "fair-share")]
+    Fairshare(turn::Turn),
     /// Manage accounts, their keys and access tokens.
     #[command(subcommand)]
     Account(account::Account),
@@ -117,15 +127,15 @@ enum Command {
     Node(node::Node),
     /// Open the console in a browser.
     Console(console::Arguments),
-    /// Use the cluster under your own name from another machine, without a key.
+    /// Sign in to the cluster from another machine, without a key.
     Login(login::Login),
     /// Forget the login of this machine.
     Logout(login::Logout),
-    /// Show who you are to the cluster, by what, and where it is.
+    /// Show who you are signed in as, and on which cluster.
     Whoami(login::Whoami),
     /// Show the state of a running cluster.
     Status(status::Arguments),
-    /// Show, verify and repair the stored content of files.
+    /// Copy files to and from the cluster's storage; list, share, verify and repair them.
     #[command(subcommand)]
     Storage(storage::Storage),
     /// Show what fills the disk of a data folder on this machine, and free space.
@@ -162,7 +172,7 @@ enum Command {
         #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         words: Vec<OsString>,
     },
-    /// What a word of a command may be; asked by the scripts of `completion`.
+    /// Print the completions of a word; the scripts of `completion` call this.
     #[command(hide = true)]
     Names(names::Arguments),
     /// Write the pages for `man` into a folder; for packages.
@@ -251,10 +261,13 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         Command::App(app) => app::main(app),
         Command::Pool(pool) => pool::main(pool),
         Command::Job(job) => job::main(job),
+        Command::Queue(list) => job::main(job::Job::List(list)),
+        Command::Logs(cat) => job::main(job::Job::Cat(cat)),
+        Command::Cancel(cancel) => job::main(job::Job::Cancel(cancel)),
         Command::Schedule(schedule) => schedule::main(schedule),
         Command::Person(person) => person::main(person),
         Command::Limit(limit) => limit::main(limit),
-        Command::Turn(turn) => turn::main(turn),
+        Command::Fairshare(turn) => turn::main(turn),
         Command::Run(submit) => block_on(submit::run::main(submit)).flatten(),
         Command::Shell(shell) => block_on(submit::shell::main(shell)).flatten(),
         Command::Forward(forward) => block_on(forward::main(&forward)).flatten().map(|()| ExitCode::SUCCESS),

@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::client::pass::{self, Source};
-use crate::common::{Common, client};
+use crate::common::{Common, client, reworded};
 use crate::duration::Seconds;
 use crate::output;
 use anyhow::{Context, bail, ensure};
@@ -158,7 +158,9 @@ pub fn whoami(whoami: &Whoami) -> anyhow::Result<ExitCode> {
             told["expires"] = expires.to_string().into();
             ("login", format!("`lote login`, until {expires}"))
         }
-        Some((_, Source::Machine(_))) => ("machine", "the word of this machine".to_owned()),
+        Some((_, Source::Machine(_))) => {
+            ("machine", reworded("your Unix login on this machine", "the word of this machine").to_owned())
+        }
     };
     (told["by"], told["endpoint"]) = (by.into(), at.clone().into());
     let account = output::cell(&told["account"]);
@@ -167,6 +169,7 @@ pub fn whoami(whoami: &Whoami) -> anyhow::Result<ExitCode> {
         (None, true) => format!("an operator (account {account})"),
         (None, false) => format!("account {account}"),
     };
-    output::say(common.output, &told, &format!("{who}, by {how}, at {at}"))?;
+    let start = reworded("signed in as ", "");
+    output::say(common.output, &told, &format!("{start}{who}, by {how}, at {at}"))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! What a downloaded file takes over from the file that it replaces.
+//! A downloaded file inherits the attributes of the file that it replaces.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io;

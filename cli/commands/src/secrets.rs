@@ -1,4 +1,4 @@
-//! What gives access to a cluster, and so stays on this machine: it goes neither with tasks nor into lists of processes.
+//! Keeps the cluster's credentials on this machine: they are neither sent with tasks nor shown in process lists.
 
 use crate::client::pass;
 use crate::member::cluster;
@@ -16,7 +16,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// What `lote.env` sets, but for the `LOTE_…` and where programs find authorities.
+/// The variables that `lote.env` sets, except `LOTE_…` and the paths of certificate authorities.
 const SETTINGS: [&str; 9] = [
     "AZURE_BATCH_ACCESS_KEY",
     "AZURE_BATCH_ACCOUNT",

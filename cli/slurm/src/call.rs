@@ -1,4 +1,4 @@
-//! What all commands have in common: their options, how they speak to the cluster, and what they say when that fails.
+//! The parts that all of Slurm's commands share: option parsing, calls to the cluster, and error messages.
 
 use crate::VERSION;
 use anyhow::anyhow;
@@ -12,7 +12,7 @@ use std::process::ExitCode;
 pub struct Command {
     pub name: &'static str,
     pub options: &'static [OptionSpec],
-    /// What is typed behind the options.
+    /// The operands that follow the options in the usage line.
     pub operands: &'static str,
 }
 
@@ -26,7 +26,7 @@ pub struct Call {
 /// Why a command ends before its time.
 #[derive(Debug)]
 pub enum End {
-    /// What was asked for is printed.
+    /// The command only prints this text.
     Printed(String),
     /// A line or several for the standard error.
     Failed(String),

@@ -51,7 +51,7 @@ pub fn of_format<T>(format: &str, field: impl Fn(char) -> Option<T>) -> Result<V
 }
 
 const WIDTH_MAX: usize = 10_000;
-/// Of `-O`.
+/// The default width of a column of `-O`.
 const WIDTH_USUAL: usize = 20;
 
 /// Parses a format such as `JobArrayID,State:.10,Name:|`. If the format names an unknown field, the error holds that name.

@@ -8,7 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// What there are links for.
+/// `lote slurm install` makes a link for each of these commands.
 pub const NAMES: [&str; 13] = [
     "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "sprio", "squeue",
     "srun", "sshare", "sstat",

@@ -119,7 +119,7 @@ impl Allocation {
             script.content.extend(format!(" < \"$AZ_BATCH_TASK_WORKING_DIR/{INPUT_FILE}\"").bytes());
         }
         let says = command == "salloc" && !call.has("quiet");
-        // Those without an effect were named when they were read.
+        // The parser has already warned of the options that have no effect.
         let lines = sbatch::lines(&call.only(|name| sbatch::COMMAND.follows(name)), "", std::iter::empty())?;
         let (client, mut submit) = sbatch::prepare(script, lines, Kind::Attended(command)).await?;
         if let Some(batch) = &mut submit.batch {

@@ -86,7 +86,7 @@ pub struct Host {
     #[serde(rename = "freeMemoryMiB")]
     pub free_memory_mib: u64,
     pub free_gpus: u32,
-    /// What operators say of it.
+    /// The labels that operators gave the machine.
     pub labels: Vec<String>,
     pub sends_mail: bool,
     pub outage: Option<Outage>,

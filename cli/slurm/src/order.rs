@@ -1,3 +1,3 @@
-//! What a job was submitted with, as its own processes and the other commands need it.
+//! The options with which a job was submitted, for its own processes and for Slurm's other commands.
 
 pub use lote_shared::spec::slurm::*;

@@ -29,7 +29,7 @@ impl From<JobList> for Queue {
 #[derive(Debug)]
 pub struct Job {
     view: JobView,
-    /// What `sbatch` was asked for; other jobs have what can be said of them.
+    /// The options that `sbatch` got; for other jobs they are derived from the job.
     pub order: Order,
 }
 

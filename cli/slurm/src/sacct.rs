@@ -336,7 +336,7 @@ mod tests {
     use crate::record::tests::{array, queue};
     use serde_json::json;
 
-    /// What `sacct` prints of an array with these options.
+    /// Returns the output of `sacct` with these options for a sample array.
     fn printed(line: &str) -> String {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let call = COMMAND.read(&words, false).unwrap();

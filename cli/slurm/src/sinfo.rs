@@ -146,7 +146,7 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Resul
     let has = |name: &str| {
         pieces.iter().any(|piece| matches!(piece, Piece::Field { field: (own, _), .. } if *own == name))
     };
-    // What is not shown does not divide.
+    // Rows are split only by the columns that are shown.
     let is_by_state = ["statecompact", "statelong"].iter().any(|name| has(name));
     let is_by_host = call.has("Node") || has("nodehost") || has("nodeaddr");
     let mut groups: Vec<Group<'_>> = Vec::new();

@@ -499,7 +499,7 @@ mod tests {
     use super::*;
     use crate::record::tests::{array, queue};
 
-    /// What `squeue` prints of an array with these options.
+    /// Returns the output of `squeue` with these options for a sample array.
     fn printed(line: &str) -> String {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let call = COMMAND.read(&words, false).unwrap();

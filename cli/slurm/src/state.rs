@@ -147,7 +147,7 @@ impl State {
         (State::Pending, reason)
     }
 
-    /// Of tasks that never ran, as their job is over.
+    /// Returns the state of tasks that never ran because their job ended.
     pub fn of_unstarted(standing: JobStatus) -> (State, Reason) {
         match standing {
             JobStatus::Skipped => (State::Cancelled, Reason::Dependency),
@@ -156,7 +156,7 @@ impl State {
         }
     }
 
-    /// Of a job whose tasks have names, or that has none.
+    /// Returns the state of a job that has no tasks, or tasks with names instead of numbers.
     pub fn of_job(job: &Job) -> (State, Reason) {
         match job.standing {
             JobStatus::Running => (State::Running, Reason::None),

@@ -29,7 +29,7 @@ const LOOKS_MAX: u32 = 200;
 /// How long a job is kept from starting while it moves to another pool.
 const PAUSE_MS: u64 = 60_000;
 
-/// What may be changed, and what the manual says of it.
+/// The manual's text about the fields that can be changed.
 pub const MEMBERS: &str = "TimeLimit, Priority, Partition, Dependency, StartTime, ArrayTaskThrottle, Features, ReqNodeList, ExcNodeList, \
                            Comment, Account, QOS, JobName, Nice; before the start also MinMemoryNode, MinMemoryCPU, MinCPUsNode, \
                            NumCPUs, CPUsPerTask";

@@ -1,4 +1,4 @@
-//! What the programs `lote` and `lote-sim` have in common on a terminal.
+//! The terminal code that `lote` and `lote-sim` share.
 //!
 //! * [`output`]: tables for people, JSON for programs.
 //! * [`log`]: what goes to standard error. [`reader`]: who reads what is printed.

@@ -17,7 +17,7 @@ pub struct Log {
     log_json: bool,
 }
 
-/// What openraft would say is said by Lote: it reports every attempt to reach a member that is gone as an error, more
+/// Lote logs in place of openraft, which reports every attempt to reach a member that is gone as an error, more
 /// than once a second, and what is fatal to it ends the coordinator with its reason. actix reports as an error whatever a
 /// stranger sends that is no HTTP.
 const QUIET: [&str; 2] = ["openraft", "actix_http"];

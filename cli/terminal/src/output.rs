@@ -47,7 +47,7 @@ pub fn plain(text: &str) -> String {
 pub enum Column<'a> {
     /// Never cut.
     Whole(&'a str),
-    /// What other commands take; cut last.
+    /// An id that users pass to other commands, so it is cut last.
     Name(&'a str),
     /// Cut first.
     Words(&'a str),

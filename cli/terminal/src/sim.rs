@@ -90,7 +90,7 @@ pub struct LogReplay {
     /// Write a report with charts to this file
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// What is printed: text for people, or JSON for programs
+    /// Output format: text for people, or JSON for programs
     #[arg(long, value_enum, default_value_t)]
     pub output: Output,
 }

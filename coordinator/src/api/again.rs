@@ -2,6 +2,7 @@
 //!
 //! Failed tasks of an open job are reactivated. Otherwise they run in a new job, made from the stored specs. From cluster version 11 on
 //! that job is a part of the first (`state::jobs::retries`), and the jobs that were skipped because of the failure wait again.
+//! A resumed job has several *parts*: its first run, and each run that `--resume` submitted. Each part is retried with its own specs.
 
 mod choice;
 mod copy;
@@ -12,7 +13,7 @@ use super::batch::{BatchApi, Caller, lookup};
 use super::native::submission::Steps;
 use crate::auth::rights::{Right, Thing, Who};
 use crate::state::command::{FirstTasks, WholeJob};
-use crate::state::{Action, ClusterVersion, Condition, JobRecord, RETRIES_MAX};
+use crate::state::{Action, Cluster, ClusterVersion, Condition, JobRecord, RETRIES_MAX};
 use choice::{Choice, Wanted};
 use copy::Copier;
 use futures::{StreamExt, stream};
@@ -29,11 +30,63 @@ const REACTIVATIONS_AT_ONCE: usize = 64;
 /// Most skipped jobs that one request lets wait again.
 const FOLLOWERS_MAX: usize = 1_000;
 
+/// How a later run of a job came about. The coordinator names each run by its kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RunKind {
+    Retry,
+    Resume,
+}
+
+impl RunKind {
+    fn word(self) -> &'static str {
+        match self {
+            RunKind::Retry => "retry",
+            RunKind::Resume => "resume",
+        }
+    }
+
+    pub(crate) fn of(run: &JobId) -> RunKind {
+        if run.as_str().rsplit('-').nth(1) == Some(RunKind::Resume.word()) {
+            RunKind::Resume
+        } else {
+            RunKind::Retry
+        }
+    }
+}
+
 /// The id of a job's retry.
 pub fn name(job: &str, number: usize) -> String {
+    run_id(job, RunKind::Retry, number)
+}
+
+fn run_id(job: &str, kind: RunKind, number: usize) -> String {
     // Jobs of schedules have a colon, which others must not have.
     let kept: String = job.replace(':', "-").chars().take(NAME_KEPT).collect();
-    format!("{kept}-retry-{number}")
+    format!("{kept}-{}-{number}", kind.word())
+}
+
+/// The id of a job's next run.
+pub(crate) fn free_id(cluster: &Cluster, job: &JobRecord, kind: RunKind) -> Result<JobId, Error> {
+    let word = kind.word();
+    let mut ids =
+        (1..=RETRIES_MAX).filter_map(|number| JobId::new(&run_id(job.id.as_str(), kind, number)).ok());
+    ids.find(|id| cluster.job_by_id(job.account, id).is_none()).ok_or_else(|| {
+        let why =
+            format!("There are {RETRIES_MAX} jobs that {word} `{}` already; name another with --id.", job.id);
+        Error::new(Code::OperationInvalidForCurrentState).because(why)
+    })
+}
+
+/// The runs that submitted the job's tasks, the oldest first.
+fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = &JobRecord> {
+    cluster.runs(job).filter(move |run| run.key == job || RunKind::of(&run.id) == RunKind::Resume)
+}
+
+/// Lets the jobs wait again that were skipped because of a job that is now resumed.
+pub(crate) async fn revive(api: &BatchApi, who: &Who, job: &JobRecord, person: Option<&Person>) -> Retried {
+    let (request, mut answer) = (Retry::default(), Retried::default());
+    Retrier { api, who, request: &request, person, belongs: true }.revive_followers(job, &mut answer).await;
+    answer
 }
 
 /// `person` is the user for whom a worker has vouched.
@@ -78,9 +131,49 @@ struct Retrier<'a> {
 
 impl Retrier<'_> {
     async fn run(&self, job: &JobRecord, wanted: Wanted<'_>) -> Result<Retried, Error> {
+        let mut parts: Vec<JobRecord> =
+            self.api.engine.read(|cluster| parts(cluster, job.key).cloned().collect());
+        if parts.len() <= 1 {
+            return self.run_part(job, job, wanted).await;
+        }
+        let Retry { part: only, files, dry_run, .. } = self.request;
+        parts.retain(|part| only.as_ref().is_none_or(|only| part.id.as_str() == only));
+        if parts.len() > 1 && !dry_run && (!self.belongs || files.is_some()) {
+            let why = format!(
+                "The job `{0}` was resumed, so its parts are copied one by one: `lote job retry {0}`.",
+                job.id
+            );
+            return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
+        }
+        let mut all = Retried { job: job.id.to_string(), ..Retried::default() };
+        for part in &parts {
+            access::check(
+                self.who,
+                Right::Read,
+                Thing::Job(part.id.as_str()),
+                &AccessProperties::of(&part.spec),
+            )?;
+            let one = self.run_part(job, part, wanted).await?;
+            all.parts.extend((one.tasks > 0).then(|| part.id.to_string()));
+            all.tasks += one.tasks;
+            all.runs_as_person |= one.runs_as_person;
+            all.has_text |= one.has_text;
+            if only.is_some() {
+                all.job = one.job;
+            }
+        }
+        Ok(all)
+    }
+
+    async fn run_part(
+        &self,
+        whole: &JobRecord,
+        part: &JobRecord,
+        wanted: Wanted<'_>,
+    ) -> Result<Retried, Error> {
         let mut tries = 1;
         loop {
-            match self.try_run(job, wanted).await {
+            match self.try_run(whole, part, wanted).await {
                 // The other request may run these very tasks, so they are chosen again.
                 Err(error) if error.code == Code::JobExists && self.request.id.is_none() && tries < TRIES => {
                     tries += 1
@@ -90,9 +183,14 @@ impl Retrier<'_> {
         }
     }
 
-    async fn try_run(&self, job: &JobRecord, wanted: Wanted<'_>) -> Result<Retried, Error> {
-        let id = self.new_id(job);
-        let choice = Choice::of(&self.api.engine, job, wanted).await?;
+    async fn try_run(
+        &self,
+        whole: &JobRecord,
+        job: &JobRecord,
+        wanted: Wanted<'_>,
+    ) -> Result<Retried, Error> {
+        let id = self.new_id(whole);
+        let choice = Choice::of(&self.api.engine, whole, job.key, wanted).await?;
         let answer = Retried {
             job: job.id.to_string(),
             tasks: choice.tasks.len() as u64,
@@ -125,16 +223,7 @@ impl Retrier<'_> {
         if let Some(id) = &self.request.id {
             return JobId::new(id).map_err(|error| Error::property("id", id, error.to_string()));
         }
-        let mut ids = (1..=RETRIES_MAX).filter_map(|number| JobId::new(&name(job.id.as_str(), number)).ok());
-        let free =
-            self.api.engine.read(|cluster| ids.find(|id| cluster.job_by_id(job.account, id).is_none()));
-        free.ok_or_else(|| {
-            let why = format!(
-                "There are {RETRIES_MAX} jobs that retry `{}` already; name another with --id.",
-                job.id
-            );
-            Error::new(Code::OperationInvalidForCurrentState).because(why)
-        })
+        self.api.engine.read(|cluster| free_id(cluster, job, RunKind::Retry))
     }
 
     /// Refuses to run the commands of another person as the caller, unless the caller has asked for that.

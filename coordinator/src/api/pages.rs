@@ -58,6 +58,7 @@ impl Pages {
         people::service(config);
         roster::service(config);
         measured::service(config);
+        native::task_table::service(config);
         signals::service(config);
         logins::service(config, self.passes.clone());
         submission::service(config);

@@ -8,4 +8,5 @@ pub mod pools;
 pub mod retry;
 pub mod running;
 pub mod submission;
+pub mod tasks;
 pub mod views;

@@ -10,6 +10,9 @@ pub struct Retry {
     /// The job's id once more, so that a voucher for this request covers it.
     pub job: String,
     pub which: Which,
+    /// Only the tasks that this run submitted: one of [`Retried::parts`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part: Option<String>,
     /// Makes a job of its own with this id, which the first job does not count.
     pub id: Option<String>,
     /// Files that have changed since the first run.
@@ -51,6 +54,8 @@ pub struct Retried {
     /// The job in which the tasks run.
     pub job: String,
     pub tasks: u64,
+    /// The runs of a resumed job that submitted these tasks. Each has its own options and files. Empty for other jobs.
+    pub parts: Vec<String>,
     /// Some of the tasks ran as a person, so the retry needs the caller's voucher.
     pub runs_as_person: bool,
     /// Some of the tasks hold their script or input themselves, so it runs as it was.
@@ -59,6 +64,17 @@ pub struct Retried {
     pub waiting_again: Vec<String>,
     /// Such jobs that stay skipped, each with the reason.
     pub still_skipped: Vec<(String, String)>,
+}
+
+impl Retried {
+    /// Sentences about the jobs that were skipped because of this one.
+    pub fn notes(&self) -> Vec<String> {
+        let waiting = Some(self.waiting_again.join(", ")).filter(|jobs| !jobs.is_empty());
+        let waiting = waiting.map(|jobs| format!("these jobs were skipped and wait again: {jobs}"));
+        let skipped =
+            self.still_skipped.iter().map(|(job, why)| format!("the job {job} stays skipped. {why}"));
+        waiting.into_iter().chain(skipped).collect()
+    }
 }
 
 /// A job with its retries; the answer of `/lote/jobs/{job}/runs`.

@@ -36,7 +36,13 @@ pub struct Submission {
     pub continues: bool,
     /// A later request adds more tasks, so the job does not end with these.
     pub has_more: bool,
+    /// The tasks become a part of an earlier job; `id` is then that of [`NextRun`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resumes: Option<Resume>,
 
+    /// The container image in which the tasks run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
     pub process: Process,
     pub environment: Vec<EnvironmentSetting>,
     /// The container with the files that were sent for this job. It is deleted with the last job that names it.
@@ -71,6 +77,21 @@ pub struct Submission {
     /// How long the output and files of a task stay on its node after its end; `None` is seven days, or longer with `keep`.
     pub output_time_s: Option<u64>,
     pub share: bool,
+}
+
+/// The job that a submission resumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Resume {
+    pub job: String,
+    /// The task id of each entry of a list. A task replaces the job's earlier task with the same id.
+    pub ids: Vec<u64>,
+}
+
+/// The answer of `/lote/jobs/{job}/resume`. Two callers who resume a job at once get the same id, so only one of them succeeds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NextRun {
+    pub id: String,
 }
 
 /// The tasks of a job.
@@ -182,10 +203,16 @@ impl Submission {
             }
         };
         let count = parts.len();
+        let ids = self.resumes.as_mut().map(|resume| std::mem::take(&mut resume.ids));
+        let mut ids = ids.unwrap_or_default().into_iter();
         parts.into_iter().enumerate().map(move |(at, tasks)| Submission {
             key: format!("{}-{at}", self.key),
             continues: at > 0,
             has_more: at + 1 < count,
+            resumes: self
+                .resumes
+                .clone()
+                .map(|resume| Resume { ids: ids.by_ref().take(tasks.count() as usize).collect(), ..resume }),
             tasks,
             ..self.clone()
         })

@@ -251,6 +251,12 @@ impl JobStatus {
         JobStatus::TimedOut,
     ];
 
+    /// The name of the state in text for people.
+    pub fn word(self) -> &'static str {
+        if self == JobStatus::Disabled { "held" } else { self.as_str() }
+    }
+
+    /// The name of the state in JSON and in queries.
     pub fn as_str(self) -> &'static str {
         match self {
             JobStatus::Running => "running",
@@ -272,9 +278,10 @@ impl FromStr for JobStatus {
     type Err = String;
 
     fn from_str(text: &str) -> Result<JobStatus, String> {
-        let found = JobStatus::ALL.into_iter().find(|standing| standing.as_str() == text);
+        let found =
+            JobStatus::ALL.into_iter().find(|standing| [standing.as_str(), standing.word()].contains(&text));
         found.ok_or_else(|| {
-            let all = JobStatus::ALL.map(JobStatus::as_str).join(", ");
+            let all = JobStatus::ALL.map(JobStatus::word).join(", ");
             format!("`{text}` is no state of a job; these are: {all}")
         })
     }

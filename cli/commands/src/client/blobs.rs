@@ -17,13 +17,13 @@ use std::path::Path;
 use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
-/// Of files that are sent in pieces; a blob has at most 50 000 blocks.
+/// Large files are uploaded in blocks of this size; a blob has at most 50 000 blocks.
 const BLOCK: u64 = 16 * 1024 * 1024;
 
 /// The value is given relative to the account: the source must name the coordinator that gets the request.
 const COPY_SOURCE: &str = "x-ms-copy-source";
 
-/// What a list tells of a blob's content.
+/// The properties of a blob that a container listing returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Listed {
     pub length: u64,

@@ -62,10 +62,10 @@ pub struct Client {
     coordinators: Arc<Coordinators>,
 }
 
-/// What shows who we are.
+/// The credentials with which the client authenticates.
 #[derive(Debug, Clone)]
 enum Proof {
-    /// Of the account.
+    /// The account's key.
     Key(Vec<u8>),
     Pass(Arc<Holder>),
 }
@@ -186,7 +186,7 @@ impl Client {
         others.filter_map(base).collect()
     }
 
-    /// What lets us in, if we have no key.
+    /// Returns the holder of the user's pass, if the client has no account key.
     pub fn holder(&self) -> Option<&Holder> {
         match &self.proof {
             Proof::Key(_) => None,
@@ -518,7 +518,7 @@ async fn check(method: Method, path: &str, response: Response) -> anyhow::Result
     bail!(Refused { method, path: path.to_owned(), status, code, message, made: String::new() });
 }
 
-/// What an error of the Batch interface says, with the values that it names.
+/// Returns the message of a Batch error, with the values that the error names.
 pub fn message_of(error: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let message = text(&error["message"]["value"]);
@@ -593,7 +593,7 @@ pub mod tests {
         Client::from_env(&env).unwrap()
     }
 
-    /// What comes of a request that is answered with these, one after the other, and how often it was made.
+    /// Sends a request to a server that gives these answers in turn; returns the result and the number of tries.
     async fn asked(answers: &[&str]) -> (anyhow::Result<Value>, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = client_of(&listener);

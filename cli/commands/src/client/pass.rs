@@ -1,4 +1,4 @@
-//! What lets us use a cluster without its `lote.env`: a login that was brought here, or the word of a worker of this machine
+//! Passes give access to a cluster without its `lote.env`. A pass comes from `lote login`, or from a worker on this machine
 //! (`lote_shared::pass`).
 //!
 //! Both are kept in files for their owner alone, and name where the coordinators answer.

@@ -31,7 +31,7 @@ impl Display for Refused {
     }
 }
 
-/// What an error of the service says beyond the sentence that all errors with its code have.
+/// Returns the part of an error message that follows the standard sentence of its code.
 fn detail<'a>(code: &str, message: &'a str) -> &'a str {
     let known = Code::ALL.iter().find(|known| known.as_str() == code);
     known
@@ -59,7 +59,7 @@ impl Refused {
         self.status == 429 || self.status >= 500
     }
 
-    /// What stands behind a word of the path; what was to be made if nothing does.
+    /// Returns the path segment after `kind`, or else the id of the resource that the request tried to create.
     fn name(&self, kind: &str) -> String {
         let path = self.path.split('?').next().unwrap_or_default();
         // Actions on nodes have another path than the nodes.
@@ -131,7 +131,7 @@ impl Refused {
             "TaskNotFound" => format!("`lote job tasks {}` shows its tasks", name("jobs", "JOB")),
             "NodeNotFound" => format!("`lote node list {}` shows its nodes", name("pools", "POOL")),
             "FileNotFound" => "what a task writes to its working folder is in wd/, as in wd/result.txt".to_owned(),
-            "JobExists" => format!("choose another --id, or remove it with `lote job delete {}`", name("jobs", "JOB")),
+            "JobExists" => format!("choose another --id, or remove it with `lote job delete {}`; `lote job submit --resume` runs only the commands that it lacks", name("jobs", "JOB")),
             "JobBeingDeleted" => "try again in a moment, or choose another --id".to_owned(),
             "PoolExists" => format!(
                 "choose another name, or change its size with `lote pool resize {} --nodes N`",

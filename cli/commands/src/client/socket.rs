@@ -22,10 +22,10 @@ const SAY_EVERY: Duration = Duration::from_secs(15);
 /// ... and a connection that is silent for this long is lost.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
-/// What is written to a task.
+/// The half of the connection that sends to the task.
 pub type Sender = SplitSink<Framed<Upgraded, ws::Codec>, Message>;
 
-/// What comes from a task.
+/// A message from the task.
 #[derive(Debug)]
 pub struct Receiver {
     frames: SplitStream<Framed<Upgraded, ws::Codec>>,
@@ -89,7 +89,7 @@ impl Receiver {
         next.inspect_err(|_| coordinators.leave(&from))
     }
 
-    /// What comes next; an error is a lost connection.
+    /// Waits for the next message; an error means that the connection is lost.
     pub async fn next(&mut self) -> anyhow::Result<Received> {
         loop {
             let frame = timeout(SILENT_MAX, self.frames.next()).await.context("the cluster says nothing")?;
@@ -101,7 +101,7 @@ impl Receiver {
                 Frame::Text(text) => return Ok(Received::Text(text)),
                 Frame::Ping(_) | Frame::Pong(_) => {}
                 Frame::Close(Some(reason)) if reason.code == CloseCode::Normal => return Ok(Received::End),
-                Frame::Close(_) | Frame::Continuation(_) => bail!("the connection was given up"),
+                Frame::Close(_) | Frame::Continuation(_) => bail!("the connection was closed"),
             }
         }
     }

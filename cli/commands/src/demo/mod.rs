@@ -49,7 +49,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
                 data_dir.display()
             );
         }
-        println!("Next: `lote up`, and point an Azure Batch program at it (docs/getting-started.md).");
+        println!("Next: `lote up`, and point an Azure Batch program at it (docs/azure-getting-started.md).");
         anyhow::Ok(ExitCode::SUCCESS)
     })?
 }

@@ -20,7 +20,7 @@ fn title(text: &str) -> &str {
     text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or_default()
 }
 
-/// What the manual answers; `None`: nothing.
+/// Looks the words up in the manual; `None` if nothing matches.
 fn answer(manual: &Manual, words: &str) -> Option<String> {
     if words.is_empty() {
         // Decisions are many, and only for developers.

@@ -3,7 +3,7 @@
 use clap::{Arg, Command};
 use std::fmt::Write;
 
-/// What nearly every command has; said once.
+/// Nearly every command has these options, so the reference lists them once.
 const EVERYWHERE: [&str; 6] = ["data-dir", "output", "help", "log", "log-json", "version"];
 
 fn cell(text: &str) -> String {

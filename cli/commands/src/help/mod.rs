@@ -1,4 +1,4 @@
-//! What `--help` shows: commands by what people do, options in groups with the general ones last, and examples.
+//! Lays out `--help`: commands grouped by purpose, options under headings with the general ones last, and examples.
 
 pub mod docs;
 #[cfg(test)]
@@ -16,11 +16,15 @@ const GENERAL: &str = "General options";
 const LAST: usize = 1_000;
 
 /// All commands that are shown, each in one group.
-const COMMANDS: [(&str, &[&str]); 6] = [
+const COMMANDS: [(&str, &[&str]); 7] = [
+    (
+        "Run commands",
+        &["run", "job", "queue", "logs", "cancel", "shell", "forward", "schedule", "storage", "slurm"],
+    ),
     ("Start on this machine", &["up", "demo"]),
-    ("Run commands", &["run", "shell", "job", "schedule", "forward", "pool", "app", "limit", "turn"]),
     ("Look", &["status", "usage", "events", "inspect", "console"]),
-    ("Be known to the cluster", &["login", "logout", "whoami", "person"]),
+    ("Sign in", &["login", "logout", "whoami"]),
+    ("Share the machines", &["pool", "fairshare", "limit", "person", "app"]),
     (
         "Run a cluster of several machines",
         &[
@@ -31,7 +35,6 @@ const COMMANDS: [(&str, &[&str]); 6] = [
             "host",
             "node",
             "account",
-            "storage",
             "disk",
             "backup",
             "restore",
@@ -39,36 +42,27 @@ const COMMANDS: [(&str, &[&str]); 6] = [
             "upgrade",
         ],
     ),
-    ("More", &["docs", "slurm", "sim", "completion", "help"]),
+    ("More", &["docs", "sim", "completion", "help"]),
 ];
 
-/// Options of `lote run` and `lote job submit`, by their ids. The others are for the job as a whole.
-const OPTIONS: [(&str, &[&str]); 4] = [
-    ("Many tasks", &["array", "each", "colsep", "max_parallel"]),
-    ("What each task needs", &["slots", "cores", "memory", "gpus", "needs"]),
-    ("When tasks fail or take long", &["retries", "retry_memory", "time_limit"]),
-    (
-        "Where tasks run, and what they find there",
-        &[
-            "here",
-            "cwd",
-            "variables",
-            "env_file",
-            "export_all",
-            "files",
-            "folder",
-            "inputs",
-            "patterns",
-            "store_in",
-            "stdin",
-            "no_stdin",
-            "collect",
-        ],
-    ),
+/// Options of `lote run` and `lote job submit`, by their ids.
+const OPTIONS: [(&str, &[&str]); 9] = [
+    ("The job", &["id", "resume", "wait", "notify", "share", "keep"]),
+    ("Many tasks", &["array", "each", "colsep", "header", "max_parallel"]),
+    ("Resources of each task", &["cores", "memory", "gpus", "time_limit", "exclusive", "slots", "needs"]),
+    ("Folder and environment", &["here", "cwd", "image", "variables", "env_file", "export_all"]),
+    ("Input", &["files", "folder", "inputs", "stdin", "no_stdin"]),
+    ("Output and results", &["collect", "patterns", "store_in", "stdout", "stderr", "append", "keep_output"]),
+    ("Start", &["after", "after_any", "begin", "hold", "priority", "preemptible"]),
+    ("Machines", &["pool", "host", "not_host", "label"]),
+    ("Failures", &["retries", "retry_memory", "signal", "if_cut_off", "no_requeue"]),
 ];
 
 /// Jobs of schedules do not have them.
-const NOT_OF_SCHEDULE: [&str; 21] = [
+const NOT_OF_SCHEDULE: [&str; 24] = [
+    "resume",
+    "header",
+    "image",
     "id",
     "array",
     "each",
@@ -93,16 +87,16 @@ const NOT_OF_SCHEDULE: [&str; 21] = [
 ];
 
 /// `lote run` refuses them, or does so by itself.
-const NOT_OF_RUN: [&str; 5] = ["array", "each", "colsep", "max_parallel", "wait"];
+const NOT_OF_RUN: [&str; 7] = ["resume", "array", "each", "colsep", "header", "max_parallel", "wait"];
 
 /// A terminal has no use for them.
-const NOT_OF_SHELL: [&str; 4] = ["collect", "stdin", "no_stdin", "retries"];
+const NOT_OF_SHELL: [&str; 5] = ["image", "collect", "stdin", "no_stdin", "retries"];
 
 const COMMAND_OF_SHELL: &str = "Command and arguments [default: the shell of the user whom the task runs as]";
 const COMMAND_OF_RUN: &str =
     "Command and arguments, run without a shell. Without a command, standard input is the script";
 
-const EXAMPLES: [(&str, &str); 18] = [
+const EXAMPLES: [(&str, &str); 19] = [
     (
         "run",
         "lote run -- python3 train.py data.csv
@@ -119,6 +113,7 @@ lote shell -- python3",
         "job submit",
         "lote job submit --wait -- ./render {} ::: *.blend
 lote job submit --array 1-100 --cores 2 --memory 4G -- ./simulate {}
+lote job submit --id fit --resume --each samples.csv --colsep , --header -- ./fit {1} {3}
 lote job submit --time-limit 2h --after prepare < fit.sh",
     ),
     (
@@ -131,6 +126,7 @@ lote job retry frames --tasks 10-20",
         "lote schedule create nightly --every 1d --start-after 2026-12-24T02:00Z -- python3 report.py
 lote schedule create sync --every 10m --window 2m < sync.sh",
     ),
+    ("job cat", "lote job cat sweep --all --tag"),
     ("job collect", "lote job collect frames 'out/*.png' --to pictures"),
     (
         "pool create",
@@ -140,6 +136,7 @@ lote pool create numpy --nodes 2 --start 'cd $AZ_BATCH_NODE_SHARED_DIR && python
     (
         "up",
         "lote up
+lote up --allow-join
 lote up -- pytest",
     ),
     (
@@ -181,7 +178,7 @@ pub fn command() -> Command {
 /// `path`: the command without `lote`.
 fn with_help(command: Command, path: &str) -> Command {
     let takes_command = ["run", "shell", "submit", "job submit", "schedule create"].contains(&path);
-    // Those of members have a folder of their own, and settings.
+    // For a coordinator or worker, the data folder is a main option and not a general one.
     let is_client = command.get_arguments().any(|arg| arg.get_id().as_str() == "output");
     let mut command = command.mut_args(|arg| {
         let id = arg.get_id().as_str();
@@ -199,6 +196,13 @@ fn with_help(command: Command, path: &str) -> Command {
             None => arg,
         }
     });
+    if takes_command {
+        // clap prints headings in the order of their first options, and `mut_arg` moves an option to the end.
+        let ids = OPTIONS.iter().flat_map(|(_, ids)| ids.iter()).chain(&["data_dir", "output"]);
+        for (place, id) in ids.enumerate() {
+            command = command.mut_arg(id, |arg| arg.display_order(place));
+        }
+    }
     if let Some((_, examples)) = EXAMPLES.iter().find(|(of, _)| *of == path) {
         let mut text = heading(command.get_styles(), "Examples");
         examples.lines().for_each(|line| write!(text, "\n  {line}").expect("text grows"));
@@ -215,7 +219,7 @@ fn heading(styles: &Styles, title: &str) -> String {
     format!("{header}{title}:{header:#}")
 }
 
-/// Of `lote --help`; clap has no groups of commands.
+/// Builds the template of `lote --help`, because clap cannot group commands.
 fn template(root: &Command) -> StyledStr {
     let (styles, mut text) =
         (root.get_styles(), "{about-with-newline}\n{usage-heading} {usage}\n".to_owned());

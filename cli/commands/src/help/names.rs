@@ -1,6 +1,6 @@
 //! Completion of names: shells ask which pools, jobs, tasks, nodes and hosts there are where a command takes one.
 //!
-//! What a word stands for say the arguments themselves, by their ids, so that a new command is completed without a word here.
+//! The id of an argument decides which names complete it, so a new command needs no change in this file.
 
 use crate::client::{Client, part};
 use crate::common::{Common, client};
@@ -34,7 +34,7 @@ const FISH: &str = r#"
 complete -c lote -f -a '(lote names -- (commandline -opc)[2..] (commandline -ct) 2>/dev/null)'
 "#;
 
-/// What a shell's script has beyond that of the arguments.
+/// Returns the shell code that adds the completion of names to clap's script.
 pub fn script(shell: clap_complete::Shell) -> &'static str {
     match shell {
         clap_complete::Shell::Bash => BASH,
@@ -48,12 +48,12 @@ pub fn script(shell: clap_complete::Shell) -> &'static str {
 pub struct Arguments {
     #[command(flatten)]
     common: Common,
-    /// What was typed after `lote`, the last word as far as it is there
+    /// The words after `lote`; the last one may be incomplete
     #[arg(last = true)]
     words: Vec<String>,
 }
 
-/// What the last of these words is, and those before it that are arguments, by their ids. `None`: a word of the command itself.
+/// Returns the argument id of the last word, and the earlier values by their ids. `None`: the last word is no argument.
 fn wanted(root: &Command, words: &[String]) -> Option<(String, BTreeMap<String, String>)> {
     let (_, before) = words.split_last()?;
     let (mut command, mut known, mut place) = (root, BTreeMap::new(), 0);

@@ -1,4 +1,4 @@
-//! What a release could be called with, every later build takes.
+//! Checks that this build accepts every command line that a release accepted.
 //!
 //! To record a release, run these tests and those of `cli/slurm/src/released.rs` with `LOTE_RECORD_RELEASE=COMMIT`.
 
@@ -56,7 +56,7 @@ fn named<'a>(command: &'a Command, option: &str) -> Option<&'a Arg> {
     }
 }
 
-/// What this build lacks of a command: `lote host remove <HOST>: --force --output=text,json`.
+/// Lists the parts of a recorded command that this build lacks: `lote host remove <HOST>: --force --output=text,json`.
 fn lacks(lote: &Command, line: &str) -> Vec<String> {
     let (head, options) = line.split_once(':').expect("a colon");
     let words: Vec<&str> = head.split(' ').skip(1).collect();

@@ -1,7 +1,9 @@
-//! `lote job cat`: what a task wrote, as it writes it if so wished.
+//! `lote job cat`: prints the output of a task, or follows it.
+
+mod all;
 
 use crate::client::{Client, code_of, is_passing, part};
-use crate::job::why_it_waits;
+use crate::job::{runs, why_it_waits};
 use anyhow::{bail, ensure};
 use lote_shared::model::OutputTo;
 use serde_json::Value;
@@ -25,9 +27,14 @@ const LAST_READS_MAX: u32 = 100;
 pub struct Cat {
     /// Id of the job
     job: String,
-    /// Id of the task; tasks of a range have their number.
-    #[arg(default_value = "1")]
-    task: String,
+    /// Id of the task; tasks of a range have their number [default: 1]
+    task: Option<String>,
+    /// Print the output of all tasks, in the order of their numbers. Exits with 1 if some output is missing
+    #[arg(long, conflicts_with = "task")]
+    all: bool,
+    /// Put the task's input and a tab before each line; without a task, it implies --all
+    #[arg(long)]
+    tag: bool,
     /// Print stderr instead of stdout.
     #[arg(long, conflicts_with = "file")]
     stderr: bool,
@@ -44,33 +51,76 @@ pub struct Cat {
 
 pub async fn main(cat: &Cat) -> anyhow::Result<()> {
     let client = Client::of(&cat.data_dir)?;
-    let cat = &Cat { job: crate::job::runs::of_task(&client, &cat.job, &cat.task).await?, ..cat.clone() };
-    if cat.follow {
-        let mut stdout = std::io::stdout();
-        let (ended, failed) =
-            follow(&client, &cat.job, &cat.task, &mut [Stream::new(file(cat), &mut stdout)]).await?;
-        if cat.file.is_none() {
-            say_where(&cat.task, &ended);
-        }
-        return failed.map_or(Ok(()), |error| Err(error.context("reading what the completed task wrote")));
+    if cat.all || cat.tag {
+        return all::print(&client, cat).await;
     }
-    let mut length = 0;
-    let written = client.get_after(&file(cat), &mut length, &mut std::io::stdout()).await;
-    if written.is_ok() && length == 0 && cat.file.is_none() {
-        say_where(&cat.task, &client.get(&task(cat)).await?);
-    }
-    if written.as_ref().is_err_and(|error| code_of(error) == "TaskFilesUnavailable")
-        && client.get(&task(cat)).await.is_ok_and(|task| task["executionInfo"]["startTime"].is_null())
+    let (job, task) = (&cat.job, cat.task.as_deref().unwrap_or("1"));
+    let run = runs::of_task(&client, job, task).await?;
+    let printed = Source { cat, run: &run, task }.print(&client, &mut std::io::stdout()).await;
+    if cat.task.is_none()
+        && let Ok(runs) = runs::of(&client, job).await
     {
-        may_run(&client, &cat.job, &cat.task).await?;
-        bail!(
-            "task {} has not started yet: --follow waits for it, `lote inspect task {} {}` says why",
-            cat.task,
-            cat.job,
-            cat.task
-        );
+        let count = runs.active + runs.running + runs.succeeded + runs.failed;
+        if count > 1 {
+            eprintln!(
+                "lote: the job has more tasks, {count} in all; `lote job cat {job} --all` prints the output of each"
+            );
+        }
     }
-    written
+    printed
+}
+
+/// One task whose output is printed.
+struct Source<'a> {
+    cat: &'a Cat,
+    /// The job in which the task ran last.
+    run: &'a str,
+    task: &'a str,
+}
+
+impl Source<'_> {
+    fn task_path(&self) -> String {
+        format!("/jobs/{}/tasks/{}", part(self.run), part(self.task))
+    }
+
+    fn file_path(&self) -> String {
+        let name = match &self.cat.file {
+            Some(file) => file.as_str(),
+            None if self.cat.stderr => "stderr.txt",
+            None => "stdout.txt",
+        };
+        format!("{}/files/{}", self.task_path(), part(name))
+    }
+
+    async fn print(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<()> {
+        let Source { cat, run, task } = *self;
+        if cat.follow {
+            let (ended, failed) =
+                follow(client, run, task, &mut [Stream::new(self.file_path(), out)]).await?;
+            if cat.file.is_none() {
+                say_where(task, &ended);
+            }
+            return failed
+                .map_or(Ok(()), |error| Err(error.context("reading what the completed task wrote")));
+        }
+        let mut length = 0;
+        let written = client.get_after(&self.file_path(), &mut length, out).await;
+        if written.is_ok() && length == 0 && cat.file.is_none() {
+            say_where(task, &client.get(&self.task_path()).await?);
+        }
+        if written.as_ref().is_err_and(|error| code_of(error) == "TaskFilesUnavailable")
+            && client
+                .get(&self.task_path())
+                .await
+                .is_ok_and(|task| task["executionInfo"]["startTime"].is_null())
+        {
+            may_run(client, run, task).await?;
+            bail!(
+                "task {task} has not started yet: --follow waits for it, `lote inspect task {run} {task}` says why"
+            );
+        }
+        written
+    }
 }
 
 /// Names the files that a task writes to in place of its own.
@@ -78,19 +128,6 @@ fn say_where(id: &str, task: &Value) {
     if let Ok(to) = serde_json::from_value::<OutputTo>(task[OutputTo::MEMBER].clone()) {
         eprintln!("lote: task {id}: {}", to.said());
     }
-}
-
-fn task(cat: &Cat) -> String {
-    format!("/jobs/{}/tasks/{}", part(&cat.job), part(&cat.task))
-}
-
-fn file(cat: &Cat) -> String {
-    let name = match &cat.file {
-        Some(file) => file.as_str(),
-        None if cat.stderr => "stderr.txt",
-        None => "stdout.txt",
-    };
-    format!("{}/files/{}", task(cat), part(name))
 }
 
 /// Fails if none of the job's tasks will start any more.
@@ -204,7 +241,7 @@ async fn follow(
         }
         waiting.say_why(client, (job, task), &found).await?;
         let mut failed = None;
-        // What an attempt that is over wrote may be there until the next one starts.
+        // A waiting task may still have the files of its previous attempt, so they are not read.
         if is_completed || ended.is_some() || found["state"] == "running" {
             for stream in &mut *streams {
                 match stream.go_on(client).await {
@@ -276,7 +313,7 @@ impl Waiting {
     }
 }
 
-/// What the cluster tells of a job's tasks as it happens. One of an early build tells nothing.
+/// Waits for the events of a job's tasks. Early coordinators have no events.
 struct News<'a> {
     client: &'a Client,
     job: String,

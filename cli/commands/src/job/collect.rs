@@ -29,13 +29,13 @@ struct Collect<'a> {
     client: &'a Client,
     job: &'a str,
     patterns: &'a [String],
-    /// What was sent along with the tasks.
+    /// The files that were sent with the job.
     sent: BTreeMap<String, Listed>,
-    /// What has changed here after that stays.
+    /// Local files that changed after this time are not overwritten.
     since: Timestamp,
 }
 
-/// What came of it.
+/// The result of downloading one task's files.
 #[derive(Debug, Default)]
 struct Brought {
     files: usize,
@@ -138,7 +138,7 @@ impl Collect<'_> {
     /// Puts a file of a task in the place of the one here, once it is complete.
     async fn bring(&self, url: &str, name: &str, target: &Path) -> anyhow::Result<Outcome> {
         let at = || format!("writing {}", target.display());
-        // What a link leads to is what is meant.
+        // If the target is a symbolic link, the file that it points to is replaced.
         let target = &fs::canonicalize(target).unwrap_or_else(|_| target.to_owned());
         let folder = target.parent().with_context(at)?;
         fs::create_dir_all(folder).with_context(at)?;

@@ -88,7 +88,7 @@ impl Filter {
 
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only jobs in these states: running, waiting, done, failed, cancelled, timeout, skipped, idle, disabled
+    /// Only jobs in these states: running, waiting, done, failed, cancelled, timeout, skipped, idle, held
     #[arg(long, value_delimiter = ',')]
     state: Vec<JobStatus>,
     /// Show only this many of the newest [default: all; in a terminal, as many as fit]
@@ -210,14 +210,14 @@ async fn whole(client: &Client, shown: &[Value], is_part: bool) -> anyhow::Resul
     Ok(jobs)
 }
 
-/// Formats the job table. The columns `OWNER` and `TURN` appear only if some job has a value for them.
+/// Formats the job table. The columns `OWNER` and `QUEUE` appear only if some job has a value for them.
 pub fn table(jobs: &[Value]) -> String {
     let mut columns = COLUMNS.to_vec();
     let mut rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
     type CellText = fn(&Value) -> String;
     let (turns, owners): (CellText, CellText) = (turn, |job| cell(&job["owner"]));
     for (at, member, heading, shown) in
-        [(columns.len(), "place", "TURN", turns), (1, "owner", "OWNER", owners)]
+        [(columns.len(), "place", "QUEUE", turns), (1, "owner", "OWNER", owners)]
     {
         if jobs.iter().any(|job| !job[member].is_null()) {
             columns.insert(at, Column::Words(heading));
@@ -236,13 +236,19 @@ fn turn(job: &Value) -> String {
     }
 }
 
+/// Translates a job's `standing` from JSON into its name in text.
+pub fn state_word(standing: &Value) -> String {
+    let text = cell(standing);
+    text.parse().map_or(text, |status: JobStatus| status.word().to_owned())
+}
+
 /// A job as a row of [`COLUMNS`].
 fn row(job: &Value) -> Vec<String> {
     let state = match job["waitsFor"].as_str() {
         Some(other) => format!("waiting for {other}"),
         // The status from an early build has no `standing`.
         None if job["standing"].is_null() => cell(&job["state"]),
-        None => cell(&job["standing"]),
+        None => state_word(&job["standing"]),
     };
     // An ended job has no waiting tasks, although some of its tasks may never have run.
     let is_over = !job["ended"].is_null();
@@ -272,7 +278,7 @@ mod tests {
         let counts = json!({ "active": 5, "running": 0, "succeeded": 2, "failed": 0 });
         let state = |job: &Value, awaits: &Value| row(&stood(job, &counts, awaits))[1].clone();
         assert_eq!(state(&job("disabled", ""), &json!(["align"])), "waiting for align");
-        assert_eq!(state(&job("disabled", ""), &Value::Null), "disabled");
+        assert_eq!(state(&job("disabled", ""), &Value::Null), "held");
         assert_eq!(state(&job("active", ""), &Value::Null), "waiting");
         let mut cancelled = stood(&job("completed", "UserTerminate"), &counts, &Value::Null);
         cancelled["ended"] = json!("2026-12-22T18:46:35Z");
@@ -290,7 +296,10 @@ mod tests {
         let shared =
             table(&[job(json!({ "owner": "anna", "place": 3, "startsInMs": 240_000 })), job(json!({}))]);
         let heading = shared.lines().next().unwrap();
-        assert!(heading.starts_with("JOB  OWNER  STATE") && heading.trim_end().ends_with("TURN"), "{shared}");
+        assert!(
+            heading.starts_with("JOB  OWNER  STATE") && heading.trim_end().ends_with("QUEUE"),
+            "{shared}"
+        );
         assert!(shared.contains("anna") && shared.contains("3, in ~4 min"), "{shared}");
     }
 

@@ -45,8 +45,17 @@ const LAST_AMONG: usize = 100;
 pub enum Job {
     /// Create a job that runs a command once, or for each number of a range or line of a file.
     Submit(Box<Submit>),
-    /// List the jobs, the newest first, and how they stand.
+    /// List the jobs, the newest first, with their states and task counts.
+    #[command(visible_alias = "ls")]
     List(list::List),
+    /// Show the state of a job, and why its tasks wait.
+    #[command(visible_alias = "status", alias = "info")]
+    Show {
+        /// Id of the job
+        job: String,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Follow jobs until their tasks are completed. Exits with 1 if one of them failed.
     Wait {
         /// Ids of the jobs
@@ -55,7 +64,7 @@ pub enum Job {
         #[command(flatten)]
         common: Common,
     },
-    /// List the tasks of a job: state, node, exit code.
+    /// List the tasks of a job: state, exit code, machine, input.
     Tasks(tasks::Tasks),
     /// Show why tasks failed, grouped by reason.
     Failures {
@@ -64,11 +73,13 @@ pub enum Job {
         #[command(flatten)]
         common: Common,
     },
-    /// Print the output of a task.
+    /// Print the output of a task, or of all tasks.
+    #[command(visible_alias = "logs", alias = "log")]
     Cat(cat::Cat),
     /// Run failed tasks again; jobs that were skipped because of them wait again.
     Retry(retry::Retry),
     /// End jobs, or some tasks of one; records and files are kept.
+    #[command(alias = "kill")]
     Cancel(several::Cancel),
     /// Send a signal to the running tasks of a job.
     Signal(signal::Signal),
@@ -126,6 +137,7 @@ pub enum Job {
         common: Common,
     },
     /// Delete jobs with their tasks and files; running tasks are ended.
+    #[command(alias = "rm")]
     Delete(several::Jobs),
     /// Start no more tasks of these jobs until `lote job release`; running tasks continue.
     Hold(several::Jobs),
@@ -139,6 +151,7 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
             Job::Submit(submit) => return submit::submit(*submit).await,
             Job::Wait { job, common } => return wait_for_all(&client(&common)?, &job, common.output).await,
             Job::List(list) => list::main(&list).await?,
+            Job::Show { job, common } => crate::operate::inspect::show_job(job, common).await?,
             Job::Tasks(tasks) => tasks::main(&tasks).await?,
             Job::Failures { job, common } => why::show(&common, &job).await?,
             Job::Signal(signal) => signal::main(&signal).await?,
@@ -168,7 +181,7 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
                     change != json!({}),
                     "nothing to change: give --priority, --max-parallel, --time-limit, --share or --keep"
                 );
-                client(&common)?.patch(&format!("/jobs/{}", part(&job)), &change).await?;
+                set(&client(&common)?, &job, &change).await?;
                 output::say(common.output, &change, &format!("job {job} is changed"))?;
             }
             Job::Retention(retention) => retention::main(&retention).await?,
@@ -183,6 +196,25 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
         }
         Ok(ExitCode::SUCCESS)
     })?
+}
+
+/// Changes a job with its retries and resumed runs. An ended run takes only `share` and `keep`.
+async fn set(client: &Client, job: &str, change: &Value) -> anyhow::Result<()> {
+    let Runs { retries, current, .. } = runs::of(client, job).await?;
+    let mut lasting = change.as_object().cloned().unwrap_or_default();
+    lasting.retain(|name, _| name == "share" || name == "keep");
+    for run in [job].into_iter().chain(retries.iter().map(String::as_str)) {
+        let path = format!("/jobs/{}", part(run));
+        match client.patch(&path, change).await {
+            Err(error) if code_of(&error) == "JobCompleted" && !retries.is_empty() && run != current => {
+                if !lasting.is_empty() {
+                    client.patch(&path, &json!(lasting)).await?;
+                }
+            }
+            changed => changed?,
+        }
+    }
+    Ok(())
 }
 
 /// The newest job that was not made for another one's `--notify`.
@@ -323,20 +355,20 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             return Ok(counts);
         }
         if state == "disabled" && !awaits(client, &run).await {
-            // What it waited for may have ended a moment ago: then it says next what follows from that.
+            // The job's dependency may have ended a moment ago, so the state is read again.
             let now = client.get(&format!("/jobs/{run}")).await.unwrap_or_default();
             if now["state"] != "disabled" {
                 continue;
             }
             bar.finish_and_clear();
-            bail!("the job `{job}` is disabled, {completed} of its {all} tasks are completed");
+            bail!(
+                "the job `{job}` is held, {completed} of its {all} tasks are completed; `lote job release {job}` lets it continue"
+            );
         }
         if ["completed", "terminating", "deleting"].contains(&state.as_str()) {
             bar.finish_and_clear();
             let how = match terminate_reason.as_deref() {
-                Some("JobDependencyFailed") => {
-                    "did not begin, as a job that it waited for did not end as --after has it".to_owned()
-                }
+                Some("JobDependencyFailed") => why_skipped(client, &run).await,
                 Some("UserTerminate") => "was cancelled".to_owned(),
                 Some("MaxWallClockTimeExpiry") => "has reached its time limit".to_owned(),
                 Some(reason) => format!("is {state} ({reason})"),
@@ -364,6 +396,17 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
     }
 }
 
+/// Names the ended jobs that a skipped job waited for, with their states.
+async fn why_skipped(client: &Client, job: &str) -> String {
+    let found = client.get(&format!("/lote/inspect/jobs/{}", part(job))).await.unwrap_or_default();
+    let named =
+        |other: &Value| format!("job `{}` ({})", cell(&other["job"]), list::state_word(&other["standing"]));
+    let ended: Vec<String> = found["skippedBy"].as_array().into_iter().flatten().map(named).collect();
+    let others = if ended.is_empty() { "a job".to_owned() } else { ended.join(" and ") };
+    // Scripts for the releases look for the end of this sentence.
+    format!("was skipped because {others} did not end as --after has it")
+}
+
 /// Whether a disabled job starts by itself: after other jobs, or at its begin time.
 async fn awaits(client: &Client, job: &str) -> bool {
     let found = client.get_patiently(&format!("/lote/inspect/jobs/{job}")).await;
@@ -374,7 +417,7 @@ async fn awaits(client: &Client, job: &str) -> bool {
     })
 }
 
-/// What the first of a job's waiting tasks wait for, if that is known.
+/// Returns the reason why the job's first waiting tasks wait, if it is known.
 pub async fn why_it_waits(client: &Client, job: &str) -> Option<String> {
     let found = client.get(&format!("/lote/inspect/jobs/{job}")).await.ok()?;
     found["waiting"][0]["because"].as_str().map(str::to_owned)

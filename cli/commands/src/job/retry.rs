@@ -50,16 +50,53 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
         (None, Some(group)) => Which::Group(group),
         (None, None) => Which::Failed,
     };
-    let mut request =
+    let request =
         Request { job: name.clone(), which, id: retry.id.clone(), as_me: retry.as_me, ..Request::default() };
     let plan = plan(&client, &request).await?;
     if plan.tasks == 0 {
         output::say(output, &json!({ "job": name, "tasks": 0 }), &format!("no task of {name} failed"))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let old = client.get(&format!("/jobs/{}", part(name))).await?;
+    let Retried { job, tasks, waiting_again, .. } = match plan.parts.is_empty() {
+        true => with_new_files(&client, request, &plan).await?,
+        false => by_parts(&client, &request, &plan).await?,
+    };
+    if retry.wait {
+        return job::wait(&client, &job, output).await;
+    }
+    let next = temporary::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
+    let text = format!("job {job}: {tasks} task(s) run again; {next}");
+    output::say(output, &json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }), &text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Retries a resumed job, each of whose parts has its own files.
+async fn by_parts(client: &Client, request: &Request, plan: &Retried) -> anyhow::Result<Retried> {
+    ensure!(
+        request.id.is_none() || plan.parts.len() == 1,
+        "--id makes one job, but these tasks come from several submissions ({}); leave it out, or choose tasks with --tasks",
+        plan.parts.join(", ")
+    );
+    let mut all = Retried { job: request.job.clone(), ..Retried::default() };
+    for part in &plan.parts {
+        let one =
+            with_new_files(client, Request { part: Some(part.clone()), ..request.clone() }, plan).await?;
+        all.tasks += one.tasks;
+        all.waiting_again.extend(one.waiting_again);
+        match plan.parts.len() {
+            1 => all.job = one.job,
+            _ => eprintln!("lote: the tasks of {part} run again in {}", one.job),
+        }
+    }
+    Ok(all)
+}
+
+/// Sends the files that have changed, and runs the tasks again.
+async fn with_new_files(client: &Client, mut request: Request, plan: &Retried) -> anyhow::Result<Retried> {
+    let name = request.part.clone().unwrap_or_else(|| request.job.clone());
+    let old = client.get(&format!("/jobs/{}", part(&name))).await?;
     let mut changes = match files::of_job(&old) {
-        Some(container) => Some(Changes::find(&client, name, container).await?),
+        Some(container) => Some(Changes::find(client, &name, container).await?),
         None => None,
     };
     for told in changes.iter().flat_map(Changes::told) {
@@ -69,29 +106,20 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
         eprintln!("lote: what came by standard input runs as it was; submit the job again if it has changed");
     }
     if let Some(changes) = changes.as_mut().filter(|changes| !changes.is_empty()) {
-        request.files = Some(changes.send(&client).await?);
+        request.files = Some(changes.send(client).await?);
     }
-    let Retried { job, tasks, waiting_again, still_skipped, .. } = run(&client, &request, &plan).await?;
+    let retried = run(client, &request, plan).await?;
     if let Some(changes) = &changes {
         changes.remember(
-            &client,
-            &job,
+            client,
+            &retried.job,
             request.files.as_ref().map_or(changes.container(), |files| &files.container),
         );
     }
-    if !waiting_again.is_empty() {
-        eprintln!("lote: these jobs were skipped and wait again: {}", waiting_again.join(", "));
+    for note in retried.notes() {
+        eprintln!("lote: {}", output::plain(&note));
     }
-    for (job, why) in &still_skipped {
-        eprintln!("lote: the job {job} stays skipped. {}", output::plain(why));
-    }
-    if retry.wait {
-        return job::wait(&client, &job, output).await;
-    }
-    let next = temporary::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
-    let text = format!("job {job}: {tasks} task(s) run again; {next}");
-    output::say(output, &json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }), &text)?;
-    Ok(ExitCode::SUCCESS)
+    Ok(retried)
 }
 
 /// The ids of the tasks that `--tasks` names.

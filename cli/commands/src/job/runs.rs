@@ -4,6 +4,7 @@ use crate::client::{Client, code_of, part};
 use crate::output::cell;
 use anyhow::Context;
 use lote_api::retry::Runs;
+use lote_api::tasks::{TaskPage, TaskRow};
 use std::collections::BTreeMap;
 
 /// A job without retries if the coordinator is of a release, or has no such job; the caller's next request says which.
@@ -12,6 +13,19 @@ pub async fn of(client: &Client, job: &str) -> anyhow::Result<Runs> {
         Err(error) if ["InvalidUri", "JobNotFound"].contains(&code_of(&error)) => Ok(Runs::default()),
         answer => serde_json::from_value(answer?).context("reading the job's retries"),
     }
+}
+
+/// All tasks of a job, each by its latest run, in the order of their numbers.
+pub async fn rows(client: &Client, job: &str) -> anyhow::Result<Vec<TaskRow>> {
+    let (mut rows, mut query) = (Vec::new(), Some(String::new()));
+    while let Some(position) = query {
+        let answer = client.get(&format!("/lote/jobs/{}/table{position}", part(job))).await?;
+        let page: TaskPage = serde_json::from_value(answer).context("reading the job's tasks")?;
+        rows.extend(page.tasks);
+        query = page.next.map(|after| format!("?after={after}"));
+    }
+    rows.sort_by(|one, other| super::tasks::by_number(&one.id, &other.id));
+    Ok(rows)
 }
 
 /// The job in which a task ran last.

@@ -14,7 +14,7 @@ use lote_shared::spec::StartChange;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
-/// Of a job that can be ended.
+/// A job in one of these states can be cancelled.
 const OPEN: [JobStatus; 4] = [JobStatus::Running, JobStatus::Waiting, JobStatus::Idle, JobStatus::Disabled];
 
 #[derive(Debug, clap::Args)]
@@ -135,7 +135,7 @@ async fn one(client: &Client, output: Output, deed: JobAction, job: &str) -> any
     Ok(ExitCode::SUCCESS)
 }
 
-/// Those that fail do not keep the others from it.
+/// Applies the action to each job, and continues after a failure.
 async fn each(client: &Client, output: Output, deed: JobAction, jobs: &[String]) -> anyhow::Result<ExitCode> {
     let calls = stream::iter(jobs).map(|job| async move { (job, deed.apply(client, job).await) });
     let mut answers = calls.buffered(CALLS_AT_ONCE);
@@ -169,7 +169,8 @@ async fn is_task(client: &Client, job: &str, word: &str) -> anyhow::Result<bool>
         Err(error) if ["TaskNotFound", "JobNotFound"].contains(&code_of(&error)) => Ok(false),
         found => found.map(|_| true),
     };
-    if found(client.get(&format!("/jobs/{}/tasks/{}", part(job), part(word))).await)? {
+    let run = job::runs::of_task(client, job, word).await?;
+    if found(client.get(&format!("/jobs/{}/tasks/{}", part(&run), part(word))).await)? {
         return Ok(true);
     }
     if !found(client.get(&format!("/jobs/{}", part(word))).await)? {

@@ -2,26 +2,44 @@
 
 use crate::client::Client;
 use crate::common::{Common, client};
-use crate::job::runs::Latest;
+use crate::job::runs::{self, Latest};
 use crate::operate::node;
 use crate::output::{self, Column, Output, cell};
-use crate::times;
+use crate::{spreadsheet, times};
+use lote_api::tasks::{TaskRow, TaskStatus};
 use serde_json::{Value, json};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Tasks that are shown.
 const SHOWN_MAX: usize = 10_000;
+/// Workers gather the usage of short tasks for two seconds before they report it.
+const USAGE_WITHIN: Duration = Duration::from_millis(2_300);
+const CSV_COLUMNS: [&str; 8] =
+    ["task", "input", "result", "exitCode", "seconds", "peakMemoryMiB", "machine", "command"];
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Which {
-    #[value(alias = "waiting")]
+    #[value(name = "waiting", alias = "active")]
     Active,
     Running,
     Completed,
-    #[value(alias = "done")]
+    #[value(name = "done", alias = "succeeded")]
     Succeeded,
     Failed,
+}
+
+impl Which {
+    fn includes(self, status: TaskStatus) -> bool {
+        matches!(
+            (self, status),
+            (Which::Active, TaskStatus::Waiting | TaskStatus::NotRun)
+                | (Which::Running, TaskStatus::Running)
+                | (Which::Succeeded | Which::Completed, TaskStatus::Done)
+                | (Which::Failed | Which::Completed, TaskStatus::Failed)
+        )
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -31,11 +49,17 @@ pub struct Tasks {
     /// Only tasks in this state.
     #[arg(long, value_enum)]
     state: Option<Which>,
+    /// Print all tasks as CSV: input, result, exit code, seconds, peak memory, machine and command
+    #[arg(long, conflicts_with = "output")]
+    csv: bool,
     #[command(flatten)]
     common: Common,
 }
 
 pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
+    if tasks.csv {
+        return print_csv(tasks).await;
+    }
     let filter = match tasks.state {
         None => "",
         Some(Which::Active) => "?$filter=state eq 'active'",
@@ -51,18 +75,45 @@ pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
     } else {
         found.sort_by(|one, other| by_number(&cell(&one["id"]), &cell(&other["id"])));
         let machines = machines_of(&client, &found).await;
-        let (columns, rows) = table(&found, &machines);
+        let has_ended = runs::of(&client, &tasks.job).await?.state == "completed";
+        let (columns, rows) = table(&found, &machines, has_ended);
         let text = if rows.is_empty() { "no tasks".to_owned() } else { output::table(&columns, &rows) };
         println!("{text}");
     }
     if found.len() == SHOWN_MAX {
-        eprintln!("lote: there may be more; --state narrows it down");
+        eprintln!("lote: there may be more; --state narrows it down, and --csv prints all");
     }
     Ok(())
 }
 
+async fn print_csv(tasks: &Tasks) -> anyhow::Result<()> {
+    fn text(value: Option<impl ToString>) -> String {
+        value.map(|value| value.to_string()).unwrap_or_default()
+    }
+    let client = client(&tasks.common)?;
+    let mut rows = runs::rows(&client, &tasks.job).await?;
+    if rows.iter().any(|row| row.awaits_usage) && !rows.iter().any(|row| row.status.is_open()) {
+        tokio::time::sleep(USAGE_WITHIN).await;
+        rows = runs::rows(&client, &tasks.job).await?;
+    }
+    rows.retain(|row| tasks.state.is_none_or(|wanted| wanted.includes(row.status)));
+    let cells = |row: TaskRow| {
+        vec![
+            row.id.clone(),
+            row.input_or_id().to_owned(),
+            row.status.word().to_owned(),
+            text(row.exit_code),
+            text(row.run_ms.map(|ms| format!("{}.{:03}", ms / 1_000, ms % 1_000))),
+            text(row.peak_mib),
+            text(row.machine),
+            row.command,
+        ]
+    };
+    spreadsheet::write(std::io::stdout(), &CSV_COLUMNS, rows.into_iter().map(cells))
+}
+
 /// 1, 2, 10: numbers by their size, before names.
-fn by_number(one: &str, other: &str) -> Ordering {
+pub(super) fn by_number(one: &str, other: &str) -> Ordering {
     match (one.parse::<u64>(), other.parse::<u64>()) {
         (Ok(first), Ok(second)) => first.cmp(&second),
         (Ok(_), Err(_)) => Ordering::Less,
@@ -85,31 +136,30 @@ async fn machines_of(client: &Client, tasks: &[Value]) -> BTreeMap<String, Strin
 }
 
 /// Rows with a reason or a name only where a task has one.
-fn table(tasks: &[Value], machines: &BTreeMap<String, String>) -> (Vec<Column<'static>>, Vec<Vec<String>>) {
-    // What the exit code says already is no reason.
+fn table(
+    tasks: &[Value],
+    machines: &BTreeMap<String, String>,
+    job_has_ended: bool,
+) -> (Vec<Column<'static>>, Vec<Vec<String>>) {
+    // The column EXIT already shows a failure by exit code.
     let why = |task: &Value| {
         let code = task["executionInfo"]["failureInfo"]["code"].as_str().unwrap_or_default();
         if code == "FailureExitCode" { String::new() } else { code.to_owned() }
     };
     let have_why = tasks.iter().any(|task| !why(task).is_empty());
-    // Those of a list have its entries as names.
+    // The display name of a task from a list is its input.
     let have_names = tasks.iter().any(|task| task["displayName"].is_string());
     let row = |task: &Value| {
         let info = &task["executionInfo"];
-        let state = match info["result"].as_str() {
-            Some("success") => "done",
-            Some("failure") => "failed",
-            _ if task["state"] == "active" => "waiting",
-            _ => task["state"].as_str().unwrap_or("-"),
-        };
+        let status = TaskStatus::of(&cell(&task["state"]), info["result"] == "failure", job_has_ended);
         let node = cell(&task["nodeInfo"]["nodeId"]);
         let machine = machines.get(&node).unwrap_or(&node).clone();
         // One that runs again has the start of its last attempt.
-        let has_begun = state != "waiting" && !info["startTime"].is_null();
+        let has_begun = task["state"] != "active" && !info["startTime"].is_null();
         let time = |text: String| if has_begun { text } else { "-".to_owned() };
         let mut row = vec![
             cell(&task["id"]),
-            state.to_owned(),
+            status.word().to_owned(),
             cell(&info["exitCode"]),
             machine,
             time(times::ago(&info["startTime"])),
@@ -128,7 +178,7 @@ fn table(tasks: &[Value], machines: &BTreeMap<String, String>) -> (Vec<Column<'s
         Column::Number("TOOK"),
     ];
     columns.extend(have_why.then_some(Column::Words("WHY")));
-    columns.extend(have_names.then_some(Column::Words("NAME")));
+    columns.extend(have_names.then_some(Column::Words("INPUT")));
     (columns, tasks.iter().map(row).collect())
 }
 
@@ -152,7 +202,7 @@ mod tests {
         failed["executionInfo"]["failureInfo"] = json!({ "code": "FailureExitCode" });
         let waits = json!({ "id": "8", "state": "active" });
         let machines = BTreeMap::from([("tvm-1".to_owned(), "n1".to_owned())]);
-        let (columns, rows) = table(&[failed, waits], &machines);
+        let (columns, rows) = table(&[failed, waits], &machines, false);
         assert_eq!(
             (columns.len(), &rows[0][..4], &rows[0][5..]),
             (6, &["7", "failed", "1", "n1"].map(str::to_owned)[..], &["200 ms".to_owned()][..])

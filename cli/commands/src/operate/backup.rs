@@ -35,7 +35,7 @@ const LIST: &str = "backup.json";
 /// In a backup that has not come to its end.
 const UNFINISHED: &str = "unfinished";
 /// Small files of the data folder that belong to the cluster and not to this machine, as far as they are there.
-const FILES: [&str; 3] = ["account.json", "cluster.json", "ca.pem"];
+const FILES: [&str; 4] = ["account.json", "cluster.json", "ca.pem", crate::member::allow_join::FILE];
 /// Largest of them that is believed.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Chunks fetched at once.
@@ -66,7 +66,7 @@ pub struct RestoreArguments {
     output: Output,
 }
 
-/// What a backup holds.
+/// Describes the contents of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct List {

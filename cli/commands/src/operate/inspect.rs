@@ -1,9 +1,12 @@
 //! `lote inspect`: why a task waits or what became of its attempts, how a pool's group is doing, what a node holds.
 
 use crate::client::{Client, part};
+use crate::common::Common;
+use crate::job::{list, runs};
 use crate::output::{Output, cell, plain, table};
 use anyhow::Context;
 use lote_api::measured::{JobUse, MachineUse};
+use lote_api::tasks::TaskStatus;
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -52,13 +55,27 @@ enum What {
 }
 
 pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
+    crate::block_on(show(arguments))?.map(|()| ExitCode::SUCCESS)
+}
+
+pub async fn show_job(job: String, Common { data_dir, output }: Common) -> anyhow::Result<()> {
+    show(Arguments { data_dir, output, what: What::Job { job } }).await
+}
+
+async fn show(mut arguments: Arguments) -> anyhow::Result<()> {
+    let client = Client::of(&arguments.data_dir)?;
+    // A caller who may not read the job's tasks still sees its first run.
+    if let What::Task { job, task } = &mut arguments.what
+        && let Ok(run) = runs::of_task(&client, job, task).await
+    {
+        *job = run;
+    }
     let path = match &arguments.what {
         What::Job { job } => format!("/lote/inspect/jobs/{job}"),
         What::Task { job, task } => format!("/lote/inspect/tasks/{job}/{task}"),
         What::Pool { pool } => format!("/lote/inspect/pools/{pool}"),
         What::Node { pool, node } => format!("/lote/inspect/nodes/{pool}/{node}"),
     };
-    let data_dir = arguments.data_dir.clone();
     let written = match &arguments.what {
         What::Task { job, task } => {
             Some(format!("/jobs/{}/tasks/{}?$select=commandLine,displayName", part(job), part(task)))
@@ -70,20 +87,18 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         What::Task { job, task } => Some(format!("/lote/jobs/{}/tasks/{}/use", part(job), part(task))),
         What::Pool { .. } | What::Node { .. } => None,
     };
-    let found = crate::block_on(async move {
-        let client = Client::of(&data_dir)?;
-        let mut found = client.get(&path).await.context("asking the coordinator")?;
-        if let Some(path) = written {
-            let written = client.get(&path).await?;
-            (found["command"], found["name"]) =
-                (written["commandLine"].clone(), written["displayName"].clone());
-        }
-        if let Some(path) = measured {
-            // The rest is worth showing to a person who may not read the task, and with a coordinator of a release.
-            found["use"] = client.get(&path).await.unwrap_or_default();
-        }
-        anyhow::Ok(found)
-    })??;
+    let mut found = client.get(&path).await.context("asking the coordinator")?;
+    if let Some(path) = written {
+        let written = client.get(&path).await?;
+        (found["command"], found["name"]) = (written["commandLine"].clone(), written["displayName"].clone());
+    }
+    if let Some(path) = measured {
+        // The rest is worth showing to a person who may not read the task, and with a coordinator of a release.
+        found["use"] = client.get(&path).await.unwrap_or_default();
+    }
+    if let (Output::Text, What::Job { job }) = (arguments.output, &arguments.what) {
+        add_retries(&client, job, &mut found).await?;
+    }
     let text = match (arguments.output, &arguments.what) {
         (Output::Json, _) => serde_json::to_string_pretty(&found)?,
         (Output::Text, What::Job { .. }) => of_job(&found),
@@ -92,7 +107,26 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         (Output::Text, What::Node { .. }) => of_node(&found),
     };
     println!("{text}");
-    Ok(ExitCode::SUCCESS)
+    Ok(())
+}
+
+/// Gives a job the state and counts that `lote job list` shows, and the wait reasons of its current run.
+async fn add_retries(client: &Client, id: &str, job: &mut Value) -> anyhow::Result<()> {
+    let whole = job["withRetries"].take();
+    if whole.is_null() {
+        return Ok(());
+    }
+    job["state"] = list::state_word(&whole["standing"]).into();
+    for count in ["active", "running", "succeeded", "failed", "ended"] {
+        job[count] = whole[count].clone();
+    }
+    let runs = runs::of(client, id).await?;
+    if !runs.retries.is_empty() {
+        let mut current = client.get(&format!("/lote/inspect/jobs/{}", part(&runs.current))).await?;
+        job["activeInRun"] = current["active"].take();
+        (job["waiting"], job["turn"]) = (current["waiting"].take(), current["turn"].take());
+    }
+    Ok(())
 }
 
 /// Name and value of each member, one a line.
@@ -110,11 +144,17 @@ fn rows(list: &Value, headings: &[&str], members: &[&str], none: &str) -> String
 
 fn of_job(job: &Value) -> String {
     let members = ["job", "state", "pool", "priority", "active", "running", "succeeded", "failed"];
-    let mut lines = facts(job, &members.map(|member| (member, member)));
+    let name = |member| match member {
+        "active" if job["ended"].is_null() => TaskStatus::Waiting.word(),
+        "active" => TaskStatus::NotRun.word(),
+        "succeeded" => TaskStatus::Done.word(),
+        other => other,
+    };
+    let mut lines = facts(job, &members.map(|member| (name(member), member)));
     lines.push(String::new());
     let waiting = job["waiting"].as_array().into_iter().flatten();
     let explained: u64 = waiting.filter_map(|waiting| waiting["tasks"].as_u64()).sum();
-    let given = job["active"].as_u64().unwrap_or(0).saturating_sub(explained);
+    let given = job["activeInRun"].as_u64().or(job["active"].as_u64()).unwrap_or(0).saturating_sub(explained);
     lines.push(rows(
         &job["waiting"],
         &["TASKS", "FIRST", "WAITS BECAUSE"],
@@ -137,8 +177,12 @@ fn of_job(job: &Value) -> String {
 }
 
 fn of_task(task: &Value) -> String {
+    let mut task = task.clone();
+    if let Ok(status) = TaskStatus::deserialize(&task["standing"]) {
+        task["state"] = status.word().into();
+    }
     let mut lines = facts(
-        task,
+        &task,
         &[
             ("task", "task"),
             ("job", "job"),
@@ -187,7 +231,7 @@ fn of_task(task: &Value) -> String {
     lines.join("\n")
 }
 
-/// What has failed on nodes of a pool, a line each.
+/// Describes the failures of a pool's nodes, one on each line.
 pub fn failures(pool: &Value) -> Vec<String> {
     let failed = pool["nodes"].as_array().into_iter().flatten().filter(|node| node["failure"].is_string());
     let mut lines: Vec<String> = failed

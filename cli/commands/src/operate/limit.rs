@@ -79,7 +79,7 @@ fn read_each(text: &str) -> Result<Each, String> {
     }
 }
 
-/// What was set, in words.
+/// Describes the new value of a limit.
 fn told(name: &str, most: Option<u32>, each: Option<Each>) -> String {
     let most = most.map(|most| format!("{most} tasks may have `{name}` at a time"));
     let each = each.map(|each| match each {

@@ -38,7 +38,7 @@ const JOIN_LOOKS: u32 = 30;
 pub enum Token {
     /// Create a token that lets machines join the cluster.
     Create {
-        /// What the machines join as: worker or coordinator.
+        /// Role of the machines that join: worker or coordinator.
         #[arg(long, default_value = "worker")]
         role: MemberRole,
         /// Number of machines that may join with it.
@@ -112,14 +112,16 @@ pub enum Host {
         #[command(flatten)]
         common: Common,
     },
-    /// Let the users of a worker's machine use the cluster under their own names, without a key.
+    /// Allow logins from a worker's machine: its Unix users use the cluster under their own names, without a key.
+    #[command(visible_alias = "allow-logins")]
     Trust {
         /// Name or peer id of the host.
         host: String,
         #[command(flatten)]
         common: Common,
     },
-    /// Stop letting the users of a worker's machine in; what they got there is no longer valid.
+    /// Refuse logins from a worker's machine, and end the logins that were made there.
+    #[command(visible_alias = "refuse-logins")]
     Distrust {
         /// Name or peer id of the host.
         host: String,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-/// What becomes of the tasks that run on the node.
+/// The ways to treat the tasks that run on the node.
 #[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
 pub enum Tasks {
     /// They are ended and run elsewhere.
@@ -46,7 +46,7 @@ pub struct One {
 pub struct Ending {
     #[command(flatten)]
     one: One,
-    /// What happens to the tasks that run there.
+    /// How to treat the tasks that run on the node.
     #[arg(long, value_enum, default_value_t)]
     tasks: Tasks,
 }

@@ -92,7 +92,7 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<V
     }
 }
 
-/// What the next step of maintenance has to wait for, if it has to.
+/// Returns the reason why the next step of maintenance has to wait, if there is one.
 fn waits_for(status: &Value) -> anyhow::Result<Option<String>> {
     let Some(waits_for) = status["health"]["waitsFor"].as_array() else {
         bail!(
@@ -156,20 +156,20 @@ fn print(status: &Value) {
 
 fn coordinators(status: &Value) -> String {
     let row = |member: &Value| {
-        let duty = match (member["member"] == status["replica"]["leader"], member["voter"] == true) {
+        let role = match (member["member"] == status["replica"]["leader"], member["voter"] == true) {
             (true, _) => "leader",
             (false, true) => "voter",
             (false, false) => "learner",
         };
-        let duty = match (member["leaving"] == true, member["software"].is_null()) {
-            (_, true) => format!("{duty}, silent"),
-            (true, false) => format!("{duty}, leaving"),
-            (false, false) => duty.to_owned(),
+        let role = match (member["leaving"] == true, member["software"].is_null()) {
+            (_, true) => format!("{role}, silent"),
+            (true, false) => format!("{role}, leaving"),
+            (false, false) => role.to_owned(),
         };
         vec![
             cell(&member["member"]),
             cell(&member["name"]),
-            duty,
+            role,
             cell(&member["matchedIndex"]),
             cell(&member["software"]),
             crate::operate::upgrade::range(&member["supports"]),
@@ -180,7 +180,7 @@ fn coordinators(status: &Value) -> String {
     let columns = [
         Column::Whole("MEMBER"),
         Column::Name("COORDINATOR"),
-        Column::Whole("DUTY"),
+        Column::Whole("ROLE"),
         Column::Number("LOG"),
         Column::Words("SOFTWARE"),
         Column::Number("SUPPORTS"),
@@ -215,7 +215,7 @@ fn workers(status: &Value) -> String {
     if rows.is_empty() { "no workers".to_owned() } else { table(&columns, &rows) }
 }
 
-/// What is as it should be has no column.
+/// Formats the table of pools. A column for a problem appears only if some pool has that problem.
 fn pools(status: &Value) -> String {
     let have = |member: &str| items(status, "pools").any(|pool| !pool[member].is_null() && pool[member] != 0);
     let (have_disabled, have_failed) = (have("disabled"), have("lastFailure"));
@@ -237,7 +237,7 @@ fn pools(status: &Value) -> String {
     if rows.is_empty() { "no pools".to_owned() } else { table(&columns, &rows) }
 }
 
-/// What to say of a member whose clock is so many milliseconds off the median of the members, if it is too far off.
+/// Returns a warning if a member's clock is too far from the median of all members.
 fn wrong_clock(member: &str, off_ms: i64) -> Option<String> {
     let seconds = off_ms.unsigned_abs().div_ceil(1_000);
     let side = if off_ms > 0 { "ahead of" } else { "behind" };

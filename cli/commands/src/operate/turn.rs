@@ -1,4 +1,4 @@
-//! `lote turn`: by what people take turns.
+//! `lote fairshare`: the recent usage that orders the queue, and its settings.
 
 use crate::common::{Common, client};
 use crate::duration::Seconds;
@@ -11,14 +11,14 @@ const HOUR: u64 = 3_600;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Turn {
-    /// List what people used lately and have now. The next free slot goes to the first of them who has a task for it.
+    /// List each user's recent usage and current cores and GPUs, in fair-share order.
     List {
         #[command(flatten)]
         common: Common,
     },
-    /// Change what counts as used.
+    /// Set the half-life of past usage and the weight of a GPU.
     Set {
-        /// After this time half of what people used is forgotten: whole hours [default: 7d]
+        /// Half-life of past usage, in whole hours [default: 7d]
         #[arg(long, value_name = "TIME", required_unless_present = "gpu_cores")]
         half_life: Option<Seconds>,
         /// A GPU counts as so many cores [default: 16]

@@ -57,7 +57,7 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let found = crate::block_on(async move { client.get(&path).await })?.context("asking who used what")?;
     let lines = found["usage"].as_array().cloned().unwrap_or_default();
     if *csv {
-        println!("{}", comma_separated(names, &lines));
+        write_csv(std::io::stdout(), names, &lines)?;
     } else {
         let mut columns: Vec<Column> = names
             .iter()
@@ -109,22 +109,11 @@ fn row(names: &[&str], line: &Value) -> Vec<String> {
     named.chain(numbers).collect()
 }
 
-fn comma_separated(names: &[&str], lines: &[Value]) -> String {
+fn write_csv(out: impl std::io::Write, names: &[&str], lines: &[Value]) -> anyhow::Result<()> {
     let columns: Vec<&str> = names.iter().copied().chain(NUMBERS).collect();
-    let quoted = |value: &Value| {
-        let text = if value.is_null() { String::new() } else { cell(value) };
-        match text.contains([',', '"', '\n', '\r']) {
-            true => format!("\"{}\"", text.replace('"', "\"\"")),
-            false => text,
-        }
-    };
-    let mut rows = vec![columns.join(",")];
-    rows.extend(
-        lines
-            .iter()
-            .map(|line| columns.iter().map(|name| quoted(&line[*name])).collect::<Vec<_>>().join(",")),
-    );
-    rows.join("\n")
+    let text = |value: &Value| if value.is_null() { String::new() } else { cell(value) };
+    let rows = lines.iter().map(|line| columns.iter().map(|name| text(&line[*name])).collect());
+    crate::spreadsheet::write(out, &columns, rows)
 }
 
 #[cfg(test)]
@@ -141,9 +130,11 @@ mod tests {
         assert_eq!(row(&["person"], &line), ["anna", "12", "1", "10.0", "1.5", "10 %", "1.5 GiB"]);
         assert_eq!(row(&["person"], &json!({})), ["(the account)", "0", "0", "0.0", "0.0", "-", "-"]);
         let of_job = json!({ "job": "a,b", "person": null, "pool": "p", "tasks": 1 });
+        let mut written = Vec::new();
+        write_csv(&mut written, By::Job.names(), &[of_job]).unwrap();
         assert_eq!(
-            comma_separated(By::Job.names(), &[of_job]),
-            "job,person,pool,tasks,failures,coreSeconds,gpuSeconds,cpuSeconds,peakMemoryMiB\n\"a,b\",,p,1,,,,,"
+            String::from_utf8(written).unwrap(),
+            "job,person,pool,tasks,failures,coreSeconds,gpuSeconds,cpuSeconds,peakMemoryMiB\n\"a,b\",,p,1,,,,,\n"
         );
     }
 }

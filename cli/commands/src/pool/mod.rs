@@ -46,7 +46,7 @@ pub enum Pool {
         pool: String,
         #[command(flatten)]
         nodes: Nodes,
-        /// What happens to the tasks of removed nodes.
+        /// How to treat the tasks of removed nodes.
         #[arg(long, value_enum, default_value_t)]
         tasks: Tasks,
         /// Wait until the pool has them.
@@ -112,10 +112,13 @@ pub struct Create {
     /// each core of the machine]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     slots: Option<u16>,
-    /// For jobs that take several nodes of one size at a time; a pool of --machines takes such jobs too. Nodes have one slot, and share
+    /// For multi-node jobs on nodes of one size; a pool of --machines takes such jobs too. Nodes have one slot, and share
     /// machines where they fit
-    #[arg(long, conflicts_with_all = ["machines", "slots"])]
-    wide: bool,
+    #[arg(long, visible_alias = "wide", conflicts_with_all = ["machines", "slots"])]
+    multi_node: bool,
+    /// Let the users of a shared cluster run container images here (`lote run --image`)
+    #[arg(long)]
+    allow_images: bool,
     /// Start task: a line of shell that each node runs before it accepts tasks
     #[arg(long, value_name = "COMMAND")]
     start: Option<String>,
@@ -155,7 +158,8 @@ pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
                     Err(error) if code_of(&error) == "PoolBeingDeleted" => {}
                     deleted => drop(deleted?),
                 }
-                say(common.output, &json!({ "deleting": pool }), &format!("pool {pool} is given up"))?;
+                let state = crate::common::reworded("being deleted", "given up");
+                say(common.output, &json!({ "deleting": pool }), &format!("pool {pool} is {state}"))?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -241,7 +245,7 @@ async fn create(create: &Create) -> anyhow::Result<()> {
     if let Some(cores) = create.cores {
         made::set_cores(&mut pool, cores);
     }
-    if let Some(slots) = create.slots.or(create.wide.then_some(1)) {
+    if let Some(slots) = create.slots.or(create.multi_node.then_some(1)) {
         pool["taskSlotsPerNode"] = json!(slots);
     }
     let (size, slots) = (cell(&pool["vmSize"]), pool["taskSlotsPerNode"].as_u64().unwrap_or(1));
@@ -250,8 +254,11 @@ async fn create(create: &Create) -> anyhow::Result<()> {
         "a node of size {size} has at most {} slots, four for each core; got {slots}",
         sizes.slots_max(&size),
     );
-    if create.wide {
+    if create.multi_node {
         pool["enableInterNodeCommunication"] = json!(true);
+    }
+    if create.allow_images {
+        pool["virtualMachineConfiguration"]["containerConfiguration"] = json!({ "type": "dockerCompatible" });
     }
     create.nodes.ask(&mut pool);
     let cores = cores_here();

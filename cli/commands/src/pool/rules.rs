@@ -54,7 +54,7 @@ pub struct Set {
     /// How long a job waits until it comes before the fair-share order; `none` is a day
     #[arg(long, value_name = "TIME", value_parser = time)]
     overdue: Option<Rule<u32>>,
-    /// What tasks of new jobs do while their worker reaches no coordinator. With `none`, those of people and of Slurm's commands `run`
+    /// Whether tasks of new jobs go on while their worker reaches no coordinator. With `none`, tasks of people and of Slurm's commands `run`
     /// and the others `stop`
     #[arg(long, value_name = "run|stop|none", value_parser = if_cut_off)]
     if_cut_off: Option<Rule<IfCutOff>>,

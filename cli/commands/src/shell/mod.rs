@@ -1,4 +1,4 @@
-//! What is typed here goes to the terminal of a task, and what that shows comes here: for `lote shell`.
+//! Connects the local terminal to the terminal of a task, for `lote shell`.
 
 pub mod forward;
 mod terminal;
@@ -33,7 +33,7 @@ const CTRL_C: u8 = 3;
 /// The cluster keeps several times as much of what was not seen.
 const TELL_AFTER: u64 = 32 * 1024;
 
-/// What happens to the job when the user's terminal closes. A lost connection to the cluster never ends it.
+/// Decides whether the job ends when the user's terminal closes. A lost connection to the cluster never ends the job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leaving {
     KeepsJob,
@@ -49,7 +49,7 @@ enum Ended {
     Lost,
 }
 
-/// What is typed, and what else happens to the terminal here.
+/// The keystrokes and other events of the local terminal.
 struct Keyboard {
     typed: mpsc::Receiver<Vec<u8>>,
     sizes: Signal,
@@ -130,7 +130,7 @@ async fn follow(client: &Client, job: &str, is_new: bool, keyboard: &mut Keyboar
                     is_over = &mut shown => is_over?,
                     left = keyboard.send(sender, telling) => match left? {
                         true => return Ok(Ended::Left),
-                        // What has arrived is shown, and counted, before the rest is asked for.
+                        // The received output is shown and counted before the rest is requested.
                         false => shown.await?,
                     },
                 };

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 const PIECES_MAX: usize = 16;
 const PIECE_BYTES: usize = 4_096;
 
-/// What it shows.
+/// The size and type of the local terminal.
 #[derive(Debug)]
 pub struct Here {
     pub rows: u16,
@@ -50,7 +50,7 @@ impl Drop for Raw {
     }
 }
 
-/// What comes by standard input. A thread of its own reads it, which no end of this command waits for.
+/// Reads standard input on a detached thread, so that a blocked read does not delay the command's exit.
 pub fn typed() -> mpsc::Receiver<Vec<u8>> {
     let (sender, typed) = mpsc::channel(PIECES_MAX);
     let read = move || {

@@ -16,10 +16,10 @@ use walkdir::WalkDir;
 const AT_ONCE: usize = 4;
 /// Larger files go in blocks, so that an upload which broke off continues.
 const WHOLE_MAX: u64 = 64 * 1024 * 1024;
-/// What a download that is not complete ends with.
+/// The name of an incomplete download has this suffix.
 const PART: &str = ".lote-part";
 
-/// What came of it.
+/// The totals of a copy.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Done {
     pub files: usize,
@@ -55,7 +55,7 @@ pub async fn below(
     let of_folder = |(blob, facts): (String, _)| {
         let rest =
             if name.is_empty() { Some(blob.as_str()) } else { blob.strip_prefix(name)?.strip_prefix('/') };
-        // Those that end in a slash stand for empty folders.
+        // Blob names that end in a slash stand for empty folders.
         Some((rest.filter(|rest| !rest.is_empty())?.to_owned(), facts))
     };
     if let Some(facts) = blobs.get(name).filter(|_| !place.name.ends_with('/')) {

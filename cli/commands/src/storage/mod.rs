@@ -192,7 +192,7 @@ async fn follow(client: &Client, path: &str, member: &str) -> anyhow::Result<(Va
     };
     let was = finished(&before);
     let all = before["coordinators"].as_array().into_iter().flatten();
-    // Of an older build, which does not know this work.
+    // A coordinator of an older build does not know this operation, and does not begin it.
     let idle: Vec<&Value> = all.filter(|one| one["begun"] == false).map(|one| &one["peer"]).collect();
     // Draws nothing where nobody looks.
     let bar = ProgressBar::new(0);

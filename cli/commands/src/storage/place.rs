@@ -39,12 +39,12 @@ pub enum Copy {
     Across(Remote, Remote),
 }
 
-/// What a path surely is by the way it is written.
+/// Whether the spelling of a path shows that it is local.
 fn is_surely_here(text: &str) -> bool {
     text == "." || text == ".." || ["/", "./", "../"].iter().any(|start| text.starts_with(start))
 }
 
-/// What is to be copied where. `is_there`: whether the cluster has something at a path.
+/// Decides the direction of a copy. `is_there` tells whether a path exists in the cluster's storage.
 pub async fn decide<F: Future<Output = anyhow::Result<bool>>>(
     from: &str,
     to: &str,

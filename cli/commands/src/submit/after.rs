@@ -10,7 +10,7 @@ use lote_shared::typed::moment;
 use std::convert::Infallible;
 use std::str::FromStr;
 
-/// What the cluster says of a job that one it waited for keeps from running.
+/// The cluster gives this code when a job cannot run because its dependency has failed.
 const REASON: &str = "JobDependencyFailed";
 const ENDINGS: [(&str, Until); 5] = [
     (":ok", Until::Succeeded),

@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 /// Names the folder with the settings of a cluster.
 const CLUSTER: &str = "LOTE_DATA_DIR";
 
-/// What such a job has beyond the options of `lote job submit`.
+/// The settings of a job from Slurm's commands that `lote job submit` has no options for.
 #[derive(Debug, Default)]
 pub struct Batch {
     pub order: Order,
@@ -57,7 +57,7 @@ impl Submit {
     }
 }
 
-/// What comes of no options.
+/// Returns the arguments with all their defaults.
 pub(crate) fn usual<A: clap::Args>() -> A {
     let typed = A::augment_args(clap::Command::new("lote")).get_matches_from(["lote"]);
     A::from_arg_matches(&typed).unwrap_or_else(|error| error.exit())

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 /// References to these stay as they are: nodes set them, and put them in.
 const OF_NODES: &str = "AZ_BATCH_";
 
-/// What Linux gives a program at most, arguments included. References to references could make far more of a short file.
+/// Linux gives a program at most so many bytes of variables and arguments. Nested references could expand a short file beyond that.
 const BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// What a file says, with `\n` at the end of each line. `here` knows the variables that are set already.
+/// Parses the text of a `.env` file, whose lines end in `\n`. `here` looks up the variables that are already set.
 pub fn read(text: &str, here: impl Fn(&str) -> Option<String>) -> anyhow::Result<BTreeMap<String, String>> {
     let mut found = BTreeMap::new();
     let mut rest = text.trim_start();
@@ -159,7 +159,7 @@ mod tests {
         found.get("A").cloned().unwrap_or_else(|| panic!("{text:?}: {found:?}"))
     }
 
-    /// What python-dotenv 1.2.4 makes of the same text.
+    /// The expected values come from python-dotenv 1.2.4.
     #[test]
     fn values_are_those_of_python_dotenv() {
         for (text, expected) in [

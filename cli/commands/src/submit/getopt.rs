@@ -10,7 +10,7 @@ pub enum Takes {
     Maybe,
 }
 
-/// What becomes of an option here.
+/// Tells how Lote treats one of Slurm's options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Does {
     Works,
@@ -30,7 +30,7 @@ pub struct OptionSpec {
     pub short: Option<char>,
     pub takes: Takes,
     pub does: Does,
-    /// What it comes to here, or why it does not work.
+    /// Explains the option's effect in Lote, or why it is not supported.
     pub note: &'static str,
 }
 
@@ -60,7 +60,7 @@ pub const fn same(name: &'static str, as_this: &'static str, takes: Takes) -> Op
     known(name, ' ', takes, Does::Same(as_this), "")
 }
 
-/// What a word of a command line is, or a part of it.
+/// One parsed item of a command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
     Option {

@@ -20,7 +20,7 @@ const WRAPPERS: [&str; 6] = ["doas", "ltrace", "strace", "sudo", "time", "timeou
 const SHELLS: [&str; 6] = ["bash", "dash", "fish", "ksh", "sh", "zsh"];
 /// Hands over data from the network, and does not show which files it has open.
 const REMOTE: &str = "sshd";
-/// What is taken along.
+/// At most so many bytes of standard input are sent with a job.
 const BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// How long a program may take to write the first byte.
 const BEGINS_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 300_000_000 };
@@ -45,7 +45,7 @@ enum Kind {
     Other,
 }
 
-/// What who started us has open of the same input.
+/// Tells how the parent process shares this command's standard input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Starter {
     Nothing,
@@ -78,7 +78,7 @@ pub fn find() -> Input {
     judge(kind, starter(&fs::read_link(input).unwrap_or_default()))
 }
 
-/// What a process has open, by the kernel's word: `pos` or `flags` of one of its files.
+/// Reads `pos` or `flags` of one of a process's open files from `/proc`.
 fn fact(process: &Path, file: &str, name: &str) -> Option<String> {
     let facts = fs::read_to_string(process.join("fdinfo").join(file)).ok()?;
     facts.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim().to_owned()))

@@ -1,6 +1,8 @@
-//! What stands for a task each: the lines of `--each FILE`, and the words behind `:::`, by the rules of GNU parallel.
+//! The inputs of a list of tasks: the lines of `--each FILE`, or the arguments after `:::`, by the rules of GNU parallel.
 
+use super::table::{self, Header};
 use super::{input, text};
+use crate::output::one_line;
 use anyhow::{Context, ensure};
 pub use lote_shared::typed::lists::List;
 use std::path::Path;
@@ -13,27 +15,36 @@ const VALUES_MAX: usize = 20_000_000;
 const PARALLEL: &str = "parallel";
 
 /// The lines of a file; `-` is standard input. With a separator they have columns.
-pub fn of_lines(file: &Path, separator: Option<&str>, command: &[String]) -> anyhow::Result<List> {
-    let lines = lines(file).context("--each")?;
-    let columns = |line: String| match separator {
-        Some(separator) => line.split(separator).map(str::to_owned).collect(),
-        None => vec![line],
-    };
-    let entries = lines.into_iter().map(columns).collect();
-    Ok(List { command: command.to_vec(), entries, is_plain: separator.is_none() })
+pub fn of_lines(
+    file: &Path,
+    separator: Option<&str>,
+    header: Header,
+    command: &[String],
+) -> anyhow::Result<List> {
+    let text = text_of(file).context("--each")?;
+    let option = format!("--each {}", file.display());
+    let (list, warnings) = table::read(&text, separator, header, command).context(option.clone())?;
+    for warning in warnings {
+        eprintln!("lote: {option}: {}", one_line(&warning));
+    }
+    Ok(list)
+}
+
+fn text_of(file: &Path) -> anyhow::Result<String> {
+    match file == Path::new("-") {
+        true => text::decoded(&input::read()?).context("reading standard input"),
+        false => text::read(file),
+    }
 }
 
 fn lines(file: &Path) -> anyhow::Result<Vec<String>> {
-    let text = match file == Path::new("-") {
-        true => text::decoded(&input::read()?).context("reading standard input")?,
-        false => text::read(file)?,
-    };
+    let text = text_of(file)?;
     let lines: Vec<String> = text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
     ensure!(!lines.is_empty(), "{} has no lines", file.display());
     Ok(lines)
 }
 
-/// What stands behind `:::` (words) and `::::` (files with a line for each). A list with a `+` is paired with the list just before it;
+/// Reads the lists after `:::` (words) and `::::` (files with a line for each). A list with a `+` is paired with the list just before it;
 /// all other lists are combined in every possible way. `None`: the command has no list.
 pub fn of_words(command: &[String]) -> anyhow::Result<Option<List>> {
     let is_mark = |word: &String| [":::", ":::+", "::::", "::::+"].iter().any(|mark| word == mark);
@@ -48,7 +59,7 @@ pub fn of_words(command: &[String]) -> anyhow::Result<Option<List>> {
     while let Some((mark, behind)) = rest.split_first() {
         let end = behind.iter().position(is_mark).unwrap_or(behind.len());
         let words = behind[..end].to_vec();
-        ensure!(!words.is_empty(), "nothing stands behind `{mark}`");
+        ensure!(!words.is_empty(), "`{mark}` needs at least one argument after it");
         rest = &behind[end..];
         let sources = match mark.starts_with("::::") {
             true => words
@@ -151,7 +162,7 @@ mod tests {
         }
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(of_words(&words("nice /usr/bin/parallel x ::: a")).unwrap(), None, "that is its own list");
-        assert!(of_words(&words("x :::")).unwrap_err().to_string().contains("nothing stands behind"));
+        assert!(of_words(&words("x :::")).unwrap_err().to_string().contains("at least one argument"));
         let wide = format!("x{}{}", " ::: 0 1 2 3 4 5 6 7 8 9".repeat(6), " ::: a".repeat(200));
         assert!(of_words(&words(&wide)).unwrap_err().to_string().contains("values together"));
     }
@@ -161,7 +172,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "0.1 42\n\n0.2 43\n").unwrap();
         let command = ["x", "{}", "{.}", "{2}"].map(str::to_owned);
-        let list = |separator| of_lines(file.path(), separator, &command).unwrap();
+        let list = |separator| of_lines(file.path(), separator, Header::Absent, &command).unwrap();
         let first = |list: &List| list.entries().next().unwrap();
         assert_eq!(
             first(&list(None)),

@@ -16,12 +16,14 @@ mod pools;
 pub mod repeated;
 pub mod resources;
 mod results;
+mod resume;
 pub mod run;
 pub mod sbatch;
 pub mod send;
 pub mod sent;
 pub mod shell;
 pub mod slurm;
+pub mod table;
 pub mod text;
 mod what;
 
@@ -35,7 +37,7 @@ use crate::numbers::Numbers;
 use crate::output::Output;
 use crate::secrets;
 use after::After;
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use batch::Batch;
 use files::Carried;
 use lote_api::submission::Tasks;
@@ -44,10 +46,12 @@ use lote_shared::model::Terminal;
 use place::PlaceOptions;
 use plan::{Plan, There};
 use resources::Wants;
+use resume::Resumed;
 use serde_json::json;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use table::Header;
 
 /// Letters of a job's name in its id, which may have 64, also with `-notify` behind it.
 const ID_BEGINS_MAX: usize = 48;
@@ -60,6 +64,9 @@ pub struct Submit {
     /// Id of the job [default: a generated one]
     #[arg(long)]
     id: Option<String>,
+    /// If your job --id exists, run only the commands that are not done, waiting or running in it. Changes in files do not count
+    #[arg(long, requires = "id")]
+    resume: bool,
     /// One task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. It replaces `{}` and is in
     /// LOTE_ARRAY_INDEX
     #[arg(long)]
@@ -67,9 +74,15 @@ pub struct Submit {
     /// One task for each line of this file, or of standard input (`-`). It replaces `{}` and is in LOTE_ENTRY
     #[arg(long, value_name = "FILE", conflicts_with = "array")]
     each: Option<PathBuf>,
-    /// Divide the lines of --each at this text into columns `{1}`, `{2}`, …
+    /// Split the lines of --each at this text into columns `{1}`, `{2}`, …; cells may be quoted as in CSV, and '\t' is a tab
     #[arg(long, value_name = "TEXT", requires = "each")]
     colsep: Option<String>,
+    /// Skip the header line of --each and any title above it, or exactly N non-empty lines
+    #[arg(long, value_name = "N", requires = "each", require_equals = true)]
+    header: Option<Option<usize>>,
+    /// Run each task in a container of this image, with the worker's podman or docker; the task sees the files that are sent along
+    #[arg(long, conflicts_with_all = ["here", "cwd", "stdout", "stderr"])]
+    image: Option<String>,
     /// Task slots that each task takes.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     slots: u16,
@@ -96,7 +109,7 @@ pub struct Submit {
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
     priority: i16,
-    /// What a running task does while its worker reaches no coordinator: `run` on, or `stop` and start again [default: the pool's rule]
+    /// If a worker reaches no coordinator, its tasks `run` on, or `stop` and start again [default: the pool's rule]
     #[arg(long, value_name = "run|stop")]
     if_cut_off: Option<lote_shared::model::IfCutOff>,
     /// Never start a task twice: it fails if its machine does
@@ -121,19 +134,19 @@ pub struct Submit {
     stored: results::Stored,
     #[command(flatten)]
     streams: output::Streams,
-    /// Send standard input along, for the command to read. `lote run` does so by itself with what is given to it alone
+    /// Send standard input to the command. `lote run` sends piped input without this option
     #[arg(long)]
     stdin: bool,
     /// Leave standard input alone, e.g. in a loop that reads from it
     #[arg(short = 'n', long, conflicts_with = "stdin")]
     no_stdin: bool,
-    /// What came by standard input: the script, or what the command reads.
+    /// The bytes from standard input: the script, or the command's input.
     #[arg(skip)]
     input: Option<Vec<u8>>,
-    /// What a batch script says of itself.
+    /// The settings from the `#SBATCH` lines of a script.
     #[arg(skip)]
     asked: slurm::ScriptRequest,
-    /// What the task has in place of output files.
+    /// The terminal that replaces the task's output files.
     #[arg(skip)]
     terminal: Option<Terminal>,
     /// Set by other commands that submit jobs.
@@ -147,8 +160,8 @@ pub struct Submit {
     wait: bool,
     #[command(flatten)]
     pub common: Common,
-    /// Command and arguments, run without a shell. Without a command, standard input is the script. What stands behind
-    /// `:::` is a task each, by the rules of GNU parallel: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`
+    /// Command and arguments, run without a shell. Without a command, standard input is the script. Each argument after
+    /// `:::` becomes a task, as in GNU parallel: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`
     #[arg(last = true)]
     command: Vec<String>,
 }
@@ -179,7 +192,9 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
     match submit.common.output {
         Output::Json => show(&json!({ "job": id, "pool": submit.pool, "tasks": count }))?,
         Output::Text => {
-            let next = format!("`lote job wait {id}` follows it, `lote job cat {id}` shows what it wrote");
+            let all = if count > 1 || submit.resume { " --all" } else { "" };
+            let next =
+                format!("`lote job wait {id}` follows it, `lote job cat {id}{all}` shows what it wrote");
             let next = temporary::next_step(next, &format!("tasks/{id}"));
             println!("job {id}: {count} task(s); {next}")
         }
@@ -225,14 +240,30 @@ impl Submit {
 
 /// Makes the job with all of its tasks; gives its name and their number.
 pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u64)> {
-    // What is wrong with the list is known before there is a job.
-    let many = Many::of(submit)?;
+    // The list is read first, so that an error in it leaves no job behind.
+    let mut many = Many::of(submit)?;
+    let mut resumed = None;
+    if let Some(job) = submit.id.as_ref().filter(|_| submit.resume) {
+        resumed = Resumed::find(client, job, &mut many).await?;
+        if many.tasks.count() == 0 {
+            return Ok((job.clone(), 0));
+        }
+    }
     let there = There::find(client, submit).await?;
-    let Plan { submission, origin, person } = Plan::make(client, submit, many, &there).await?;
+    let Plan { mut submission, origin, person } = Plan::make(client, submit, many, &there).await?;
     let (id, count, sent) = (submission.id.clone(), submission.tasks.count(), submission.sent.clone());
-    let receipt = send::all(client, person.as_ref(), submission, &submit.after).await?;
+    if let Some(resumed) = resumed {
+        resumed.apply(&mut submission);
+    }
+    let run = submission.id.clone();
+    let receipt = match send::all(client, person.as_ref(), submission, &submit.after).await {
+        Err(error) if run != id && code_of(&error) == "JobExists" => {
+            bail!("another command has just resumed the job `{id}`, so this one added nothing; run it again")
+        }
+        receipt => receipt?,
+    };
     if let Some(container) = &sent {
-        origin.remember(client, &id, container);
+        origin.remember(client, &run, container);
     }
     if let Some(batch) = &submit.batch {
         let _ = batch.number.set(receipt.number);
@@ -258,7 +289,12 @@ impl Many {
                 let tasks = Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() };
                 return Ok(Many { tasks, command });
             }
-            (None, Some(file)) => Some(lists::of_lines(file, submit.colsep.as_deref(), &command)?),
+            (None, Some(file)) => {
+                let header = submit
+                    .header
+                    .map_or(Header::Absent, |lines| lines.map_or(Header::Present, Header::Lines));
+                Some(lists::of_lines(file, submit.colsep.as_deref(), header, &command)?)
+            }
             (None, None) => lists::of_words(&command)?,
         };
         Ok(match list {

@@ -4,9 +4,9 @@ use anyhow::{Context, ensure};
 use lote_api::submission::Notification;
 use lote_shared::model::EnvironmentSetting;
 
-/// Of such a job's metadata; it has the name of the other one.
+/// This metadata item of a notification job names the job that it reports on.
 pub use lote_shared::model::NOTIFY_METADATA as METADATA;
-/// What `--notify` may come in. The URL of a chat is a secret, and everybody on a machine can read arguments.
+/// This variable can replace `--notify`. The URL of a chat is a secret, and every user of a machine can read arguments.
 pub const VARIABLE: &str = "LOTE_NOTIFY";
 /// Chats take a text like this; what it says are names of jobs and numbers, so nothing in it needs quotes.
 const POST: &str = r#"text="{\"text\": \"$LOTE_AFTER\"}"

@@ -32,7 +32,7 @@ pub struct Streams {
     line: Option<String>,
 }
 
-/// What the patterns of a script stand for.
+/// The values that replace the patterns in a script's output paths.
 #[derive(Debug)]
 pub struct Names<'a> {
     pub job: &'a str,
@@ -58,7 +58,7 @@ impl Names<'_> {
     }
 }
 
-/// What `--signal` says.
+/// The parsed value of `--signal`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Warning(WarnBefore);
 

@@ -40,10 +40,12 @@ impl There {
             found => found,
         };
         let place = match &found {
-            Ok(pool) if submit.carried.is_nothing() => submit.place.on(pool),
+            Ok(pool) if submit.carried.is_nothing() && submit.image.is_none() => submit.place.on(pool),
             _ => submit.place.clone(),
         };
         let person = match place.is_here() {
+            // A container runs as the user of its image.
+            _ if submit.image.is_some() => None,
             true => Person::find(client).await?,
             // A voucher cannot cover files that are already in a container.
             false if !submit.carried.inputs.is_empty() || submit.carried.earlier().is_some() => None,
@@ -96,7 +98,7 @@ impl Plan {
         let names = Names { job: &id, name: submit.asked.name.as_deref(), is_many: tasks != Tasks::One };
         process.output = submit.streams.files(client, place, person.as_ref(), &names).await?;
         let mut environment = place.environment(&client.secret())?;
-        // Those of a job for Slurm are set where it runs.
+        // A job from Slurm's commands gets Slurm's variables on its worker.
         if submit.batch.is_none() {
             for (name, value) in slurm::variables(submit, place, &id) {
                 environment.entry(name).or_insert(value);
@@ -121,6 +123,7 @@ impl Plan {
             pool: pool.clone(),
             command: what.command,
             tasks,
+            image: submit.image.clone(),
             process: Process { functions, ..process },
             environment,
             sent: submit.carried.earlier().cloned(),

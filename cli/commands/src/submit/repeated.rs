@@ -1,4 +1,4 @@
-//! What the jobs of a schedule are made of: a command, with the options of `lote job submit` that make sense for one which runs later.
+//! Builds the job specification of a schedule from a command and the options of `lote job submit` that suit repeated jobs.
 
 use super::plan::{Plan, There};
 use super::{Many, Submit, lists, slurm};
@@ -19,6 +19,11 @@ impl Submit {
             self.array.is_some() || self.each.is_some() || lists::of_words(&self.command)?.is_some();
         let given = [
             (self.id.is_some(), "--id", "jobs get their ids from the schedule"),
+            (
+                self.image.is_some(),
+                "--image",
+                "a schedule made through the Batch interface can have `containerSettings`",
+            ),
             (is_many, "several tasks", ONE),
             (self.max_parallel.is_some(), "--max-parallel", ONE),
             (

@@ -1,4 +1,4 @@
-//! What each task of a submitted job asks for of its machine, and of what all jobs share.
+//! The options with which tasks request cores, memory, GPUs, hosts and shared limits.
 
 use lote_shared::model::{Demand, HostChoice, Resources};
 pub use lote_shared::typed::Memory;

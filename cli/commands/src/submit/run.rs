@@ -71,6 +71,7 @@ pub async fn begin(
     client: &Client,
     submit: &mut Submit,
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Ends)>> {
+    ensure!(!submit.resume, "--resume is an option of `lote job submit`");
     let job = submit.id.get_or_insert_with(new_name).clone();
     // From here on there may be something to end.
     let mut ends = Ends::listen()?;

@@ -15,7 +15,7 @@ pub struct Directive {
 }
 
 const SLURM: &str = "#SBATCH";
-/// What scripts for other systems begin their lines with.
+/// Scripts for other schedulers start their directives with these prefixes.
 const OTHERS: &[&str] = &["#PBS", "#BSUB", "#$", "#COBALT", "#OAR", "#FLUX:"];
 /// All options of `sbatch`, and what becomes of them in that command. `lote job submit` follows some of them alone (`slurm.rs`).
 pub const OPTIONS: &[OptionSpec] = &[

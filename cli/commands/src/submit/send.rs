@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 /// How long a request is repeated, and how far apart.
 const REPEAT_FOR: Duration = Duration::from_secs(30);
 const REPEAT_EVERY: Duration = Duration::from_millis(300);
-/// What a coordinator of a release answers to a route that it does not have.
+/// A coordinator of a release answers an unknown route with one of these codes.
 const NO_ROUTE: [&str; 3] = ["InvalidUri", "UnsupportedHttpVerb", "NotImplemented"];
 
 /// The cluster has not said whether it has created the job.

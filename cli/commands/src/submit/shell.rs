@@ -28,6 +28,7 @@ pub struct Shell {
 
 pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
     let Shell { attach, mut submit } = shell;
+    ensure!(submit.image.is_none(), "a container has no terminal; `lote run --image` runs a command in one");
     Here::look()?;
     let client = client(&submit.common)?;
     if let Some(job) = attach {

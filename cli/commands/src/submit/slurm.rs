@@ -1,6 +1,6 @@
 //! Batch scripts for Slurm: what their `#SBATCH` lines ask for, as far as it has an equal here, and the variables that they read.
 //!
-//! What is typed counts before what a script says. A line that would change results is followed or refused, others are named.
+//! Options on the command line override the script's. A directive that would change results is followed or refused; others get a note.
 
 use super::after::{After, SLURM_KINDS};
 use super::output::Warning;
@@ -28,7 +28,7 @@ const REFUSED: [(&str, &str); 6] = [
     ("nodes", "a task runs on one machine; --array and --each spread many"),
     ("wrap", "write the command into the script"),
 ];
-/// What does the same here for some that are not followed.
+/// Lote's equivalents of some directives that are not followed.
 const EQUALS: [(&str, &str); 7] = [
     ("constraint", "--label"),
     ("mail-type", "--notify"),
@@ -39,7 +39,7 @@ const EQUALS: [(&str, &str); 7] = [
     ("wait", "--wait"),
 ];
 
-/// What a script asked for that its variables tell it.
+/// The requests of a script that its Slurm variables have to reflect.
 #[derive(Debug, Default)]
 pub struct ScriptRequest {
     /// Whether it is a script for Slurm.
@@ -308,7 +308,7 @@ fn left(lines: &[Directive]) -> String {
     said.collect::<Vec<_>>().join(", ")
 }
 
-/// What the script reads of Slurm's variables, in terms of the nodes' own. A program that reads them for another reason would take
+/// Maps Slurm's variables to those of Lote's nodes. A program that reads them for another reason would take
 /// itself for a part of a Slurm job, so others than batch scripts have the numbers of arrays alone.
 pub fn variables(submit: &Submit, place: &PlaceOptions, id: &str) -> BTreeMap<String, String> {
     let Some(script) = script(submit) else { return BTreeMap::new() };
@@ -378,7 +378,7 @@ mod tests {
         submit: Submit,
     }
 
-    /// What comes of these lines and this text behind `lote job submit`.
+    /// Applies a script with these lines to the options that are typed after `lote job submit`.
     fn followed(typed: &str, lines: &str) -> anyhow::Result<Submit> {
         let mut submit = Typed::parse_from(["lote"].into_iter().chain(typed.split_whitespace())).submit;
         let lines: String = lines.split('|').map(|line| format!("#SBATCH {line}\n")).collect();

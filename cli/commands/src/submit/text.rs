@@ -8,7 +8,7 @@ use std::path::Path;
 /// Room for a list of ten million lines; `/dev/zero` has no end.
 const BYTES_MAX: u64 = 1 << 30;
 
-/// What a file says.
+/// Reads and decodes a text file.
 pub fn read(file: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     let read = File::open(file).and_then(|opened| opened.take(BYTES_MAX + 1).read_to_end(&mut bytes));

@@ -1,4 +1,4 @@
-//! What a submitted command consists of: its words, as nodes are to run them, and the files that it needs there.
+//! Finds the words that nodes run for a submitted command, and the files that the command needs there.
 
 use super::files::Files;
 use super::place::PlaceOptions;
@@ -7,7 +7,7 @@ use crate::job::collect::is_wanted;
 use lote_shared::spec::process::{INPUT_FILE, Process, SCRIPT_FILE, Start};
 use std::path::{Component, Path};
 
-/// What files that a command only names may have together; who means more says so.
+/// Files that a command only names are sent up to this total size; larger ones need `--file`.
 const NAMED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// These run a script that is named behind them. There is a `python3.13` as well.
 const INTERPRETERS: [&str; 14] = [

@@ -34,7 +34,7 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     order.steps_signal.iter().try_for_each(|signal| sys::ignore(signal)).context("--signal")?;
     let mut command = Command::new(program);
     command.args(arguments);
-    // Those of the place where it was submitted may be of another job.
+    // The submitter's Slurm variables may belong to another job.
     for (name, value) in std::env::vars_os() {
         let (text, value) = (name.to_string_lossy(), value.to_string_lossy());
         if variables::is_of_a_job(&text) || (order.nodes > 1 && variables::is_for_one_node(&text, &value)) {

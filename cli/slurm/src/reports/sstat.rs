@@ -32,7 +32,7 @@ pub const COMMAND: Command = Command {
 };
 
 const USUAL: &str = "JobID,MaxRSS,MaxRSSNode,AveRSS,AveCPU,NTasks";
-/// Those that are not measured stay empty.
+/// The columns that Lote does not measure stay empty.
 const COLUMNS: Columns = &[
     ("AveCPU", 10),
     ("AveDiskRead", 12),

@@ -41,7 +41,7 @@ const VARIABLES: [(&str, &str); 4] =
 /// Options that take lists of names.
 const LISTS: [&str; 7] =
     ["partition", "constraint", "nodelist", "exclude", "dependency", "licenses", "reservation"];
-/// Of one job.
+/// One job may have at most so many nodes.
 const NODES_MAX: u32 = 200;
 const LOOK_FIRST: Duration = Duration::from_millis(100);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -136,7 +136,7 @@ pub enum Kind {
     Test,
 }
 
-/// What becomes of a job beyond what it asks of machines.
+/// The settings of a job other than its resource requests.
 struct Wishes {
     start: StartConditions,
     takes_node: bool,
@@ -243,7 +243,7 @@ pub fn exports(text: &str) -> Vec<String> {
     all
 }
 
-/// What the processes of the job and the other commands are to know of it.
+/// Collects the options that the job's processes and Slurm's other commands need later.
 fn order(lines: &mut Lines, script: &Script, folder: &Path) -> Order {
     // These are read again with what the job asks of machines.
     let gpus_asked = lines.value("gpus").map(str::to_owned);

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// As Slurm has it.
 const SCRIPT_MAX: u64 = 4 * 1024 * 1024;
 
-/// What runs, and what it is called if that is not said.
+/// The script that runs, and the job's default name.
 pub struct Script {
     pub content: Vec<u8>,
     pub name: String,

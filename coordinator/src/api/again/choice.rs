@@ -6,7 +6,7 @@ use crate::state::command::SteppedRange;
 use crate::state::{Cluster, JobRecord, TaskPlace, TaskRecord};
 use lote_api::retry::Which;
 use lote_shared::model::{
-    FailureInfo, Person, TaskConstraints, TaskId, TaskKey, TaskResult, TaskState, UserIdentity,
+    FailureInfo, JobKey, Person, TaskConstraints, TaskId, TaskKey, TaskResult, TaskState, UserIdentity,
 };
 use lote_shared::spec::{TaskSpec, Until};
 use lote_shared::versions::process::TEXT_VARIABLE;
@@ -31,7 +31,7 @@ pub(super) enum Wanted<'a> {
 /// A task that runs again.
 #[derive(Debug)]
 pub(super) struct Chosen {
-    /// The task in the job that the caller has named. Its spec is copied, not that of a later run, which another person may have made.
+    /// The task as it was last submitted. Its spec is copied, not that of a retry, which another person may have made.
     pub key: TaskKey,
     pub id: TaskId,
     constraints: TaskConstraints,
@@ -74,10 +74,16 @@ pub(super) struct Choice {
 }
 
 impl Choice {
-    pub async fn of(engine: &Engine, job: &JobRecord, wanted: Wanted<'_>) -> Result<Choice, Error> {
+    /// Chooses among the tasks that `part` of the job submitted.
+    pub async fn of(
+        engine: &Engine,
+        job: &JobRecord,
+        part: JobKey,
+        wanted: Wanted<'_>,
+    ) -> Result<Choice, Error> {
         let mut tasks = match wanted {
-            Wanted::Asked(Which::Tasks(ids)) => named(engine, job, ids).await?,
-            _ => matching(engine, job, wanted).await,
+            Wanted::Asked(Which::Tasks(ids)) => named(engine, job, part, ids).await?,
+            _ => matching(engine, job, part, wanted).await,
         };
         tasks.sort_unstable_by_key(|task| task.key);
         tasks.dedup_by_key(|task| task.key);
@@ -138,16 +144,24 @@ fn chosen(cluster: &Cluster, task: &TaskRecord) -> Chosen {
     }
 }
 
-async fn named(engine: &Engine, job: &JobRecord, ids: &[String]) -> Result<Vec<Chosen>, Error> {
+/// The task with this id in the latest part of the job that has one.
+fn submitted<'a>(cluster: &'a Cluster, job: &JobRecord, id: &TaskId) -> Option<&'a TaskRecord> {
+    super::parts(cluster, job.key).rev().find_map(|part| cluster.task_by_id(part.key, id))
+}
+
+async fn named(engine: &Engine, job: &JobRecord, part: JobKey, ids: &[String]) -> Result<Vec<Chosen>, Error> {
     let mut tasks = Vec::new();
     for some in ids.chunks(READ_AT_ONCE) {
         engine.read(|cluster| {
             for id in some {
-                let task = TaskId::new(id).ok().and_then(|id| cluster.task_by_id(job.key, &id));
+                let task = TaskId::new(id).ok().and_then(|id| submitted(cluster, job, &id));
                 let missing = || {
                     Error::new(Code::TaskNotFound).because(format!("the job {} has no task `{id}`", job.id))
                 };
                 let task = task.ok_or_else(missing)?;
+                if task.job != part {
+                    continue;
+                }
                 if !is_over(cluster, cluster.latest_of(job.first_run(), task)) {
                     return Err(
                         Error::new(Code::TaskNotCompleted).because(format!("task {id} has not ended yet"))
@@ -162,7 +176,7 @@ async fn named(engine: &Engine, job: &JobRecord, ids: &[String]) -> Result<Vec<C
     Ok(tasks)
 }
 
-async fn matching(engine: &Engine, job: &JobRecord, wanted: Wanted<'_>) -> Vec<Chosen> {
+async fn matching(engine: &Engine, job: &JobRecord, part: JobKey, wanted: Wanted<'_>) -> Vec<Chosen> {
     let is_wanted = |cluster: &Cluster, task: &TaskRecord| {
         let never_ran = task.state() != TaskState::Completed && is_over(cluster, task);
         match wanted {
@@ -189,8 +203,10 @@ async fn matching(engine: &Engine, job: &JobRecord, wanted: Wanted<'_>) -> Vec<C
     let (mut tasks, mut seen) = (Vec::new(), None);
     let looking = engine.by_turns(|cluster, turn| {
         let after = seen.take();
-        for task in cluster.tasks_of(job.key, after.as_ref()) {
-            if is_wanted(cluster, cluster.latest_of(job.first_run(), task)) {
+        for task in cluster.tasks_of(part, after.as_ref()) {
+            if is_wanted(cluster, cluster.latest_of(job.first_run(), task))
+                && submitted(cluster, job, &task.id).is_some_and(|last| last.job == part)
+            {
                 tasks.push(chosen(cluster, task));
             }
             if turn.is_over() {

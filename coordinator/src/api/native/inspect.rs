@@ -10,7 +10,7 @@ use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
 use crate::scheduling::near::Held;
-use crate::scheduling::no_room;
+use crate::scheduling::{Forecast, no_room};
 use crate::state::query::WaitReason;
 use crate::state::{
     Cluster, Ending, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome, PoolRecord,
@@ -20,7 +20,7 @@ use crate::store;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_shared::model::{
-    Attempt, JobId, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey, TaskResult,
+    Attempt, JobId, JobState, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey, TaskResult,
 };
 use lote_shared::protocol::codec;
 use serde_json::{Value, json};
@@ -126,6 +126,12 @@ pub fn node_name(cluster: &Cluster, key: NodeKey) -> String {
     here.or_else(|| cluster.departed_node(key).map(|node| node.id.clone())).unwrap_or_else(|| key.to_string())
 }
 
+/// The name of a node's machine, or the node's own name if the node is gone.
+pub(super) fn machine_name(cluster: &Cluster, node: NodeKey) -> String {
+    let host = cluster.node(node).and_then(|node| cluster.host(node.host));
+    host.map_or_else(|| node_name(cluster, node), |host| host.name.clone())
+}
+
 fn said(error: &ResizeError) -> String {
     format!("{}: {}", error.code, error.message)
 }
@@ -159,10 +165,12 @@ pub(crate) fn reason(
             let node = node_name(cluster, *node);
             format!("node {node} has not confirmed that its previous run has ended")
         }
-        WaitReason::InLine | WaitReason::MachineBusy { .. } | WaitReason::MachinesBusy { .. }
-            if let Some(job) = job =>
-        {
-            crate::scheduling::Forecast::of(cluster, clock::wall()).explain(cluster, job.key, reason)
+        WaitReason::JobNotActive { state: JobState::Disabled | JobState::Disabling } => {
+            "its job is held".to_owned()
+        }
+        WaitReason::JobNotActive { state: JobState::Completed } => "its job has ended".to_owned(),
+        _ if let Some(job) = job.filter(|_| Forecast::explains(reason)) => {
+            Forecast::of(cluster, clock::wall()).explain(cluster, job.key, reason)
         }
         other => other.to_string(),
     }
@@ -178,6 +186,7 @@ fn of_task(cluster: &Cluster, caller: &Caller, task: &TaskRecord) -> Value {
         "pool": job.map(|job| job.spec.pool.to_string()),
         "task": task.id.to_string(),
         "state": task.state().as_str(),
+        "standing": super::task_table::status(cluster, task),
         "waitsBecause": cluster.explain_task(task.key).map(|why| reason(cluster, caller, job, &why)),
         "waitsForEver": cluster.never(task.key).map(|never| never.to_string()),
         "requiredSlots": task.slots,
@@ -227,7 +236,19 @@ fn of_job(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Value {
         "waiting": waiting.collect::<Vec<_>>(),
         "awaits": cluster.awaited_jobs(job).iter().map(|other| other.id.to_string()).collect::<Vec<_>>(),
         "start": cluster.start_conditions(job),
+        "skippedBy": job.is_skipped().then(|| skipped_by(cluster, job)),
+        "withRetries": super::jobs::shown(cluster, job),
     })
+}
+
+/// The ended jobs among the unmet dependencies of a job.
+fn skipped_by(cluster: &Cluster, job: &JobRecord) -> Vec<Value> {
+    let unmet = job.spec.start.iter().flat_map(|start| start.unmet());
+    let others = unmet.filter_map(|dependency| cluster.job(dependency.found?));
+    others
+        .filter(|other| other.takes_tasks().is_err())
+        .map(|other| super::jobs::shown(cluster, other))
+        .collect()
 }
 
 /// Summarises the task's large input files in Lote's own storage, and how many of their bytes each node holds.

@@ -14,7 +14,7 @@ use futures::{StreamExt, stream};
 use lote_api::measured::{JobUse, MachineUse};
 use lote_shared::model::{
     AccountId, Attempt, AttemptRef, FAULTS_PROTOCOL, GPU_PERCENT, GpuTrouble, HostKey, NOTABLE_RUN_MS,
-    NodeKey, Others, TaskState, Usage,
+    NodeKey, Others, TaskKey, TaskState, Usage,
 };
 use lote_shared::protocol::{codec, files};
 use serde::de::DeserializeOwned;
@@ -104,8 +104,7 @@ fn run_ms(task: &TaskRecord) -> u64 {
 fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error> {
     let (mut used, tasks) = engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, account, id)?).ok_or(Code::JobNotFound)?;
-        let tasks =
-            cluster.tasks_of(job.key, None).take(TASKS_MAX).map(|task| cluster.latest_of(job.key, task));
+        let tasks = cluster.latest_tasks(job.key, None).take(TASKS_MAX);
         let tasks =
             tasks.filter(|task| task.state() == TaskState::Completed && run_ms(task) >= NOTABLE_RUN_MS);
         let asked = job.spec.request.as_ref().map(|demand| demand.resources).unwrap_or_default();
@@ -119,17 +118,13 @@ fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error
             continue;
         }
         let Some(usage) = row::<Usage>(engine, &keys::usage(account, task.key, task.attempt)) else {
-            let is_recent =
-                task.ended.is_some_and(|ended| crate::clock::wall().since_ms(ended) < ARRIVES_WITHIN_MS);
-            used.awaited += u64::from(is_recent);
+            used.awaited += u64::from(has_just_ended(&task));
             continue;
         };
         used.measured += 1;
         used.run_ms += run_ms(&task);
         used.cpu_ms = used.cpu_ms.saturating_add(usage.user_ms.saturating_add(usage.kernel_ms));
-        let peak = row::<(Attempt, u32)>(engine, &keys::peak(account, task.key, task.attempt));
-        used.peak_mib =
-            used.peak_mib.max(peak.filter(|(of, _)| *of == task.attempt).map(|(_, mib)| mib.into()));
+        used.peak_mib = used.peak_mib.max(peak_mib(engine, account, task.key, task.attempt));
         let result = row::<(Attempt, Others)>(engine, &keys::result(account, task.key, task.attempt));
         let load = result
             .filter(|(of, _)| *of == task.attempt)
@@ -140,6 +135,17 @@ fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error
     Ok(used)
 }
 
+/// Whether the task's usage may still be on its way.
+pub(super) fn has_just_ended(task: &TaskRecord) -> bool {
+    task.ended.is_some_and(|ended| crate::clock::wall().since_ms(ended) < ARRIVES_WITHIN_MS)
+}
+
+/// The peak memory of an attempt's largest process. Reads the store.
+pub(super) fn peak_mib(engine: &Engine, account: AccountId, task: TaskKey, attempt: Attempt) -> Option<u64> {
+    let (of, mib) = row::<(Attempt, u32)>(engine, &keys::peak(account, task, attempt))?;
+    (of == attempt).then_some(mib.into())
+}
+
 pub(super) fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T> {
     codec::decode(ROW_VERSION, &engine.cold(key).ok()??, codec::LIMIT_DEFAULT).ok()
 }
@@ -147,6 +153,12 @@ pub(super) fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T>
 /// What the workers report about their GPUs and keepers. Operators get all of it, and others the idle GPUs of their own jobs.
 pub(crate) fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let (is_operator, mut notes) = (caller.who(cluster) == Who::Operator, Vec::new());
+    if cluster.hosts_after(HostKey::default()).next().is_none() {
+        notes.push(
+            "the cluster has no worker, so no task can run; `lote token create` shows how to add one"
+                .to_owned(),
+        );
+    }
     for host in cluster.hosts_after(HostKey::default()) {
         let (Some(condition), name) = (cluster.host_condition(host.key), &host.name) else { continue };
         if condition.has_old_keeper && is_operator {

@@ -28,7 +28,7 @@ const NOTE_MAX: usize = 200;
 /// How long a request waits for a coordinator's removal to finish. The removal continues after this timeout.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 
-/// Shared data of these pages. `doors` is `None` in an embedded cluster.
+/// Shared data of these pages. `doors` is `None` in a `lote up` that no machine can join.
 #[derive(Debug, Clone)]
 pub struct Admin {
     pub engine: Engine,
@@ -124,9 +124,12 @@ async fn create_token(
 pub(crate) async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
     let Some(doors) = &admin.doors else {
         let message =
-            "an embedded cluster (`lote up`) has no join port; make one that can grow with `lote init`";
+            "this `lote up` has no join port; start it with --allow-join, or make a cluster with `lote init`";
         return refuse(StatusCode::CONFLICT, "NotJoinable", message);
     };
+    if doors.is_embedded && wanted.role == MemberRole::Coordinator {
+        return refuse(StatusCode::CONFLICT, "NotJoinable", crate::join::server::ONLY_WORKERS);
+    }
     let good = (1..=USES_MAX).contains(&wanted.uses)
         && (1..=LIFETIME_MAX_SECONDS).contains(&wanted.expires_seconds)
         && wanted.note.len() <= NOTE_MAX;
@@ -383,7 +386,7 @@ async fn set_lease(
     batch::SignedJson(NewLease { lease_ms }): batch::SignedJson<NewLease>,
     admin: web::Data<Admin>,
 ) -> HttpResponse {
-    if admin.doors.is_none() {
+    if admin.doors.as_ref().is_none_or(|doors| doors.is_embedded) {
         let message = "The lease of `lote up` is a setting: start it with --lease-seconds.";
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
     }

@@ -35,6 +35,7 @@ pub mod status;
 pub mod storage;
 pub mod submission;
 pub mod submit;
+pub mod task_table;
 pub mod tunnels;
 pub mod turn;
 pub mod upgrade;

@@ -188,8 +188,7 @@ async fn add_tasks(
         let after = seen.take();
         // Cache the wait reason: it is the same for most tasks of a job, and slow to compute.
         let mut why = None;
-        let mut tasks =
-            cluster.tasks_of(job, after.as_ref()).map(|task| cluster.latest_of(job, task)).peekable();
+        let mut tasks = cluster.latest_tasks(job, after.as_ref()).peekable();
         while let Some(task) = tasks.next() {
             if matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Coordinating { .. }) {
                 view.starting.extend(number_of(task).map(u64::from));
@@ -244,8 +243,7 @@ fn rows_of(task: &TaskView) -> usize {
 
 /// Adds the details of an attempt that its host has reported.
 fn add_usage(view: &mut TaskView, engine: &Engine, account: AccountId, task: TaskKey, attempt: Attempt) {
-    let peak = row::<(Attempt, u32)>(engine, &keys::peak(account, task, attempt));
-    view.peak_mib = peak.filter(|(of, _)| *of == attempt).map(|(_, mib)| mib.into());
+    view.peak_mib = super::measured::peak_mib(engine, account, task, attempt);
     let usage = row::<Usage>(engine, &keys::usage(account, task, attempt));
     view.cpu_ms = usage.map(|usage| usage.user_ms.saturating_add(usage.kernel_ms));
     view.kernel_ms = usage.map(|usage| usage.kernel_ms);
@@ -278,10 +276,7 @@ impl Ranges {
 
 fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
     let node = task.last_node.filter(|_| task.state() != TaskState::Active);
-    let host_name = |node| {
-        let host = cluster.node(node).and_then(|node| cluster.host(node.host));
-        host.map_or_else(|| inspect::node_name(cluster, node), |host| host.name.clone())
-    };
+    let host_name = |node| inspect::machine_name(cluster, node);
     let (host, job) = (node.map(host_name), cluster.job(task.job));
     let others =
         cluster.subtasks_of(task.key).filter(|subtask| node.is_some_and(|first| first != subtask.node));

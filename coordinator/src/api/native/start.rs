@@ -4,7 +4,7 @@ use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::Right;
-use crate::state::{Action, ClusterVersion, Condition};
+use crate::state::{Action, ClusterVersion, Condition, JobRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, DisableTasks, JobEnd, JobId, Others};
@@ -34,14 +34,23 @@ pub(crate) async fn change(
     job: &str,
     change: StartChange,
 ) -> Result<StartConditions, Error> {
-    let (job, before) = api.engine.read(|cluster| {
+    let (job, before, others) = api.engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, account, job)?).ok_or(Code::JobNotFound)?;
         let run = cluster.current_run(job);
-        Ok::<_, Error>((run.id.clone(), cluster.start_conditions(run).into_owned()))
+        // A resumed job can have several open runs. Releasing one that is not held would lift its dependencies.
+        let is_meant = |other: &&JobRecord| match &change {
+            _ if other.key == run.key || other.takes_tasks().is_err() => false,
+            StartChange::Hold(tasks) => tasks.is_empty(),
+            StartChange::Proceed => cluster.start_conditions(other).hold.is_whole(),
+            _ => false,
+        };
+        let others: Vec<JobId> =
+            cluster.runs(job.key).filter(is_meant).map(|other| other.id.clone()).collect();
+        Ok::<_, Error>((run.id.clone(), cluster.start_conditions(run).into_owned(), others))
     })?;
     let version = api.engine.version();
     let actions = match version >= ClusterVersion::V11 {
-        true => vec![Action::JobStart { job, change }],
+        true => others.into_iter().chain([job]).map(|job| Action::JobStart { job, change: change.clone() }).collect(),
         false => in_released_form(api, account, &job, &before, &change).ok_or_else(|| {
             Error::new(Code::InvalidPropertyValue).because(format!(
                 "This change needs cluster version 11, and the cluster is at {version}; `lote upgrade status` shows what keeps it there."

@@ -12,7 +12,7 @@ pub struct List {
     pub is_plain: bool,
 }
 
-/// What one task runs, and what tells it from the others.
+/// The command of one task, and its input.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub command: Vec<String>,
@@ -39,6 +39,14 @@ impl List {
             Entry { command, name }
         })
     }
+}
+
+/// The placeholders in a word, each with the number of the column that it names.
+pub fn placeholders(word: &str) -> impl Iterator<Item = (&str, Option<isize>)> {
+    word.match_indices('{').filter_map(|(at, _)| {
+        let (piece, length) = marked(&word[at..])?;
+        Some((&word[at..at + length], if let Piece::Value(column, _) = piece { column } else { None }))
+    })
 }
 
 /// A part of a word.
@@ -70,7 +78,7 @@ fn pieces(word: &str) -> impl Iterator<Item = Piece<'_>> {
     })
 }
 
-/// What stands for something, at the beginning of a text, and how long it is.
+/// The placeholder at the start of a text, and its length.
 fn marked(text: &str) -> Option<(Piece<'_>, usize)> {
     // Search only 32 bytes: no mark is longer, and a word may contain thousands of `{`.
     let end = text.bytes().take(32).position(|byte| byte == b'}')?;
@@ -91,7 +99,7 @@ pub(super) fn mark(text: &str) -> Option<&str> {
     marked(text).map(|(_, length)| &text[..length])
 }
 
-/// What of a path a mark means.
+/// The part of a path that a placeholder selects.
 fn part_of(value: &str, part: &str) -> String {
     let name_of = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
     let without_end = |path: &str| match path.rsplit_once('.') {

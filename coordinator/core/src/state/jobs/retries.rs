@@ -121,6 +121,23 @@ impl Cluster {
         self.tasks.get(self.run_jobs(job).rev().find_map(|run| run.tasks.get(id))?)
     }
 
+    /// The latest run of each of a job's tasks after `position`, in id order. A resumed job has tasks that its first run lacks.
+    pub fn latest_tasks<'a>(
+        &'a self,
+        job: JobKey,
+        position: Option<&'a TaskId>,
+    ) -> impl Iterator<Item = &'a TaskRecord> {
+        let mut runs: Vec<_> =
+            self.runs(job).map(|run| self.tasks_of(run.key, position).peekable()).collect();
+        std::iter::from_fn(move || {
+            let next = runs.iter_mut().filter_map(|run| run.peek().copied()).min_by_key(|&task| &task.id)?;
+            for run in &mut runs {
+                run.next_if(|task| task.id == next.id);
+            }
+            Some(self.latest_of(job, next))
+        })
+    }
+
     /// The task that counts for `job` in the place of this one.
     pub fn latest_of<'a>(&'a self, job: JobKey, task: &'a TaskRecord) -> &'a TaskRecord {
         if self.is_superseded(task) { self.latest_task(job, &task.id).unwrap_or(task) } else { task }

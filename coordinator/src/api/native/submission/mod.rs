@@ -4,11 +4,13 @@
 //! when the client has gone. The key of each command follows from the submission's key, so a repeated request changes nothing twice, and
 //! completes a job that another coordinator has begun. Until its last command such a job is partial (`state/jobs/partial.rs`).
 
+mod resume;
 pub mod specs;
 mod versions;
 
 use super::people::{self, VouchedRequest};
 use super::refuse;
+use crate::api::again;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::audit;
@@ -40,6 +42,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::Add), Method::POST, PATH, post);
+    config.page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/resume", resume::next_run);
 }
 
 async fn post(
@@ -81,6 +84,11 @@ pub(crate) async fn submit(
     // The releases cannot store that a task may do without its person.
     let person = person.filter(|_| !submission.is_person_optional || version >= ClusterVersion::V11);
     let mut specs = Specs::of(submission, &who, person)?;
+    let resumed = api.engine.read(|cluster| {
+        check_image(cluster, caller.account, &specs)?;
+        let resumes = submission.resumes.as_ref();
+        resumes.map(|resumes| resume::attach(cluster, caller, &resumes.job, &mut specs.job)).transpose()
+    })?;
     let steps = Steps {
         api,
         account: caller.account,
@@ -119,7 +127,24 @@ pub(crate) async fn submit(
         let why = "--no-requeue is not followed until the cluster is upgraded (`lote upgrade status`)";
         receipt.warnings.push(why.to_owned());
     }
+    if let Some(job) = resumed.filter(|_| !submission.has_more) {
+        receipt.warnings.extend(again::revive(api, &who, &job, person).await.notes());
+    }
     Ok(receipt)
+}
+
+/// Refuses a job whose containers every worker would refuse.
+fn check_image(cluster: &Cluster, account: AccountId, specs: &Specs<'_>) -> Result<(), Error> {
+    let Some(image) = specs.submission.image.as_ref().filter(|_| specs.job.owner().is_some()) else {
+        return Ok(());
+    };
+    match cluster.pool_by_id(account, &specs.job.pool).filter(|pool| !pool.spec.has_container_configuration()) {
+        None => Ok(()),
+        Some(pool) => Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
+            "The pool `{}` does not let users run images such as `{image}`; an operator creates one with `lote pool create NAME --machines --allow-images`.",
+            pool.id
+        ))),
+    }
 }
 
 /// Tells the owner of a new job at once if no machine or limit allows what it asks for, or if the type of its GPUs does not count.

@@ -100,7 +100,9 @@ impl<'a> Specs<'a> {
             Ok::<_, Error>(WholeJob { spec, after, tasks: FirstTasks::Few(vec![task]) })
         });
         let notification = notification.transpose()?;
-        Ok(Specs { submission, job, after: Vec::new(), task, notification, convert: |_| {} })
+        // The keeper sets a process up on the host, so a shell line has to do that inside a container.
+        let convert: fn(&mut TaskSpec) = if submission.image.is_some() { to_shell_line } else { |_| {} };
+        Ok(Specs { submission, job, after: Vec::new(), task, notification, convert })
     }
 
     /// Sets what the job does when a machine fails. `rule` is that of its pool.
@@ -156,7 +158,9 @@ impl<'a> Specs<'a> {
         let command = &self.submission.command;
         match &self.submission.tasks {
             Tasks::One => Box::new(std::iter::once(self.one("1", command, None))),
-            Tasks::List { first, entries } => Box::new((*first..).zip(entries).map(|(number, entry)| {
+            Tasks::List { first, entries } => Box::new(entries.iter().enumerate().map(move |(at, entry)| {
+                let chosen = self.submission.resumes.as_ref().and_then(|resume| resume.ids.get(at));
+                let number = chosen.copied().unwrap_or(first + at as u64);
                 let mut task = self.one(&number.to_string(), &entry.command, Some((ENTRY, &entry.name)));
                 task.spec.display_name = Some(entry.name.chars().take(NAME_MAX).collect());
                 task
@@ -233,6 +237,10 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
             if !is_number(*first) {
                 return refuse("the ids of a list must begin at 2147483647 at most");
             }
+            let fit = |ids: &[u64]| ids.len() == entries.len() && ids.iter().copied().all(is_number);
+            if submission.resumes.as_ref().is_some_and(|resume| !fit(&resume.ids)) {
+                return refuse("each entry of a resumed list needs an id of at most 2147483647");
+            }
             entries.len() as u64
         }
     };
@@ -254,6 +262,11 @@ fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<
             "",
             "a task with files for its output cannot have a terminal",
         ));
+    }
+    let needs_host = process.folder.is_some() || process.output.is_some() || process.slurm.is_some();
+    if let Some(image) = submission.image.as_ref().filter(|_| needs_host || submission.terminal.is_some()) {
+        let why = "a task in a container has no terminal, and no folder or output file on the host";
+        return Err(Error::property("image", image, why));
     }
     let grows = submission.request.as_ref().is_some_and(|demand| demand.memory_growth > 0);
     if submission.no_requeue && (submission.retries != 0 || grows) {
@@ -318,6 +331,7 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
     let nodes = Some(submission.nodes()).filter(|nodes| *nodes > 1);
     let kept_s =
         TaskConstraints::KEPT_RETENTION.as_limit_ms().filter(|_| submission.keep).map(|ms| ms / 1_000);
+    let whole_job = submission.resumes.as_ref().map_or(id, |resume| &resume.job);
     let task = json!({
         "id": "1",
         // Nodes split the line as it is joined here, so each word stays as it is.
@@ -329,8 +343,9 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
             "maxWallClockTime": submission.time_limit_s.map(|seconds| format!("PT{seconds}S")),
         },
         "environmentSettings": of_task,
+        "containerSettings": submission.image.as_ref().map(|image| json!({ "imageName": image })),
         "resourceFiles": Some(inputs).filter(|all| !all.is_empty()),
-        "outputFiles": submission.store.as_ref().map(|store| made::stores(&store.url, id, &store.patterns)),
+        "outputFiles": submission.store.as_ref().map(|store| made::stores(&store.url, whole_job, &store.patterns)),
         // `scontrol requeue` in the job asks with this token.
         "authenticationTokenSettings": process.slurm.as_ref().map(|_| json!({ "access": ["job"] })),
         "multiInstanceSettings": nodes.map(|nodes| json!({ "numberOfInstances": nodes, "coordinationCommandLine": GATHER })),

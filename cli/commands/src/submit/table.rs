@@ -1,0 +1,203 @@
+//! Reads the text of `--each` as lines, or with `--colsep` as a table, and checks it against the command's placeholders. Pure.
+
+use anyhow::{Context, bail, ensure};
+use lote_shared::typed::lists::{List, placeholders};
+
+/// The separators that errors suggest, each as it is typed.
+const SEPARATORS: [(&str, &str); 5] =
+    [("\t", r"'\t'"), (";", "';'"), (",", "','"), ("|", "'|'"), (" ", "' '")];
+/// Guesses about a file come from its first so many lines.
+const SAMPLE: usize = 100;
+/// Messages quote so many characters of a line.
+const QUOTED_MAX: usize = 60;
+const COLUMN_NAMES: [&str; 8] = ["id", "name", "sample", "file", "filename", "path", "input", "url"];
+
+/// The lines at the top of the file that are no tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Header {
+    Absent,
+    /// The line with the names of the columns, and the titles above it.
+    Present,
+    Lines(usize),
+}
+
+#[derive(Debug)]
+struct Row {
+    line: u64,
+    cells: Vec<String>,
+}
+
+impl Row {
+    fn shown(&self) -> String {
+        let text = self.cells.join(" ");
+        format!("line {} (`{}`)", self.line, text.trim().chars().take(QUOTED_MAX).collect::<String>())
+    }
+
+    fn filled(&self) -> usize {
+        self.cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(0, |last| last + 1)
+    }
+}
+
+/// Returns the tasks, and warnings for the user. `text` has no NUL and no carriage return.
+pub fn read(
+    text: &str,
+    separator: Option<&str>,
+    header: Header,
+    command: &[String],
+) -> anyhow::Result<(List, Vec<String>)> {
+    let separator = separator.map(|typed| if typed == r"\t" && text.contains('\t') { "\t" } else { typed });
+    let mut rows = match separator {
+        Some(separator) => split(text, separator)?,
+        None => {
+            (1..).zip(text.lines()).map(|(line, text)| Row { line, cells: vec![text.to_owned()] }).collect()
+        }
+    };
+    rows.retain(|row| row.filled() > 0);
+    ensure!(!rows.is_empty(), "the file has no lines");
+    let mut warnings = Vec::from_iter(skip_header(&mut rows, header)?);
+    warnings.extend(match separator {
+        Some(separator) => check_columns(&rows, command, &suggestion(text, separator))?,
+        None => check_plain(command),
+    });
+    warnings.extend(check_values(&rows));
+    let entries = rows.into_iter().map(|row| row.cells).collect();
+    Ok((List { command: command.to_vec(), entries, is_plain: separator.is_none() }, warnings))
+}
+
+fn split(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
+    ensure!(!separator.is_empty(), "--colsep is empty; give a separator, as in --colsep ,");
+    // The parser takes a separator of one byte, so NUL stands in for it. It also accepts an open quote, which swallows the added last row.
+    let text = text.replace(separator, "\0") + "\n\0";
+    let mut reader =
+        csv::ReaderBuilder::new().delimiter(0).has_headers(false).flexible(true).from_reader(text.as_bytes());
+    let mut rows = Vec::new();
+    for record in reader.records() {
+        let record = record?;
+        let start = record.position().context("a row has no position")?;
+        let empty_lines =
+            text.as_bytes()[start.byte() as usize..].iter().take_while(|byte| **byte == b'\n').count();
+        let cells = record.iter().map(|cell| cell.replace('\0', separator)).collect();
+        rows.push(Row { line: start.line() + empty_lines as u64, cells });
+    }
+    match rows.pop().filter(|last| last.cells != ["", ""]) {
+        Some(Row { line, .. }) => {
+            bail!("line {line} has a quote that is not closed; inside a quoted cell, write a quote as \"\"")
+        }
+        None => Ok(rows),
+    }
+}
+
+/// Removes the header, and returns a note if the user may have meant other lines.
+fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<String>> {
+    let sample = &rows[..rows.len().min(SAMPLE)];
+    // A title has only its first cell, above rows that all have more.
+    let titles = sample.iter().position(|row| row.filled() > 1).unwrap_or(0);
+    let titles = if sample[titles..].iter().all(|row| row.filled() > 1) { titles } else { 0 };
+    let has_names = starts_with_names(&sample[titles..]);
+    let (first, names) = (rows[0].shown(), rows[titles].shown());
+    let (skipped, note) = match header {
+        Header::Absent if titles > 0 => {
+            let lines = titles + usize::from(has_names);
+            (
+                0,
+                Some(format!(
+                    "{first} looks like a title, but runs as a task; --header={lines} skips the lines above the data"
+                )),
+            )
+        }
+        Header::Absent => (
+            0,
+            has_names.then(|| format!("{first} looks like a header, but runs as a task; --header skips it")),
+        ),
+        Header::Present if titles == 0 => {
+            let second = rows.get(1).filter(|_| starts_with_names(&sample[1..]));
+            (1, second.map(|row| format!("{} looks like a header too; --header=2 skips it", row.shown())))
+        }
+        Header::Present if has_names => (titles + 1, Some(format!("--header skips the title and {names}"))),
+        Header::Present => bail!(
+            "{first} looks like a title; give --header={titles} if {names} is data, or --header={} if it is the header",
+            titles + 1
+        ),
+        Header::Lines(lines) => (lines, None),
+    };
+    ensure!(skipped < rows.len(), "the file has no lines below its header");
+    rows.drain(..skipped);
+    Ok(note)
+}
+
+/// Whether the first row has a usual name of a column, or a plain word above numbers or paths.
+fn starts_with_names(rows: &[Row]) -> bool {
+    let [first, below @ ..] = rows else { return false };
+    let is_value = |cell: &String| cell.contains(|c: char| c.is_ascii_digit() || c == '.' || c == '/');
+    let is_name = |(at, cell): (usize, &String)| {
+        let mut column =
+            below.iter().filter_map(|row| row.cells.get(at)).filter(|cell| !cell.is_empty()).peekable();
+        let is_word = !cell.is_empty() && !is_value(cell);
+        COLUMN_NAMES.contains(&cell.trim().to_lowercase().as_str())
+            || (is_word && column.peek().is_some() && column.all(is_value))
+    };
+    !first.cells.iter().any(|cell| cell.parse::<f64>().is_ok()) && first.cells.iter().enumerate().any(is_name)
+}
+
+/// Names another separator that most lines have; empty if there is none.
+fn suggestion(text: &str, used: &str) -> String {
+    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).take(SAMPLE).collect();
+    let is_common =
+        |separator: &str| lines.iter().filter(|line| line.contains(separator)).count() * 2 > lines.len();
+    let likely = SEPARATORS
+        .iter()
+        .find(|(separator, _)| is_common(separator))
+        .filter(|(separator, _)| *separator != used);
+    likely.map(|(_, typed)| format!("; the file seems to use --colsep {typed}")).unwrap_or_default()
+}
+
+fn check_columns(rows: &[Row], command: &[String], suggestion: &str) -> anyhow::Result<Vec<String>> {
+    let width = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
+    for (placeholder, column) in command.iter().flat_map(|word| placeholders(word)) {
+        ensure!(column != Some(0), "there is no column `{placeholder}`; the first is `{{1}}`");
+        ensure!(
+            column.is_none_or(|column| column.unsigned_abs() <= width),
+            "no line has the column `{placeholder}`: the longest has {width}{suggestion}"
+        );
+    }
+    let first = &rows[0];
+    let warnings = [
+        (width == 1).then(|| format!("no line has the separator of --colsep{suggestion}")),
+        rows.iter().find(|row| row.cells.len() != first.cells.len()).map(|row| {
+            format!(
+                "{} has {} column(s), but line {} has {}{suggestion}",
+                row.shown(),
+                row.cells.len(),
+                first.line,
+                first.cells.len()
+            )
+        }),
+    ];
+    Ok(warnings.into_iter().flatten().collect())
+}
+
+/// Warns of values that an editor or a spreadsheet may have added unnoticed.
+fn check_values(rows: &[Row]) -> impl Iterator<Item = String> {
+    let has = |test: fn(&str) -> bool| rows.iter().find(|row| row.cells.iter().any(|cell| test(cell)));
+    let is_total = |row: &&Row| ["total", "sum"].contains(&row.cells[0].trim().to_lowercase().as_str());
+    let found = [
+        (has(|cell| cell.contains('\n')), "has a quoted cell that goes on in the next line"),
+        (has(|cell| cell.trim() != cell), "has spaces around a value, and the task gets them too"),
+        (rows.last().filter(is_total), "looks like a row of totals, but runs as a task"),
+    ];
+    found.into_iter().filter_map(|(row, remark)| Some(format!("{} {remark}", row?.shown())))
+}
+
+/// Without `--colsep` only `{}` is replaced, which users of GNU parallel do not expect.
+fn check_plain(command: &[String]) -> Vec<String> {
+    // `${1}` belongs to a shell.
+    let mut all = command.iter().flat_map(|word| word.split("${")).flat_map(placeholders);
+    let literal = all.find(|(placeholder, _)| *placeholder != "{}").map(|(placeholder, _)| {
+        format!("`{placeholder}` is not replaced, only `{{}}` is; for the placeholders of GNU parallel, add --colsep or write `-- COMMAND :::: FILE`")
+    });
+    let is_used =
+        command.is_empty() || command.iter().any(|word| word.contains("{}") || word.contains("LOTE_ENTRY"));
+    let unused =
+        "the command has no `{}`, so each task runs the same command, with its line only in LOTE_ENTRY";
+    literal.into_iter().chain((!is_used).then(|| unused.to_owned())).collect()
+}

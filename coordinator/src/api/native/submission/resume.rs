@@ -1,0 +1,93 @@
+//! Submissions that resume a job. Such a submission is a further run of the job, as a retry is, but has its own specs and may add tasks.
+//!
+//! The client asks for the run's id, reads the job's tasks, and submits those that are missing.
+
+use crate::api::again::{self, RunKind};
+use crate::api::batch::access::AccessProperties;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, Caller, lookup};
+use crate::api::native::refuse;
+use crate::state::{Cluster, ClusterVersion, JobRecord};
+use actix_web::{HttpResponse, web};
+use lote_api::submission::NextRun;
+use lote_shared::model::JobState;
+use lote_shared::spec::JobSpec;
+
+/// These properties of the first run hold for the whole job.
+const INHERITED: [&str; 2] = ["share", "keep"];
+
+fn refusal(job: &str, why: &str) -> Error {
+    Error::new(Code::OperationInvalidForCurrentState)
+        .because(format!("The job `{job}` cannot be resumed: {why}."))
+}
+
+/// Finds the job, if the caller may resume it.
+fn resumable<'a>(cluster: &'a Cluster, caller: &Caller, id: &str) -> Result<&'a JobRecord, Error> {
+    let job = cluster.job(lookup::job_key(cluster, caller.account, id)?).ok_or(Code::JobNotFound)?;
+    let why = if job.state == JobState::Deleting {
+        return Err(Code::JobBeingDeleted.into());
+    } else if cluster.version() < ClusterVersion::V11 {
+        "the cluster has to be upgraded first (`lote upgrade status`)"
+    } else if AccessProperties::of(&job.spec).owner.as_ref() != caller.who(cluster).person() {
+        "it is not yours; choose another --id"
+    } else if job.spec.retry_of.is_some() {
+        "it is a part of another job; give that job's id"
+    } else if job.spec.slurm.is_some() || !job.spec.faults.tries_other_hosts {
+        // The commands of such a job are stored in another form, so all of them would look new.
+        "it comes from `sbatch`, the Batch interface or an earlier release; `lote job retry` runs its failed tasks"
+    } else {
+        return Ok(job);
+    };
+    Err(refusal(id, why))
+}
+
+pub(super) async fn next_run(
+    caller: Caller,
+    id: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let next = async {
+        api.engine.linearize().await?;
+        api.engine.read(|cluster| {
+            let job = resumable(cluster, &caller, &id)?;
+            let is_growing = |run: &JobRecord| run.spec.is_partial || cluster.array_left(run.key) > 0;
+            if cluster.runs(job.key).any(|run| run.takes_tasks().is_ok() && is_growing(run)) {
+                return Err(refusal(&id, "its tasks are still being added; try again in a moment"));
+            }
+            Ok(NextRun { id: again::free_id(cluster, job, RunKind::Resume)?.to_string() })
+        })
+    };
+    match next.await {
+        Ok(next) => HttpResponse::Ok().json(next),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// Makes `run` a part of the job `id`, and returns that job.
+pub(super) fn attach(
+    cluster: &Cluster,
+    caller: &Caller,
+    id: &str,
+    run: &mut JobSpec,
+) -> Result<JobRecord, Error> {
+    let job = resumable(cluster, caller, id)?;
+    if RunKind::of(&run.id) != RunKind::Resume {
+        return Err(Error::property(
+            "id",
+            run.id.as_str(),
+            "it must be the id that the job's `resume` route gives",
+        ));
+    }
+    for name in INHERITED {
+        if job.spec.others.get(name) == Some(true) {
+            run.others.set(name, true.into());
+        } else if run.others.get(name) == Some(true) {
+            return Err(refusal(
+                id,
+                &format!("--{name} holds for the whole job; run `lote job set {id} --{name} true` first"),
+            ));
+        }
+    }
+    run.retry_of = Some(job.key);
+    Ok(job.clone())
+}

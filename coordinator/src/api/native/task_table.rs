@@ -1,0 +1,97 @@
+//! `/lote/jobs/{job}/table`: the input, command and result of each task of a job, by its latest run, in pages.
+
+use super::submission::specs::ENTRY;
+use super::{inspect, measured, refuse};
+use crate::api::batch::access::{self, AccessProperties};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, Caller, For, Pages, lookup};
+use crate::auth::rights::{Right, Thing};
+use crate::engine::Engine;
+use crate::state::{Cluster, TaskPlace, TaskRecord};
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::tasks::{TaskPage, TaskRow, TaskStatus};
+use lote_shared::model::{TaskId, TaskResult, TaskState};
+use serde::Deserialize;
+
+/// A page ends after so many tasks, or so many bytes of commands and inputs.
+const TASKS_MAX: usize = 1_000;
+const BYTES_MAX: usize = 1 << 20;
+
+/// Registers the route; call this before registering any catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(For::May(Right::Read), Method::GET, "/lote/jobs/{job}/table", get);
+}
+
+#[derive(Debug, Deserialize)]
+struct Position {
+    after: Option<String>,
+}
+
+async fn get(
+    caller: Caller,
+    job: web::Path<String>,
+    position: web::Query<Position>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    match web::block(move || page(&api.engine, &caller, &job, position.after.as_deref())).await {
+        Ok(Ok(page)) => HttpResponse::Ok().json(page),
+        Ok(Err(error)) => refuse(&error),
+        Err(_) => refuse(&Code::InternalError.into()),
+    }
+}
+
+pub(super) fn status(cluster: &Cluster, task: &TaskRecord) -> TaskStatus {
+    let has_failed = task.place == TaskPlace::Completed { result: TaskResult::Failure };
+    let job_has_ended = cluster.job(task.job).is_none_or(|job| job.takes_tasks().is_err());
+    TaskStatus::of(task.state().as_str(), has_failed, job_has_ended)
+}
+
+/// Reads the store.
+fn page(engine: &Engine, caller: &Caller, job: &str, after: Option<&str>) -> Result<TaskPage, Error> {
+    let as_id = |id| TaskId::new(id).map_err(|error| Error::property("after", id, error.to_string()));
+    let after = after.map(as_id).transpose()?;
+    let tasks: Vec<(TaskRecord, TaskRow)> = engine.read(|cluster| {
+        let (job, who) = (lookup::job_key(cluster, caller.account, job)?, caller.who(cluster));
+        for run in cluster.runs(job) {
+            access::check(&who, Right::Read, Thing::Job(run.id.as_str()), &AccessProperties::of(&run.spec))?;
+        }
+        let tasks = cluster.latest_tasks(job, after.as_ref()).take(TASKS_MAX + 1);
+        Ok::<_, Error>(tasks.map(|task| (task.clone(), of_record(cluster, task))).collect())
+    })?;
+    let (mut page, mut bytes) = (TaskPage::default(), 0);
+    for (task, mut row) in tasks {
+        if page.tasks.len() == TASKS_MAX || bytes > BYTES_MAX {
+            page.next = page.tasks.last().map(|last| last.id.clone());
+            break;
+        }
+        let spec = engine.task_spec(caller.account, task.key)?.ok_or(Code::TaskNotFound)?;
+        // The figures of a task in a container are those of the container's runtime.
+        if row.run_ms.is_some() && spec.container.is_none() {
+            row.peak_mib = measured::peak_mib(engine, caller.account, task.key, task.attempt);
+            row.awaits_usage = row.peak_mib.is_none() && measured::has_just_ended(&task);
+        }
+        row.is_redirected = spec.output_to().is_some();
+        // The display name holds only the start of a long input.
+        let entry = spec.environment.into_iter().rfind(|setting| setting.name == ENTRY);
+        row.input = spec.display_name.map(|name| entry.map_or(name, |entry| entry.value));
+        row.command = spec.command_line;
+        bytes += row.command.len() + row.input_or_id().len();
+        page.tasks.push(row);
+    }
+    Ok(page)
+}
+
+fn of_record(cluster: &Cluster, task: &TaskRecord) -> TaskRow {
+    let has_ended = task.state() == TaskState::Completed;
+    let node = task.last_node.filter(|_| task.state() != TaskState::Active);
+    TaskRow {
+        id: task.id.to_string(),
+        run: cluster.job(task.job).map(|run| run.id.to_string()).unwrap_or_default(),
+        status: status(cluster, task),
+        exit_code: task.exit_code.filter(|_| has_ended),
+        run_ms: task.ended.zip(task.started).filter(|_| has_ended).map(|(end, start)| end.since_ms(start)),
+        machine: node.map(|node| inspect::machine_name(cluster, node)),
+        ..TaskRow::default()
+    }
+}

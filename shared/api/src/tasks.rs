@@ -1,0 +1,81 @@
+//! The tasks of a job with their inputs and results: the answer of `/lote/jobs/{job}/table`.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TaskPage {
+    pub tasks: Vec<TaskRow>,
+    /// The value of the parameter `after` for the next page.
+    pub next: Option<String>,
+}
+
+/// The latest run of one task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TaskRow {
+    pub id: String,
+    /// The job, retry or resumed run that has the task's files.
+    pub run: String,
+    /// The task's line or arguments, or its display name.
+    pub input: Option<String>,
+    pub command: String,
+    pub status: TaskStatus,
+    pub exit_code: Option<i32>,
+    pub run_ms: Option<u64>,
+    /// The memory of the largest process, if it was measured.
+    #[serde(rename = "peakMiB")]
+    pub peak_mib: Option<u64>,
+    /// The task has just ended, and its worker has not reported its usage yet.
+    pub awaits_usage: bool,
+    pub machine: Option<String>,
+    /// The task writes its output to files of its user.
+    pub is_redirected: bool,
+}
+
+impl TaskRow {
+    /// The input of an array's task is its number.
+    pub fn input_or_id(&self) -> &str {
+        self.input.as_deref().unwrap_or(&self.id)
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum TaskStatus {
+    #[default]
+    Waiting,
+    Running,
+    Done,
+    Failed,
+    /// The job ended before the task started.
+    NotRun,
+}
+
+impl TaskStatus {
+    /// `state` is the task's state in the Batch interface.
+    pub fn of(state: &str, has_failed: bool, job_has_ended: bool) -> TaskStatus {
+        match state {
+            "completed" if has_failed => TaskStatus::Failed,
+            "completed" => TaskStatus::Done,
+            "running" => TaskStatus::Running,
+            _ if job_has_ended => TaskStatus::NotRun,
+            _ => TaskStatus::Waiting,
+        }
+    }
+
+    /// The name of the state in text for people.
+    pub fn word(self) -> &'static str {
+        match self {
+            TaskStatus::Waiting => "waiting",
+            TaskStatus::Running => "running",
+            TaskStatus::Done => "done",
+            TaskStatus::Failed => "failed",
+            TaskStatus::NotRun => "not run",
+        }
+    }
+
+    pub fn is_open(self) -> bool {
+        matches!(self, TaskStatus::Waiting | TaskStatus::Running)
+    }
+}
