@@ -81,7 +81,7 @@ def test_in_the_console(own, lote, visit):
     check_retry(own, lote, "clicked-retry-1")
     page = settled(page, "/jobs/clicked")
     assert page.locator("#head").get_by_role("link", name="clicked-retry-1").count() == 1
-    assert "Why 1 tasks failed" in page.inner_text("#failures")
+    assert "Why 1 task failed" in page.inner_text("#failures")
     assert "/jobs/clicked-retry-1/1" in page.locator("a.open").get_attribute("href")
 
 
@@ -175,7 +175,7 @@ def test_a_large_retry_is_held_and_cancelled_by_the_name_of_its_job(own, lote, g
     assert read(own, "/jobs/large-retry-1/tasks/2999")["commandLine"] == gate.wait
     assert lote("job", "retry", "large")[1] == "no task of large failed\n"
     assert lote("job", "hold", "large")[0] == 0
-    assert listed(lote)["large"] == "disabled"
+    assert listed(lote)["large"] == "held"
     assert lote("job", "cancel", "large")[1] == "job large ends\n"
     wait_for("its end", lambda: listed(lote)["large"] == "cancelled")
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 const LISTED_MAX: usize = 200;
 /// Groups whose tasks are named.
 const NAMED_MAX: usize = 20;
-/// The last words come a moment after the end that they belong to.
+/// A task's last output arrives a moment after its end.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 20;
 
@@ -85,7 +85,7 @@ fn ended(code: Option<i64>, why: &Value) -> String {
     format!("{} ({signal})", code.unwrap_or_default())
 }
 
-const HEADINGS: [&str; 6] = ["FAILED", "GROUP", "TASKS", "EXIT CODE", "WHY", "LAST WORDS"];
+const HEADINGS: [&str; 6] = ["FAILED", "GROUP", "TASKS", "EXIT CODE", "WHY", "LAST OUTPUT"];
 
 fn row(group: &Value) -> Vec<String> {
     let name = |id: &Value| match &group["names"][cell(id)] {
@@ -110,7 +110,7 @@ pub fn text(groups: &[Value]) -> String {
     table(&HEADINGS, &groups.iter().map(row).collect::<Vec<_>>())
 }
 
-/// The first failed tasks, each with its last words.
+/// The first failed tasks, each with its last output.
 pub async fn json(client: &Client, job: &str, groups: &[Value]) -> anyhow::Result<Value> {
     let mut said: BTreeMap<String, &Value> = BTreeMap::new();
     for group in groups {
