@@ -16,6 +16,7 @@ pub mod console;
 pub mod data;
 pub mod directory;
 pub mod engine;
+pub mod folders;
 pub mod fragments;
 pub mod join;
 pub mod leadership;

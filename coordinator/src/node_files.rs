@@ -16,9 +16,10 @@ use crate::state::HostState;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use lote_shared::model::{AttemptRef, LiveUse, NodeKey, TaskKey};
+use lote_shared::model::{AttemptRef, HostKey, LiveUse, NodeKey, TaskKey};
 use lote_shared::network::{Incoming, Network, PeerId, Protocol, Stream, StreamError};
 use lote_shared::protocol::files::{Entry, Error, Login, Operation, Properties, Request, Response};
+use lote_shared::protocol::folder;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RELAYED_MAX: usize = 64;
 /// A host that answers, but slowly: its disk may be busy.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// A result may have many gigabytes.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 const READ_BUFFER: usize = 256 * 1024;
 
 /// The way to the files of every connected host.
@@ -89,7 +92,7 @@ impl HostFiles {
         let request = tokio::time::timeout(REQUEST_TIMEOUT, asking.receive::<Request>()).await;
         let Ok(Some(request)) = request.unwrap_or(Ok(None)) else { return Ok(()) };
         let asked = async {
-            let host = self.peer_of(request.node).ok_or(Error::NodeUnavailable)?;
+            let host = self.receiver(&request).ok_or(Error::NodeUnavailable)?;
             let stream = self.open_to(host, Protocol::Files, OPEN_TIMEOUT).await?;
             exchange(stream, &request).await
         };
@@ -112,9 +115,27 @@ impl HostFiles {
 
     /// Sends one request; the answer, and the stream for the bytes behind it.
     async fn ask(&self, node: NodeKey, operation: Operation) -> Result<(Response, Stream), Error> {
-        let peer = self.peer_of(node).ok_or(Error::NodeUnavailable)?;
-        let stream = self.open(peer, Protocol::Files).await?;
-        exchange(stream, &Request { node, operation }).await
+        let request = Request { node, operation };
+        let peer = self.receiver(&request).ok_or(Error::NodeUnavailable)?;
+        exchange(self.open(peer, Protocol::Files).await?, &request).await
+    }
+
+    pub async fn ask_about_folder(
+        &self,
+        host: HostKey,
+        request: folder::Request,
+    ) -> Result<folder::Response, Error> {
+        match self.ask(NodeKey(0), Operation::Folder(host, request)).await?.0 {
+            Response::Folder(response) => Ok(response),
+            _ => Err(unexpected()),
+        }
+    }
+
+    fn receiver(&self, request: &Request) -> Option<PeerId> {
+        match request.operation {
+            Operation::Folder(host, _) => self.peer_of_host(host),
+            _ => self.peer_of(request.node),
+        }
     }
 
     /// Asks what a running task uses on a node, where it consists of `attempts`.
@@ -139,8 +160,12 @@ impl HostFiles {
     }
 
     pub fn peer_of(&self, node: NodeKey) -> Option<PeerId> {
+        self.peer_of_host(self.engine.read(|cluster| Some(cluster.node(node)?.host))?)
+    }
+
+    fn peer_of_host(&self, host: HostKey) -> Option<PeerId> {
         self.engine.read(|cluster| {
-            let host = cluster.host(cluster.node(node)?.host)?;
+            let host = cluster.host(host)?;
             (host.state == HostState::Joined).then(|| host.peer.parse().ok())?
         })
     }
@@ -151,7 +176,11 @@ async fn exchange(mut stream: Stream, request: &Request) -> Result<(Response, St
         stream.send(request).await?;
         stream.receive::<Response>().await
     };
-    match tokio::time::timeout(ANSWER_TIMEOUT, answered).await {
+    let is_delivery = matches!(
+        request.operation,
+        Operation::Folder(_, folder::Request { action: folder::Action::Deliver { .. }, .. })
+    );
+    match tokio::time::timeout(if is_delivery { DELIVERY_TIMEOUT } else { ANSWER_TIMEOUT }, answered).await {
         Ok(Ok(Some(Response::Error(error)))) => Err(error),
         Ok(Ok(Some(response))) => Ok((response, stream)),
         Ok(Ok(None)) | Err(_) => Err(Error::NodeUnavailable),

@@ -302,6 +302,10 @@ impl Coordinator {
         background.spawn("passing on files of nodes", serving);
         let serving = crate::tunnels::serve(network.accept(Protocol::Tunnel)?, Arc::clone(&files));
         background.spawn("passing on connections to tasks", serving);
+        background.spawn(
+            "bringing results back",
+            crate::folders::keep(engine.clone(), Arc::clone(&files), leadership.clone()),
+        );
         let passes = Passes {
             engine: engine.clone(),
             interfaces: Interfaces { batch: endpoints.batch.clone(), blob: endpoints.blob.clone() },

@@ -3,6 +3,7 @@
 //! * [`model`], [`protocol`], [`software`], [`spec`], [`typed`], [`versions`] and [`words`]: re-exported from `lote-types`.
 //! * [`network`]: libp2p identity, admission, sessions and streams. Independent of batch computing.
 //! * [`chunks`]: the content-addressed chunk store, manifests, and the fetcher.
+//! * [`folders`]: snapshots of folders, and the results that come back to them.
 //! * [`blob_list`]: Blob storage listings, for clients of the Blob API.
 //! * [`machine`]: identifies the local machine.
 //! * [`trust`]: the certificate authorities that programs trust.
@@ -11,6 +12,7 @@
 
 pub mod blob_list;
 pub mod chunks;
+pub mod folders;
 pub mod large_files;
 pub mod machine;
 pub mod network;

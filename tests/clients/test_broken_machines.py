@@ -42,7 +42,11 @@ def test_tasks_avoid_the_machine_that_lacks_their_folder(members, lote):
     members.running["bad"] = subprocess.Popen([*hide, *worker], env=members.environment(), stdout=subprocess.DEVNULL)
     pool_on(members, "good", "bad")
 
-    job = lote("slurm", "sbatch", "--parsable", "-W", "-D", str(folder), "-a", "1-100", "--wrap", "true").split()[0]
+    # A machine that answered at submission would not get the job at all.
+    members.running["bad"].send_signal(signal.SIGSTOP)
+    job = lote("slurm", "sbatch", "--parsable", "-D", str(folder), "-a", "1-100", "--wrap", "true").split()[0]
+    members.running["bad"].send_signal(signal.SIGCONT)
+    lote("job", "wait", lote("job", "last").strip())
     rows = lote("slurm", "sacct", "-XnP", "-j", job, "-o", "State,NodeList,Restarts").split()
     assert rows == ["COMPLETED|good|0"] * 100
     assert f"tasks of job {job} start elsewhere, but not on worker bad: " in problems(members)

@@ -7,7 +7,9 @@
 //!
 //! What the cache only borrows from files of tasks (`chunks::borrowed`) it copies when nothing is on its way.
 
+use crate::folders::Folders;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest, read};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 
@@ -75,8 +77,8 @@ pub fn touch(cache: &ChunkStore, manifest: &Manifest) -> bool {
 }
 
 /// Keeps the cache within its size, now and every minute, and makes its own what it borrows.
-pub async fn keep(cache: ChunkStore, bytes_max: u64) {
-    tokio::join!(keep_small(&cache, bytes_max), keep_settled(&cache));
+pub async fn keep(cache: ChunkStore, folders: Arc<Folders>, bytes_max: u64) {
+    tokio::join!(keep_small(&cache, &folders, bytes_max), keep_settled(&cache));
 }
 
 async fn keep_settled(cache: &ChunkStore) {
@@ -117,12 +119,16 @@ fn settle(cache: &ChunkStore, is_due: bool) -> Result<(), chunks::Error> {
     Ok(())
 }
 
-async fn keep_small(cache: &ChunkStore, bytes_max: u64) {
+async fn keep_small(cache: &ChunkStore, folders: &Arc<Folders>, bytes_max: u64) {
     let mut ticks = tokio::time::interval(LOOK_EVERY);
     loop {
         ticks.tick().await;
-        let cache = cache.clone();
-        let swept = tokio::task::spawn_blocking(move || sweep(&cache, bytes_max)).await;
+        let (cache, folders) = (cache.clone(), Arc::clone(folders));
+        // Unpacked snapshots count too, and those that no task uses get half of the room at most.
+        let swept = tokio::task::spawn_blocking(move || {
+            sweep(&cache, bytes_max.saturating_sub(folders.sweep(bytes_max / 2)))
+        })
+        .await;
         if let Ok(Err(error)) = swept {
             tracing::warn!(%error, "could not clean the chunk cache");
         }

@@ -2,6 +2,7 @@
 
 use crate::attempt::transfer::{Retries, Sink, Source};
 use crate::clock::Clock;
+use crate::folders::Folders;
 use crate::hooks::Hooks;
 use crate::keeper::client::{Knows, Link};
 use crate::keeper::wire::Request;
@@ -16,6 +17,7 @@ use actix::dev::ToEnvelope;
 use actix::{Addr, Handler, Message};
 use lote_shared::model::BootId;
 use lote_shared::protocol::host::NodeGrant;
+use lote_shared::spec::folder::MOUNTS_LABEL;
 use lote_shared::trust;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -55,6 +57,7 @@ pub struct HostContext {
     pub kept_logs: Option<PathBuf>,
     pub hooks: Hooks,
     pub known_folders: KnownFolders,
+    pub folders: Arc<Folders>,
 }
 
 impl HostContext {
@@ -64,6 +67,13 @@ impl HostContext {
         if let Err(error) = self.keeper.send(request) {
             tracing::warn!(%error, "could not send a request to the keeper");
         }
+    }
+
+    /// The label that says whether tasks can run in a snapshot here.
+    pub fn mounts_label(&self) -> (String, String) {
+        let old = (self.keeper_knows.start == 0)
+            .then_some("its keeper is of an earlier release; restart the worker while no task runs");
+        (MOUNTS_LABEL.to_owned(), self.folders.obstacle.as_deref().or(old).unwrap_or_default().to_owned())
     }
 
     pub fn node_directory(&self, node_id: &str) -> PathBuf {

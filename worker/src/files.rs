@@ -18,6 +18,7 @@ pub use packs::Packs;
 
 use crate::attempt::actor::{AttemptName, key};
 use crate::beneath::open_beneath;
+use crate::folders::requests::FolderRequests;
 use crate::keeper::measure::{self, Measured};
 use crate::layout::NODE_DIRECTORIES;
 use crate::logins::Logins;
@@ -104,6 +105,7 @@ pub struct Services {
     /// `None`: nobody may log in here.
     pub logins: Option<Arc<Logins>>,
     pub machine: Machine,
+    pub folders: Arc<FolderRequests>,
     /// The keeper's directory.
     pub keeper: PathBuf,
 }
@@ -148,6 +150,9 @@ async fn answer(mut stream: Stream, services: Services) {
 
 impl Services {
     async fn do_it(&self, request: Request) -> Result<(Response, Option<File>), Error> {
+        if let Operation::Folder(_, request) = request.operation {
+            return Ok((Response::Folder(self.folders.answer(request).await), None));
+        }
         let served = self.roots.get(request.node)?;
         match request.operation {
             Operation::UploadLogs { container, directory, from, until } => {
@@ -238,6 +243,7 @@ fn carry_out(
         }
         Operation::UploadLogs { .. }
         | Operation::Login(_)
+        | Operation::Folder(..)
         | Operation::Measure { .. }
         | Operation::Signal { .. } => Err(Error::Io("it is no file".to_owned())),
     }

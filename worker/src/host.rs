@@ -81,6 +81,7 @@ pub(crate) struct Supervisor {
     pub roots: Roots,
     pub terminals: Terminals,
     pub store: OwnStore,
+    pub folders: Arc<crate::folders::Folders>,
     pub control: mpsc::Receiver<Control>,
 }
 
@@ -174,6 +175,7 @@ impl Supervisor {
             kept_logs: self.config.kept_logs.clone(),
             hooks: self.config.hooks.clone(),
             known_folders: KnownFolders::open(&self.config.data_dir),
+            folders: Arc::clone(&self.folders),
         });
         // Send the current lease deadline, in case the keeper has just started.
         if let Some(at_ms) = lease.lock().deadline_ms() {
@@ -193,6 +195,9 @@ impl Supervisor {
             waiting: Vec::new(),
             signals: signal_sender,
         };
+        self.folders.keep_stages(
+            running.iter().map(|one| &*one.key).chain(exited.iter().map(|(exit, _)| &*exit.key)),
+        );
         if let Err(error) = host.load(running, exited) {
             return GenerationEnd::Failed(format!("the nodes' directories cannot be read: {error}"));
         }
@@ -491,6 +496,7 @@ impl Host {
         }
         let mut capacity = self.config.capacity.clone();
         capacity.set_gpus(self.context.machine.gpus().usable());
+        capacity.labels.push(self.context.mounts_label());
         Hello {
             name: self.config.name.clone(),
             boot: self.context.boot,

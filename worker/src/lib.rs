@@ -4,6 +4,7 @@
 //! * [`attempt`]: one run of a task, from its directory to its report.
 //! * [`node`]: a slice of the host granted to a pool: slots, start task, directories.
 //! * [`host`]: connects the keeper, the nodes and the session with the leader, and restarts them together after a failure.
+//! * [`folders`]: runs tasks in a snapshot of their folder, and writes their results back.
 //! * [`swarm`]: transfers content from host to host.
 //! * [`files`]: reads the nodes' files for the API; [`logs`] and [`logins`]: handle its log and login requests.
 //! * [`terminals`]: the terminals of `lote shell` tasks; [`tunnel`]: connections to those terminals and to ports of this machine.
@@ -22,6 +23,7 @@ mod condition;
 mod context;
 pub mod coordinators;
 pub mod files;
+pub mod folders;
 pub mod hooks;
 pub mod host;
 mod journal;
@@ -56,6 +58,8 @@ use attempt::own::OwnStore;
 use attempt::transfer::{self, Retries};
 use coordinators::Coordinators;
 use files::{Roots, Services};
+use folders::Folders;
+use folders::requests::FolderRequests;
 use futures::future::BoxFuture;
 use host::{Control, Supervisor};
 use logins::Logins;
@@ -70,6 +74,7 @@ use rustix::fs::Mode;
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use swarm::{Rates, Swarm};
@@ -139,8 +144,8 @@ pub struct WorkerConfig {
     pub user: String,
     /// The users that tasks may run as; `None`: their own users if the worker is root, else the worker's user.
     pub task_users: Option<TaskUsers>,
-    /// Whether tasks that the local root user submits with `--here` run as root. Set it only if no other machine can join the cluster,
-    /// because the owner of the cluster's account may not be root on this machine.
+    /// Whether tasks that the local root user submits with `--here` run as root. Set it only for `lote up`: elsewhere the
+    /// owner of the cluster's account may not be root on this machine.
     pub serves_root: bool,
     /// The port of the machine's SSH server, if users may log in to nodes.
     pub login_port: Option<u16>,
@@ -206,7 +211,7 @@ impl Worker {
         config.capacity.labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
         let id = match config.machine.is_empty() {
             true => lote_shared::machine::kernel(),
-            // No other machine joins a `lote up`.
+            // A `lote up` keeps its id when its machine gets another name.
             false if config.serves_root => config.machine.clone(),
             false => lote_shared::machine::with_name(&config.machine),
         };
@@ -267,13 +272,14 @@ impl Worker {
         let roots = Roots::default();
         let cache_bytes = config.cache_bytes.unwrap_or_else(|| cache::default_size(disk));
         let cache = ChunkStore::open(&config.data_dir.join("chunks"))?;
-        let mut sweeper = JoinSet::new();
-        sweeper.spawn(cache::keep(cache.clone(), cache_bytes));
         let idle = config.transfers.idle;
         let swarm = Swarm::new(network.clone(), cache.clone(), config.rates.clone(), idle);
         tokio::spawn(swarm.clone().serve(network.accept(Protocol::Swarm)?));
         let store = OwnStore::new(network.clone(), cache, HttpStore::new(config.transfers)?, idle, swarm);
-        let logs = LogUploads { sink: std::sync::Arc::new(store.clone()), retries: config.retries };
+        let folders = Arc::new(Folders::open(&config.data_dir, store.clone()));
+        let mut sweeper = JoinSet::new();
+        sweeper.spawn(cache::keep(store.cache().clone(), Arc::clone(&folders), cache_bytes));
+        let logs = LogUploads { sink: Arc::new(store.clone()), retries: config.retries };
         let nodes = config.data_dir.join("nodes");
         let logins = config.login_port.map(|_| Logins::new(network.peer().to_string(), nodes));
         let services = Services {
@@ -281,6 +287,12 @@ impl Worker {
             logs,
             logins,
             machine: config.shares.clone(),
+            folders: Arc::new(FolderRequests {
+                folders: Arc::clone(&folders),
+                task_users: users,
+                serves_root: config.serves_root,
+                people: Default::default(),
+            }),
             keeper: config.data_dir.join("keeper"),
         };
         tokio::spawn(files::serve(network.accept(Protocol::Files)?, services));
@@ -299,6 +311,7 @@ impl Worker {
             coordinators,
             roots,
             terminals,
+            folders,
             store,
             control: receiver,
         };

@@ -26,6 +26,8 @@ pub enum Bench {
     Ended,
     /// Leader killed → next accepted write and next task start, on hosts made of network namespaces; needs root.
     Failover,
+    /// A project with a virtualenv to machines that lack it, beside `rsync -a`; needs root and rsync.
+    Folder,
     /// A task's end → the start of the one that depends on it, on one coordinator and on three; needs root.
     Latency,
     /// What a job of a million tasks does to everybody else's writes.
@@ -185,6 +187,7 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
         Bench::Distribute => "distribute.py",
         Bench::Ended => "ended.py",
         Bench::Failover => "failover.py",
+        Bench::Folder => "folder.py",
         Bench::Latency => "latency.py",
         Bench::Leader => "leader.py",
         Bench::LongQueue => "long_queue.py",

@@ -64,7 +64,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
 pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// The tests of `tests/cluster` that the gate runs.
-pub const CLUSTER_TESTS: [&str; 10] = [
+pub const CLUSTER_TESTS: [&str; 12] = [
     "test_apart.py",
     "test_disk.py::test_the_only_disk_is_full",
     "test_examples.py::test_gpus_pipeline_and_output",
@@ -72,6 +72,8 @@ pub const CLUSTER_TESTS: [&str; 10] = [
     "test_kills.py::test_any_process_is_killed_at_random",
     "test_lost_hosts.py::test_spec_e_f3_a_host_that_is_cut_off",
     "test_running_jobs.py::test_a_worker_is_cut_off_for_more_than_the_wait",
+    "test_folder.py",
+    "test_second_machine.py::test_a_second_machine_in_two_commands",
     "test_sharing.py",
     "test_slurm_steps.py",
     "test_upgrade.py::test_upgrade_from_the_last_release_under_load[8974e15]",

@@ -6,6 +6,7 @@ pub mod client;
 mod common;
 mod console;
 mod demo;
+pub mod folder;
 mod help;
 pub mod job;
 mod login;

@@ -10,6 +10,7 @@ mod copy;
 use super::batch::access::{self, AccessProperties};
 use super::batch::errors::{Code, Error};
 use super::batch::{BatchApi, Caller, lookup};
+use super::native::folders;
 use super::native::submission::Steps;
 use crate::auth::rights::{Right, Thing, Who};
 use crate::state::command::{FirstTasks, WholeJob};
@@ -44,14 +45,6 @@ impl RunKind {
             RunKind::Resume => "resume",
         }
     }
-
-    pub(crate) fn of(run: &JobId) -> RunKind {
-        if run.as_str().rsplit('-').nth(1) == Some(RunKind::Resume.word()) {
-            RunKind::Resume
-        } else {
-            RunKind::Retry
-        }
-    }
 }
 
 /// The id of a job's retry.
@@ -79,7 +72,7 @@ pub(crate) fn free_id(cluster: &Cluster, job: &JobRecord, kind: RunKind) -> Resu
 
 /// The runs that submitted the job's tasks, the oldest first.
 fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = &JobRecord> {
-    cluster.runs(job).filter(move |run| run.key == job || RunKind::of(&run.id) == RunKind::Resume)
+    cluster.runs(job).filter(move |run| run.key == job || run.spec.is_resumed)
 }
 
 /// Lets the jobs wait again that were skipped because of a job that is now resumed.
@@ -111,6 +104,11 @@ pub(crate) async fn retry(
     if !may_change {
         access::check(&who, Right::Add, Thing::Cluster, &AccessProperties::default())?;
     }
+    let mut request = request.clone();
+    if let Some(wanted) = &mut request.snapshot {
+        *wanted = folders::accept(api, caller, wanted, person).await?;
+    }
+    let request = &request;
     let retrier = Retrier { api, who: &who, request, person, belongs: may_change && request.id.is_none() };
     let mut answer = retrier.run(&job, Wanted::Asked(&request.which)).await?;
     if retrier.belongs && answer.tasks > 0 && !request.dry_run {
@@ -205,8 +203,9 @@ impl Retrier<'_> {
             (Some(person), _) => person.user == stored.user,
             (None, who) => who.person().is_some_and(|person| person.name == stored.name),
         };
-        let is_as_it_was =
-            self.request.files.is_none() && choice.people.iter().all(|(stored, _)| is_caller(stored));
+        let is_as_it_was = self.request.files.is_none()
+            && self.request.snapshot.is_none()
+            && choice.people.iter().all(|(stored, _)| is_caller(stored));
         if self.belongs && is_as_it_was && choice.can_be_reactivated {
             self.reactivate(job, &choice).await?;
             return Ok(answer);

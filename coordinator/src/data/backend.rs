@@ -3,10 +3,12 @@
 use crate::auth::bearer::{self, Bearer};
 use crate::engine::{Engine, Unavailable};
 use crate::state::ClusterVersion;
+use crate::state::RefusalCode;
 use crate::state::access::Rights;
 use crate::state::blobs::{BlobAction, Blobs};
 use crate::state::{Action, Reply, keys, version};
 use async_trait::async_trait;
+use lote_shared::chunks::Manifest;
 use lote_shared::model::{AccountId, Producer, Timestamp};
 
 /// An account and the keys that sign for it.
@@ -53,6 +55,16 @@ pub trait Backend: Send + Sync + 'static {
         peer: String,
         put: BlobAction,
     ) -> Result<Reply, Unavailable>;
+
+    /// See [`Cluster::store_result`](crate::state::Cluster::store_result). A backend without jobs refuses every result.
+    fn store_result(
+        &self,
+        _from: (Producer, &str),
+        _content: Manifest,
+        _is_log: bool,
+    ) -> Result<(AccountId, Vec<BlobAction>), RefusalCode> {
+        Err(RefusalCode::Fenced)
+    }
 }
 
 impl dyn Backend {
@@ -68,6 +80,15 @@ impl dyn Backend {
 /// The engine as it is.
 #[async_trait]
 impl Backend for Engine {
+    fn store_result(
+        &self,
+        from: (Producer, &str),
+        content: Manifest,
+        is_log: bool,
+    ) -> Result<(AccountId, Vec<BlobAction>), RefusalCode> {
+        Engine::read(self, |cluster| cluster.store_result(from, content, is_log))
+    }
+
     fn account(&self, name: &str) -> Option<AccountAccess> {
         Engine::read(self, |cluster| {
             let (id, record) = cluster.account_by_name(name)?;

@@ -156,6 +156,7 @@ impl MessageBuilder {
             if let Some(container) = &mut spec.container {
                 engine.read(|cluster| add_registries(cluster, node, container));
             }
+if spec.process.is_some() { engine.read(|cluster| crate::folders::complete(cluster, (one.job, node), part, &mut spec)); }
             if matches!(part, Part::Coordination { .. }) {
                 // The process describes the task's own command.
                 spec.process = None;
@@ -296,7 +297,14 @@ fn weigh(spec: &TaskSpec) -> usize {
     let outputs = spec.output_files.iter().map(|file| file.pattern.len() + file.destination.url.len() + 64);
     let parts = environment.chain(inputs).chain(outputs).sum::<usize>();
     let process = spec.process.as_ref().and_then(|process| serde_json::to_string(process).ok());
-    parts + process.map_or(0, |text| text.len()) + spec.command_line.len() + spec.others.as_str().len() + 128
+    let mounted =
+        spec.assignment.as_ref().and_then(|task| serde_json::to_string(task.mounted.as_ref()?).ok());
+    parts
+        + mounted.map_or(0, |text| text.len())
+        + process.map_or(0, |text| text.len())
+        + spec.command_line.len()
+        + spec.others.as_str().len()
+        + 128
 }
 
 /// Prepends the pool's image registries to the container's own. For the same server the later entry wins, so the container's does.

@@ -1,6 +1,7 @@
 //! The requests and answers of Lote's own interface, which coordinators and commands share. Plain data, sent as JSON.
 
 pub mod filter;
+pub mod folder;
 pub mod labels;
 pub mod measured;
 pub mod people;

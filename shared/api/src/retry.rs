@@ -1,5 +1,6 @@
 //! Retries of a job's tasks, and the runs of a job that has retries.
 
+use lote_types::spec::folder::Snapshot;
 use lote_types::spec::process::FileSums;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,8 @@ pub struct Retry {
     pub id: Option<String>,
     /// Files that have changed since the first run.
     pub files: Option<NewFiles>,
+    /// The folder as it is now, for a job that runs in a snapshot.
+    pub snapshot: Option<Snapshot>,
     /// The caller's Unix user id. It only decides whether tasks are another person's when no worker vouches for the caller.
     pub user: Option<u32>,
     /// Runs the commands of another person too, as the caller.

@@ -2,6 +2,7 @@
 
 use lote_types::model::{Demand, EnvironmentSetting, HostChoice, IfCutOff, Terminal, WarnBefore};
 use lote_types::spec::StartConditions;
+use lote_types::spec::folder::Snapshot;
 use lote_types::spec::process::Process;
 use lote_types::typed::lists::Entry;
 use lote_types::typed::numbers::Range;
@@ -44,6 +45,8 @@ pub struct Submission {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     pub process: Process,
+    /// Set if the process's folder comes along.
+    pub snapshot: Option<Snapshot>,
     pub environment: Vec<EnvironmentSetting>,
     /// The container with the files that were sent for this job. It is deleted with the last job that names it.
     pub sent: Option<String>,

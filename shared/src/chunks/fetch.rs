@@ -201,6 +201,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             _ => Err(Error::Protocol),
         }
     }
+
+    /// See [`Request::Result`].
+    pub async fn commit_result(
+        &mut self,
+        producer: Producer,
+        manifest: Manifest,
+        is_log: bool,
+    ) -> Result<(), Error> {
+        match self.ask(&Request::Result { producer, manifest, is_log }).await? {
+            Response::Kept => Ok(()),
+            _ => Err(Error::Protocol),
+        }
+    }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Client<S> {

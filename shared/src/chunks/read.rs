@@ -6,6 +6,7 @@ use super::tree::ChunkId;
 use super::{ChunkStore, Error};
 use bytes::Bytes;
 use futures::Stream;
+use std::io::{self, SeekFrom};
 use std::ops::Range;
 
 /// A chunk of a file and where it lies in it.
@@ -94,6 +95,51 @@ impl Walk {
         let end = self.range.end.min(piece.start + piece.length) - piece.start;
         let bytes = self.store.read_range(piece.id, start as usize..end as usize)?;
         Ok(Some(Bytes::from(bytes)))
+    }
+}
+
+/// A stored file as a seekable one. It keeps one chunk in memory, so short reads in a row are cheap.
+pub struct Reader {
+    store: ChunkStore,
+    manifest: Manifest,
+    position: u64,
+    /// The bytes from `position` to the end of its chunk.
+    ahead: Bytes,
+}
+
+impl Reader {
+    pub fn new(store: &ChunkStore, manifest: Manifest) -> Reader {
+        Reader { store: store.clone(), manifest, position: 0, ahead: Bytes::new() }
+    }
+}
+
+impl io::Read for Reader {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if self.ahead.is_empty() && self.position < self.manifest.length {
+            let walk = Walk::new(&self.store, &self.manifest, self.position..self.manifest.length);
+            self.ahead =
+                walk.and_then(|mut walk| walk.next_bytes()).map_err(io::Error::other)?.unwrap_or_default();
+        }
+        let taken = self.ahead.split_to(self.ahead.len().min(out.len()));
+        out[..taken.len()].copy_from_slice(&taken);
+        self.position += taken.len() as u64;
+        Ok(taken.len())
+    }
+}
+
+impl io::Seek for Reader {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::End(by) => self.manifest.length.checked_add_signed(by),
+            SeekFrom::Current(by) => self.position.checked_add_signed(by),
+        };
+        let position = position.ok_or(io::ErrorKind::InvalidInput)?;
+        let skipped =
+            position.checked_sub(self.position).filter(|skipped| *skipped < self.ahead.len() as u64);
+        self.ahead = skipped.map(|skipped| self.ahead.slice(skipped as usize..)).unwrap_or_default();
+        self.position = position;
+        Ok(position)
     }
 }
 

@@ -8,6 +8,7 @@ mod ending;
 mod launching;
 mod seating;
 mod slurm;
+mod snapshot;
 mod watching;
 
 pub use super::kept::{AttemptName, SavedAttempt, key, parse_key};
@@ -139,6 +140,10 @@ pub struct AttemptActor {
     killed: Option<KillReason>,
     transfer: Option<SpawnHandle>,
     tick: Option<SpawnHandle>,
+    /// The mounts of the attempt's snapshot, once its trees are laid out.
+    mounts: Option<Box<crate::keeper::mounts::Plan>>,
+    /// Sends the new lines of the output files to the submitter's folder.
+    following: Option<SpawnHandle>,
     done: bool,
 }
 
@@ -216,6 +221,8 @@ impl AttemptActor {
             killed: None,
             transfer,
             tick,
+            mounts: None,
+            following: None,
             done: false,
         })
     }
@@ -237,6 +244,11 @@ impl AttemptActor {
         if let Input::Kill(reason) = input {
             self.killed = Some(reason);
         }
+        if let Some(mounted) =
+            self.mounted().filter(|_| input == Input::Fetched(Ok(())) && self.mounts.is_none())
+        {
+            return self.prepare_mounts(mounted.clone(), ctx);
+        }
         if !traces::are_wanted(&input) {
             let input = self.look_for_container(input, "");
             return self.step(input, ctx);
@@ -245,7 +257,7 @@ impl AttemptActor {
             node_root: self.node.layout.root.clone(),
             directories: self.directories.clone(),
             reserved_disk_bytes: self.host.reserved_disk_bytes,
-            output: self.output_to().map(|to| (to, self.user.clone().ok().flatten())),
+            output: self.written_output().map(|to| (to, self.user.clone().ok().flatten())),
         };
         let look = tokio::task::spawn_blocking(move || traces::look(&place));
         let look = tokio::time::timeout(TRACES_WITHIN, look);
@@ -299,7 +311,9 @@ impl AttemptActor {
                 Effect::Prepare => {
                     let directories = self.directories.clone();
                     // Hand the directories to the task's user only once the worker has no more files to put there.
-                    let is_filled = self.resource_files().is_empty() && !self.is_in_container();
+                    let is_filled = self.resource_files().is_empty()
+                        && !self.is_in_container()
+                        && self.mounted().is_none();
                     let (owner, packages) = (self.owner(), self.private_packages());
                     let refused = self.user.as_ref().err().cloned();
                     let is_application = self.part() == Part::Application;
@@ -315,7 +329,11 @@ impl AttemptActor {
                         })?;
                         if is_filled { directories::release(&directories, owner) } else { Ok(()) }
                     });
-                    let output = self.output_to().map(|to| (to, self.user.clone().ok().flatten()));
+                    // In a snapshot every user has a folder for output files.
+                    let output = self
+                        .output_to()
+                        .filter(|_| self.mounted().is_none())
+                        .map(|to| (to, self.user.clone().ok().flatten()));
                     let (opens_itself, prolog) = (self.process().is_some(), self.run_hook(Hook::Prolog));
                     let work = async move {
                         let prepared = work.await.map_err(|fault| fault.to_string())?;
@@ -346,6 +364,7 @@ impl AttemptActor {
                         Part::Whole | Part::Application => std::mem::take(&mut common),
                     };
                     let may_run = self.check_container();
+                    let has_tree = self.process().is_some_and(|process| process.has_tree);
                     let work = async move {
                         if may_run.is_err() {
                             return Ok(may_run);
@@ -362,8 +381,12 @@ impl AttemptActor {
                         if is_released {
                             return Ok(Ok(()));
                         }
-                        let released =
-                            tokio::task::spawn_blocking(move || directories::release(&directories, owner));
+                        let released = tokio::task::spawn_blocking(move || {
+                            if has_tree {
+                                super::unpack::tree(&working)?;
+                            }
+                            directories::release(&directories, owner)
+                        });
                         released.await.map_err(|fault| fault.to_string())
                     };
                     self.transfer = Some(self.spawn_step(work, Input::Fetched, ctx));
@@ -377,11 +400,13 @@ impl AttemptActor {
                         environment: self.environment(),
                         producer: self.producer(),
                         reader: self.reader(),
-                        folder: self.process().and_then(|process| process.folder.clone()).map(PathBuf::from),
+                        folder: self
+                            .process()
+                            .and_then(|process| process.folder.clone())
+                            .map(|folder| self.as_written(folder).into()),
                         groups: self.terms().groups,
                     };
-                    let patience = if self.outlives_lease() { Duration::MAX } else { host.retries.patience };
-                    let retries = super::transfer::Retries { patience, ..host.retries };
+                    let retries = self.upload_retries();
                     let work = async move {
                         let files: Vec<&OutputFile> = files.iter().collect();
                         Ok(upload::upload_all(&*host.sink, &files, &place, retries).await)
@@ -398,6 +423,7 @@ impl AttemptActor {
                         self.host.ask_keeper(self.host.keeper_knows.spawn(spawn, options));
                         self.mail_start();
                         self.watch_terminal();
+                        self.follow_output(ctx);
                         self.watch_mark(ctx);
                         self.watch_container(ctx);
                     }
@@ -455,6 +481,11 @@ impl AttemptActor {
 
     fn outlives_lease(&self) -> bool {
         matches!(&self.subject, AttemptSubject::Task(work) if work.launch.spec.outlives_lease())
+    }
+
+    fn upload_retries(&self) -> super::transfer::Retries {
+        let patience = if self.outlives_lease() { Duration::MAX } else { self.host.retries.patience };
+        super::transfer::Retries { patience, ..self.host.retries }
     }
 
     fn warning(&self) -> Option<WarnBefore> {
@@ -565,7 +596,8 @@ impl AttemptActor {
 fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
     match subject {
         AttemptSubject::Task(work) => Plan {
-            has_resource_files: !work.launch.spec.resource_files.is_empty(),
+            has_resource_files: !work.launch.spec.resource_files.is_empty()
+                || subject.assignment().is_some_and(|task| task.mounted.is_some()),
             uploads: work.launch.spec.output_files.iter().map(|file| file.condition).collect(),
             wall_clock_ms: work.launch.wall_clock_ms,
             last_try: work.launch.last_try,
@@ -621,6 +653,7 @@ impl Actor for AttemptActor {
             self.watch_mark(ctx);
             self.watch_container(ctx);
             self.watch_terminal();
+            self.follow_output(ctx);
         } else if let AttemptSubject::Task(work) = &self.subject
             && let Some(&Assignment { restarts, cause: Some(cause), .. }) =
                 work.launch.spec.assignment.as_deref()

@@ -71,7 +71,8 @@ pub fn append(path: &str, user: Option<&User>, line: &str) -> io::Result<()> {
     })
 }
 
-fn as_user<T>(user: Option<&User>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+/// `None` is the worker's own user.
+pub fn as_user<T>(user: Option<&User>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     match user {
         Some(user) => acting_in(user.credentials, &user.groups, work)?,
         None => work(),

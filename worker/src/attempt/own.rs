@@ -15,7 +15,7 @@
 
 use super::http::HttpStore;
 use super::laying::{self, Coming, lay_down};
-use super::transfer::{Error, FileToFetch, Listed, Page, Sink, Source};
+use super::transfer::{Error, FileToFetch, Listed, Page, Retries, Sink, Source, retrying};
 use crate::cache;
 use crate::swarm::{Bundle, Swarm};
 use base64::Engine;
@@ -66,6 +66,15 @@ struct StorageRoutes {
     endpoints: Vec<String>,
 }
 
+impl StorageRoutes {
+    fn peers(&self) -> Vec<PeerId> {
+        std::iter::once(&self.peer)
+            .chain(self.others.iter().filter(|other| **other != self.peer))
+            .copied()
+            .collect()
+    }
+}
+
 impl Home {
     /// Who else can be asked.
     pub fn set_coordinators(&self, peers: Vec<PeerId>) {
@@ -91,16 +100,19 @@ impl Home {
         tokio::time::timeout(within, self.known.subscribe().wait_for(|known| *known)).await.is_ok()
     }
 
+    /// All coordinators, in the order in which they are asked.
+    fn peers(&self) -> Vec<PeerId> {
+        self.told.lock().iter().flat_map(StorageRoutes::peers).collect()
+    }
+
     /// Whom to ask for this URL, in this order, if it is one of the own storage, and the URL as HTTP would send it.
     fn of(&self, url: &str) -> Option<(Vec<PeerId>, String)> {
         let url = String::from(Url::parse(url).ok()?);
         let home = self.told.lock();
-        let StorageRoutes { peer, others, endpoints } = home.as_ref()?;
+        let routes = home.as_ref()?;
         let is_below =
             |end: &String| url.strip_prefix(end.as_str()).is_some_and(|rest| rest.starts_with('/'));
-        let peers =
-            || std::iter::once(peer).chain(others.iter().filter(|other| *other != peer)).copied().collect();
-        endpoints.iter().any(is_below).then(|| (peers(), url.clone()))
+        routes.endpoints.iter().any(is_below).then(|| (routes.peers(), url.clone()))
     }
 }
 
@@ -133,6 +145,48 @@ impl OwnStore {
 
     pub fn home(&self) -> Home {
         self.home.clone()
+    }
+
+    pub fn cache(&self) -> &ChunkStore {
+        &self.cache
+    }
+
+    /// Brings all chunks of a content into the cache, which the caller holds.
+    pub async fn fetch_content(&self, content: Manifest) -> Result<(), Error> {
+        let is_here = || {
+            let cache = self.cache.clone();
+            blocking(move || Ok(cache::touch(&cache, &content)))
+        };
+        let peers = self.home.peers();
+        if let Some(coordinator) = peers.first().filter(|_| content.length >= LEAST)
+            && !is_here().await?
+            && let Err(error) = self.swarm.turn(content.root).await?.bring(*coordinator, &content, None).await
+        {
+            tracing::info!(%error, "other hosts did not deliver a tree; fetching the rest from a coordinator");
+        }
+        if is_here().await? {
+            return Ok(());
+        }
+        self.converse(&peers, async |client| client.fetch(&self.cache, &content).await.map_err(failed)).await
+    }
+
+    /// Stores the tree with an attempt's changes; see [`data::Request::Result`].
+    pub async fn store_result(
+        &self,
+        tree: std::fs::File,
+        (producer, is_log): (Producer, bool),
+        retries: Retries,
+    ) -> Result<(), Error> {
+        let (_hold, cache) = (self.cache.hold(), self.cache.clone());
+        let cut = move || {
+            FileWriter::cached(&cache, ()).copy_from(tree).map_err(|error| Error::Broken(error.to_string()))
+        };
+        let (content, ()) = blocking(cut).await?;
+        let send = async |client: &mut Conversation| {
+            client.give(&self.cache, &content).await.map_err(failed)?;
+            client.commit_result(producer, content, is_log).await.map_err(failed)
+        };
+        retrying(retries, || async { self.converse(&self.home.peers(), send).await }).await
     }
 
     /// The first that can be reached: any coordinator serves every blob.

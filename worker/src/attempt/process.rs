@@ -65,6 +65,7 @@ pub fn start(process: &Process, words: Vec<String>, place: Place<'_>) -> (Vec<St
         file: file.clone().zip(process.text.clone()),
         umask: process.umask,
         folder: process.folder.clone(),
+        folder_inode: process.same_folder.as_ref().map(|same| same.inode),
         input: file.filter(|_| process.start == Start::CommandWithInput),
         output: place.output,
         earlier_output_suffix: place.earlier_output_suffix,

@@ -33,7 +33,7 @@ impl Template {
             credentials: conditions.credentials,
             terms: conditions.terms.clone(),
             is_bound: conditions.is_bound,
-            mounts: conditions.mounts.as_ref().map(File::try_clone).transpose().ok()?,
+            mounts: conditions.mounts.clone(),
             ..Conditions::default()
         };
         Some(Template { command, main: Arc::clone(main), conditions, group })

@@ -30,6 +30,7 @@ mod mains;
 mod manners;
 pub mod measure;
 mod meter;
+pub mod mounts;
 mod private_tmp;
 mod scope;
 pub mod setup;

@@ -20,6 +20,7 @@ use std::sync::LazyLock;
 /// The exit codes with which shells say that a program cannot run, and that it does not exist.
 const CANNOT_RUN: i32 = 126;
 const NOT_FOUND: i32 = 127;
+const NO_ERRNO: i32 = -1;
 const SHELL: &CStr = c"/bin/sh";
 /// How many descriptors are closed one by one where the kernel has no `close_range`.
 const DESCRIPTORS_MAX: i32 = 65_536;
@@ -70,6 +71,8 @@ pub struct Steps {
     file: Option<(Place, Vec<u8>)>,
     umask: Option<u32>,
     folder: Option<Place>,
+    /// With the message for another inode.
+    folder_inode: Option<(u64, String)>,
     input: Option<Place>,
     streams: Vec<Stream>,
     output_flags: i32,
@@ -166,6 +169,15 @@ impl Steps {
             },
             umask: setup.umask,
             folder: setup.folder.as_deref().map(|folder| place("enter", folder)).transpose()?,
+            folder_inode: setup.folder_inode.zip(setup.folder.as_ref()).map(|(inode, folder)| {
+                (
+                    inode,
+                    format!(
+                        "{}: this machine has another folder there; `--bring always` sends yours",
+                        failure("enter", folder)
+                    ),
+                )
+            }),
             input: setup.input.as_deref().map(|input| place("read", input)).transpose()?,
             streams: to.paths().map(stream).collect::<Result<_, NulError>>()?,
             output_flags: libc::O_WRONLY
@@ -213,6 +225,11 @@ impl Steps {
                 self.folder.as_ref().filter(|folder| libc::chdir(folder.path.as_ptr()) == -1)
             {
                 self.fail(SetupStep::Folder, &folder.failure, errno(), CANNOT_RUN);
+            }
+            if let Some((inode, failure)) = &self.folder_inode
+                && rustix::fs::stat(c".").is_ok_and(|found| found.st_ino != *inode)
+            {
+                self.fail(SetupStep::Folder, failure, NO_ERRNO, CANNOT_RUN);
             }
             if let Some(input) = &self.input {
                 replace(self.open(input, libc::O_RDONLY, 0), &[0]);

@@ -1,6 +1,7 @@
 //! From a [`Spawn`] request to a process: program look-up, streams, environment, failure kinds.
 
 use super::cores::on_cores;
+use super::mounts::Namespaces;
 use super::setup::Steps;
 use super::start::{Confinement, Setup};
 use super::sys;
@@ -44,7 +45,7 @@ pub struct Conditions {
     pub memory_mark: Option<PathBuf>,
     pub guest_command: Option<Vec<String>>,
     /// See [`sys::Image::mounts`].
-    pub mounts: Option<File>,
+    pub mounts: Option<Arc<Namespaces>>,
     /// See [`sys::Image::born`].
     pub born: Option<Arc<AtomicU32>>,
 }
@@ -116,7 +117,7 @@ pub fn spawn(
         has_terminal: terminal.is_some(),
         steps: steps.as_ref(),
         born: born.as_deref(),
-        mounts: mounts.as_ref().map(AsFd::as_fd),
+        mounts: mounts.as_deref(),
     };
     let start = || match credentials {
         None => sys::spawn(&image),

@@ -2,6 +2,7 @@
 
 use super::guests::Template;
 use super::mains::Main;
+use super::mounts::Namespaces;
 use super::spawn::{Conditions, Failure};
 use super::wire::SpawnError;
 use super::{Keeper, State, manners, private_tmp, say, spawn, sys};
@@ -49,7 +50,13 @@ impl Keeper {
         let failed = |what: &str, error: io::Error| (SpawnError::Launch, format!("{what}: {error}"));
         if let Some(needed) = &confinement.private_tmp {
             let made = private_tmp::make(&self.directory, key, needed);
-            *mounts = Some(made.map_err(|error| failed("the task cannot get its own /tmp", error))?);
+            let mount = made.map_err(|error| failed("the task cannot get its own /tmp", error))?;
+            *mounts = Some(Arc::new(Namespaces { user: None, mount }));
+        }
+        if let Some(plan) = confinement.snapshot.take() {
+            let made = plan.carry_out(mounts.as_deref(), credentials.map(|user| (user, &terms.groups[..])));
+            *mounts =
+                Some(Arc::new(made.map_err(|error| failed("the task's folder cannot be mounted", error))?));
         }
         // A process of the keeper's own user could leave its group, and starts faster without one.
         let Some(groups) = self.groups.as_ref().filter(|_| credentials.is_some()) else { return Ok(None) };

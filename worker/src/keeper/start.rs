@@ -52,6 +52,8 @@ pub struct Confinement {
     pub denied_devices: Vec<(u32, u32)>,
     /// The attempt gets its own `/tmp` and `/dev/shm`, and still needs these paths.
     pub private_tmp: Option<Vec<PathBuf>>,
+    /// The mounts of an attempt that runs in a snapshot of its folder.
+    pub snapshot: Option<Box<super::mounts::Plan>>,
 }
 
 /// What the new process does itself, as its user, before it becomes the program. The steps run in the order of the fields. If a step
@@ -66,6 +68,8 @@ pub struct Setup {
     pub umask: Option<u32>,
     /// The folder to enter. The program is looked up from there.
     pub folder: Option<String>,
+    /// The number of the inode that the folder must have.
+    pub folder_inode: Option<u64>,
     /// The path of the standard input.
     pub input: Option<String>,
     /// The output files; missing folders are created.

@@ -9,6 +9,7 @@
 
 #![allow(unsafe_code)]
 
+use super::mounts::Namespaces;
 use super::setup::Steps;
 use super::tree;
 use super::wire::{Credentials, Usage};
@@ -19,7 +20,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::ptr;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use tokio::io::unix::AsyncFd;
 
 /// Milliseconds of `CLOCK_BOOTTIME`: never set, the same in all processes of the machine, runs while it sleeps.
@@ -29,6 +30,19 @@ pub fn boottime_ms() -> u64 {
     let result = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut now) };
     assert_eq!(result, 0, "CLOCK_BOOTTIME exists since Linux 2.6.39");
     now.tv_sec.unsigned_abs() * 1000 + now.tv_nsec.unsigned_abs() / 1_000_000
+}
+
+/// The version of this machine's GNU C library; `None` if this program uses another library.
+pub fn libc_version() -> Option<(u32, u32)> {
+    // SAFETY: the name is a string of C. Wherever the function exists, it has this type and returns a static string.
+    let text = unsafe {
+        let found = ptr::NonNull::new(libc::dlsym(libc::RTLD_DEFAULT, c"gnu_get_libc_version".as_ptr()))?;
+        CStr::from_ptr(std::mem::transmute::<*mut libc::c_void, extern "C" fn() -> *const libc::c_char>(
+            found.as_ptr(),
+        )())
+    };
+    let mut numbers = text.to_str().ok()?.split('.').map(|number| number.parse().ok());
+    numbers.next()?.zip(numbers.next()?)
 }
 
 /// A child that has ended.
@@ -71,7 +85,9 @@ pub fn reap() -> io::Result<Option<Ended>> {
     }
     let ms = |time: libc::timeval| time.tv_sec.unsigned_abs() * 1000 + time.tv_usec.unsigned_abs() / 1000;
     (usage.user_ms, usage.kernel_ms) = (ms(times.ru_utime), ms(times.ru_stime));
-    let peak_kib = Some(times.ru_maxrss).filter(|peak| *peak > own_peak_kib()).unwrap_or(0);
+    let peak_kib = Some(times.ru_maxrss)
+        .filter(|peak| *peak > KNOWN_PEAK_KIB.load(Ordering::Relaxed) && *peak > own_peak_kib())
+        .unwrap_or(0);
     let peak_mib = u32::try_from(peak_kib.unsigned_abs().div_ceil(1024)).unwrap_or(u32::MAX);
     Ok(Some(Ended { process: id, status, usage, peak_mib }))
 }
@@ -86,13 +102,14 @@ impl Ended {
     }
 }
 
+/// Saves reading the peak again after each short task.
+static KNOWN_PEAK_KIB: AtomicI64 = AtomicI64::new(0);
+
+/// `getrusage` would give the peak of the worker that started this keeper.
 fn own_peak_kib() -> i64 {
-    let mut own = MaybeUninit::<libc::rusage>::zeroed();
-    // SAFETY: a place for the answer; zeroes are a valid `rusage`.
-    unsafe {
-        libc::getrusage(libc::RUSAGE_SELF, own.as_mut_ptr());
-        own.assume_init().ru_maxrss
-    }
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let peak = status.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
+    peak.inspect(|peak| KNOWN_PEAK_KIB.store(*peak, Ordering::Relaxed)).unwrap_or(i64::MAX)
 }
 
 /// What a process read and wrote, with those below it that were waited for; nothing if the kernel does not say.
@@ -160,8 +177,8 @@ pub struct Image<'a> {
     pub steps: Option<&'a Steps>,
     /// Lets a process with steps start in the keeper's memory instead. It writes its id here before them, and the call waits for them.
     pub born: Option<&'a AtomicU32>,
-    /// The mount namespace that the process enters.
-    pub mounts: Option<BorrowedFd<'a>>,
+    /// The namespaces that the process enters.
+    pub mounts: Option<&'a Namespaces>,
 }
 
 fn check(code: libc::c_int) -> io::Result<()> {
@@ -494,9 +511,7 @@ unsafe fn become_program(birth: &Birth<'_>) -> io::Error {
         let streams = [(image.stdin, 0), (image.stdout, 1), (image.stderr, 2)];
         let is_ready = streams.iter().all(|(from, to)| succeeded(libc::dup2(from.as_raw_fd(), *to)))
             && (!image.has_terminal || succeeded(libc::ioctl(0, libc::TIOCSCTTY, 0)))
-            && image
-                .mounts
-                .is_none_or(|mounts| succeeded(libc::setns(mounts.as_raw_fd(), libc::CLONE_NEWNS)))
+            && image.mounts.is_none_or(Namespaces::enter)
             && rights.as_ref().is_none_or(becomes)
             && succeeded(libc::chdir(image.directory.as_ptr()));
         if is_ready {

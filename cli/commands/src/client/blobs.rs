@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use lote_shared::blob_list;
 use lote_shared::pass::Interfaces;
 use reqwest::Method;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::Path;
 use tokio::io::AsyncReadExt;
@@ -24,7 +24,7 @@ const BLOCK: u64 = 16 * 1024 * 1024;
 const COPY_SOURCE: &str = "x-ms-copy-source";
 
 /// The properties of a blob that a container listing returns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Listed {
     pub length: u64,
     pub md5: [u8; 16],
@@ -112,32 +112,61 @@ impl Client {
         facts: &Listed,
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
-        let target = format!("/{container}/{}", path(name));
-        let waiting = [("blocklisttype", "uncommitted"), ("comp", "blocklist")];
-        // A new blob has no list yet.
-        let waiting = match self.blob(Method::GET, &target, &waiting, None).await {
-            Ok(answer) => String::from_utf8(self.whole(answer).await?)?,
-            Err(_) => String::new(),
-        };
+        let stored = self.block_ids(container, name).await.unwrap_or_default();
         let mut source = tokio::fs::File::open(file).await?;
-        let mut list = String::from("<BlockList>");
+        let mut ids = Vec::new();
         for number in 0..facts.length.div_ceil(BLOCK) {
             let mut block = Vec::new();
             (&mut source).take(BLOCK).read_to_end(&mut block).await?;
             let length = block.len() as u64;
             let id = STANDARD.encode(format!("{number:05}{}", &blake3::hash(&block).to_hex()[..32]));
-            if !waiting.contains(&format!("<Name>{id}</Name>")) {
-                let query = [("blockid", id.as_str()), ("comp", "block")];
-                self.with_headers(Method::PUT, &target, &query, Some(block.into()), &[]).await?;
+            if !stored.contains(&id) {
+                self.put_block(container, name, &id, block).await?;
             }
             bar.inc(length);
-            list.push_str(&format!("<Latest>{id}</Latest>"));
+            ids.push(id);
         }
-        list.push_str("</BlockList>");
-        let md5 = STANDARD.encode(facts.md5);
-        let headers = [("x-ms-blob-content-md5", md5.as_str())];
-        let list = Some(list.into_bytes().into());
-        self.with_headers(Method::PUT, &target, &[("comp", "blocklist")], list, &headers).await.map(drop)
+        self.commit_blocks(container, name, &ids, &[("x-ms-blob-content-md5", &STANDARD.encode(facts.md5))])
+            .await
+            .map(drop)
+    }
+
+    /// The committed and the staged blocks of a blob, which need not exist.
+    pub async fn block_ids(&self, container: &str, name: &str) -> anyhow::Result<BTreeSet<String>> {
+        let query = [("blocklisttype", "all"), ("comp", "blocklist")];
+        let list = match self.blob(Method::GET, &format!("/{container}/{}", path(name)), &query, None).await {
+            Err(error) if status_of(&error) == Some(404) => String::new(),
+            answer => String::from_utf8(self.whole(answer?).await?)?,
+        };
+        Ok(list.split("<Name>").filter_map(|rest| Some(rest.split_once("</Name>")?.0.to_owned())).collect())
+    }
+
+    pub async fn put_block(
+        &self,
+        container: &str,
+        name: &str,
+        id: &str,
+        block: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let (target, query) = (format!("/{container}/{}", path(name)), [("blockid", id), ("comp", "block")]);
+        self.with_headers(Method::PUT, &target, &query, Some(block.into()), &[]).await.map(drop)
+    }
+
+    /// Makes a blob of these blocks, and returns its ETag.
+    pub async fn commit_blocks(
+        &self,
+        container: &str,
+        name: &str,
+        ids: &[String],
+        headers: &[(&str, &str)],
+    ) -> anyhow::Result<String> {
+        let list: String = ids.iter().map(|id| format!("<Latest>{id}</Latest>")).collect();
+        let (target, list) =
+            (format!("/{container}/{}", path(name)), format!("<BlockList>{list}</BlockList>").into_bytes());
+        let answer = self
+            .with_headers(Method::PUT, &target, &[("comp", "blocklist")], Some(list.into()), headers)
+            .await?;
+        Ok(answer.response.headers().get("etag").context("the answer has no ETag")?.to_str()?.to_owned())
     }
 
     /// Writes what a blob has after so many bytes.
@@ -167,9 +196,22 @@ impl Client {
 
     /// Gives a blob another name, in any container of the account, without sending it.
     pub async fn copy_blob(&self, from: (&str, &str), to: (&str, &str)) -> anyhow::Result<()> {
+        self.copy_version(from, to, None).await
+    }
+
+    /// The same, if the source still has this ETag.
+    pub async fn copy_version(
+        &self,
+        from: (&str, &str),
+        to: (&str, &str),
+        etag: Option<&str>,
+    ) -> anyhow::Result<()> {
         let source = format!("/{}/{}", from.0, path(from.1));
         let target = format!("/{}/{}", to.0, path(to.1));
-        let headers = [(COPY_SOURCE, source.as_str())];
+        let headers: Vec<_> = [(COPY_SOURCE, source.as_str())]
+            .into_iter()
+            .chain(etag.map(|etag| ("x-ms-source-if-match", etag)))
+            .collect();
         self.with_headers(Method::PUT, &target, &[], None, &headers).await.map(drop)
     }
 

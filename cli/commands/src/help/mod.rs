@@ -50,7 +50,10 @@ const OPTIONS: [(&str, &[&str]); 9] = [
     ("The job", &["id", "resume", "wait", "notify", "share", "keep"]),
     ("Many tasks", &["array", "each", "colsep", "header", "max_parallel"]),
     ("Resources of each task", &["cores", "memory", "gpus", "time_limit", "exclusive", "slots", "needs"]),
-    ("Folder and environment", &["here", "cwd", "image", "variables", "env_file", "export_all"]),
+    (
+        "Folder and environment",
+        &["here", "bring", "with", "cwd", "image", "variables", "env_file", "export_all"],
+    ),
     ("Input", &["files", "folder", "inputs", "stdin", "no_stdin"]),
     ("Output and results", &["collect", "patterns", "store_in", "stdout", "stderr", "append", "keep_output"]),
     ("Start", &["after", "after_any", "begin", "hold", "priority", "preemptible"]),
@@ -59,7 +62,9 @@ const OPTIONS: [(&str, &[&str]); 9] = [
 ];
 
 /// Jobs of schedules do not have them.
-const NOT_OF_SCHEDULE: [&str; 24] = [
+const NOT_OF_SCHEDULE: [&str; 26] = [
+    "bring",
+    "with",
     "resume",
     "header",
     "image",

@@ -1,6 +1,6 @@
 //! Downloads files of a job's tasks. Local files that changed after the job was submitted are kept.
 
-use crate::client::{Client, Listed, part, path};
+use crate::client::{Client, part, path};
 use crate::job::runs::Latest;
 use crate::replacing;
 use crate::submit::files;
@@ -30,7 +30,7 @@ struct Collect<'a> {
     job: &'a str,
     patterns: &'a [String],
     /// The files that were sent with the job.
-    sent: BTreeMap<String, Listed>,
+    sent: BTreeMap<String, files::SentFile>,
     /// Local files that changed after this time are not overwritten.
     since: Timestamp,
 }
@@ -63,7 +63,7 @@ pub async fn all(
         let found =
             if run == job { found.clone() } else { client.get(&format!("/jobs/{}", part(run))).await? };
         let files = match files::of_job(&found) {
-            Some(container) => client.list_blobs(container).await.unwrap_or_default(),
+            Some(container) => files::sent_in(client, container).await.unwrap_or_default(),
             None => BTreeMap::new(),
         };
         sent.insert(run.as_str(), files);
@@ -149,7 +149,7 @@ impl Collect<'_> {
             .with_context(at)?;
         self.client.get_after(url, &mut 0, &mut new).await?;
         let sent = self.sent.get(name);
-        let is_as_sent = |file: &Path| anyhow::Ok(sent.is_some() && sent == Some(&files::sum(file)?));
+        let is_as_sent = |file: &Path| sent.map_or(Ok(false), |sent| sent.is_same(file));
         if is_as_sent(new.path())? {
             return Ok(Outcome::AsSent);
         }

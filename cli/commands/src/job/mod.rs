@@ -16,6 +16,7 @@ pub mod why;
 use crate::client::{Client, code_of, part, refused};
 use crate::common::{Common, client, show};
 use crate::duration::Seconds;
+use crate::folder::pull;
 use crate::member::temporary;
 use crate::output::{self, Column, Output, cell};
 use crate::submit::{self, Submit, notify};
@@ -131,6 +132,8 @@ pub enum Job {
         #[command(flatten)]
         common: Common,
     },
+    /// Bring back the files that a job wrote in a snapshot of your folder.
+    Pull(pull::Pull),
     /// Print the id of the newest job.
     Last {
         #[command(flatten)]
@@ -154,6 +157,7 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
             Job::Show { job, common } => crate::operate::inspect::show_job(job, common).await?,
             Job::Tasks(tasks) => tasks::main(&tasks).await?,
             Job::Failures { job, common } => why::show(&common, &job).await?,
+            Job::Pull(pull) => pull::main(&pull).await?,
             Job::Signal(signal) => signal::main(&signal).await?,
             Job::Cat(cat) => cat::main(&cat).await?,
             Job::Retry(retry) => return retry::main(&retry).await,
@@ -272,8 +276,16 @@ async fn wait_for_all(client: &Client, jobs: &[String], output: Output) -> anyho
 async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Followed> {
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} tasks completed{msg}")?);
+    let ended = async {
+        let counts = follow(client, job, &bar).await;
+        // The files of a cancelled job come back too.
+        if !counts.as_ref().is_err_and(crate::client::is_passing) {
+            pull::finish(client, job, false).await?;
+        }
+        counts
+    };
     let counts = tokio::select! {
-        counts = follow(client, job, &bar) => counts?,
+        counts = ended => counts?,
         _ = tokio::signal::ctrl_c() => {
             bar.finish_and_clear();
             eprintln!("lote: the job runs on; `lote job wait {job}` follows it, `lote job cancel {job}` ends it");

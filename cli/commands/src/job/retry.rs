@@ -108,6 +108,7 @@ async fn with_new_files(client: &Client, mut request: Request, plan: &Retried) -
     if let Some(changes) = changes.as_mut().filter(|changes| !changes.is_empty()) {
         request.files = Some(changes.send(client).await?);
     }
+    request.snapshot = crate::folder::renew(client, &name).await?;
     let retried = run(client, &request, plan).await?;
     if let Some(changes) = &changes {
         changes.remember(
@@ -153,10 +154,7 @@ pub async fn run(client: &Client, request: &Request, plan: &Retried) -> anyhow::
 }
 
 async fn post(client: &Client, person: Option<&Person>, request: &Request) -> anyhow::Result<Retried> {
-    let body = match person {
-        Some(person) => person.vouched(serde_json::to_string(request)?).await?,
-        None => serde_json::to_value(request)?,
-    };
+    let body = crate::submit::send::body(person, request).await?;
     let path = format!("/lote/jobs/{}/retry", part(&request.job));
     let answer = client.make(&path, &body, request.id.as_deref().unwrap_or_default()).await;
     let answer = answer.map_err(|error| match code_of(&error) {

@@ -491,7 +491,8 @@ fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<Str
         let drain = member["drain"].is_object().then(|| {
             format!("drain at {} {}", cell(&member["drain"]["at"]), cell(&member["drain"]["reason"]))
         });
-        gpu_type.clone().into_iter().chain(labels).chain(drain).collect::<Vec<_>>().join(", ")
+        let mounts = member["noSnapshots"].as_str().map(|why| format!("no snapshots: {why}"));
+        gpu_type.clone().into_iter().chain(labels).chain(drain).chain(mounts).collect::<Vec<_>>().join(", ")
     };
     // An idle machine has all of it free, and a terminal has little room.
     let have_sizes =

@@ -84,7 +84,10 @@ pub async fn stay(
         Ended::Command => {
             // Ctrl-C counts again: some programs leave their terminal and run on.
             tokio::select! {
-                task = job::cat::ended(client, job, TASK) => code_of_task(&task?),
+                task = job::cat::ended(client, job, TASK) => {
+                    crate::folder::pull::finish(client, job, false).await?;
+                    code_of_task(&task?)
+                }
                 code = ends.next() => Ok(ExitCode::from(code)),
             }
         }

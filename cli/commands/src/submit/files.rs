@@ -4,13 +4,16 @@
 //! the cluster and not sent again. The job's metadata names its container, which goes with the last job that does.
 
 use crate::client::{Client, Listed, code_of};
+use crate::folder::scan::Scan;
+use crate::folder::upload;
 use crate::member::folder::ENV_FILE;
 use crate::secrets;
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_coordinator::api::made::FILES_PREFIX as PREFIX;
-use lote_shared::spec::process::{FileSums, SUMS_FILE};
+use lote_shared::folders::index;
+use lote_shared::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use sha2::Sha256;
@@ -24,6 +27,8 @@ pub use lote_shared::model::FILES_METADATA as METADATA;
 const FILES_MAX: usize = 100_000;
 /// Containers that are looked at for what need not be sent again.
 const LOOKED_AT: usize = 20;
+/// The mode that a task's resource files get.
+const MODE: u32 = 0o770;
 const AT_ONCE: usize = 8;
 /// What is never meant by a folder: a repository's own, and a cluster's data. Others with keys are known by their files.
 const LEFT_OUT: [&str; 2] = [".git", ".lote"];
@@ -43,6 +48,10 @@ pub struct Carried {
 }
 
 impl Carried {
+    pub fn has_folder(&self) -> bool {
+        self.folder.is_some()
+    }
+
     pub fn is_nothing(&self) -> bool {
         self.files.is_empty() && self.folder.is_none() && self.inputs.is_empty()
     }
@@ -207,8 +216,31 @@ impl Files {
         Ok((sums, count))
     }
 
-    /// Has them in a container; gives its name.
-    pub async fn send(self, client: &Client) -> anyhow::Result<String> {
+    /// Sends the files of `--folder` as a tree to the container `trees`, and leaves the others. Returns the tree's container and name.
+    pub async fn send_tree(
+        &mut self,
+        client: &Client,
+        trees: &str,
+        carried: &Carried,
+    ) -> anyhow::Result<Option<(String, String)>> {
+        let Some(folder) = &carried.folder else { return Ok(None) };
+        let mut scan =
+            Scan { root: folder.canonicalize()?, files: BTreeMap::new(), environments: Vec::new() };
+        for (name, _) in self.0.extract_if(.., |name, content| *content == Content::File(folder.join(name))) {
+            for path in name.match_indices('/').map(|(at, _)| &name[..at]).chain([name.as_str()]) {
+                if !scan.files.contains_key(path.as_bytes()) {
+                    scan.files.insert(
+                        path.into(),
+                        folder.join(path).metadata().with_context(|| format!("reading {path}"))?,
+                    );
+                }
+            }
+        }
+        Ok(Some((trees.to_owned(), upload::send(client, trees, scan, Some(MODE)).await?.id)))
+    }
+
+    /// Puts the files and a copy of the blob `tree` into a container, and returns its name.
+    pub async fn send(self, client: &Client, tree: Option<(String, String)>) -> anyhow::Result<String> {
         let summed = tokio::task::spawn_blocking(move || sum_up(self.0)).await??;
         let mut hasher = blake3::Hasher::new();
         for (name, (_, facts)) in &summed {
@@ -218,6 +250,7 @@ impl Files {
                 .update(&facts.md5)
                 .update(&facts.length.to_le_bytes());
         }
+        tree.iter().for_each(|tree| _ = hasher.update(format!("{tree:?}").as_bytes()));
         // Each person has containers of their own, though others may have sent the same files.
         hasher.update(client.person().unwrap_or_default().as_bytes());
         let (container, there) = match open(client, hasher.finalize()).await {
@@ -227,6 +260,9 @@ impl Files {
             }
             opened => opened?,
         };
+        if let Some((from, blob)) = &tree {
+            client.copy_blob((from, blob), (&container, TREE_FILE)).await?;
+        }
         let missing: Vec<_> =
             summed.into_iter().filter(|(name, (_, facts))| there.get(name) != Some(facts)).collect();
         if missing.is_empty() {
@@ -300,6 +336,57 @@ pub fn sum(path: &Path) -> anyhow::Result<Listed> {
     let mut file = File::open(path).with_context(at)?;
     let length = std::io::copy(&mut file, &mut hasher).with_context(at)?;
     Ok(Listed { length, md5: hasher.finalize().into() })
+}
+
+/// A file as it was sent for a job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SentFile {
+    Blob(Listed),
+    InTree(index::Content),
+}
+
+impl SentFile {
+    pub fn length(&self) -> u64 {
+        match self {
+            SentFile::Blob(Listed { length, .. }) | SentFile::InTree(index::Content::File { length, .. }) => {
+                *length
+            }
+            SentFile::InTree(_) => 0,
+        }
+    }
+
+    pub fn is_same(&self, path: &Path) -> anyhow::Result<bool> {
+        Ok(match self {
+            SentFile::Blob(facts) => *facts == sum(path)?,
+            SentFile::InTree(content) => {
+                *content
+                    == File::open(path)
+                        .and_then(index::Content::of_file)
+                        .with_context(|| format!("reading {}", path.display()))?
+            }
+        })
+    }
+}
+
+/// The files that tasks get from a container, with those in its tree.
+pub async fn sent_in(client: &Client, container: &str) -> anyhow::Result<BTreeMap<String, SentFile>> {
+    let mut blobs = client
+        .blobs_from(container, "")
+        .await?
+        .with_context(|| format!("the container `{container}` is gone"))?;
+    let mut all = BTreeMap::new();
+    if let Some((length, _)) = blobs.remove(TREE_FILE) {
+        let files = upload::index_in(client, (container, TREE_FILE), length)
+            .await?
+            .entries
+            .into_iter()
+            .filter(|entry| !entry.is_folder());
+        all.extend(files.filter_map(|entry| {
+            Some((String::from_utf8(entry.path).ok()?, SentFile::InTree(entry.content?)))
+        }));
+    }
+    all.extend(blobs.into_iter().filter_map(|(name, (_, facts))| Some((name, SentFile::Blob(facts?)))));
+    Ok(all)
 }
 
 /// What is in other containers of this kind.

@@ -30,6 +30,7 @@ mod what;
 use crate::client::{Client, code_of};
 use crate::common::{Common, client, show};
 use crate::duration::Seconds;
+use crate::folder;
 use crate::job;
 use crate::job::collect;
 use crate::member::temporary;
@@ -128,6 +129,8 @@ pub struct Submit {
     pub wants: Wants,
     #[command(flatten)]
     place: PlaceOptions,
+    #[command(flatten)]
+    bringing: folder::Options,
     #[command(flatten)]
     carried: Carried,
     #[command(flatten)]
@@ -249,11 +252,26 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
             return Ok((job.clone(), 0));
         }
     }
-    let there = There::find(client, submit).await?;
+    let mut there = There::find(client, submit).await?;
+    ensure!(
+        there.place.is_here() || !submit.bringing.is_typed(),
+        "--bring and --with are for a job that runs in your folder; add --here"
+    );
+    if submit.carried.has_folder() && submit.image.is_none() {
+        there.trees = folder::container_of_trees(client, &there.pool).await?;
+    }
     let Plan { mut submission, origin, person } = Plan::make(client, submit, many, &there).await?;
+    if there.place.is_here() {
+        folder::arrange(client, &submit.bringing, person.as_ref(), &mut submission).await?;
+    }
     let (id, count, sent) = (submission.id.clone(), submission.tasks.count(), submission.sent.clone());
     if let Some(resumed) = resumed {
         resumed.apply(&mut submission);
+    }
+    if !submit.wait && submission.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_none()) {
+        eprintln!(
+            "lote: no worker on this machine writes as you; `lote job wait {id}` or `lote job pull {id}` brings the results back"
+        );
     }
     let run = submission.id.clone();
     let receipt = match send::all(client, person.as_ref(), submission, &submit.after).await {

@@ -21,6 +21,8 @@ pub struct There {
     /// The pool, which may come later.
     pub found: anyhow::Result<Value>,
     pub place: PlaceOptions,
+    /// The container through which `--folder` travels as a tree, if the workers can unpack one.
+    pub trees: Option<String>,
     pub person: Option<Person>,
 }
 
@@ -51,7 +53,7 @@ impl There {
             false if !submit.carried.inputs.is_empty() || submit.carried.earlier().is_some() => None,
             false => Person::signed_in(client),
         };
-        Ok(There { pool, found, place, person })
+        Ok(There { pool, found, place, trees: None, person })
     }
 }
 
@@ -72,7 +74,7 @@ impl Plan {
         many: Many,
         there: &There,
     ) -> anyhow::Result<Plan> {
-        let There { pool, found, place, person } = there;
+        let There { pool, found, place, trees, person } = there;
         let Many { mut tasks, command } = many;
         let slots = match (&submit.batch, found) {
             (Some(batch), Ok(pool)) if batch.takes_node => {
@@ -153,7 +155,13 @@ impl Plan {
         }
         let origin = Origin::of(&what.files);
         if !what.files.is_empty() && !submission.dry_run {
-            let container = what.files.send(client).await.context("sending the files")?;
+            let tree = match trees {
+                Some(trees) => {
+                    what.files.send_tree(client, trees, &submit.carried).await.context("sending --folder")?
+                }
+                None => None,
+            };
+            let container = what.files.send(client, tree).await.context("sending the files")?;
             submission.inputs.insert(0, container.clone());
             submission.sent = Some(container);
         }

@@ -52,6 +52,11 @@ impl Submit {
             (!self.stored.is_nothing(), "--store", OUTPUT),
             (streams.is_typed(), "--stdout and --stderr", OUTPUT),
             (streams.warning(true)?.is_some(), "--signal", ONE),
+            (
+                self.bringing.is_typed(),
+                "--bring and --with",
+                "its jobs take no snapshot; --folder sends files",
+            ),
             (self.wait || !self.collect.is_empty(), "--wait and --collect", OUTPUT),
         ];
         Ok(given.into_iter().find(|(is_given, ..)| *is_given).map(|(_, option, why)| (option, why)))

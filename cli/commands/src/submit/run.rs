@@ -50,7 +50,10 @@ pub async fn attend(
         ControlFlow::Break(code) => return Ok(ControlFlow::Break(code)),
     };
     begins(submit);
-    let mut printed = pin!(job::cat::print(client, &job, "1"));
+    let mut printed = pin!(async {
+        let task = job::cat::print(client, &job, "1").await?;
+        crate::folder::pull::finish(client, &job, submit.batch.is_some()).await.map(|()| task)
+    });
     tokio::select! {
         task = &mut printed => Ok(ControlFlow::Continue(task?)),
         code = ends.next() => {
@@ -73,6 +76,7 @@ pub async fn begin(
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Ends)>> {
     ensure!(!submit.resume, "--resume is an option of `lote job submit`");
     let job = submit.id.get_or_insert_with(new_name).clone();
+    submit.wait = true;
     // From here on there may be something to end.
     let mut ends = Ends::listen()?;
     let query = JobFilter { ids: vec![job.clone()], ..JobFilter::default() }.with(TaskDetail::Open);

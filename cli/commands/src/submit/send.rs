@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 const REPEAT_FOR: Duration = Duration::from_secs(30);
 const REPEAT_EVERY: Duration = Duration::from_millis(300);
 /// A coordinator of a release answers an unknown route with one of these codes.
-const NO_ROUTE: [&str; 3] = ["InvalidUri", "UnsupportedHttpVerb", "NotImplemented"];
+pub const NO_ROUTE: [&str; 3] = ["InvalidUri", "UnsupportedHttpVerb", "NotImplemented"];
 
 /// The cluster has not said whether it has created the job.
 #[derive(Debug)]
@@ -95,27 +95,41 @@ async fn of_part(client: &Client, request: &Submission, error: anyhow::Error) ->
     }
 }
 
-async fn one(client: &Client, person: Option<&Person>, request: &Submission) -> anyhow::Result<Receipt> {
-    let body = match person {
-        Some(person) => person.vouched(serde_json::to_string(request)?).await?,
-        None => serde_json::to_value(request)?,
-    };
+/// The body of a request, with the person's voucher if there is a person.
+pub async fn body(
+    person: Option<&Person>,
+    request: &impl serde::Serialize,
+) -> anyhow::Result<serde_json::Value> {
+    match person {
+        Some(person) => person.vouched(serde_json::to_string(request)?).await,
+        None => Ok(serde_json::to_value(request)?),
+    }
+}
+
+/// Repeats a request while the cluster is away for a short time.
+pub async fn repeating<T, F: Future<Output = anyhow::Result<T>>>(
+    request: impl Fn() -> F,
+) -> anyhow::Result<T> {
     let begun = Instant::now();
     loop {
-        match client.make_repeatable(PATH, &body, &request.id).await {
-            Ok(answer) => return serde_json::from_slice(&answer).context("reading the cluster's answer"),
-            Err(error) if NO_ROUTE.contains(&code_of(&error)) => {
-                return Err(anyhow!(
-                    "the coordinator is older than this `lote` and cannot take its jobs; upgrade the coordinator, or submit with \
-                     the `lote` of the coordinator's build"
-                ));
-            }
-            Err(error) if !is_passing(&error) || request.dry_run => return Err(error),
-            Err(error) if begun.elapsed() >= REPEAT_FOR => {
-                return Err(Unconfirmed { job: request.id.clone(), why: refused::text(&error) }.into());
-            }
-            // The request's key keeps the cluster from creating the job twice.
-            Err(_) => sleep(REPEAT_EVERY).await,
+        match request().await {
+            Err(error) if is_passing(&error) && begun.elapsed() < REPEAT_FOR => sleep(REPEAT_EVERY).await,
+            answer => return answer,
         }
+    }
+}
+
+async fn one(client: &Client, person: Option<&Person>, request: &Submission) -> anyhow::Result<Receipt> {
+    let body = body(person, request).await?;
+    // The request's key keeps the cluster from creating the job twice.
+    let post = || client.make_repeatable(PATH, &body, &request.id);
+    match if request.dry_run { post().await } else { repeating(post).await } {
+        Ok(answer) => serde_json::from_slice(&answer).context("reading the cluster's answer"),
+        Err(error) if NO_ROUTE.contains(&code_of(&error)) => Err(anyhow!(
+            "the coordinator is older than this `lote` and cannot take its jobs; upgrade the coordinator, or submit with \
+             the `lote` of the coordinator's build"
+        )),
+        Err(error) if !is_passing(&error) || request.dry_run => Err(error),
+        Err(error) => Err(Unconfirmed { job: request.id.clone(), why: refused::text(&error) }.into()),
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! That is remembered on this machine. In the job itself others of the account could name any file of ours, and have it sent to them.
 
-use super::files::{Content, Files, Summed, sum_up};
+use super::files::{Content, Files, SentFile, Summed, sent_in, sum_up};
 use super::text;
-use crate::client::{Client, Listed};
+use crate::client::Client;
 use anyhow::Context;
 use lote_api::retry::NewFiles;
 use lote_coordinator::clock;
-use lote_shared::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE};
+use lote_shared::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE, TREE_FILE};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Metadata};
@@ -74,10 +74,10 @@ impl Origin {
         Some((path, found))
     }
 
-    fn is_surely_as_sent(&self, found: &Metadata, sent: &Listed) -> bool {
+    fn is_surely_as_sent(&self, found: &Metadata, sent: &SentFile) -> bool {
         let changed =
             u64::try_from(found.ctime()).unwrap_or(u64::MAX).saturating_add(1).saturating_mul(1_000);
-        found.len() == sent.length && found.len() > READ_MAX && changed <= self.since
+        found.len() == sent.length() && found.len() > READ_MAX && changed <= self.since
     }
 
     fn read(folder: &Path, name: &str) -> Option<Origin> {
@@ -86,9 +86,7 @@ impl Origin {
 }
 
 fn folder() -> Option<PathBuf> {
-    let named = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|folder| folder.is_absolute());
-    let state = named("XDG_STATE_HOME").or_else(|| Some(named("HOME")?.join(".local/state")))?;
-    Some(state.join("lote/sent"))
+    Some(crate::member::folder::state_home()?.join("lote/sent"))
 }
 
 fn name(client: &Client, job: &str, container: &str) -> String {
@@ -104,7 +102,7 @@ fn name(client: &Client, job: &str, container: &str) -> String {
 pub struct Changes {
     container: String,
     /// What is in the container.
-    there: BTreeMap<String, Listed>,
+    there: BTreeMap<String, SentFile>,
     origin: Option<Origin>,
     changed: Summed,
     /// Their first copies run.
@@ -113,7 +111,7 @@ pub struct Changes {
 
 impl Changes {
     pub async fn find(client: &Client, job: &str, container: &str) -> anyhow::Result<Changes> {
-        let there = client.list_blobs(container).await.context("listing the files of the job")?;
+        let there = sent_in(client, container).await.context("listing the files of the job")?;
         let origin = folder().and_then(|folder| Origin::read(&folder, &name(client, job, container)));
         let container = container.to_owned();
         tokio::task::spawn_blocking(move || Changes::among(container, there, origin)).await?
@@ -122,7 +120,7 @@ impl Changes {
     /// Blocking.
     fn among(
         container: String,
-        there: BTreeMap<String, Listed>,
+        there: BTreeMap<String, SentFile>,
         origin: Option<Origin>,
     ) -> anyhow::Result<Changes> {
         let (mut here, mut gone) = (BTreeMap::new(), Vec::new());
@@ -133,7 +131,9 @@ impl Changes {
                 gone.push(name.clone());
                 continue;
             };
-            if origin.as_ref().is_some_and(|origin| origin.is_surely_as_sent(&found, facts)) {
+            if origin.as_ref().is_some_and(|origin| origin.is_surely_as_sent(&found, facts))
+                || facts.is_same(path)?
+            {
                 continue;
             }
             let content = match name == SCRIPT {
@@ -143,7 +143,7 @@ impl Changes {
             here.insert(name.clone(), content);
         }
         let mut changed = sum_up(here)?;
-        changed.retain(|name, (_, facts)| there.get(name) != Some(facts));
+        changed.retain(|name, (_, facts)| there.get(name) != Some(&SentFile::Blob(*facts)));
         Ok(Changes { container, there, origin, changed, gone })
     }
 
@@ -178,24 +178,32 @@ impl Changes {
     /// Sends them into a new container with the others.
     pub async fn send(&mut self, client: &Client) -> anyhow::Result<NewFiles> {
         let is_checked = self.there.contains_key(SUMS_FILE);
-        let content = |(name, facts): (&String, &Listed)| {
+        let content = |(name, facts): (&String, &SentFile)| {
             // Hashes are taken from this machine's files, as others of the account can change those in the container.
             let here = self
                 .origin
                 .as_ref()
                 .and_then(|origin| origin.file(name))
                 .filter(|_| is_checked && name != SCRIPT);
-            let sent = Content::Sent(self.container.clone(), *facts);
+            // A file of the tree is only hashed, so its facts do not matter.
+            let facts = if let SentFile::Blob(facts) = facts { *facts } else { Default::default() };
+            let sent = Content::Sent(self.container.clone(), facts);
             (name.clone(), here.map_or(sent, |(path, _)| Content::File(path.to_owned())))
         };
         let mut all: BTreeMap<String, Content> =
             self.there.iter().filter(|(name, _)| *name != SUMS_FILE).map(content).collect();
+        let is_in_tree = |(name, sent): &(&String, &SentFile)| {
+            matches!(sent, SentFile::InTree(_)) && !self.changed.contains_key(*name)
+        };
+        let in_tree: Vec<&String> = self.there.iter().filter(is_in_tree).map(|(name, _)| name).collect();
         all.extend(std::mem::take(&mut self.changed).into_iter().map(|(name, (content, _))| (name, content)));
         let mut all = Files(all);
         let sums = is_checked.then(|| all.add_sums()).transpose();
         let sums =
             sums.context("the tasks check their files, so all of them must be here; submit the job again")?;
-        Ok(NewFiles { container: all.send(client).await.context("sending what has changed")?, sums })
+        in_tree.iter().for_each(|name| _ = all.0.remove(*name));
+        let tree = (!in_tree.is_empty()).then(|| (self.container.clone(), TREE_FILE.to_owned()));
+        Ok(NewFiles { container: all.send(client, tree).await.context("sending what has changed")?, sums })
     }
 
     /// A job that runs them again can run them again itself.
@@ -238,8 +246,11 @@ mod tests {
             .collect();
         let files = Files(files);
         let origin = Origin::of(&files);
-        let there: BTreeMap<String, Listed> =
-            sum_up(files.0).unwrap().into_iter().map(|(name, (_, facts))| (name, facts)).collect();
+        let there: BTreeMap<String, SentFile> = sum_up(files.0)
+            .unwrap()
+            .into_iter()
+            .map(|(name, (_, facts))| (name, SentFile::Blob(facts)))
+            .collect();
         let state = at("state");
         origin.write(&state, "job").unwrap();
         assert_eq!(Origin::read(&state, "job"), Some(origin.clone()));

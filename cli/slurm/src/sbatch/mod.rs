@@ -416,7 +416,7 @@ async fn run(call: Call) -> Result<u8, End> {
     let waits = lines.take("wait").is_some();
     let kind = if lines.take("test-only").is_some() { Kind::Test } else { Kind::Files };
     let (client, submit) = prepare(script, lines, kind).await?;
-    submit::make(&client, &submit).await.map_err(|error| refused(&error))?;
+    let (id, _) = submit::make(&client, &submit).await.map_err(|error| refused(&error))?;
     if kind == Kind::Test {
         eprintln!("sbatch: the job would be accepted");
         return Ok(0);
@@ -427,7 +427,12 @@ async fn run(call: Call) -> Result<u8, End> {
         (true, _) => {}
         _ => println!("Submitted batch job {number}"),
     }
-    if waits { wait(&client, number).await } else { Ok(0) }
+    if !waits {
+        return Ok(0);
+    }
+    let code = wait(&client, number).await?;
+    lote_cli::folder::pull::finish(&client, &id, true).await?;
+    Ok(code)
 }
 
 /// The job of a script, as it is to be submitted.

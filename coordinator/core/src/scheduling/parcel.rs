@@ -105,7 +105,10 @@ impl LaunchBatch {
             {
                 *order = std::mem::take(order).with_size_of(resized);
             }
-            spec.assignment = one.assignment;
+            let mounted = std::mem::replace(&mut spec.assignment, one.assignment).and_then(|own| own.mounted);
+            if let Some(assignment) = &mut spec.assignment {
+                assignment.mounted = mounted;
+            }
             let key = (one.job, one.is_preparation);
             let Some((_, place)) = self.parts.iter_mut().find(|(known, _)| *known == key) else { continue };
             let job = match place {

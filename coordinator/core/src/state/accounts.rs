@@ -49,6 +49,13 @@ impl Cluster {
             Some(account) if !account.jobs.is_empty() => "jobs",
             Some(account) if !account.schedules.is_empty() => "job schedules",
             Some(account) if !account.applications.is_empty() => "applications",
+            _ if self.blobs.list_containers(id, "", "", 1).items.is_empty()
+                && self.blobs.containers_with(id, super::folders::CONTAINERS).next().is_some() =>
+            {
+                return refuse(format!(
+                    "`{name}` still has results of deleted jobs, which go within ten minutes; try again then."
+                ));
+            }
             _ if self.blobs.has_containers(id) => "containers",
             _ => "",
         };

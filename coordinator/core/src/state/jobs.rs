@@ -7,6 +7,7 @@ pub(super) mod auto_pools;
 pub(super) mod dependencies;
 pub(super) mod element_numbers;
 pub(super) mod failures;
+pub mod folders;
 pub(super) mod following;
 pub(super) mod gates;
 mod managers;

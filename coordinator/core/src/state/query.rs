@@ -471,7 +471,11 @@ impl Cluster {
                 return WaitReason::CannotStart;
             }
             let is_too_old = nodes.any(|node| self.accepts(node) && self.is_chosen(job, node));
-            return if is_too_old { WaitReason::OldWorkers } else { WaitReason::NoChosenHost };
+            return match is_too_old {
+                true if job.record.spec.snapshot.is_some() => WaitReason::NoMounts,
+                true => WaitReason::OldWorkers,
+                false => WaitReason::NoChosenHost,
+            };
         }
         if let Some(wanted) = job.request().and_then(|demand| demand.gpu_type.clone()).filter(|_| !has_type) {
             return WaitReason::NoGpuType { wanted };

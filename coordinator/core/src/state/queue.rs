@@ -15,6 +15,7 @@ type UseOrderKey = (Reverse<i16>, u64, u64, JobKey);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Shape {
     worker_protocol: u32,
+    has_snapshot: bool,
     demand: Option<Demand>,
     hosts: Option<HostChoice>,
 }
@@ -149,6 +150,7 @@ impl Job {
                 demand: self.request().cloned(),
                 hosts: self.host_choice().cloned(),
                 worker_protocol: self.record.spec.worker_protocol,
+                has_snapshot: self.record.spec.snapshot.is_some(),
             }),
         })
     }

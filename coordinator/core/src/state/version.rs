@@ -239,6 +239,7 @@ impl Action {
             job.start.is_some()
                 || job.retry_of.is_some()
                 || job.worker_protocol > 0
+                || job.snapshot.is_some()
                 || job.slurm.is_some()
                 || job.is_partial
                 || job.faults != FaultRules::default()

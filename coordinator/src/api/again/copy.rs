@@ -12,6 +12,7 @@ use lote_shared::model::{
     AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource, TaskId,
     TaskIdRange, TaskKey, Terminal, UserIdentity,
 };
+use lote_shared::spec::folder::Snapshot;
 use lote_shared::spec::{IfNever, JobDependency, JobSpec, OtherJob, StartConditions, TaskSpec, Until};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -40,6 +41,7 @@ impl<'a> Copier<'a> {
             on_all_tasks_complete: AllTasksAction::NoAction,
             start: self.conditions(wanted),
             is_partial: false,
+            is_resumed: false,
             retry_of: is_part.then(|| self.old.first_run()),
             ..(*self.old.spec).clone()
         };
@@ -52,6 +54,9 @@ impl<'a> Copier<'a> {
             spec.set_owner(None);
         }
         access::take(who, &mut spec)?;
+        if let Some(old) = spec.snapshot.take() {
+            spec.snapshot = Some(Box::new(self.snapshot(*old, &spec)?));
+        }
         if let Wanted::Skipped(_) = wanted {
             self.forget_outcomes(&mut spec);
         }
@@ -61,6 +66,20 @@ impl<'a> Copier<'a> {
             }
         }
         Ok(spec)
+    }
+
+    /// Only its owner may run tasks in a snapshot again, since their results are written into the owner's folder.
+    fn snapshot(&self, old: Snapshot, new: &JobSpec) -> Result<Snapshot, Error> {
+        let Retrier { request, person, .. } = self.retrier;
+        let is_same_user =
+            old.person.as_ref().is_none_or(|old| person.is_some_and(|person| person.user == old.user));
+        let wanted = request.snapshot.clone().unwrap_or_else(|| old.clone());
+        if !is_same_user || new.owner() != self.old.spec.owner() || wanted.folder.path != old.folder.path {
+            let why =
+                "The job runs in a snapshot of its submitter's folder, so only that user can run it again.";
+            return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
+        }
+        Ok(Snapshot { person: old.person.and(person.cloned()), ..wanted })
     }
 
     /// A skipped job gets the conditions that it had left. Any other retry starts now, but a task still needs its counterpart.

@@ -7,10 +7,17 @@ use crate::api::made::{FILES_PREFIX, RESULTS};
 const PREFIX: &str = "lote-";
 /// The container for the account's package zips.
 pub const APPLICATIONS: &str = "lote-applications";
+/// The container for the snapshots of the account's folders.
+pub const SNAPSHOTS: &str = "lote-snapshots";
 
 /// The default container for the results of the person with this user id, or of the account.
 pub fn results_of(user: Option<u32>) -> String {
     user.map_or_else(|| RESULTS.to_owned(), |user| format!("{PREFIX}{RESULTS}-{user}"))
+}
+
+/// The container for the snapshots of the person with this user id, or of the account.
+pub fn snapshots_of(user: Option<u32>) -> String {
+    user.map_or_else(|| SNAPSHOTS.to_owned(), |user| format!("{SNAPSHOTS}-{user}"))
 }
 
 /// The container for the package zips of the person with this user id, or of the account.
@@ -20,7 +27,8 @@ pub fn applications_of(user: Option<u32>) -> String {
 
 /// Refuses a name that a person may not give to a new container. `user` is the person's id, if it is known.
 pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
-    let is_own = name.starts_with(FILES_PREFIX) || (user.is_some() && name == applications_of(user));
+    let is_own = name.starts_with(FILES_PREFIX)
+        || (user.is_some() && (name == applications_of(user) || name == snapshots_of(user)));
     if is_own || !(name == RESULTS || name.starts_with(PREFIX)) {
         return Ok(());
     }
@@ -31,7 +39,7 @@ pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
 
 /// Refuses the account's use of one of its default containers if a person owns it, as earlier releases allowed.
 pub fn check_owner(name: &str, owner: Option<&str>) -> Result<(), String> {
-    match owner.filter(|_| [RESULTS, APPLICATIONS].contains(&name)) {
+    match owner.filter(|_| [RESULTS, APPLICATIONS, SNAPSHOTS].contains(&name)) {
         None => Ok(()),
         Some(owner) => Err(format!(
             "The container `{name}` belongs to `{owner}`, who could read and change what is stored there. Copy its files to another container and delete it."

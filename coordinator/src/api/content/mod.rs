@@ -98,6 +98,7 @@ impl Server<'_> {
                 self.commit(&url, manifest, headers, metadata, None).await
             }
             Request::Keep => self.keep().await,
+            Request::Result { producer, manifest, is_log } => self.result(producer, manifest, is_log).await,
             Request::Output { producer, url, manifest, headers, metadata } => {
                 self.commit(&url, manifest, headers, metadata, Some(producer)).await
             }
@@ -170,6 +171,44 @@ impl Server<'_> {
         found.unwrap_or_else(|| Err(Error::Failed("the state was not read".into())))
     }
 
+    /// Makes a content durable here.
+    async fn secure(&mut self, manifest: Manifest) -> Result<(), Error> {
+        let store = self.api.storage.chunks.clone();
+        // The chunks of this conversation get their names first, then all of the manifest's are looked at.
+        self.with_group(move |group| {
+            group.commit()?;
+            check(&store, group, &manifest)?;
+            group.commit()
+        })
+        .await
+    }
+
+    async fn result(
+        &mut self,
+        producer: Producer,
+        manifest: Manifest,
+        is_log: bool,
+    ) -> Result<Response, Error> {
+        let peer = self.caller.peer.ok_or(Error::Fenced)?.to_string();
+        self.secure(manifest).await?;
+        self.linearize().await?;
+        let (account, actions) =
+            self.api.storage.backend.store_result((producer, &peer), manifest, is_log).map_err(refused)?;
+        for action in actions {
+            let reply = self.api.storage.propose(account, action, None).await;
+            match reply.map_err(|error| Error::Busy(error.to_string()))? {
+                Err(refusal) if refusal.code == RefusalCode::PersonalLimitReached => {
+                    return Err(Error::Denied(refusal.detail));
+                }
+                Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => {
+                    return Err(Error::Failed(refusal.to_string()));
+                }
+                _ => {}
+            }
+        }
+        Ok(Response::Kept)
+    }
+
     async fn commit(
         &mut self,
         url: &str,
@@ -182,14 +221,7 @@ impl Server<'_> {
             access::open(self.api, url, Operation::PutBlob, self.caller.address).await?;
         let headers = checked_headers(headers)?;
         check_metadata(&metadata)?;
-        let store = self.api.storage.chunks.clone();
-        // The chunks of this conversation get their names first, then all of the manifest's are looked at.
-        self.with_group(move |group| {
-            group.commit()?;
-            check(&store, group, &manifest)?;
-            group.commit()
-        })
-        .await?;
+        self.secure(manifest).await?;
         let condition =
             Condition { if_none_match: only_if_new.then(|| vec!["*".to_owned()]), ..Condition::default() };
         let action = BlobAction::Put {

@@ -180,7 +180,8 @@ async fn list_members(admin: web::Data<Admin>) -> HttpResponse {
 
 /// The members as everyone may see them: what they have and how busy they are, without addresses, ids and tokens.
 async fn list_machines(admin: web::Data<Admin>) -> HttpResponse {
-    const PUBLIC: [&str; 14] = [
+    const PUBLIC: [&str; 15] = [
+        "noSnapshots",
         "kernelLimits",
         "gpuFilter",
         "role",
@@ -281,10 +282,13 @@ fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Value> {
                 Some(if says_it { room.to_string() } else { format!("any size, up to {room}") })
             }),
         });
-if let Some(condition) = host.and_then(|host| cluster.host_condition(host.key)) {
-shown["kernelLimits"] = condition.has_kernel_limits.into();
-shown["gpuFilter"] = condition.has_gpu_filter.into();
-}
+        if let Some(condition) = host.and_then(|host| cluster.host_condition(host.key)) {
+            shown["kernelLimits"] = condition.has_kernel_limits.into();
+            shown["gpuFilter"] = condition.has_gpu_filter.into();
+        }
+        if let Some(why) = host.and_then(|host| host.capacity.mount_obstacle()) {
+            shown["noSnapshots"] = why.into();
+        }
         if let Some(load) = host.and_then(|host| cluster.machine_load(host.key)) {
             shown["load"] = of_load(load);
         }

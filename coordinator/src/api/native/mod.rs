@@ -8,6 +8,7 @@ pub mod audit;
 pub mod backup;
 pub mod events;
 pub mod failures;
+pub mod folders;
 pub mod following;
 pub mod health;
 pub mod identity;

@@ -20,6 +20,7 @@ use actix_web::{HttpResponse, web};
 use lote_shared::model::{AccountId, JobId, MemberRole, Person, TaskId, UserIdentity};
 use lote_shared::voucher::Voucher;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 /// Registers the routes; call this before any catch-all service is registered.
@@ -81,6 +82,21 @@ fn refused(why: String) -> Error {
 }
 
 impl VouchedRequest {
+    /// Reads a request that may come with a voucher, and returns the user whom the voucher names.
+    pub fn open<T: DeserializeOwned>(
+        body: Value,
+        api: &BatchApi,
+        caller: &Caller,
+    ) -> Result<(T, Option<Person>), Error> {
+        let invalid = |error: serde_json::Error| invalid(error.to_string());
+        if body.get("voucher").is_none() {
+            return Ok((T::deserialize(body).map_err(invalid)?, None));
+        }
+        let vouched = VouchedRequest::deserialize(body).map_err(invalid)?;
+        let person = vouched.person(api, &api.engine.read(|cluster| caller.who(cluster)))?.clone();
+        Ok((serde_json::from_str(&vouched.request).map_err(invalid)?, Some(person)))
+    }
+
     /// Verifies that a worker of this cluster issued the voucher, and returns the user it names. A caller who is a named user must match.
     pub fn person(&self, api: &BatchApi, who: &Who) -> Result<&Person, Error> {
         let VouchedRequest { request, voucher } = self;

@@ -203,7 +203,7 @@ async fn add_tasks(
                         if is_usual { *why.get_or_insert_with(of_this) } else { of_this() },
                     );
                 }
-                (Some(_), TaskState::Completed) if omits_ended && task.ending != Some(Ending::Closed) => {
+                (Some(_), TaskState::Completed) if omits_ended && !is_ending(cluster, task) => {
                     view.omitted += 1
                 }
                 _ => {
@@ -274,6 +274,12 @@ impl Ranges {
     }
 }
 
+/// Workflow tools look for a task's files as soon as it has ended, so it is ending until they are back.
+fn is_ending(cluster: &Cluster, task: &TaskRecord) -> bool {
+    task.ending == Some(Ending::Closed)
+        || (task.state() == TaskState::Completed && cluster.is_delivering(task.job, Some(task)))
+}
+
 fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
     let node = task.last_node.filter(|_| task.state() != TaskState::Active);
     let host_name = |node| inspect::machine_name(cluster, node);
@@ -289,7 +295,7 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
     TaskView {
         task: task.id.to_string(),
         state: task.state(),
-        is_ending: task.ending == Some(Ending::Closed),
+        is_ending: is_ending(cluster, task),
         result: failure.filter(|_| is_over).map(cause),
         exit_code: task.exit_code.filter(|_| is_over),
         host,

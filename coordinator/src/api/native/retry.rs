@@ -10,7 +10,6 @@ use crate::auth::rights::Right;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::retry::{Retried, Retry, Runs};
-use serde::Deserialize;
 use serde_json::Value;
 
 /// Registers the routes; call this before registering any catch-all route.
@@ -38,15 +37,7 @@ async fn post(
 
 async fn retry(api: &BatchApi, caller: &Caller, job: &str, body: Value) -> Result<Retried, Error> {
     let invalid = |why: String| Error::new(Code::InvalidRequestBody).because(why);
-    let (request, person) = match body.get("voucher") {
-        None => (Retry::deserialize(body), None),
-        Some(_) => {
-            let vouched = VouchedRequest::deserialize(body).map_err(|error| invalid(error.to_string()))?;
-            let person = vouched.person(api, &api.engine.read(|cluster| caller.who(cluster)))?.clone();
-            (serde_json::from_str(&vouched.request), Some(person))
-        }
-    };
-    let request = request.map_err(|error| invalid(error.to_string()))?;
+    let (request, person): (Retry, _) = VouchedRequest::open(body, api, caller)?;
     if request.job != job {
         return Err(invalid("The body names another job than the path.".to_owned()));
     }

@@ -2,6 +2,7 @@
 
 use super::owner::Owner;
 use super::task::FailureInfo;
+use crate::spec::folder::Mounted;
 use crate::spec::is_default;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -128,6 +129,8 @@ pub struct Assignment {
     /// The job is from Slurm's commands.
     #[serde(skip_serializing_if = "is_default")]
     pub is_of_slurm: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub mounted: Option<Box<Mounted>>,
 }
 
 /// The GPUs that a task is offered if it has asked for none.

@@ -51,13 +51,18 @@ pub fn with_encoded<T: Serialize, R>(
     if encode_into(&mut usual, version, value).is_ok() {
         return Ok(look(&usual.bytes[..usual.used]));
     }
+    Ok(look(&encode_within(version, value, LIMIT_DEFAULT)?))
+}
+
+/// As [`encode`], for a large value with a limit of its own.
+pub fn encode_within<T: Serialize>(version: u8, value: &T, limit: u64) -> Result<Vec<u8>, Error> {
     let mut out = Vec::with_capacity(2 * USUAL_BYTES);
     encode_into(&mut out, version, value)?;
     let size = out.len() as u64 - 2;
-    if size > LIMIT_DEFAULT {
-        return Err(Error::TooLarge { size, limit: LIMIT_DEFAULT });
+    if size > limit {
+        return Err(Error::TooLarge { size, limit });
     }
-    Ok(look(&out))
+    Ok(out)
 }
 
 /// A stack buffer for encoding one row. Single-byte writes are common, and it handles them faster than a slice's `Write` does.

@@ -48,6 +48,9 @@ pub enum Request {
         headers: BlobHeaders,
         metadata: Vec<(String, String)>,
     },
+    /// Stores the tree with this attempt's changes to its job's snapshot; answered by `Kept`. `is_log`: the attempt still runs, and the
+    /// tree has the new lines of its output files. Since protocol 11.
+    Result { producer: Producer, manifest: Manifest, is_log: bool },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

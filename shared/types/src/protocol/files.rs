@@ -4,7 +4,8 @@
 //! announced number of raw bytes after it. Paths are relative to the node's root, `/`-separated, and are checked
 //! again by the host: nothing outside the root is ever opened, links that leave it are not followed.
 
-use crate::model::{AttemptRef, LiveUse, NodeKey, SignalTarget, TaskKey, Timestamp};
+use super::folder;
+use crate::model::{AttemptRef, HostKey, LiveUse, NodeKey, SignalTarget, TaskKey, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -64,6 +65,8 @@ pub enum Operation {
         signal: u8,
         to: SignalTarget,
     },
+    /// Goes to this host, whichever node the request names: the submitting machine may have no node. Since protocol 11.
+    Folder(HostKey, folder::Request),
 }
 
 /// A change to the users who may log in to a node.
@@ -122,6 +125,7 @@ pub enum Response {
     Measured(LiveUse),
     /// False if the signal was for steps, and none of them runs.
     Signalled(bool),
+    Folder(folder::Response),
 }
 
 /// Why a file operation was refused. Each variant maps to an API error response.

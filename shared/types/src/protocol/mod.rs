@@ -18,6 +18,7 @@ pub mod codec;
 pub mod condition;
 pub mod data;
 pub mod files;
+pub mod folder;
 pub mod host;
 pub mod members;
 pub mod people;

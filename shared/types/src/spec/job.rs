@@ -1,5 +1,6 @@
 //! The specification of a job, as the user submits it (`jobs-and-tasks.md` §2, §8, §9, `task-execution.md` §11, §12).
 
+use super::folder::Snapshot;
 use super::slurm::Order;
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
@@ -54,9 +55,15 @@ pub struct JobSpec {
     /// The job whose tasks this job runs again, and of which it counts as a part. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry_of: Option<JobKey>,
+    /// This further run was submitted with `--resume`, so its specs are its own and no copies.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_resumed: bool,
     /// The options of a job from Slurm's commands; read them with [`JobSpec::slurm_order`]. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,
+    /// Set if the job's folder comes along. Since cluster version 11.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub snapshot: Option<Box<Snapshot>>,
     /// The job's submitter is still adding tasks, so none starts yet. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_partial: bool,
@@ -111,6 +118,8 @@ impl JobSpec {
             start: None,
             retry_of: None,
             slurm: None,
+            snapshot: None,
+            is_resumed: false,
             is_partial: false,
             faults: FaultRules::default(),
             later_owner_id: None,

@@ -40,6 +40,7 @@ macro_rules! stored_as_text {
     };
 }
 
+pub mod folder;
 mod job;
 mod patch;
 mod pool;

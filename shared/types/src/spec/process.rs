@@ -2,6 +2,7 @@
 //!
 //! From cluster version 11 on. Workers and keepers of the releases get a shell line that does the same ([`crate::versions::process`]).
 
+use super::folder::SameFolder;
 use super::is_default;
 use super::slurm::{self, Order};
 use crate::model::{EnvironmentSetting, OutputTo};
@@ -15,6 +16,8 @@ pub const FOLDER_VARIABLE: &str = "LOTE_SUBMIT_DIR";
 pub const SCRIPT_FILE: &str = "lote-script";
 pub const INPUT_FILE: &str = "lote-stdin";
 pub const SUMS_FILE: &str = "lote-sums";
+/// The files of `--folder` as one tree. A single file of the same name takes the place of the tree's.
+pub const TREE_FILE: &str = ".lote-tree";
 /// The first version of the hosts' protocol whose workers read a [`Process`].
 pub const PROCESS_PROTOCOL: u32 = 11;
 
@@ -27,6 +30,9 @@ pub struct Process {
     /// The absolute path at which the command runs; `None`: the task's working directory.
     #[serde(skip_serializing_if = "is_default")]
     pub folder: Option<String>,
+    /// The leader removes this for the hosts that have seen the folder.
+    #[serde(skip_serializing_if = "is_default")]
+    pub same_folder: Option<SameFolder>,
     #[serde(skip_serializing_if = "is_default")]
     pub start: Start,
     /// The content of [`Start::file`]; `None` if that file is one of the task's resource files.
@@ -35,6 +41,9 @@ pub struct Process {
     /// Lets a task that runs as a person check that its resource files have not changed since they were sent.
     #[serde(skip_serializing_if = "is_default")]
     pub sums: Option<FileSums>,
+    /// The task's resource files include [`TREE_FILE`], which the worker unpacks.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_tree: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub umask: Option<u32>,
     /// Soft resource limits in the kernel's units; a value of `None` is unlimited. The machine's hard limits cap them.

@@ -35,17 +35,25 @@ impl AttemptActor {
         let outcome = self.look_at_setup(outcome);
         let outcome = self.over_memory_elsewhere(&outcome).unwrap_or(outcome);
         let (closing, epilog) = (self.close_slurm_job(&outcome), self.run_hook(Hook::Epilog));
-        if closing.is_none() && epilog.is_none() {
+        self.following.take().into_iter().for_each(|following| _ = ctx.cancel_future(following));
+        let saving = self.save_result(&outcome);
+        if closing.is_none() && saving.is_none() && epilog.is_none() {
             return self.report(outcome, survivors, None, ctx);
         }
         let work = async {
             let result = OptionFuture::from(closing).await;
+            let outcome = match (outcome, OptionFuture::from(saving).await.flatten()) {
+                (AttemptOutcome::Exited { exit_code, .. }, Some(failure)) => {
+                    AttemptOutcome::Exited { exit_code, upload: Some(Box::new(failure)) }
+                }
+                (outcome, _) => outcome,
+            };
             OptionFuture::from(epilog).await;
-            result
+            (outcome, result)
         };
         ctx.spawn(
             work.into_actor(self)
-                .map(move |result, actor, ctx| actor.report(outcome, survivors, result, ctx)),
+                .map(move |(outcome, result), actor, ctx| actor.report(outcome, survivors, result, ctx)),
         );
     }
 
@@ -56,7 +64,7 @@ impl AttemptActor {
             (&self.host.known_folders, self.process().and_then(|process| process.folder.as_deref()));
         let lack = match self.failed_step {
             None => {
-                folder.into_iter().for_each(|folder| known.add(folder));
+                folder.into_iter().filter(|_| self.mounted().is_none()).for_each(|folder| known.add(folder));
                 return AttemptOutcome::Exited { exit_code, upload };
             }
             Some(SetupStep::Folder) if folder.is_some_and(|folder| known.contains(folder)) => {

@@ -16,6 +16,7 @@ use lote_shared::model::{
 use lote_shared::protocol::codec;
 use lote_shared::protocol::host::Part;
 use lote_shared::spec::TaskSpec;
+use lote_shared::spec::folder::SNAPSHOT_VARIABLE;
 use lote_shared::versions::process::to_shell_line;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -72,6 +73,11 @@ impl AttemptActor {
         if let Some(process) = spec.and_then(|spec| spec.process.as_deref()) {
             all.extend(process.variables().chain(process.functions.clone()).map(|one| (one.name, one.value)));
             all.extend(process.folder.clone().map(|folder| ("PWD".to_owned(), folder)));
+        }
+        if let Some(mounted) = self.mounted() {
+            all.insert(SNAPSHOT_VARIABLE.to_owned(), mounted.snapshot.folder.id.clone());
+            // `uv run` would build editable packages again, which fails offline.
+            all.entry("UV_NO_SYNC".to_owned()).or_insert_with(|| "1".to_owned());
         }
         self.tell_seat(&mut all);
         self.host.trust.tell(&mut all, self.is_in_container());
@@ -140,6 +146,11 @@ impl AttemptActor {
                 let setting =
                     |(name, value): (&str, String)| EnvironmentSetting { name: name.to_owned(), value };
                 launch.spec.environment.extend(seat.map(setting));
+                if let Some(mounted) = launch.spec.assignment.as_mut().and_then(|task| task.mounted.as_mut())
+                {
+                    // The list may be long, and the trees are laid out already.
+                    mounted.contents = Ok(Default::default());
+                }
                 let launch = Box::new(launch.into());
                 let kept = match work.launch.part {
                     Part::Whole => SavedAttempt::Task { started_ms, job, launch },
@@ -246,7 +257,9 @@ impl AttemptActor {
             self.process().is_some_and(|process| process.folder.is_some() && process.sums.is_none());
         let is_free = person
             .is_some_and(|person| person.is_root() || (is_in_own_folder && is_nosuid(&self.host.data_dir)));
-        let (is_bound, is_person) = (self.host.task_users == TaskUsers::People && !is_free, person.is_some());
+        // In a snapshot a set-user-ID program would see the user's files at a path of the user's choice.
+        let is_bound = (self.host.task_users == TaskUsers::People && !is_free) || self.mounted().is_some();
+        let is_person = person.is_some();
         let terminal = self.terminal().map(|terminal| terminal.size);
         Ok((
             spawn,

@@ -129,6 +129,7 @@ impl AttemptActor {
             shares_cores: self.shares_cores(),
             denied_devices: self.denied_devices().unwrap_or_default(),
             private_tmp: wants_tmp.then(needed),
+            snapshot: self.mounts.clone(),
         })
     }
 }

@@ -90,7 +90,7 @@ impl AttemptActor {
         {
             return None;
         }
-        let line = end.line().zip(self.output_to().and_then(|to| to.stderr)).zip(self.user.clone().ok());
+        let line = end.line().zip(self.written_output().and_then(|to| to.stderr)).zip(self.user.clone().ok());
         let (root, log) = (self.node.layout.root.clone(), directory.join(steps::LOG));
         let work = tokio::task::spawn_blocking(move || {
             if let Some(((line, path), user)) = line

@@ -5,6 +5,9 @@ use crate::state::RefusalCode;
 use lote_types::model::AccountId;
 use std::ops::Bound;
 
+/// Names that sort before this one are hidden: no request can have such a name, and no list shows it.
+const FIRST_VISIBLE: &str = "$";
+
 /// One entry of a blob listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Item<'a> {
@@ -28,7 +31,29 @@ pub struct Page<T> {
     pub next: Option<String>,
 }
 
+impl Container {
+    /// The blobs with this prefix, from the name `from` on.
+    pub fn blobs_from(&self, prefix: String, from: &str) -> impl Iterator<Item = (&str, &Blob)> + use<'_> {
+        let all = self.blobs.range::<str, _>((Bound::Included(from.max(&prefix)), Bound::Unbounded));
+        all.map(|(name, blob)| (&**name, blob)).take_while(move |(name, _)| name.starts_with(&prefix))
+    }
+}
+
 impl Blobs {
+    /// All containers with this prefix, hidden ones too.
+    pub fn containers_with<'a>(
+        &'a self,
+        account: AccountId,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a Container> {
+        self.spaces.get(&account).into_iter().flat_map(move |space| {
+            let names = space.names.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+            names
+                .take_while(move |(name, _)| name.starts_with(prefix))
+                .filter_map(|(_, key)| space.containers.get(key))
+        })
+    }
+
     /// Containers with this prefix, from `marker` on (which is itself listed).
     pub fn list_containers(
         &self,
@@ -39,7 +64,7 @@ impl Blobs {
     ) -> Page<&Container> {
         let mut page = Page { items: Vec::new(), next: None };
         let Some(space) = self.spaces.get(&account) else { return page };
-        let start = Bound::Included(prefix.max(marker));
+        let start = Bound::Included(prefix.max(marker).max(FIRST_VISIBLE));
         for (name, key) in space.names.range::<str, _>((start, Bound::Unbounded)) {
             if !name.starts_with(prefix) {
                 break;
@@ -66,7 +91,7 @@ impl Blobs {
     ) -> Page<(&Container, &str, &Blob)> {
         let mut page = Page { items: Vec::new(), next: None };
         let Some(space) = self.spaces.get(&account) else { return page };
-        let start = Bound::Included(only.unwrap_or(first));
+        let start = Bound::Included(only.unwrap_or(first).max(FIRST_VISIBLE));
         let names = space.names.range::<str, _>((start, Bound::Unbounded));
         let names = names.take_while(|(name, _)| only.is_none_or(|only| ***name == *only));
         let containers = names.filter_map(|(_, key)| space.containers.get(key));

@@ -46,6 +46,7 @@ impl Cluster {
             matches!(run.state, JobState::Completed | JobState::Deleting)
                 && run.ended.is_some_and(|ended| ended.plus_ms(keep_ms) <= now)
                 && !run.spec.others.get(KEEP).unwrap_or(false)
+                && !self.has_waiting_results(run, None)
         };
         job.state == JobState::Completed && self.runs(job.first_run()).all(is_due)
     }

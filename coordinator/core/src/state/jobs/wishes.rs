@@ -47,10 +47,13 @@ impl Cluster {
             && self.start_failure(job.record.key, node.record.host).is_none()
     }
 
-    /// Whether the node's worker is new enough to run the job's tasks as they ask.
+    /// Whether the node's worker can run the job's tasks as they ask.
     pub(in crate::state) fn has_worker_for(&self, job: &Job, node: &Node) -> bool {
         let needed = job.record.spec.worker_protocol;
-        needed == 0 || self.host_speaks(node.record.host, needed)
+        let mounts =
+            || self.host(node.record.host).is_some_and(|host| host.capacity.mount_obstacle().is_none());
+        (needed == 0 || self.host_speaks(node.record.host, needed))
+            && (job.record.spec.snapshot.is_none() || mounts())
     }
 
     /// Whether the node's host has the names and labels that the job asks for.

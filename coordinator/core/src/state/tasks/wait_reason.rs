@@ -125,6 +125,8 @@ pub enum WaitReason {
     NoChosenHost,
     /// The workers that it could use are too old to run it as it asks.
     OldWorkers,
+    /// No machine that the job may use can mount its snapshot.
+    NoMounts,
     /// Its job could not start on the hosts that take tasks now.
     CannotStart,
     /// It will be given out next.
@@ -219,6 +221,7 @@ impl fmt::Display for WaitReason {
             WaitReason::CannotStart => f.write_str(
                 "its job could not start on the machines that take tasks now; `lote inspect task` has the reasons",
             ),
+WaitReason::NoMounts => f.write_str("no machine that it may use can mount its folder; `lote host list` has the reasons"),
             WaitReason::OldWorkers => f.write_str(
                 "the workers of its pool are too old for Slurm's scripts, terminals and warning signals; upgrade one (`lote host list`)",
             ),

@@ -48,6 +48,8 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
         start: None,
         retry_of: None,
         worker_protocol: 0,
+        snapshot: None,
+        is_resumed: false,
         manager,
         preparation,
         release,

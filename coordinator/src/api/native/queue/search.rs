@@ -74,6 +74,13 @@ async fn by_index(
     most: usize,
 ) -> Vec<Cursor> {
     let since = if filter.open { NOT_YET } else { Timestamp(filter.since) };
+    // A job counts as open until its results are back.
+    let since = engine.read(|cluster| {
+        let waiting = cluster
+            .jobs_with_waiting_results(caller.account)
+            .filter(|job| cluster.is_delivering(job.key, None));
+        waiting.filter_map(|job| job.ended).fold(since, Timestamp::min)
+    });
     let mut found = Vec::new();
     for (index, group) in indexes(filter).into_iter().enumerate().skip(after.map_or(0, |after| after.index)) {
         let mut before =
@@ -127,7 +134,7 @@ fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecor
     let run = cluster.current_run(job);
     let is_too_old = filter.open || run.ended.is_some_and(|ended| ended < Timestamp(filter.since));
     job.account == caller.account
-        && !(run.state == JobState::Completed && is_too_old)
+        && !(run.state == JobState::Completed && is_too_old && !cluster.is_delivering(job.key, None))
         && (filter.pools.is_empty() || filter.pools.iter().any(|pool| pool == job.spec.pool.as_str()))
         && (filter.users.is_empty() || is_of_user())
         && (filter.names.is_empty() || is_named())

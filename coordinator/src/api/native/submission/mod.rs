@@ -23,8 +23,9 @@ use actix_web::{HttpResponse, web};
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::submission::{PATH, Receipt, Submission};
 use lote_shared::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
+use lote_shared::spec::process::TREE_FILE;
 use lote_shared::spec::{JobPatch, JobSpec};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 use specs::Specs;
 use std::cell::Cell;
@@ -52,14 +53,8 @@ async fn post(
 ) -> HttpResponse {
     let agent = caller.agent.clone();
     let work = async move {
-        let invalid =
-            |error: serde_json::Error| Error::new(Code::InvalidRequestBody).because(error.to_string());
-        if body.get("voucher").is_none() {
-            return submit(&api, &caller, &Submission::deserialize(body).map_err(invalid)?, None).await;
-        }
-        let vouched = VouchedRequest::deserialize(body).map_err(invalid)?;
-        let person = vouched.person(&api, &api.engine.read(|cluster| caller.who(cluster)))?;
-        submit(&api, &caller, &serde_json::from_str(&vouched.request).map_err(invalid)?, Some(person)).await
+        let (submission, person) = VouchedRequest::open(body, &api, &caller)?;
+        submit(&api, &caller, &submission, person.as_ref()).await
     };
     // A task of its own goes on when the connection closes.
     match actix_web::rt::spawn(audit::on_behalf(agent, work)).await {
@@ -84,6 +79,15 @@ pub(crate) async fn submit(
     // The releases cannot store that a task may do without its person.
     let person = person.filter(|_| !submission.is_person_optional || version >= ClusterVersion::V11);
     let mut specs = Specs::of(submission, &who, person)?;
+    if let Some(wanted) = &submission.snapshot {
+        specs.set_snapshot(super::folders::accept(api, caller, wanted, person).await?)?;
+    }
+    if let Some(sent) = &submission.sent {
+        api.engine.linearize().await?;
+        if api.engine.read(|cluster| cluster.blobs().blob(caller.account, sent, TREE_FILE).is_ok()) {
+            specs.set_tree()?;
+        }
+    }
     let resumed = api.engine.read(|cluster| {
         check_image(cluster, caller.account, &specs)?;
         let resumes = submission.resumes.as_ref();

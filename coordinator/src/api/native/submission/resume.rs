@@ -71,13 +71,6 @@ pub(super) fn attach(
     run: &mut JobSpec,
 ) -> Result<JobRecord, Error> {
     let job = resumable(cluster, caller, id)?;
-    if RunKind::of(&run.id) != RunKind::Resume {
-        return Err(Error::property(
-            "id",
-            run.id.as_str(),
-            "it must be the id that the job's `resume` route gives",
-        ));
-    }
     for name in INHERITED {
         if job.spec.others.get(name) == Some(true) {
             run.others.set(name, true.into());
@@ -88,6 +81,6 @@ pub(super) fn attach(
             ));
         }
     }
-    run.retry_of = Some(job.key);
+    (run.retry_of, run.is_resumed) = (Some(job.key), true);
     Ok(job.clone())
 }

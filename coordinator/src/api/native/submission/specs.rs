@@ -16,6 +16,8 @@ use lote_shared::model::{
     AccountId, AllTasksAction, EnvironmentSetting, FILES_METADATA, FaultRules, IfCutOff, JobEnd, JobId,
     MetadataItem, NOTIFY_METADATA, Person, ResourceSource, TaskConstraints, TaskId, Terminal, WarnBefore,
 };
+use lote_shared::protocol::folder::FOLDER_PROTOCOL;
+use lote_shared::spec::folder::{Awaited, Snapshot};
 use lote_shared::spec::process::Process;
 use lote_shared::spec::slurm::mail::Event;
 use lote_shared::spec::{JobSpec, TaskSpec};
@@ -103,6 +105,43 @@ impl<'a> Specs<'a> {
         // The keeper sets a process up on the host, so a shell line has to do that inside a container.
         let convert: fn(&mut TaskSpec) = if submission.image.is_some() { to_shell_line } else { |_| {} };
         Ok(Specs { submission, job, after: Vec::new(), task, notification, convert })
+    }
+
+    /// The command of `--notify` runs in the same snapshot, with the job's results.
+    pub fn set_snapshot(&mut self, snapshot: Snapshot) -> Result<(), Error> {
+        if self.submission.process.folder.as_ref() != Some(&snapshot.folder.path)
+            || self.submission.is_person_optional
+        {
+            return Err(Error::property(
+                "snapshot",
+                &snapshot.folder.path,
+                "the tasks must run in this folder, as one user",
+            ));
+        }
+        if let Some(notification) = &mut self.notification {
+            let needs_results = self.submission.notification.as_ref().is_some_and(|wanted| !wanted.is_mail);
+            let after = needs_results
+                .then(|| Awaited { job: self.job.id.clone(), is_each: false })
+                .into_iter()
+                .collect();
+            notification.spec.snapshot = Some(Box::new(Snapshot { after, ..snapshot.clone() }));
+        }
+        self.job.snapshot = Some(Box::new(snapshot));
+        Ok(())
+    }
+
+    /// Has the workers unpack the tree among the job's files.
+    pub fn set_tree(&mut self) -> Result<(), Error> {
+        if self.submission.image.is_some() {
+            return Err(Error::property(
+                "sent",
+                "",
+                "these files were not sent for a container; send them again with --folder",
+            ));
+        }
+        self.task.spec.process.get_or_insert_default().has_tree = true;
+        self.job.worker_protocol = self.job.worker_protocol.max(FOLDER_PROTOCOL);
+        Ok(())
     }
 
     /// Sets what the job does when a machine fails. `rule` is that of its pool.

@@ -1,0 +1,114 @@
+//! Takes the snapshot of a project: lists its folder and the others that it needs, and sends each as a tree.
+
+use super::environments::{self, Needs};
+use super::scan::Scan;
+use super::{home, shown, some_of, upload};
+use crate::client::Client;
+use anyhow::Context;
+use indicatif::DecimalBytes;
+use lote_api::folder::Sights;
+use lote_shared::spec::folder::{SentTree, Snapshot, may_travel};
+use std::path::{Path, PathBuf};
+
+pub struct Listed {
+    /// The project's folder comes first.
+    scans: Vec<Scan>,
+    needs: Needs,
+}
+
+impl Listed {
+    /// `is_limited`: large folders are refused, unless they are environments or were named. Blocking.
+    pub fn of(
+        folder: &Path,
+        with: &[PathBuf],
+        program: Option<&str>,
+        is_limited: bool,
+    ) -> anyhow::Result<Listed> {
+        let folder = &folder.canonicalize().with_context(|| shown(folder))?;
+        let (own, mut needs) = (Scan::of(folder)?, Needs::default());
+        if is_limited {
+            own.check_size()?;
+        }
+        needs.add_parts(folder);
+        own.environments.iter().for_each(|inner| needs.add(inner, "environment"));
+        needs.add_active(folder);
+        program.into_iter().for_each(|program| needs.add_program(folder, program));
+        let with: Vec<PathBuf> = with.iter().map(|path| environments::tidy(path)).collect();
+        for path in &with {
+            Scan::of(path)
+                .context("--with")?
+                .environments
+                .iter()
+                .for_each(|inner| needs.add(inner, "environment"));
+            needs.add(path, "--with");
+        }
+        let mut scans = vec![own];
+        for path in needs.folders.keys() {
+            // The innermost tree around a folder has that folder already, or has left it out on purpose.
+            let outer =
+                scans.iter().filter(|scan| path.starts_with(&scan.root)).max_by_key(|scan| &scan.root);
+            if outer.is_none_or(|outer| {
+                !outer.has(path) && (with.contains(path) || outer.root != *folder)
+                    || outer.environments.contains(path)
+            }) {
+                let scan = Scan::of(path)?;
+                if is_limited && !environments::is_one(path) && !with.contains(path) {
+                    scan.check_size().with_context(|| format!("it needs {}", shown(path)))?;
+                }
+                scans.push(scan);
+            }
+        }
+        Ok(Listed { scans, needs })
+    }
+
+    /// Returns the snapshot, and the end of a sentence that tells the user what was sent.
+    pub async fn send(self, client: &Client, sights: &Sights) -> anyhow::Result<(Snapshot, String)> {
+        let Listed { scans, needs } = self;
+        let container = sights.container.as_deref().context("the cluster is not upgraded yet")?;
+        let roots: Vec<&Path> = scans.iter().map(|scan| scan.root.as_path()).collect();
+        let others = roots
+            .iter()
+            .skip(1)
+            .filter_map(|root| Some(format!("{} ({})", shown(root), needs.folders.get(*root)?)));
+        let lists = [
+            ("with it", others.collect::<Vec<_>>().join(", ")),
+            (
+                "these links lead outside, and only --with brings their targets",
+                some_of(scans[0].links_out_of(&roots).map(shown)),
+            ),
+        ];
+        let (mut trees, mut bytes, mut new) = (Vec::new(), 0, 0);
+        for scan in scans {
+            let path = scan.root.display().to_string();
+            let sent = upload::send(client, container, scan, None)
+                .await
+                .with_context(|| format!("sending {}", shown(&path)))?;
+            (bytes, new) = (bytes + sent.bytes, new + sent.new_bytes);
+            trees.push(SentTree { path, id: sent.id });
+        }
+        let new = match new {
+            0 => "nothing".to_owned(),
+            _ if new >= bytes => "all".to_owned(),
+            _ => DecimalBytes(new).to_string(),
+        };
+        let lists = lists
+            .iter()
+            .filter(|(_, list)| !list.is_empty())
+            .map(|(title, list)| format!("\nlote: {title}: {list}"));
+        let told = format!("({}, {new} new){}", DecimalBytes(bytes), lists.collect::<String>());
+        let snapshot = Snapshot {
+            folder: trees.remove(0),
+            others: trees,
+            taken: sights.now,
+            after: sights.after.clone(),
+            home: home()
+                .filter(|home| may_travel(home))
+                .and_then(|home| home.into_os_string().into_string().ok()),
+            courier: sights.courier,
+            interpreters: needs.interpreters.into_iter().collect(),
+            libc: lote_worker::keeper::sys::libc_version().filter(|_| needs.has_virtualenv),
+            ..Snapshot::default()
+        };
+        Ok((snapshot, told))
+    }
+}

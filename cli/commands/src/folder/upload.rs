@@ -1,0 +1,218 @@
+//! Sends a folder as a tree, and of a later version only the blocks that differ.
+//!
+//! Each folder has a working blob, whose committed blocks the next version takes over. The tree is a copy of that blob under its id.
+
+use super::hashes::{self, Hashes};
+use super::scan::Scan;
+use super::shown;
+use crate::client::{Client, code_of, is_passing};
+use anyhow::Context;
+use futures::{StreamExt, TryStreamExt, stream};
+use indicatif::{ProgressBar, ProgressStyle};
+use lote_shared::folders::archive;
+use lote_shared::folders::index::{BYTES_MAX, Content, Entry, Index, as_path};
+use lote_shared::machine;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::ops::Range;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+/// Small files share blocks of about this size. The hash of a file's path decides whether it ends one, so an edit moves no boundary.
+const PACK_MEAN: u64 = 512 << 10;
+const PACK_MAX: u64 = 1 << 20;
+const BLOCK_MAX: u64 = 8 << 20;
+const INDEX_BLOCK: usize = 256 << 10;
+const AT_ONCE: usize = 8;
+const TRIES: u32 = 8;
+const PAUSE: Duration = Duration::from_millis(200);
+/// Another command has written the working blob in between.
+const OVERTAKEN: [&str; 2] = ["InvalidBlockList", "SourceConditionNotMet"];
+
+pub struct Sent {
+    pub id: String,
+    pub bytes: u64,
+    pub new_bytes: u64,
+}
+
+enum Block<'a> {
+    Files(Vec<(&'a Entry, Range<u64>)>),
+    Index(&'a [u8]),
+}
+
+impl Block<'_> {
+    /// Hexadecimal digits are valid Base64, as an id must be.
+    fn id(&self) -> String {
+        let mut hasher = blake3::Hasher::new();
+        match self {
+            Block::Index(bytes) => _ = hasher.update(b"index").update(bytes),
+            Block::Files(pieces) => {
+                for (entry, range) in pieces {
+                    if let Some(Content::File { hash, .. }) = &entry.content {
+                        hasher
+                            .update(hash)
+                            .update(&range.start.to_le_bytes())
+                            .update(&range.end.to_le_bytes());
+                    }
+                }
+            }
+        }
+        hasher.finalize().to_hex()[..32].to_owned()
+    }
+
+    fn length(&self) -> u64 {
+        match self {
+            Block::Index(bytes) => bytes.len() as u64,
+            Block::Files(pieces) => pieces.iter().map(|(_, range)| range.end - range.start).sum(),
+        }
+    }
+
+    fn read(&self, scan: &Scan) -> io::Result<Vec<u8>> {
+        match self {
+            Block::Index(bytes) => Ok(bytes.to_vec()),
+            Block::Files(pieces) => Ok(pieces
+                .iter()
+                .map(|piece| read_piece(scan, piece))
+                .collect::<io::Result<Vec<_>>>()?
+                .concat()),
+        }
+    }
+}
+
+/// Fails if the file is no longer the one that was hashed. A file that has only grown, such as a log, still is.
+fn read_piece(scan: &Scan, (entry, range): &(&Entry, Range<u64>)) -> io::Result<Vec<u8>> {
+    let (path, mut bytes) =
+        (scan.root.join(as_path(&entry.path)), vec![0; (range.end - range.start) as usize]);
+    let is_same = File::open(&path).and_then(|file| {
+        file.read_exact_at(&mut bytes, range.start)?;
+        if bytes.len() as u64 == entry.length() {
+            return Ok(Some(Content::of_file(&bytes[..])?) == entry.content);
+        }
+        let is_untouched =
+            scan.files.get(&entry.path).map(hashes::stamp) == Some(hashes::stamp(&file.metadata()?));
+        Ok(is_untouched || Some(Content::of_file(file.take(entry.length()))?) == entry.content)
+    });
+    match is_same {
+        Ok(true) => Ok(bytes),
+        _ => Err(io::Error::new(
+            ErrorKind::Interrupted,
+            format!("{} keeps changing; name it in .loteignore", shown(path)),
+        )),
+    }
+}
+
+fn blocks<'a>(index: &'a Index, ending: &'a [u8]) -> Vec<Block<'a>> {
+    let (mut blocks, mut pack, mut size) = (Vec::new(), Vec::new(), 0);
+    for entry in &index.entries {
+        for start in (0..entry.length()).step_by(BLOCK_MAX as usize) {
+            let length = BLOCK_MAX.min(entry.length() - start);
+            if size + length > PACK_MAX && !pack.is_empty() {
+                blocks.push(Block::Files(std::mem::take(&mut pack)));
+                size = 0;
+            }
+            pack.push((entry, start..start + length));
+            let [a, b, c, d, ..] = *blake3::hash(&entry.path).as_bytes();
+            let ends_pack = u64::from(u32::from_le_bytes([a, b, c, d])) % PACK_MEAN < entry.length();
+            size = if ends_pack { PACK_MAX } else { size + length };
+        }
+    }
+    blocks.extend((!pack.is_empty()).then_some(Block::Files(pack)));
+    blocks.extend(ending.chunks(INDEX_BLOCK).map(Block::Index));
+    blocks
+}
+
+fn index_of(scan: &Scan, hashes: &mut Hashes, mode: Option<u32>) -> anyhow::Result<Index> {
+    let mut index = Index::default();
+    for (name, found) in &scan.files {
+        let path = scan.root.join(as_path(name));
+        let content = match found {
+            _ if found.is_dir() => Ok(Content::Folder),
+            _ if found.is_symlink() => fs::read_link(&path)
+                .map(|target| Content::Link { target: target.into_os_string().into_vec() }),
+            _ => hashes.content(&path, found),
+        };
+        if !content.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            let entry = Entry::new(
+                name.clone(),
+                content.with_context(|| format!("reading {}", shown(&path)))?,
+                found,
+            );
+            index.entries.push(Entry { mode: mode.unwrap_or(entry.mode), ..entry });
+        }
+    }
+    hashes.save();
+    Ok(index)
+}
+
+/// `mode` replaces that of each file. The command has nothing else to do, so this reads files on its thread.
+pub async fn send(
+    client: &Client,
+    container: &str,
+    mut scan: Scan,
+    mode: Option<u32>,
+) -> anyhow::Result<Sent> {
+    let (mut hashes, mut tries) = (Hashes::of(&scan.root), 1);
+    let may_pass = |error: &anyhow::Error| {
+        let has_changed =
+            error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::Interrupted);
+        has_changed || is_passing(error) || OVERTAKEN.contains(&code_of(error))
+    };
+    loop {
+        match send_once(client, container, &scan, &index_of(&scan, &mut hashes, mode)?).await {
+            Err(error) if tries < TRIES && may_pass(&error) => tokio::time::sleep(PAUSE * tries).await,
+            sent => return sent,
+        }
+        tries += 1;
+        for (name, found) in scan.files.iter_mut().filter(|(_, found)| found.is_file()) {
+            fs::metadata(scan.root.join(as_path(name))).into_iter().for_each(|now| *found = now);
+        }
+    }
+}
+
+async fn send_once(client: &Client, container: &str, scan: &Scan, index: &Index) -> anyhow::Result<Sent> {
+    let (ending, id) = archive::ending(index)?;
+    let bytes = index.length() + ending.len() as u64;
+    match client.blobs_from(container, &id).await? {
+        Some(found) if found.contains_key(&id) => return Ok(Sent { id, bytes, new_bytes: 0 }),
+        Some(_) => {}
+        None => client.ensure_container(container).await?,
+    }
+    let working =
+        &blake3::hash(format!("{} {:?}", machine::with_name(&machine::hash()), scan.root).as_bytes())
+            .to_string();
+    let (blocks, stored) = (blocks(index, &ending), client.block_ids(container, working).await?);
+    let ids: Vec<String> = blocks.iter().map(Block::id).collect();
+    let missing: BTreeMap<&String, &Block> =
+        ids.iter().zip(&blocks).filter(|(id, _)| !stored.contains(*id)).collect();
+    let new_bytes = missing.values().map(|block| block.length()).sum();
+    let bar = &ProgressBar::new(new_bytes)
+        .with_style(ProgressStyle::with_template("{bar:40} {binary_bytes} of {binary_total_bytes} sent")?);
+    let sent = stream::iter(missing).map(|(id, block)| async move {
+        client.put_block(container, working, id, block.read(scan)?).await.map(|()| bar.inc(block.length()))
+    });
+    sent.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+    bar.finish_and_clear();
+    let version = client.commit_blocks(container, working, &ids, &[]).await?;
+    client.copy_version((container, working), (container, &id), Some(&version)).await?;
+    Ok(Sent { id, bytes, new_bytes })
+}
+
+/// Fetches only the index of a stored tree of this length.
+pub async fn index_in(
+    client: &Client,
+    (container, name): (&str, &str),
+    length: u64,
+) -> anyhow::Result<Index> {
+    let last = async |count: u64| {
+        let mut bytes = Vec::new();
+        client
+            .get_blob_after(container, name, length.saturating_sub(count), &mut bytes, &ProgressBar::hidden())
+            .await?;
+        let size = u64::from_le_bytes(*bytes.last_chunk().context("the blob is no tree")?);
+        bytes.truncate(bytes.len() - 8);
+        anyhow::Ok((bytes, size.min(BYTES_MAX)))
+    };
+    Ok(Index::decode(&last(last(8).await?.1 + 8).await?.0)?)
+}

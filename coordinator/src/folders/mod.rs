@@ -1,0 +1,61 @@
+//! The leader's work for jobs whose folder comes along: it tells attempts their trees, has results written back, and deletes old ones.
+
+mod delivery;
+mod expiry;
+
+use crate::engine::{Engine, Unavailable};
+use crate::leadership::Leadership;
+use crate::node_files::HostFiles;
+use crate::state::blobs::BlobAction;
+use crate::state::{Action, Cluster};
+use lote_shared::model::{AccountId, JobKey, NodeKey, UserIdentity};
+use lote_shared::protocol::host::Part;
+use lote_shared::spec::TaskSpec;
+use lote_shared::spec::folder::Mounted;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Works whenever this coordinator leads. Both parts may be repeated by the next leader.
+pub async fn keep(engine: Engine, hosts: Arc<HostFiles>, mut leadership: watch::Receiver<Leadership>) {
+    while leadership.wait_for(|now| now.is_ours).await.is_ok() {
+        tokio::select! {
+            () = delivery::run(&engine, &hosts) => {}
+            () = expiry::run(&engine) => {}
+            is_over = async { leadership.wait_for(|now| !now.is_ours).await.is_err() } => if is_over { return },
+        }
+    }
+}
+
+/// Proposes the actions in order. One that is refused has lost its blob to another, so nothing is left to do for it.
+pub(crate) async fn propose(
+    engine: &Engine,
+    account: AccountId,
+    actions: Vec<BlobAction>,
+) -> Result<(), Unavailable> {
+    for action in actions {
+        let _ = engine.propose(account, Action::Blob(Box::new(action))).await?;
+    }
+    Ok(())
+}
+
+/// Completes a task's spec for the node that is to run it.
+pub(crate) fn complete(cluster: &Cluster, (job, node): (JobKey, NodeKey), part: Part, spec: &mut TaskSpec) {
+    let (Some(job), Some(node), Some(process)) = (cluster.job(job), cluster.node(node), &mut spec.process)
+    else {
+        return;
+    };
+    process.same_folder.take_if(|same| same.is_seen_by(node.host));
+    let Some(snapshot) = job.spec.snapshot.as_deref() else { return };
+    // The first machine's steps are children of the task's own command.
+    if matches!(part, Part::Coordination { number: 0, .. }) {
+        return;
+    }
+    let user = if let UserIdentity::Person(person) = &spec.user_identity { Some(person.user) } else { None };
+    // The results are written as the snapshot's user, so no other user's task may have any.
+    let contents = match user == snapshot.person.as_ref().map(|person| person.user) {
+        true => cluster.contents_for(job, snapshot, &spec.id),
+        false => Err("the job's folder is another user's".to_owned()),
+    };
+    spec.assignment.get_or_insert_default().mounted =
+        Some(Box::new(Mounted { snapshot: snapshot.clone(), contents }));
+}

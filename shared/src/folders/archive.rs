@@ -1,0 +1,46 @@
+//! The blob of a tree: the contents of its files in the order of the index, then the index, then the index's length in eight bytes.
+//!
+//! The index comes last, so that a writer reads each file once.
+
+use super::index::{BYTES_MAX, Content, Entry, Index, as_path, invalid};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+
+/// Returns the bytes that follow the contents, and the tree's id.
+pub fn ending(index: &Index) -> io::Result<(Vec<u8>, String)> {
+    let mut bytes = index.encode()?;
+    let id = blake3::hash(&bytes).to_string();
+    bytes.extend((bytes.len() as u64).to_le_bytes());
+    Ok((bytes, id))
+}
+
+/// Returns the index and the id of a tree.
+pub fn open(tree: &mut (impl Read + Seek)) -> io::Result<(Index, String)> {
+    let (end, mut length) = (tree.seek(SeekFrom::End(-8))?, [0; 8]);
+    tree.read_exact(&mut length)?;
+    let length = u64::from_le_bytes(length);
+    let start = end
+        .checked_sub(length)
+        .filter(|_| length <= BYTES_MAX)
+        .ok_or_else(|| invalid("the blob is no tree"))?;
+    tree.seek(SeekFrom::Start(start))?;
+    let mut bytes = Vec::new();
+    tree.take(length).read_to_end(&mut bytes)?;
+    let index = Index::decode(&bytes)?;
+    match index.length() == start {
+        true => Ok((index, blake3::hash(&bytes).to_string())),
+        false => Err(invalid("the tree's length differs from its index")),
+    }
+}
+
+/// Copies one file out of a tree, and fails if the file differs from its hash.
+pub fn extract(
+    tree: &mut (impl Read + Seek),
+    (entry, offset): (&Entry, u64),
+    to: &mut impl Write,
+) -> io::Result<()> {
+    tree.seek(SeekFrom::Start(offset))?;
+    match Some(Content::copy(tree.take(entry.length()), to)?) == entry.content {
+        true => Ok(()),
+        false => Err(invalid(format!("the stored {} differs from its hash", as_path(&entry.path).display()))),
+    }
+}

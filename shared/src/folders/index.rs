@@ -1,0 +1,214 @@
+//! The list of a tree's entries. An index that [`Index::decode`] accepts names nothing outside its folder.
+
+use crate::protocol::codec;
+use serde::de::{SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+const VERSION: u8 = 1;
+pub const ENTRIES_MAX: usize = 1_000_000;
+pub const BYTES_MAX: u64 = 128 << 20;
+const PATH_MAX: usize = 3_800;
+const NAME_MAX: usize = 255;
+const NANOSECONDS: i64 = 1_000_000_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Content {
+    Folder,
+    File { length: u64, hash: [u8; 32] },
+    Link { target: Vec<u8> },
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Relative to the folder; any bytes that Linux allows.
+    pub path: Vec<u8>,
+    /// `None`: a task has deleted the entry.
+    pub content: Option<Content>,
+    pub mode: u32,
+    pub modified_ns: i64,
+    /// In a result: the content with which the task started.
+    pub base: Option<Content>,
+    /// In a result: the file is a task's output, and the content begins at this byte of it.
+    pub log_from: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Index {
+    /// Ordered by path, so each folder comes before its entries.
+    #[serde(deserialize_with = "bounded")]
+    pub entries: Vec<Entry>,
+    /// In a result: new files of the home folder.
+    #[serde(deserialize_with = "bounded")]
+    pub home: Vec<Entry>,
+    /// In a result: the paths of other trees that the task changed.
+    #[serde(deserialize_with = "bounded")]
+    pub dropped: Vec<String>,
+    /// The task still runs, and its result will have these files again.
+    pub is_interim: bool,
+}
+
+/// An empty entry takes far more memory than bytes, so the limit of the bytes is not enough.
+fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Vec<T>, D::Error> {
+    struct List<T>(Vec<T>);
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
+        type Value = Vec<T>;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "at most {ENTRIES_MAX} entries")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Vec<T>, A::Error> {
+            while let Some(item) = items.next_element()? {
+                if self.0.len() == ENTRIES_MAX {
+                    return Err(serde::de::Error::invalid_length(ENTRIES_MAX + 1, &self));
+                }
+                self.0.push(item);
+            }
+            Ok(self.0)
+        }
+    }
+    list.deserialize_seq(List(Vec::new()))
+}
+
+pub fn invalid(why: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.to_string())
+}
+
+pub fn as_path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+/// Divides a path into its folder, which may be empty, and its name.
+pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
+    path.iter().rposition(|byte| *byte == b'/').map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
+}
+
+pub fn join(folder: &[u8], name: &[u8]) -> Vec<u8> {
+    if folder.is_empty() { name.to_vec() } else { [folder, name].join(&b'/') }
+}
+
+impl Content {
+    /// Hashes a file while it is copied to `to`.
+    pub fn copy(mut from: impl io::Read, to: &mut impl io::Write) -> io::Result<Content> {
+        let (mut hasher, mut buffer) = (blake3::Hasher::new(), [0; 64 * 1024]);
+        loop {
+            match from.read(&mut buffer)? {
+                0 => return Ok(Content::File { length: hasher.count(), hash: hasher.finalize().into() }),
+                count => {
+                    hasher.update(&buffer[..count]);
+                    to.write_all(&buffer[..count])?;
+                }
+            }
+        }
+    }
+
+    pub fn of_file(from: impl io::Read) -> io::Result<Content> {
+        Content::copy(from, &mut io::sink())
+    }
+}
+
+impl Entry {
+    /// Only files keep their time. Otherwise each submission would change the tree, by its marker.
+    pub fn new(path: Vec<u8>, content: Content, found: &Metadata) -> Entry {
+        let modified_ns = match content {
+            Content::File { .. } => {
+                found.mtime().saturating_mul(NANOSECONDS).saturating_add(found.mtime_nsec())
+            }
+            _ => 0,
+        };
+        Entry { path, content: Some(content), mode: found.mode() & 0o777, modified_ns, ..Entry::default() }
+    }
+
+    /// The bytes that the entry takes in its tree.
+    pub fn length(&self) -> u64 {
+        if let Some(Content::File { length, .. }) = self.content { length } else { 0 }
+    }
+
+    pub fn is_folder(&self) -> bool {
+        self.content == Some(Content::Folder)
+    }
+
+    /// Gives a file the entry's mode and time.
+    pub fn stamp(&self, file: &std::fs::File) -> io::Result<()> {
+        use rustix::fs::{Mode, Timespec, Timestamps, fchmod, futimens};
+        let time = Timespec {
+            tv_sec: self.modified_ns.div_euclid(NANOSECONDS),
+            tv_nsec: self.modified_ns.rem_euclid(NANOSECONDS),
+        };
+        futimens(file, &Timestamps { last_access: time, last_modification: time })?;
+        match fchmod(file, Mode::from_raw_mode(self.mode)) {
+            // Some file systems have no modes.
+            Err(rustix::io::Errno::PERM | rustix::io::Errno::OPNOTSUPP) => Ok(()),
+            result => Ok(result?),
+        }
+    }
+}
+
+impl Index {
+    pub fn encode(&self) -> io::Result<Vec<u8>> {
+        self.check()?;
+        codec::encode_within(VERSION, self, BYTES_MAX)
+            .ok()
+            .filter(|_| self.entries.len() <= ENTRIES_MAX)
+            .ok_or_else(|| invalid(format!("{} files are too many for one folder", self.entries.len())))
+    }
+
+    pub fn decode(bytes: &[u8]) -> io::Result<Index> {
+        let index: Index = codec::decode(VERSION, bytes, BYTES_MAX).map_err(invalid)?;
+        index.check().map(|()| index)
+    }
+
+    fn check(&self) -> io::Result<()> {
+        let is_text = |bytes: &[u8], most| (1..=most).contains(&bytes.len()) && !bytes.contains(&0);
+        let is_name = |name: &[u8]| is_text(name, NAME_MAX) && name != b"." && name != b"..";
+        for entries in [&self.entries, &self.home] {
+            let (mut folders, mut last) = (BTreeSet::from([&b""[..]]), &b""[..]);
+            for entry in entries {
+                let path = &entry.path[..];
+                // An entry below a link would be written through the link.
+                let is_sound = last < path
+                    && path.len() <= PATH_MAX
+                    && path.split(|byte| *byte == b'/').all(is_name)
+                    && (entry.content.is_none() || folders.contains(split(path).0))
+                    && entry.mode <= 0o777
+                    && !matches!(&entry.content, Some(Content::Link { target }) if !is_text(target, PATH_MAX));
+                if !is_sound {
+                    return Err(invalid(format!("a tree cannot have the entry {:?}", as_path(path))));
+                }
+                folders.extend(entry.is_folder().then_some(path));
+                last = path;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn get(&self, path: &[u8]) -> Option<&Entry> {
+        self.entries.binary_search_by(|entry| entry.path[..].cmp(path)).ok().map(|at| &self.entries[at])
+    }
+
+    /// The entries at any depth below a folder.
+    pub fn below(&self, folder: &[u8]) -> impl Iterator<Item = &Entry> + use<'_> {
+        let prefix = join(folder, b"");
+        let first = self.entries.partition_point(|entry| entry.path < prefix);
+        self.entries[first..].iter().take_while(move |entry| entry.path.starts_with(&prefix))
+    }
+
+    /// The entries of the folder and then of the home folder, each with the place of its bytes in the tree.
+    pub fn with_offsets(&self) -> impl Iterator<Item = (&Entry, u64)> {
+        self.entries.iter().chain(&self.home).scan(0_u64, |next, entry| {
+            Some((entry, std::mem::replace(next, next.saturating_add(entry.length()))))
+        })
+    }
+
+    /// The bytes of all files.
+    pub fn length(&self) -> u64 {
+        self.entries.iter().chain(&self.home).map(Entry::length).fold(0, u64::saturating_add)
+    }
+}

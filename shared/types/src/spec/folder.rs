@@ -1,0 +1,134 @@
+//! A job's folder on machines that do not share it (`docs/folder.md`). From cluster version 11 on.
+
+use super::is_default;
+use crate::content::Manifest;
+use crate::model::{HostCapacity, HostKey, JobId, Person, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::path::{Component, Path};
+
+/// The host label that says whether tasks can mount snapshots: empty if they can, or else the reason.
+pub const MOUNTS_LABEL: &str = "lote.mounts";
+/// Set in a task that runs in a snapshot.
+pub const SNAPSHOT_VARIABLE: &str = "LOTE_SNAPSHOT";
+const TREES_MAX: usize = 64;
+const AWAITED_MAX: usize = 2_000;
+const SYSTEM_FOLDERS: [&str; 12] =
+    ["bin", "boot", "dev", "etc", "lib", "lib32", "lib64", "proc", "run", "sbin", "sys", "usr"];
+
+/// The folders that come along with a job, as they were at its submission.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Snapshot {
+    /// The folder in which the tasks run. Only changes to this tree come back.
+    pub folder: SentTree,
+    /// Environments, and the folders of `--with`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub others: Vec<SentTree>,
+    /// The cluster's time just before the client read the folder.
+    pub taken: Timestamp,
+    /// The jobs whose results the tasks find in the folder.
+    #[serde(skip_serializing_if = "is_default")]
+    pub after: Vec<Awaited>,
+    /// The submitter's home folder.
+    pub home: Option<String>,
+    /// The worker on the submitting machine, which writes the results back. `None`: `lote job pull` does.
+    pub courier: Option<HostKey>,
+    /// The system's interpreters that the environments use.
+    #[serde(skip_serializing_if = "is_default")]
+    pub interpreters: Vec<String>,
+    /// The version of the C library for which the environments were built.
+    pub libc: Option<(u32, u32)>,
+    /// The container of the trees. The coordinator sets this field and `person`, and ignores their values in a request.
+    pub container: String,
+    /// The user for whom a worker has vouched.
+    pub person: Option<Person>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentTree {
+    pub path: String,
+    /// The hash of the tree's index in hexadecimal digits, and the name of its blob.
+    pub id: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Awaited {
+    pub job: JobId,
+    /// A task gets only the results of the task with its id.
+    pub is_each: bool,
+}
+
+/// A snapshot as the leader hands it to one attempt.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mounted {
+    pub snapshot: Snapshot,
+    /// The error says why the attempt cannot start.
+    pub contents: Result<Contents, String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    /// In the order of [`Snapshot::trees`].
+    pub trees: Vec<Manifest>,
+    /// The results of awaited jobs and of earlier attempts, the oldest first.
+    pub results: Vec<Manifest>,
+}
+
+/// Lets a host that was not asked at submission tell the submitter's folder from a copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SameFolder {
+    pub inode: u64,
+    /// The hosts that have seen the folder, as ranges from the first to the last.
+    pub seen_by: Vec<(HostKey, HostKey)>,
+}
+
+impl SameFolder {
+    pub fn new(inode: u64, mut hosts: Vec<HostKey>) -> SameFolder {
+        hosts.sort_unstable();
+        let ranges = hosts.chunk_by(|one, next| one.0.checked_add(1) == Some(next.0));
+        SameFolder { inode, seen_by: ranges.map(|range| (range[0], range[range.len() - 1])).collect() }
+    }
+
+    pub fn is_seen_by(&self, host: HostKey) -> bool {
+        self.seen_by.iter().any(|(first, last)| (*first..=*last).contains(&host))
+    }
+}
+
+/// Whether a task may get a tree at this path: an absolute one outside the system's folders.
+pub fn may_travel(path: &Path) -> bool {
+    let mut parts = path.components();
+    parts.next() == Some(Component::RootDir)
+        && parts.clone().all(|part| matches!(part, Component::Normal(_)))
+        && parts.next().is_some_and(|first| SYSTEM_FOLDERS.iter().all(|name| first.as_os_str() != *name))
+}
+
+impl Snapshot {
+    pub fn trees(&self) -> impl Iterator<Item = &SentTree> {
+        std::iter::once(&self.folder).chain(&self.others)
+    }
+
+    /// Refuses a snapshot that no worker would mount, with the reason.
+    pub fn check(&self) -> Result<(), String> {
+        if self.others.len() >= TREES_MAX || self.after.len() > AWAITED_MAX {
+            return Err(format!(
+                "a job takes at most {TREES_MAX} folders along, and the results of {AWAITED_MAX} jobs"
+            ));
+        }
+        let mut paths = self.trees().map(|tree| &tree.path).chain(&self.home);
+        match paths.find(|path| !may_travel(Path::new(path))) {
+            Some(path) => Err(format!("`{path}` must be an absolute path outside the system's folders")),
+            None => Ok(()),
+        }
+    }
+}
+
+impl HostCapacity {
+    /// Why the host's tasks cannot run in a snapshot.
+    pub fn mount_obstacle(&self) -> Option<&str> {
+        match self.labels.iter().find(|(name, _)| name == MOUNTS_LABEL) {
+            Some((_, why)) => Some(why.as_str()).filter(|why| !why.is_empty()),
+            None => Some("its worker is of an earlier release; upgrade the worker"),
+        }
+    }
+}
