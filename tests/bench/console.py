@@ -112,7 +112,8 @@ def timeline() -> None:
 
     def add(job: str, tasks: int, cores: int) -> None:
         options = f"--pool machines --id {job} --array 1-{tasks} --cores {cores} --time-limit 2h"
-        members.ok("job", "submit", *at, *options.split(), "--", "sleep", "7000")
+        # These hosts end a task at a random time of up to twice its `sleep`.
+        members.ok("job", "submit", *at, *options.split(), "--", "sleep", "10000000")
 
     try:
         members.ok("pool", "create", "machines", "--machines", *at)
@@ -120,7 +121,7 @@ def timeline() -> None:
         for cores in (9, 4, 2, 1):
             add(f"running-{cores}", MACHINES, cores)
             counts = lambda cores=cores: cluster.batch.send("GET", f"/jobs/running-{cores}/taskcounts").json()
-            wait_for("its tasks", lambda counts=counts: counts()["taskCounts"]["running"] == MACHINES, 300, 1)
+            wait_for("its tasks", lambda counts=counts: counts()["taskCounts"]["active"] == 0, 300, 1)
         for number in range(100):
             add(f"waiting-{number}", 10, 4 << number % 3)
         with sync_playwright() as player:

@@ -32,7 +32,7 @@ def submit(person: Person, job: str, options: str, *command: str) -> None:
 
 
 def parse(text: str) -> datetime:
-    return datetime.fromisoformat(text[:19])
+    return datetime.fromisoformat(text.replace("Z", "+00:00"))
 
 
 def started(person: Person, job: str) -> datetime:
@@ -48,6 +48,8 @@ def test_a_waiting_job_starts_when_the_task_before_it_has_to_end(lab, gate, visi
     cluster, anna, ben = lab
     submit(anna, "hers", "--gpus 1 --time-limit 2h", *gate.words)
     free = started(anna, "hers") + timedelta(hours=2)
+    # Planned times are rounded up to the minute.
+    free += -timedelta(seconds=free.second, microseconds=free.microsecond) % timedelta(minutes=1)
     submit(ben, "his", "--gpus 2 --time-limit 1h", *gate.words)
     submit(ben, "huge", "--gpus 3", "true")
 

@@ -3,41 +3,49 @@
 use super::PageRequest;
 use super::address::{Address, link};
 use super::jobs::is_over;
-use super::words::{count, moment};
+use super::words::{count, planned};
 use crate::api::native::inspect::reason;
 use crate::api::native::jobs::{Order, find};
 use crate::api::native::turn::{self, QueuePosition};
 use crate::scheduling::{Forecast, Reservation};
+use crate::state::query::WaitReason;
 use crate::state::{Cluster, JobRecord};
 use lote_shared::model::{JobKey, Timestamp};
 use lote_shared::words::duration;
 use maud::{Markup, html};
-use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The table has this many of the newest jobs, and as many of the visitor's own.
 const SHOWN: usize = 20;
 const LOOKED_AT: usize = 10_000;
 
-/// The planner's forecast for one page. A plan reads every machine, so a page computes at most one.
+/// The planner's forecast for one page. A plan reads every machine, so all rows of a page share one.
 pub struct Outlook<'a> {
     ask: &'a PageRequest,
     pub now: Timestamp,
     forecast: OnceCell<Forecast>,
+    reasons: RefCell<BTreeMap<JobKey, Option<WaitReason>>>,
 }
 
 impl<'a> Outlook<'a> {
     pub fn new(ask: &'a PageRequest, now: Timestamp) -> Outlook<'a> {
-        Outlook { ask, now, forecast: OnceCell::new() }
+        Outlook { ask, now, forecast: OnceCell::new(), reasons: RefCell::default() }
     }
 
     pub fn forecast(&self, cluster: &Cluster) -> &Forecast {
         self.forecast.get_or_init(|| Forecast::of(cluster, self.now))
     }
 
+    /// Finding a reason may scan all nodes of a pool, so a page does it once for each job.
+    fn reason(&self, cluster: &Cluster, run: JobKey) -> Option<WaitReason> {
+        let find = || cluster.waiting(run).next().map(|first| first.reason);
+        self.reasons.borrow_mut().entry(run).or_insert_with(find).clone()
+    }
+
     /// Explains why the next task of a job, or of one retry, waits.
     pub fn why(&self, cluster: &Cluster, run: &JobRecord) -> Option<String> {
-        let first = cluster.waiting(run.key).next()?.reason;
+        let first = self.reason(cluster, run.key)?;
         Some(if Forecast::explains(&first) {
             self.forecast(cluster).explain(cluster, run.key, &first)
         } else {
@@ -47,7 +55,7 @@ impl<'a> Outlook<'a> {
 
     /// Renders when the job's next task starts, and the job's position in the queue.
     fn start(&self, cluster: &Cluster, run: JobKey, position: Option<&QueuePosition>) -> Markup {
-        let reason = cluster.waiting(run).next().map(|first| first.reason);
+        let reason = self.reason(cluster, run);
         if reason.as_ref().is_some_and(|reason| reason.needs_a_change()) {
             return html! { "not before the job or the cluster changes" };
         }
@@ -56,7 +64,7 @@ impl<'a> Outlook<'a> {
         html! {
             @match (reservation, position.and_then(|position| position.in_ms)) {
                 (Some(Reservation { start: Some(start), is_estimate, .. }), _) => {
-                    @if *is_estimate { "at about " } @else { "by " } b { (moment(*start)) }
+                    @if *is_estimate { "at about " } @else { "by " } b { (planned(*start)) }
                 }
                 (_, Some(ms)) => { "in about " b { (duration(ms)) } }
                 _ => { "not known yet" }

@@ -47,6 +47,11 @@ pub fn moment(at: Timestamp) -> Markup {
     html! { time datetime=(text) { (short) " UTC" } }
 }
 
+/// Renders a planned time, rounded up to the minute as in the planner's own sentences.
+pub fn planned(at: Timestamp) -> Markup {
+    html! { span.planned { (moment(Timestamp(at.0.checked_next_multiple_of(60_000).unwrap_or(at.0)))) } }
+}
+
 pub fn maybe_moment(at: Option<Timestamp>) -> Markup {
     at.map_or_else(|| html! {}, moment)
 }

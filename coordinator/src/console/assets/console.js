@@ -26,9 +26,11 @@ const times = (part) => {
   const today = new Date().toDateString();
   for (const time of part.querySelectorAll("time")) {
     const at = new Date(time.dateTime);
+    const isToday = at.toDateString() === today;
     time.title = at.toString();
     if (time.closest(".ticks")) time.textContent = tick(at, time.closest(".ticks"));
-    else time.textContent = at.toDateString() === today ? at.toLocaleTimeString() : at.toLocaleString();
+    else if (time.closest(".planned")) time.textContent = at.toLocaleString([], { timeStyle: "short", dateStyle: isToday ? undefined : "medium" });
+    else time.textContent = isToday ? at.toLocaleTimeString() : at.toLocaleString();
   }
 };
 

@@ -4,7 +4,7 @@
 
 use crate::console::address::link;
 use crate::console::usage::chart::{COLORS, Who, amount, color};
-use crate::console::words::{counted, moment, state};
+use crate::console::words::{counted, moment, planned, state};
 use lote_shared::model::Timestamp;
 use lote_shared::words::{age, duration};
 use maud::{Markup, html};
@@ -173,7 +173,7 @@ impl Painter {
                     p.note {
                         "Reserved for " a href=[holder.page()] { (holder.name()) }
                         @if let Some(bar) = bar {
-                            " from " (moment(bar.from)) " until " (moment(bar.until)) @if bar.is_estimate { " (estimated)" }
+                            " from " (planned(bar.from)) " until " (planned(bar.until)) @if bar.is_estimate { " (estimated)" }
                         } @else { ", behind a task without a time limit" }
                     }
                 }
