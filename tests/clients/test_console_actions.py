@@ -113,7 +113,7 @@ def test_pools(farm, page):
     sdk = farm.sdk
     sdk.create_pool(sdk.pool("small", nodes=1, start_task=sdk.start_task(shell("exit 3"))))
     settled(page, "/pools/small")
-    playwright.expect(page.locator("#head")).to_contain_text("The start task failed on 1 nodes", timeout=30_000)
+    playwright.expect(page.locator("#head")).to_contain_text("The start task failed on 1 node.", timeout=30_000)
     page.get_by_text("Start task", exact=True).click()
     page.get_by_label("Command that prepares each node").fill("/bin/true")
     press(page, "Set")
