@@ -8,10 +8,12 @@ from datetime import datetime, timedelta
 
 import pytest
 from browsing import expect, faults, link, settled, sign_in
+from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.unix_users import new_user_id
 from lote_cluster import wait_for
 from test_console_looks import FAINT
 from test_rights import Person
+from typed import typed
 
 pytest.importorskip("playwright.sync_api")
 pytestmark = [pytest.mark.once, pytest.mark.skipif(not shutil.which("chromium"), reason="there is no Chromium")]
@@ -102,3 +104,17 @@ def test_a_retry_waits_behind_an_estimate(lab, gate, visit):
     settled(page, "/timeline")
     expect(page.locator(".machine p")).to_contain_text("(estimated)")
     assert page.locator(".band a:not(.estimate)").count() == 0
+
+
+def test_another_account_sees_the_room_in_use_without_names(lab, gate, visit, tmp_path):
+    cluster, anna, _ = lab
+    submit(anna, "private-1", "--gpus 1", *gate.words)
+    started(anna, "private-1")
+    submit(anna, "private-2", "--gpus 2", "true")
+    cluster.lote("account", "add", "team", "--to", str(tmp_path / "team"))
+    said = typed(tmp_path / "team", tmp_path)("console", "--print", "--output", "json")[1]
+    page = settled(visit(json.loads(said)["link"]), "/timeline")
+    expect(page.locator(".machine")).to_contain_text("1 of 2 GPUs")
+    expect(page.locator(".machine")).to_contain_text("Reserved for a job of another account")
+    with promise(RIGHTS_ARE_KEPT):
+        assert "private" not in page.content() and "anna" not in page.content()
