@@ -100,6 +100,7 @@ const RELEASES: [Release; 3] = [
                 "test_job_command.py::test_several_jobs_at_a_time",
                 "a job that waits for another can be held as well",
             ),
+            ("test_console_actions.py::test_pools", "the console says `1 node`, not `1 nodes`"),
             SECOND_RETRY,
             (
                 "test_slurm_inside.py::test_a_file_that_cannot_be_opened_fails_the_task",

@@ -84,7 +84,12 @@ impl Parcel {
             super::propose(
                 engine,
                 account,
-                result.record(&outcome.map_err(|why| why.chars().take(REASON_MAX).collect())),
+                result.record(
+                    &outcome
+                        .as_ref()
+                        .map(super::bounded)
+                        .map_err(|why| why.chars().take(REASON_MAX).collect()),
+                ),
             )
         };
         let records: Vec<_> = results.iter().zip(outcomes).map(record).collect();

@@ -52,7 +52,7 @@ async fn in_use(engine: &Engine, account: AccountId, before: Timestamp) -> (BTre
 }
 
 /// Deletes the trees and results that were last of use before this time.
-pub(crate) async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result<(), Unavailable> {
+async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result<(), Unavailable> {
     let containers: Vec<String> = engine.read(|cluster| {
         let all = [SNAPSHOTS, CONTAINERS]
             .into_iter()
@@ -112,4 +112,97 @@ pub(crate) async fn sweep(engine: &Engine, account: AccountId, before: Timestamp
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::Action;
+    use crate::state::testing::{
+        ACCOUNT, World, admit_worker, capacity, host_joined, job_id, job_spec, pool_spec,
+    };
+    use crate::store::MemoryStore;
+    use lote_shared::chunks::Manifest;
+    use lote_shared::model::Producer;
+    use lote_shared::spec::JobSpec;
+    use lote_shared::spec::folder::{MOUNTS_LABEL, SentTree, Snapshot};
+    use std::sync::Arc;
+
+    fn apply(w: &mut World, actions: impl IntoIterator<Item = BlobAction>) {
+        actions.into_iter().for_each(|action| _ = w.ok(Action::Blob(Box::new(action))));
+    }
+
+    fn job(w: &mut World, id: &str) {
+        let folder = SentTree { path: "/p".to_owned(), id: blake3::hash(id.as_bytes()).to_string() };
+        let put = BlobAction::Put {
+            container: SNAPSHOTS.to_owned(),
+            blob: folder.id.clone(),
+            condition: Condition::default(),
+            content: Manifest::empty(),
+            headers: Default::default(),
+            metadata: Vec::new(),
+            composed: None,
+        };
+        apply(w, [put]);
+        let snapshot = Snapshot {
+            folder,
+            container: SNAPSHOTS.to_owned(),
+            taken: w.cluster.clock(),
+            ..Snapshot::default()
+        };
+        w.job_with(JobSpec { snapshot: Some(Box::new(snapshot)), ..job_spec(id, "p") });
+    }
+
+    #[tokio::test]
+    async fn waiting_results_and_the_trees_of_open_jobs_never_expire() {
+        let (mut w, mut machine) = (World::new(), capacity(8));
+        machine.labels.push((MOUNTS_LABEL.to_owned(), String::new()));
+        w.ok(admit_worker("own"));
+        w.ok(host_joined("own", "own", 1, machine));
+        w.ok(Action::PoolAdd { spec: Box::new(pool_spec("p", 1, 1)) });
+        let node = w.grant(w.pool_key("p"), w.cluster.host_by_peer("own").unwrap().key, true);
+        w.ready(node);
+        apply(&mut w, [BlobAction::ContainerCreate { name: SNAPSHOTS.to_owned(), metadata: Vec::new() }]);
+        for id in ["delivered", "waiting"] {
+            job(&mut w, id);
+            let task = w.task(id, "1");
+            let attempt = w.run(node, task);
+            let store = |w: &World, peer| {
+                w.cluster.store_result((Producer { node, attempt }, peer), Manifest::empty(), false)
+            };
+            assert!(store(&w, "other").is_err());
+            let (_, actions) = store(&w, "own").unwrap();
+            apply(&mut w, actions);
+            w.exit(node, attempt, 0);
+            assert!(store(&w, "own").is_err(), "the attempt has ended");
+            w.terminate(id).unwrap();
+        }
+        let result = w.cluster.results(w.job_record("delivered"), None, "").next().unwrap();
+        apply(&mut w, result.record(&Ok(Default::default())));
+        w.obey();
+        w.pass_ms(1_000);
+        job(&mut w, "open");
+        let later = w.cluster.clock().plus_ms(1_000);
+        assert_eq!(
+            ["delivered", "waiting"].map(|id| w.cluster.is_outdated(w.job_record(id), later, 0)),
+            [true, false]
+        );
+
+        let engine = crate::engine::direct::start(w.reload(), Arc::new(MemoryStore::new()), move || later);
+        let stored = |id| {
+            engine.read(|cluster| {
+                let job = cluster.job_by_id(ACCOUNT, &job_id(id)).unwrap();
+                (
+                    cluster.trees_of(ACCOUNT, job.spec.snapshot.as_ref().unwrap()).is_ok(),
+                    cluster.results(job, None, "").count(),
+                )
+            })
+        };
+        for (before, expected) in
+            [(Timestamp(0), [(true, 1), (true, 1), (true, 0)]), (later, [(false, 0), (false, 1), (true, 0)])]
+        {
+            sweep(&engine, ACCOUNT, before).await.unwrap();
+            assert_eq!(["delivered", "waiting", "open"].map(stored), expected);
+        }
+    }
 }

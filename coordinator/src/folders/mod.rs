@@ -9,6 +9,7 @@ use crate::node_files::HostFiles;
 use crate::state::blobs::BlobAction;
 use crate::state::{Action, Cluster};
 use lote_shared::model::{AccountId, JobKey, NodeKey, UserIdentity};
+use lote_shared::protocol::folder::Delivery;
 use lote_shared::protocol::host::Part;
 use lote_shared::spec::TaskSpec;
 use lote_shared::spec::folder::Mounted;
@@ -36,6 +37,13 @@ pub(crate) async fn propose(
         let _ = engine.propose(account, Action::Blob(Box::new(action))).await?;
     }
     Ok(())
+}
+
+/// Shortens the paths in a delivery that a worker or a client reports.
+pub(crate) fn bounded(told: &Delivery) -> Delivery {
+    let mut delivery = Delivery::default();
+    delivery.add(told);
+    delivery
 }
 
 /// Completes a task's spec for the node that is to run it.

@@ -236,9 +236,7 @@ async fn record(
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let recorded = async {
-        // Adding bounds the paths.
-        let mut delivery = Delivery::default();
-        delivery.add(&told);
+        let delivery = crate::folders::bounded(&told);
         let actions = with_job(&api, &caller, &job, |cluster, job| {
             let result = cluster.result(job, &asked.name)?;
             // The result has these lines too.
