@@ -135,11 +135,8 @@ def test_commands_give_the_same_files_as_on_a_shared_folder(anna):
     assert not [name for name in os.listdir(anna.far_home) if not name.startswith(".")]
 
 
-def test_batch_jobs_need_no_waiting_client(anna, folder):
-    gate = folder / "gate"
-    script = (
-        f"echo run >>checkpoint; echo step $(wc -l <checkpoint); until test -e {gate}; do sleep 0.1; done; echo done"
-    )
+def test_batch_jobs_need_no_waiting_client(anna, gate, second_gate):
+    script = f"echo run >>checkpoint; echo step $(wc -l <checkpoint); {gate.wait}; echo done"
     first = anna(f"sbatch --parsable --open-mode=append -o logs/a.out --wrap '{script}'").strip()
     second = anna(f"sbatch --parsable -d afterok:{first} --wrap 'wc -l <checkpoint >count'").strip()
     third = anna(f"sbatch --parsable -d afterok:{second} -o last.out --wrap 'cat count checkpoint'").strip()
@@ -147,12 +144,12 @@ def test_batch_jobs_need_no_waiting_client(anna, folder):
     with (anna.project / "logs/a.out").open() as followed:
         anna(f"scontrol requeue {first}")
         wait_for("the second run", lambda: "step 2" in anna.read("logs/a.out"), 90)
-        gate.touch()
+        gate.open()
         anna.ended(third)
         assert followed.read().endswith("step 2\ndone\n")
     assert anna.read("last.out") == "2\nrun\nrun\n"
 
-    job = anna("sbatch --parsable -o cut.out --wrap 'echo half >part; echo begun; sleep 600'").strip()
+    job = anna(f"sbatch --parsable -o cut.out --wrap 'echo half >part; echo begun; {second_gate.wait}'").strip()
     wait_for("the start", lambda: anna.read("cut.out"), 60)
     anna(f"scancel {job}")
     anna.ended(job)

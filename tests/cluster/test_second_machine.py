@@ -139,16 +139,17 @@ def test_a_new_cluster_takes_a_machine_and_keeps_it_after_init(network, folder):
     assert pair.type("lote job cat near; lote job cat far").split() == ["first", "second"]
 
 
-def test_a_running_task_and_a_free_port_survive_restarts(network, folder):
+def test_a_running_task_and_a_free_port_survive_restarts(network, folder, gate):
     pair = Pair(network, folder, "anna")
     up = pair.up()
-    pair.type("lote job submit --id runs -- sh -c 'echo once >>starts; until [ -e go ]; do sleep 0.1; done'")
+    pair.type(f"lote job submit --id runs -- sh -c 'echo once >>starts; {gate.wait}'")
     wait_for("the task", (pair.home / "starts").exists, 60)
     up.kill()
     options = "--allow-join --p2p-port 0 --join-port 0 --advertise first"
     up = pair.up(options)
     pair.join(line_of(up))
-    pair.type("touch go; lote job wait runs")
+    gate.open()
+    pair.type("lote job wait runs")
     assert pair.type("cat starts") == "once"
     assert pair.on_second("hostname") == "second"
     up.stop()
