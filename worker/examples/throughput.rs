@@ -1,5 +1,5 @@
-//! `true` tasks through a whole worker, beside bare spawns by the keeper's own road, on this machine:
-//! `cargo run --release -p lote-worker --example throughput [tasks]`.
+//! Compares `true` tasks run through a whole worker with bare calls of the keeper's spawn code: `cargo run --release -p lote-worker
+//! --example throughput [tasks]`.
 //!
 //! CPU is that of all processes together (this one with the scripted leader in it, the keeper, and the tasks), so the
 //! difference of the two figures is what the worker costs above the bare spawn.

@@ -1,7 +1,7 @@
-//! Opens files without leaving a directory, whatever links a task has laid.
+//! Opens files without leaving a directory, whatever links a task has created.
 //!
-//! `openat2` does it in the kernel. Kernels before Linux 5.6 do not know it, and some containers refuse it; there the path is
-//! gone step by step, with the same outcome.
+//! `openat2` does it in the kernel. Kernels before Linux 5.6 do not know it, and some containers refuse it; there the path is resolved one
+//! component at a time, with the same outcome.
 
 use rustix::fs::{
     CWD, FileType, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, fstat, fstatfs, openat, openat2, readlinkat,
@@ -12,10 +12,10 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
-/// As the kernel has it.
+/// The kernel's limit on symlinks in one path.
 const LINKS_MAX: u32 = 40;
 
-/// Opens what lies below a directory: paths and links that lead out of it are refused with `XDEV`.
+/// Opens a path below a directory: paths and links that lead out of it are refused with `XDEV`.
 pub fn open_beneath(directory: BorrowedFd<'_>, path: &Path, flags: OFlags) -> Result<OwnedFd> {
     let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     loop {
@@ -28,7 +28,7 @@ pub fn open_beneath(directory: BorrowedFd<'_>, path: &Path, flags: OFlags) -> Re
     }
 }
 
-/// Opens any file, but by none of the links in `/proc` that stand for what a process has open.
+/// Opens any file, but refuses the magic links in `/proc`, which refer to a process's open files.
 pub fn open_without_magic(path: &Path, flags: OFlags) -> Result<OwnedFd> {
     match openat2(CWD, path, flags | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_MAGICLINKS) {
         Err(Errno::NOSYS | Errno::PERM) => {
@@ -39,11 +39,11 @@ pub fn open_without_magic(path: &Path, flags: OFlags) -> Result<OwnedFd> {
     }
 }
 
-/// One name after the other, each opened without following it.
+/// Resolves the path by opening each component without following symlinks.
 fn walk(root: BorrowedFd<'_>, path: &Path, flags: OFlags, beneath: bool) -> Result<OwnedFd> {
     let flags = flags | OFlags::CLOEXEC;
     let look = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    // The way back, for `..`.
+    // The parent directories, for resolving `..`.
     let mut above: Vec<OwnedFd> = Vec::new();
     let mut left = names(path.as_os_str().as_bytes());
     if beneath && path.is_absolute() {
@@ -65,7 +65,7 @@ fn walk(root: BorrowedFd<'_>, path: &Path, flags: OFlags, beneath: bool) -> Resu
         let kind = FileType::from_raw_mode(fstat(&found)?.st_mode);
         let is_link = kind == FileType::Symlink;
         if !is_link && left.is_empty() {
-            // Should a link stand there by now, it is not followed.
+            // The entry may have been replaced by a symlink since the check.
             return openat(here, &name, flags | OFlags::NOFOLLOW, Mode::empty());
         }
         if kind == FileType::Directory {
@@ -94,7 +94,7 @@ fn walk(root: BorrowedFd<'_>, path: &Path, flags: OFlags, beneath: bool) -> Resu
     openat(above.last().map_or(root, AsFd::as_fd), ".", flags, Mode::empty())
 }
 
-/// The names of a path, the first one last. What ends in a slash or a dot is a directory, and says so by a dot.
+/// Returns a path's components in reverse order. A trailing slash or dot requires a directory, and becomes a `.` component.
 fn names(path: &[u8]) -> Vec<OsString> {
     let parts = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".");
     let mut names: Vec<OsString> = parts.map(|name| OsString::from_vec(name.to_vec())).collect();
@@ -155,7 +155,7 @@ mod tests {
                 let kernel = openat2(&root, path.as_str(), flags, Mode::empty(), how);
                 let walked = walk(root.as_fd(), Path::new(path), flags, true);
                 let (kernel, walked) = (node(kernel), node(walked));
-                // Of several reasons for a refusal either may be told.
+                // If several errors apply, the two methods may report different ones.
                 prop_assert!(kernel == walked || (kernel.is_err() && walked.is_err()), "{path}: {kernel:?} {walked:?}");
             }
         }

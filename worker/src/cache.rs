@@ -1,11 +1,10 @@
-//! The host's cache of chunks, which all its nodes and tasks share: how large it gets, and what goes first.
+//! The host's cache of chunks, which all its nodes and tasks share: its size limit and eviction order.
 //!
-//! Files are laid down from it, so what one task fetched another does not. When it is larger than its limit the chunks
-//! that were used longest ago go. Whoever fetches or lays down holds the store and touches what it needs, and nothing that
-//! was written or touched since the oldest hold began is removed: the cache is larger than its limit rather than short of
-//! what a running fetch needs. Nothing depends on it: what is missing is fetched again.
+//! Tasks' files are written from the cache, so each chunk is fetched once. Over its limit, the cache evicts the least recently used chunks.
+//! Each fetch takes a hold on the store and touches its chunks. Chunks written or touched since the oldest hold began are never evicted,
+//! even if the cache then exceeds its limit. Losing a chunk is harmless, since it is fetched again.
 //!
-//! What the cache only borrows from files of tasks (`chunks::borrowed`) it copies when nothing is on its way.
+//! While no download runs, the cache copies the chunks that it has borrowed from tasks' files (`chunks::borrowed`).
 
 use crate::folders::Folders;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest, read};
@@ -14,28 +13,28 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 
 const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// How often it looks whether there is time to copy what is borrowed.
+/// How often to check whether the cache is idle and can copy borrowed chunks.
 const SETTLE_EVERY: Duration = Duration::from_secs(10);
-/// A host that has been busy for so many looks copies all the same: what is borrowed keeps deleted files on the disk.
+/// After this many checks even a busy host copies, because borrowed chunks keep deleted files on the disk.
 const SETTLE_LOOKS_MAX: u32 = 30;
-/// Whoever has something to do comes before the copying.
+/// The copying runs at the lowest priority.
 const SETTLE_NICE: i32 = 19;
-/// Times of files are those of a coarse clock.
+/// File timestamps come from a coarse clock.
 const MARGIN: Duration = Duration::from_secs(1);
-/// What the default size is at most and at least.
+/// The bounds of the default size.
 const SIZE_MAX: u64 = 20 << 30;
 const SIZE_MIN: u64 = 1 << 30;
 
-/// What a disk gives out at a time, and what it needs for a file beside its content.
+/// The disk's block size, and the overhead per file.
 const BLOCK: u64 = 4096;
 const FILE: u64 = 512;
 
-/// What a chunk's file takes of the disk.
+/// The disk space that a chunk's file uses.
 fn taken(bytes: u64) -> u64 {
     bytes.next_multiple_of(BLOCK).saturating_add(FILE)
 }
 
-/// The size of a cache whose owner was told none: a tenth of the disk, between 1 and 20 GiB.
+/// The default cache size: a tenth of the disk, between 1 and 20 GiB.
 pub fn default_size(disk_bytes: u64) -> u64 {
     (disk_bytes / 10).clamp(SIZE_MIN, SIZE_MAX)
 }
@@ -48,8 +47,8 @@ struct Cached {
     bytes: u64,
 }
 
-/// What goes, so that no more than this many bytes stay; a tenth more, so that not every look removes something. Nothing
-/// used at or after `before` goes.
+/// Chooses the chunks to evict to get a tenth below `bytes_max`, so that not every check has to evict. Chunks used at or after `before`
+/// stay.
 fn evictions(mut cached: Vec<Cached>, bytes_max: u64, before: SystemTime) -> Vec<ChunkId> {
     let mut bytes = cached.iter().map(|chunk| chunk.bytes).fold(0, u64::saturating_add);
     if bytes <= bytes_max {
@@ -76,7 +75,7 @@ pub fn touch(cache: &ChunkStore, manifest: &Manifest) -> bool {
     walked.is_ok() && all_here
 }
 
-/// Keeps the cache within its size, now and every minute, and makes its own what it borrows.
+/// Keeps the cache within its size, now and every minute, and copies borrowed chunks into it.
 pub async fn keep(cache: ChunkStore, folders: Arc<Folders>, bytes_max: u64) {
     tokio::join!(keep_small(&cache, &folders, bytes_max), keep_settled(&cache));
 }
@@ -92,7 +91,7 @@ async fn keep_settled(cache: &ChunkStore) {
         }
         busy = 0;
         let (cache, (done, end)) = (cache.clone(), oneshot::channel());
-        // A thread of its own, since it could not take its priority back.
+        // Use a new thread, because a thread cannot raise its priority again.
         let thread = std::thread::Builder::new().name("lote-settle".to_owned()).spawn(move || {
             let own = Some(rustix::thread::gettid());
             if let Err(error) = rustix::process::setpriority_process(own, SETTLE_NICE) {
@@ -113,7 +112,7 @@ async fn keep_settled(cache: &ChunkStore) {
     }
 }
 
-/// Copies what is borrowed, unless it is due only as long as nobody brings anything here.
+/// Copies borrowed chunks into the cache. Unless `is_due`, it stops when a download is running.
 fn settle(cache: &ChunkStore, is_due: bool) -> Result<(), chunks::Error> {
     while (is_due || cache.oldest_hold().is_none()) && cache.settle()? {}
     Ok(())
@@ -149,7 +148,7 @@ fn sweep(cache: &ChunkStore, bytes_max: u64) -> Result<(), chunks::Error> {
         })?;
     }
     let gone = evictions(cached, bytes_max, before);
-    // One that was touched since stays.
+    // A chunk that was touched since the listing stays.
     gone.into_iter().try_for_each(|id| cache.remove_older(id, before).map(drop))
 }
 

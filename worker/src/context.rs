@@ -1,4 +1,4 @@
-//! What the actors of a host share. Nothing in here is state of a node or an attempt.
+//! The context that a host's actors share. It holds no state of a node or an attempt.
 
 use crate::attempt::transfer::{Retries, Sink, Source};
 use crate::clock::Clock;
@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct HostContext {
     /// The host's name, for people.
     pub name: String,
-    /// `lote` itself, for tasks that call it.
+    /// The path of `lote`, for tasks that call it.
     pub program: String,
     pub data_dir: PathBuf,
     pub boot: BootId,
@@ -46,7 +46,7 @@ pub struct HostContext {
     /// Whether root of this machine may have tasks run as root.
     pub serves_root: bool,
     pub people: People,
-    /// Our own user.
+    /// The name of the worker's user.
     pub user: String,
     pub keeper_knows: Knows,
     pub terminals: Terminals,
@@ -61,8 +61,7 @@ pub struct HostContext {
 }
 
 impl HostContext {
-    /// A request to the keeper. If its connection is gone the generation is about to end, and the next one finds
-    /// out what the keeper holds.
+    /// Sends a request to the keeper. If the connection is lost, the worker's actors restart and read the keeper's state again.
     pub fn ask_keeper(&self, request: Request) {
         if let Err(error) = self.keeper.send(request) {
             tracing::warn!(%error, "could not send a request to the keeper");
@@ -81,7 +80,7 @@ impl HostContext {
     }
 }
 
-/// Where tasks find the authority of the cluster's interfaces, once the leader has said which it is.
+/// The file in which tasks find the cluster's CA certificate, once the leader has sent it.
 #[derive(Debug)]
 pub struct Trust {
     file: PathBuf,
@@ -102,12 +101,12 @@ impl Trust {
         }
     }
 
-    /// The file, once it is there.
+    /// The CA file, once it has been written.
     pub fn file(&self) -> Option<&Path> {
         self.is_there.load(Ordering::Acquire).then_some(&*self.file)
     }
 
-    /// Points a task to the file, unless it has been told otherwise. One in a container has a file of its own.
+    /// Points a task's environment to the CA file, unless the task overrides that. A container gets its own file.
     pub fn tell(&self, environment: &mut BTreeMap<String, String>, in_container: bool) {
         if let Some(file) = self.file().filter(|_| !in_container) {
             for (name, value) in trust::variables(file) {
@@ -117,7 +116,7 @@ impl Trust {
     }
 }
 
-/// What an attempt has to know of its node.
+/// The facts about a node that its attempts need.
 #[derive(Debug, Clone)]
 pub struct NodeContext {
     pub grant: NodeGrant,
@@ -132,9 +131,9 @@ pub fn guarded<T>(step: impl FnOnce() -> T) -> Result<T, String> {
     })
 }
 
-/// Puts a signal between a parent and its child into the mailbox, full or not. Only for signals that must not be
-/// lost and whose number something else bounds: the processes the keeper holds, the attempts of a node, or what the
-/// leader sends, whom the host trusts and who sends tasks only as far as the node has asked for them.
+/// Sends a message between a parent actor and its child, even if the mailbox is full. Use it only for messages that must not be lost and
+/// whose number is bounded: by the keeper's processes, by a node's attempts, or by the trusted leader, which sends only as many tasks as
+/// the node asked for.
 #[expect(clippy::disallowed_methods, reason = "the number of these signals is bounded by something else")]
 pub fn signal<A, M>(to: &Addr<A>, message: M)
 where

@@ -1,8 +1,8 @@
-//! The coordinators this host knows: those it was started with and those it was told of, kept on the disk, so that it
-//! finds a cluster whose coordinators have all been replaced one by one since it was set up.
+//! The coordinators that this host knows, from its configuration and from the cluster. The list is stored on disk, so that the host still
+//! finds a cluster whose original coordinators have all been replaced.
 //!
-//! The network's allow-list follows. Once the leader of a session named the members, they alone are admitted: other
-//! hosts for content, coordinators for everything. Until then it is whoever the disk or the start names.
+//! The network's allow-list mirrors the list. Once a leader has named the members, only they are admitted: hosts for content, coordinators
+//! for everything. Until then the stored and configured peers are admitted.
 
 use crate::session::Coordinator;
 use lote_shared::network::{Multiaddr, Network, PeerId, Role};
@@ -20,7 +20,7 @@ const VERSION: u8 = 1;
 /// Longest file that is read.
 const FILE_MAX: u64 = 1024 * 1024;
 const CHECK_BYTES: usize = 32;
-/// Coordinators kept from rumours of such as do not lead.
+/// The maximum number of coordinators to remember from the hints of non-leaders.
 const RUMOURS_MAX: usize = 32;
 
 #[derive(Debug)]
@@ -28,11 +28,11 @@ struct State {
     /// Where to try, in the order learnt.
     coordinators: BTreeMap<PeerId, Vec<Multiaddr>>,
     workers: Vec<ParsedMember>,
-    /// What the file holds.
+    /// The current content of the file.
     written: Vec<Member>,
 }
 
-/// Clones mean the same list.
+/// Clones share the list.
 #[derive(Debug, Clone)]
 pub struct Coordinators {
     directory: PathBuf,
@@ -41,7 +41,7 @@ pub struct Coordinators {
 }
 
 impl Coordinators {
-    /// Reads what the disk has and adds those of the start.
+    /// Loads the stored list and adds the configured coordinators.
     pub fn open(directory: &Path, network: Network, given: &[Coordinator]) -> Coordinators {
         let written = read(&directory.join(FILE)).unwrap_or_else(|error| {
             tracing::warn!(%error, "could not read the list of coordinators; using those given at the start");
@@ -68,8 +68,8 @@ impl Coordinators {
         self.state.lock().coordinators.keys().copied().collect()
     }
 
-    /// The leader's list of all members: it replaces what was known, on the disk too. One that lacks the leader itself
-    /// is no list of members, and only adds.
+    /// Replaces the known members with the leader's list, on disk too. A list without the leader itself is incomplete, and only adds
+    /// members.
     pub fn told(&self, leader: PeerId, list: &[Member]) {
         let (coordinators, workers): (Vec<ParsedMember>, Vec<ParsedMember>) =
             members::read(list).into_iter().partition(|known| known.role == Role::Coordinator);
@@ -94,7 +94,7 @@ impl Coordinators {
         }
     }
 
-    /// What a coordinator that does not lead says: worth a try, not worth keeping.
+    /// Adds the hints of a non-leader. They are tried, but not stored on disk.
     pub fn heard(&self, rumour: &[Member]) {
         let mut state = self.state.lock();
         for known in members::read(rumour).into_iter().filter(|known| known.role == Role::Coordinator) {
@@ -113,7 +113,7 @@ impl Coordinators {
         self.network.set_allowed(all.collect());
         let workers = state.workers.iter().map(|known| (&known.peer, &known.addresses));
         for (peer, addresses) in state.coordinators.iter().chain(workers) {
-            // The book puts the newest first.
+            // The address book puts the newest address first.
             for address in addresses.iter().rev() {
                 self.network.add_address(*peer, address.clone());
             }
@@ -121,7 +121,7 @@ impl Coordinators {
     }
 }
 
-/// Addresses that were told are the ones; a member that is told without any keeps those it had.
+/// Replaces a member's addresses, unless the new list is empty.
 fn learn(state: &mut State, known: ParsedMember) {
     let addresses = state.coordinators.entry(known.peer).or_default();
     if !known.addresses.is_empty() {
@@ -151,7 +151,7 @@ fn read(path: &Path) -> io::Result<Vec<Member>> {
     codec::decode(VERSION, body, FILE_MAX).map_err(io::Error::other)
 }
 
-/// Beside the old file, then in its place: there is always a whole one.
+/// Writes a temporary file and renames it, so that the file is always complete.
 fn write(directory: &Path, list: &[Member]) -> io::Result<()> {
     let body = codec::encode(VERSION, &list).map_err(io::Error::other)?;
     let temporary = directory.join("coordinators.new");
@@ -192,7 +192,7 @@ mod tests {
         first.told(old, &both);
         first.told(new, &both[1..]);
         assert_eq!(first.peers(), [new], "who left is not admitted any more");
-        // A start names it again, and only a leader can take it off.
+        // The configuration adds the coordinator again at each start, and only a leader can remove it.
         let again = open().await;
         let mut both = [old, new];
         both.sort();
@@ -213,7 +213,7 @@ mod tests {
         list.heard(&many);
         assert_eq!(list.peers().len(), RUMOURS_MAX);
         assert_eq!(open().await.peers(), [given]);
-        // What a leader says without naming itself takes nobody away.
+        // A leader's list that lacks the leader removes no member.
         list.told(given, &[]);
         assert_eq!(list.peers().len(), RUMOURS_MAX);
     }

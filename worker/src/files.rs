@@ -1,12 +1,12 @@
-//! Serves the files of this host's nodes to coordinators (`protocol::files`; spec `files-and-storage.md` §7), and what else they
-//! ask of a node there: [`crate::logs`], [`crate::logins`].
+//! Serves the files of this host's nodes to coordinators (`protocol::files`; spec `files-and-storage.md` §7), and their other requests
+//! about a node: [`crate::logs`], [`crate::logins`].
 //!
 //! Every path is opened from a descriptor of the node's root ([`crate::beneath`]): `..`, absolute
 //! paths and links that lead out are refused at the moment of opening, whatever a task does to the tree
 //! meanwhile. Links that stay inside are followed; those of a task must stay in its own directory, where nothing is read that the
 //! task could not read. Deletion never follows the last link.
 //!
-//! What is not on the disk as a file may be in a [pack](packs), and is served as if it were.
+//! A file that is not on the disk may be in a [pack](packs), and is then served from there.
 
 mod listing;
 mod pack;
@@ -47,15 +47,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
-/// Entries of one answer.
+/// The maximum number of entries in one response.
 const ENTRIES_MAX: u32 = 1_000;
 const PATH_LENGTH_MAX: usize = 4_096;
-/// Names in the path of a task's directory (`lote_shared::model::task_directory`).
+/// The number of components in the path of a task's directory (`lote_shared::model::task_directory`).
 const TASK_DEPTH: usize = 4;
-/// How files are opened whose content is wanted: a pipe without a writer must not keep us waiting.
+/// The flags for reading a file; non-blocking, because opening a pipe without a writer would hang.
 const CONTENT: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
 const BLOCK_BYTES: usize = 128 * 1024;
-/// A coordinator that opens a stream says quickly what it wants.
+/// The timeout for the request on a new stream.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
 
 /// A node that is served.
@@ -142,7 +142,7 @@ async fn answer(mut stream: Stream, services: Services) {
     if let (Some(file), Response::Content { start, length, .. }) = (content, &response)
         && send_content(&mut stream, file, *start, *length).await.is_err()
     {
-        // Dropped without an end: the reader sees that bytes are missing.
+        // Dropping the stream without closing it tells the reader that bytes are missing.
         return;
     }
     stream.close().await;
@@ -211,7 +211,7 @@ async fn send_content(stream: &mut Stream, file: File, start: u64, length: u64) 
     stream.flush().await
 }
 
-/// One operation, blocking. For a read the opened file comes along.
+/// Carries out one operation, blocking. For a read it also returns the opened file.
 fn carry_out(
     packs: &Packs,
     node: NodeKey,
@@ -249,8 +249,8 @@ fn carry_out(
     }
 }
 
-/// Opens a file below a node's root for reading, as a request would: whatever its path leads to lies there, is no pipe or device that
-/// would keep us waiting, and could be read by its task.
+/// Opens a file below a node's root for reading, as a request would. The file must be inside the root, readable by its task, and not a pipe
+/// or device, which could block.
 pub fn open_below(root: &Path, path: &Path) -> io::Result<File> {
     let outside = || io::Error::new(io::ErrorKind::PermissionDenied, "it is not below the node's directory");
     let path = path.strip_prefix(root).ok().and_then(Path::to_str).ok_or_else(outside)?;
@@ -262,7 +262,7 @@ pub fn open_below(root: &Path, path: &Path) -> io::Result<File> {
     }
 }
 
-/// A path below a task's directory, as that and the rest.
+/// Splits a path into the task's directory and the rest.
 fn below_task(path: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/');
     let (end, _) = slashes.nth(TASK_DEPTH - 1).filter(|_| path.starts_with(b"workitems/"))?;
@@ -276,14 +276,14 @@ pub fn in_memory(content: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// The files of a node, packed or not. None is packed while this exists.
+/// The files of a node, packed or not. Packing pauses while this value exists.
 pub struct NodeFiles<'a> {
     root: Root,
     packs: &'a Packs,
     _nothing_moves: RwLockReadGuard<'a, ()>,
 }
 
-/// Tries the packs for what is not on the disk.
+/// Falls back to the packs if the file is not on the disk.
 fn or_packed<T>(found: Result<T, Error>, packed: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     if matches!(found, Err(Error::NotFound)) { packed() } else { found }
 }
@@ -314,14 +314,14 @@ impl<'a> NodeFiles<'a> {
         }
         let deleted = self.root.delete(path, recursive);
         if deleted.is_ok() {
-            // A packed task of the same name would show again.
+            // Otherwise a packed task of the same name would reappear.
             self.packs.erase(path).map_err(|error| Error::Io(error.to_string()))?;
         }
         or_packed(deleted, || self.packs.delete(path, recursive))
     }
 }
 
-/// The files of a node as they are on the disk, but for its packs.
+/// The files of a node as they are on the disk, without its packs.
 struct Root(OwnedFd);
 
 impl Root {
@@ -359,14 +359,14 @@ impl Root {
             open_beneath(directory.as_fd(), Path::new(OsStr::from_bytes(path)), flags).map_err(refuse)
         };
         let Some((task, rest)) = below_task(path) else { return open(&self.0, path, flags) };
-        // Its links lead to nothing that is another task's.
+        // A task's symlinks must not reach another task's files.
         let task = open(&self.0, task, OFlags::PATH | OFlags::DIRECTORY)?;
         let file = open(&task, rest, flags)?;
         if flags != CONTENT {
             return Ok(file);
         }
         match rights::owner(&fstat(&task).map_err(refuse)?) {
-            // Somebody else's file is the task's to read, or has another name where it is not.
+            // Another user's file may be a hard link to a secret, so check that the task could read it.
             Some(owner) if fstat(&file).map_err(refuse)?.st_uid != owner.user => {
                 let opened = acting_as(owner, || open(&task, rest, flags));
                 opened.map_err(|error| Error::Io(error.to_string()))?.map_err(|_| Error::OutsideRoot)
@@ -384,7 +384,7 @@ impl Root {
         if is_of_packs(path) {
             return Err(Error::NotFound);
         }
-        // Every task counts on these: they are emptied.
+        // Every task needs the node's own directories, so they are emptied and not deleted.
         let is_of_node =
             parent.is_empty().then(|| NODE_DIRECTORIES.iter().find(|own| **own == name)).flatten();
         let parent = self.open(parent, OFlags::PATH | OFlags::DIRECTORY)?;

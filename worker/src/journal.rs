@@ -12,14 +12,14 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 const VERSION: u8 = 1;
-/// Anything longer in the file is damage.
+/// A longer record is corrupt.
 const RECORD_LIMIT_BYTES: u32 = 1024 * 1024;
 
 #[derive(Debug)]
 pub struct Journal<T> {
     file: File,
     length: u64,
-    /// Half a batch may stand behind `length`.
+    /// Whether a partly written batch may follow `length`.
     torn: bool,
     records: PhantomData<fn(T)>,
 }
@@ -28,7 +28,7 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
     /// Opens or makes the file and returns the records in it.
     pub fn open(path: &Path) -> io::Result<(Journal<T>, Vec<T>)> {
         let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)?;
-        // There are secrets of tasks in it; of an older build it may be open.
+        // The file holds secrets of tasks, and an older build may have left it readable for others.
         file.set_permissions(PermissionsExt::from_mode(0o600))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
@@ -37,7 +37,7 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
         Ok((Journal { file, length, torn: false, records: PhantomData }, records))
     }
 
-    /// All of the records, or none of them: after an error the same may be tried again.
+    /// Appends all records or none, so the call can be retried after an error.
     pub fn append(&mut self, records: &[T]) -> io::Result<()> {
         let mut frames = Vec::new();
         for record in records {
@@ -49,7 +49,7 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
         if self.torn {
             self.file.set_len(self.length)?;
         }
-        // What a full disk took of the batch would hide everything behind it from the next reader.
+        // A partial write on a full disk would hide all later records from the next reader.
         self.torn = true;
         if let Err(error) = self.file.write_all(&frames) {
             self.torn = self.file.set_len(self.length).is_err();
@@ -60,7 +60,7 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
         Ok(())
     }
 
-    /// Only these from now on. Whoever dies in between has none of them, and after an error there are none.
+    /// Replaces the content with these records. A crash or an error in between leaves the journal empty.
     pub fn keep(&mut self, records: &[T]) -> io::Result<()> {
         self.file.set_len(0)?;
         self.length = 0;
@@ -148,7 +148,7 @@ mod tests {
         let path = disk.path().join("exits");
         let (mut journal, _) = Journal::<String>::open(&path).unwrap();
         journal.append(&["first".to_owned()]).unwrap();
-        // Its start fits into the page that the file has already.
+        // The start of this record fits into the file's last allocated page.
         let long = "x".repeat(10_000);
         disk.fill(0);
         for _ in 0..3 {

@@ -471,7 +471,7 @@ impl AttemptActor {
         to.map(|to| to.on(&self.host.name))
     }
 
-    /// How the task's command starts, if the task says so.
+    /// The task's process settings (folder, script, limits), if it has any.
     fn process(&self) -> Option<&Process> {
         match &self.subject {
             AttemptSubject::Task(work) => work.launch.spec.process.as_deref(),

@@ -1,31 +1,30 @@
-//! The coordination command of a task that runs on several nodes (`task-execution.md` §13): it must return, and what it
-//! leaves running must live until the task ends.
+//! The coordination command of a task that runs on several nodes (`task-execution.md` §13): the command must return, and its background
+//! processes must live until the task ends.
 //!
-//! To the keeper an attempt is over when its main process is, and then it ends the rest. So the main process here is a
-//! shell that runs the command, leaves a mark once that has returned 0, and stops itself. The attempt then lives on, with
-//! everything the keeper does for living ones: it ends with its lease, with its kill, and is found again by the next
-//! worker, as is the mark.
+//! When an attempt's main process exits, the keeper ends its other processes. So the main process here is a shell that runs the command,
+//! creates a marker file if it returns 0, and suspends itself. The keeper then treats the attempt like any running one: an expired lease or
+//! a kill ends it, and a restarted worker finds the attempt and its marker file again.
 
 use crate::layout::{NodeLayout, TaskLayout};
 use lote_shared::model::AttemptRef;
 use std::path::PathBuf;
 
-/// `$0` is the mark, the rest the command. A shell that is continued by somebody stops again; one that is to end is sent a
-/// signal to end first. That of a group which lost its parent is no reason to end.
+/// `$0` is the marker file, and the other arguments are the command. After SIGCONT the shell suspends itself again, unless it got a
+/// terminating signal first. It ignores the SIGHUP that an orphaned process group receives.
 const SCRIPT: &str = r#""$@" || exit; : > "$0" || exit; trap '' HUP; while :; do kill -STOP $$; done"#;
 
-/// The command within its shell.
+/// Wraps the command in the shell script.
 pub fn wrap(command: Vec<String>, mark: String) -> Vec<String> {
     let shell = ["/bin/sh", "-c", SCRIPT].map(str::to_owned);
     shell.into_iter().chain([mark]).chain(command).collect()
 }
 
-/// Where the mark of an attempt lies.
+/// The path of an attempt's marker file.
 pub fn mark(node: &NodeLayout, attempt: AttemptRef) -> PathBuf {
     node.root.join("volatile").join(format!("coordinated-{attempt}"))
 }
 
-/// The streams of the command: on the primary those of the task are for its own command, which follows.
+/// The command's stdout and stderr files. On the primary node, the usual files are reserved for the task's own command.
 pub fn streams(directories: &TaskLayout, number: u16) -> (PathBuf, PathBuf) {
     match number {
         0 => (

@@ -1,5 +1,4 @@
-//! The directories of an attempt: fresh before it, removed after its retention. Blocking; callers are on threads
-//! where that is allowed.
+//! Creates an attempt's directories, and removes them after the retention time. All functions block.
 
 use super::fetch::local_failure;
 use crate::layout::TaskLayout;
@@ -18,7 +17,7 @@ const MAKE_TRIES: u32 = 10;
 /// Makes the task directory and an empty `wd`. Whatever an earlier attempt, or an earlier task of the same name,
 /// left there is removed (`task-execution.md` §2).
 ///
-/// Until it is released, nobody but us gets into it.
+/// Only the worker can enter the directory until it is released.
 pub fn prepare(task: &TaskLayout) -> Result<(), FailureInfo> {
     make(task).map_err(|error| failure(&error))
 }
@@ -28,7 +27,7 @@ pub fn prepare_packages(folder: &Path, group: u32) -> Result<(), FailureInfo> {
     rights::make_for_group(folder, group).map_err(|error| failure(&error))
 }
 
-/// Everything is in place: the task's user takes over, or others may look if that is us.
+/// Hands the prepared directory to the task's user, or makes it readable for others if the task runs as the worker.
 pub fn release(task: &TaskLayout, owner: Option<Owner>) -> Result<(), FailureInfo> {
     let released = match owner {
         Some(owner) => rights::give(&task.directory, owner),
@@ -50,7 +49,7 @@ fn make(task: &TaskLayout) -> io::Result<()> {
                 empty(&task.directory)?;
                 break;
             }
-            // The job's directory goes with its last task, perhaps between one step and the next.
+            // The job's directory is deleted with its last task, which may happen between two steps here.
             Err(error) if error.kind() == ErrorKind::NotFound && tries < MAKE_TRIES => {
                 task.directory.parent().map_or(Ok(()), fs::create_dir_all)?;
             }
@@ -60,20 +59,20 @@ fn make(task: &TaskLayout) -> io::Result<()> {
     fs::create_dir(task.working())
 }
 
-/// Removes what an attempt has left, as far as that can be; its directory stays.
+/// Empties an attempt's directory as far as possible.
 pub fn clear(task: &TaskLayout) {
     if let Err(error) = empty(&task.directory) {
         tracing::debug!(directory = %task.directory.display(), %error, "could not empty a task's directory");
     }
 }
 
-/// Frees the name of a task's directory, and those of its job and schedule with the last of theirs. What is to be removed then, if
-/// anything is.
+/// Moves a task's directory aside, and removes the job's and schedule's directories if they are then empty. Returns the path left to
+/// delete.
 pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let place = aside.join(NUMBER.fetch_add(1, Ordering::Relaxed).to_string());
     let moved = fs::rename(directory, &place).or_else(|_| {
-        // Without its parents: the node may be gone, and must not come back.
+        // Do not create the parents: that would recreate the directory of a deleted node.
         fs::create_dir(aside).or_else(|error| match error.kind() {
             ErrorKind::AlreadyExists => Ok(()),
             _ => Err(error),
@@ -83,7 +82,7 @@ pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
     let left = match moved {
         Ok(()) => Some(place),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
-        // Somebody else's that may not be written to cannot be moved.
+        // Another user's directory cannot be moved without write permission on it.
         Err(_) => return Some(directory.to_owned()),
     };
     for parent in directory.ancestors().skip(1).take(2) {
@@ -94,7 +93,7 @@ pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
     left
 }
 
-/// Removes everything below a directory, which becomes ours alone. It must be a directory, not a link.
+/// Empties a directory and makes it private to the worker. The path must not be a symlink.
 fn empty(directory: &Path) -> io::Result<()> {
     let metadata = fs::symlink_metadata(directory)?;
     if !metadata.is_dir() {
@@ -132,7 +131,7 @@ mod tests {
         assert_eq!(fs::read_dir(task.working()).unwrap().count(), 0);
         assert!(outside.join("keep").exists());
 
-        // A task directory that is a link is not walked through.
+        // A symlink in place of the task directory is not followed.
         fs::remove_dir_all(&task.directory).unwrap();
         symlink(&outside, &task.directory).unwrap();
         let failure = prepare(&task).unwrap_err();

@@ -1,7 +1,7 @@
-//! The environment of a task's process (`files-and-storage.md` §2): pure, from what the node and the task are.
+//! The environment of a task's process (`files-and-storage.md` §2), computed from the node and the task. Pure.
 //!
-//! Later beats earlier: defaults (`PATH`, `HOME`, `LANG`, `USER`, `LOGNAME`) < job settings < task settings < the
-//! service's `AZ_BATCH_…`. Nothing of the worker's own environment gets through.
+//! Precedence, lowest first: defaults (`PATH`, `HOME`, `LANG`, `USER`, `LOGNAME`) < job settings < task settings < the service's
+//! `AZ_BATCH_…`. Nothing of the worker's own environment gets through.
 
 use crate::layout::{NodeLayout, TaskLayout};
 use lote_shared::model::EnvironmentSetting;
@@ -57,7 +57,7 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
         users.extend(job_settings);
     }
     users.extend(sources.settings);
-    // The leader says some of the service's variables as settings, in terms of those above.
+    // The leader sends some service variables as settings whose values refer to the variables above.
     let of_service = |setting: &&&EnvironmentSetting| setting.name.starts_with("AZ_BATCH_");
     let said: BTreeMap<&str, String> = users
         .iter()
@@ -229,7 +229,7 @@ mod tests {
             ("$AZ_BATCH_TASK_IDX", "$AZ_BATCH_TASK_IDX"),
             ("$HOME ${PATH} $$ $", "$HOME ${PATH} $$ $"),
             ("p4$$w0rd${", "p4$$w0rd${"),
-            // As the leader says where a package or the job's preparation lies.
+            // The leader uses this form for the paths of packages and of the job's preparation task.
             ("$AZ_BATCH_SAID/bin", "/r/x/bin"),
             ("$AZ_BATCH_NONE", "$AZ_BATCH_NONE"),
             ("ü$AZ_BATCH_TASK_IDü", "ütü"),

@@ -1,8 +1,7 @@
 //! [`Source`] and [`Sink`] over HTTP(S): any URL by GET, containers by the Blob REST interface with a SAS.
 //!
-//! Works for host-style (`https://account.blob…/container?sas`) and path-style (`http://host/account/container?sas`)
-//! addresses alike, since only the path is appended to and only the query extended. Requests carry nothing but what
-//! the URL carries.
+//! Works for host-style (`https://account.blob…/container?sas`) and path-style (`http://host/account/container?sas`) URLs, since it only
+//! appends to the path and the query. Requests carry no credentials other than the URL's.
 
 use super::transfer::{Error, FileToFetch, Listed, Page, Sink, Source};
 use crate::room;
@@ -25,15 +24,15 @@ use tokio_util::io::ReaderStream;
 const REDIRECTS_MAX: usize = 5;
 /// Blob REST version of our requests.
 const API_VERSION: &str = "2021-12-02";
-/// A part of a container's list is not longer than this.
+/// The maximum size of one page of a container's listing.
 const LIST_LIMIT_BYTES: usize = 32 * 1024 * 1024;
 const LIST_PAGE_BLOBS: usize = 5_000;
-/// So much is read of an answer that refuses.
+/// The number of bytes to read from an error response.
 const REASON_BYTES: usize = 8 * 1024;
 /// Blocks a blob may have.
 const BLOCKS_MAX: u64 = 50_000;
 const BUFFER_BYTES: usize = 128 * 1024;
-/// Blocks of one file on their way at the same time.
+/// The maximum number of concurrent block uploads per file.
 const BLOCKS_AT_ONCE: usize = 3;
 
 /// Everything but unreserved characters and `/`.
@@ -43,7 +42,7 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_')
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     pub connect: Duration,
-    /// Longest silence of the other side.
+    /// The timeout for a server that sends nothing.
     pub idle: Duration,
     /// Files up to this size go up in one request.
     pub single_bytes: u64,
@@ -70,7 +69,7 @@ pub struct HttpStore {
 
 impl HttpStore {
     pub fn new(limits: Limits) -> Result<HttpStore, Error> {
-        // Refused if a provider is installed already, which is as good.
+        // Fails only if a provider is already installed, which is fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let redirects = redirect::Policy::custom(|attempt| {
             let downgrade = attempt.previous().last().is_some_and(|url| url.scheme() == "https")
@@ -99,7 +98,7 @@ impl HttpStore {
     }
 
     async fn fetch_file(&self, url: &str, target: &Path, mode: u32) -> Result<u64, Error> {
-        // Neither the header nor any other hint of a plain download may depend on the Blob interface.
+        // A plain download must work with any HTTP server, so it uses nothing specific to Blob Storage.
         let mut response = check(self.client.get(parse(url)?).send().await.map_err(failed)?).await?;
         let announced = response.content_length();
         let digest = response
@@ -268,14 +267,14 @@ impl Sink for HttpStore {
         name: &'a str,
         file: &'a Path,
         headers: &'a [(String, String)],
-        // No server of this kind knows of attempts.
+        // An HTTP server cannot check which attempt uploads.
         _producer: Option<Producer>,
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(self.upload_file(container, name, file, headers))
     }
 }
 
-/// The new file, in the place of whatever was there: an earlier try may have left one that nobody may write to.
+/// Replaces `target` with a new file, because an earlier try may have left a read-only file.
 pub(super) async fn create(target: &Path, mode: u32) -> Result<File, Error> {
     match tokio::fs::remove_file(target).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::Create(error)),
@@ -284,7 +283,7 @@ pub(super) async fn create(target: &Path, mode: u32) -> Result<File, Error> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(mode & 0o777);
     let file = options.open(target).await.map_err(Error::Create)?;
-    // The process's mask may have taken bits away.
+    // The umask may have cleared some bits.
     let permissions = std::os::unix::fs::PermissionsExt::from_mode(mode & 0o777);
     file.set_permissions(permissions).await.map_err(Error::Create)?;
     Ok(file)
@@ -311,7 +310,7 @@ async fn check(response: Response) -> Result<Response, Error> {
     }
 }
 
-/// What a storage says of a refusal; that a signature has expired, for the most part.
+/// Reads the reason from an error response, most often an expired signature.
 async fn reason(mut response: Response) -> String {
     let mut text = Vec::new();
     while let Ok(Some(part)) = response.chunk().await
@@ -329,7 +328,7 @@ async fn reason(mut response: Response) -> String {
     said.chars().take(200).collect()
 }
 
-/// The client's errors name the URL, which may hold a signature: it is taken out before anything is kept.
+/// Converts a client error and strips its URL, which may contain a signature.
 fn failed(error: reqwest::Error) -> Error {
     let error = error.without_url();
     if error.is_timeout() {

@@ -1,8 +1,8 @@
-//! Laying a file down from the host's cache of chunks, while it comes or once it is here.
+//! Writes a file from the host's chunk cache, during or after its download.
 //!
-//! Where the file system can (XFS, btrfs, bcachefs), a file shares its blocks with the cache. Elsewhere what comes for a file is
-//! written there at once, and the cache borrows it (`chunks::borrowed`); what is here already is copied. It is never a link that a
-//! task could write through.
+//! On XFS, btrfs and bcachefs, the file shares its blocks with the cache (reflink). Elsewhere, downloaded chunks go straight into the file
+//! and the cache borrows them (`chunks::borrowed`); cached chunks are copied. The file is never a link through which a task could change
+//! the cache.
 
 use super::transfer::Error;
 use crate::room;
@@ -17,14 +17,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// A file that is laid down while it comes is looked at as often.
+/// How often to poll for new chunks of a file that is still downloading.
 const LOOK_AGAIN: Duration = Duration::from_millis(25);
-/// Contents shorter than this are copied to their files: the cache keeps a file open for what it borrows.
+/// Smaller files are copied from the cache, because each borrowed file costs the cache an open descriptor.
 const DIRECT_LEAST: u64 = 8 * 1024 * 1024;
-/// File systems whose files can have blocks in common, by their magic numbers.
+/// The magic numbers of the file systems that support reflinks.
 const SHARING: [u64; 3] = [0x5846_5342, 0x9123_683e, 0xca45_1a4e];
 
-/// Whether what is missing may still come; over when it is dropped, so that a download that is given up leaves no thread.
+/// Signals that missing chunks may still arrive. Dropping it clears the flag, so a cancelled download leaves no thread waiting.
 pub struct Coming(Arc<AtomicBool>);
 
 /// The other end of [`Coming`].
@@ -39,7 +39,7 @@ impl Coming {
         Seen(Arc::clone(&self.0))
     }
 
-    /// Everything is here.
+    /// For a download that has already finished.
     pub fn over() -> Seen {
         Coming::new().seen()
     }
@@ -51,7 +51,7 @@ impl Drop for Coming {
     }
 }
 
-/// A new file. One that was here may be what the cache borrows from, so it is put away rather than emptied.
+/// Creates a new file. An existing file is replaced and not truncated, because the cache may borrow chunks from it.
 pub fn create(path: &Path, mode: u32) -> Result<File, Error> {
     let mode = mode & 0o777;
     let mut options = File::options();
@@ -66,12 +66,12 @@ pub fn create(path: &Path, mode: u32) -> Result<File, Error> {
         file => file,
     };
     let file = file.map_err(Error::Create)?;
-    // The process's mask may have taken bits away.
+    // The umask may have cleared some bits.
     file.set_permissions(Permissions::from_mode(mode)).map_err(Error::Create)?;
     Ok(file)
 }
 
-/// Takes what comes for this file, unless it is better copied from the cache.
+/// Makes downloaded chunks go straight into this file; `None` if copying them from the cache is better.
 pub fn target(path: &Path, file: &File, manifest: &Manifest) -> Option<Arc<Target>> {
     if manifest.length < DIRECT_LEAST || can_share(file) {
         return None;
@@ -79,7 +79,7 @@ pub fn target(path: &Path, file: &File, manifest: &Manifest) -> Option<Arc<Targe
     Some(Arc::new(Target::new(file.try_clone().ok()?, File::open(path).ok()?)))
 }
 
-/// Writes a content into a file as far as it is here and not in it; waits for the rest as long as it is coming.
+/// Writes the cached chunks that the file lacks, and waits for the rest while the download runs.
 pub fn lay_down(
     cache: &ChunkStore,
     arriving: &Arriving,
@@ -87,12 +87,12 @@ pub fn lay_down(
     (file, target): (File, Option<&Target>),
     coming: &Seen,
 ) -> Result<(), Error> {
-    // What is missing or damaged now is fetched by the next try.
+    // The next try fetches any missing or damaged chunks.
     let broken = |error: chunks::Error| Error::Broken(format!("the cache of chunks: {error}"));
     room::ask(&file, manifest.length).map_err(Error::Write)?;
     let mut layer = Layer::new(cache, arriving, manifest, can_share(&file), (file, target));
     loop {
-        // Asked before the cache is: what came last is here when it is over.
+        // Read the flag before the cache, so that the last chunks of a finished download are not missed.
         let is_coming = coming.0.load(Ordering::Acquire);
         match layer.go_on() {
             Ok(()) => return Ok(()),
@@ -108,18 +108,18 @@ enum Laying {
     Write(io::Error),
 }
 
-/// A file on its way, and how far it is.
+/// The progress of writing one file.
 struct Layer<'a> {
     cache: &'a ChunkStore,
     arriving: &'a Arriving,
     manifest: &'a Manifest,
     file: File,
-    /// Takes what comes, so that it is not to be written here.
+    /// Receives downloaded chunks directly, so they need not be copied.
     target: Option<&'a Target>,
     shares: bool,
-    /// Where the content's list was left.
+    /// The current position in the manifest.
     walk: Option<Walk>,
-    /// What comes next, if that is known.
+    /// The next chunk to write, if known.
     piece: Option<Piece>,
     written: u64,
 }
@@ -135,7 +135,7 @@ impl<'a> Layer<'a> {
         Layer { cache, arriving, manifest, file, target, shares, walk: None, piece: None, written: 0 }
     }
 
-    /// As far as the content is here; after an error it goes on where it was.
+    /// Writes the chunks that are available. After an error, the next call resumes at the same position.
     fn go_on(&mut self) -> Result<(), Laying> {
         while let Some(piece) = self.next_piece().map_err(Laying::Read)? {
             self.lay(piece)?;
@@ -162,7 +162,7 @@ impl<'a> Layer<'a> {
         if is_laid() {
             return Ok(());
         }
-        // What a task gets is verified: as it came, or as it is read.
+        // Every chunk is verified, either on arrival or when it is read from the cache.
         let came = match self.target {
             Some(_) => None,
             None => self.arriving.get(piece.id).and_then(|chunk| chunk.whole()),
@@ -174,7 +174,7 @@ impl<'a> Layer<'a> {
                 vec![bytes.map_err(Laying::Read)?.into()]
             }
         };
-        // It may have come just now.
+        // The chunk may have just arrived.
         if is_laid() {
             return Ok(());
         }
@@ -191,13 +191,12 @@ impl<'a> Layer<'a> {
     }
 }
 
-/// Whether files of this file's system can have blocks in common.
+/// Whether this file's file system supports reflinks.
 fn can_share(file: &File) -> bool {
     rustix::fs::fstatfs(file).is_ok_and(|system| SHARING.contains(&(system.f_type as u64 & 0xffff_ffff)))
 }
 
-/// Has the file system put the chunk where it belongs: as the very blocks of the cache, which it copies once either is
-/// written to, as far as they are whole; the rest is copied.
+/// Reflinks the chunk's whole blocks from the cache into the file (copy-on-write), and copies the rest.
 fn share(cache: &ChunkStore, piece: Piece, file: &File) -> io::Result<()> {
     let chunk = File::open(cache.path(piece.id))?;
     let (mut from, mut to, mut left) = (0, piece.start, piece.length as usize);
@@ -243,7 +242,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let cache = ChunkStore::open(&folder.path().join("cache")).unwrap();
         for shares in [true, false] {
-            // What is damaged is set aside, so it is there anew each time.
+            // The cache quarantines a damaged chunk, so write it again each time.
             let (manifest, _) = FileWriter::cached(&cache, Nothing).copy_from([7; 5_000].as_slice()).unwrap();
             let mut bytes = std::fs::read(cache.path(manifest.root)).unwrap();
             bytes[3] ^= 1;

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 /// Podman is told the file, docker the directory.
 pub const LOGIN_FILE: &str = "config.json";
 
-/// Where docker has its settings for us.
+/// The worker's docker configuration directory.
 pub fn docker_settings() -> Option<PathBuf> {
     let named = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
     named.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker")))
 }
 
-/// Writes what podman and docker read passwords from, so that these are in no list of processes. `None` if nobody has to
-/// log in. Docker then has all of its settings there, so it is told as well by which context it finds its daemon.
+/// Writes the auth file of podman and docker, which keeps passwords out of process lists. `None` if no login is needed. Docker then reads
+/// all its settings from there, so the file also names the context that locates its daemon.
 pub fn log_in<'a>(
     registries: &[Registry],
     directory: &'a Path,
@@ -32,7 +32,7 @@ pub fn log_in<'a>(
         let login = BASE64.encode(format!("{}:{}", registry.username, registry.password));
         let login = serde_json::json!({ "auth": login });
         if registry.server == Registry::DEFAULT_SERVER {
-            // As docker calls it.
+            // Docker's name for Docker Hub.
             logins.insert("https://index.docker.io/v1/".to_owned(), login.clone());
         }
         logins.insert(registry.server.clone(), login);
@@ -54,13 +54,13 @@ pub fn log_in<'a>(
     Ok(Some(directory))
 }
 
-/// Writes what only we may read.
+/// Writes a file that only the worker can read.
 pub fn write_private(path: &Path, text: &str) -> io::Result<()> {
     make_place(path)?;
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?.write_all(text.as_bytes())
 }
 
-/// Makes room for a file in a directory of ours alone.
+/// Prepares the path of a new file in a directory that is private to the worker.
 pub fn make_place(path: &Path) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
@@ -85,7 +85,7 @@ mod tests {
             password: password.to_owned(),
         };
         assert_eq!(log_in(&[registry("r", "", "")], &directory, None).unwrap(), None);
-        // The pool's comes first, the task's counts.
+        // The task's login overrides the pool's, which comes first.
         let known =
             [registry("r:5000", "u", "old"), registry("docker.io", "u", "p"), registry("r:5000", "u", "p")];
         let file = log_in(&known, &directory, None).unwrap().unwrap().join(LOGIN_FILE);
@@ -101,7 +101,7 @@ mod tests {
         assert!(log_in(&[registry("r\"", "u", "p")], &directory, None).is_err());
     }
 
-    /// As rootless docker has it, whose daemon is where its context says.
+    /// Rootless docker finds its daemon through its context.
     #[test]
     fn with_a_login_docker_knows_its_context() {
         let folder = tempfile::tempdir().unwrap();

@@ -6,21 +6,21 @@
 //!     └────────────┴──────────┴───────────┴──► Done   (failure, kill, wall clock, host stopping)
 //! ```
 //!
-//! It owns the decision what comes next and what the outcome is. The shell (`attempt::actor`) carries the effects
-//! out and feeds the results back; times are milliseconds of the host's boot clock. Nothing here survives a crash of
-//! the worker; the keeper holds process and context, and [`AttemptMachine::adopt`] starts again from these.
+//! The machine decides the next step and the outcome. The actor (`attempt::actor`) carries the effects out and feeds the results back;
+//! times are milliseconds of the host's boot clock. Nothing here survives a crash of the worker; the keeper holds process and context, and
+//! [`AttemptMachine::adopt`] starts again from these.
 
 use crate::keeper::wire::{Cause, LEASE_OVER, SpawnError};
 use lote_shared::model::{AttemptOutcome, FailureInfo, RestartCause, UploadCondition};
 use lote_shared::protocol::host::KillReason;
 use smallvec::{SmallVec, smallvec};
 
-/// What ends by SIGKILL exits with, as shells have it.
+/// The exit code that shells report after SIGKILL.
 const KILLED: i32 = 128 + 9;
 /// Uploads have a limit of their own (`task-execution.md` §10).
 pub const UPLOAD_LIMIT_MS: u64 = 3_600_000;
 
-/// What the machine has to know of a task.
+/// The task settings that the state machine needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     pub has_resource_files: bool,
@@ -30,7 +30,7 @@ pub struct Plan {
     pub wall_clock_ms: Option<u64>,
     /// Whether a non-zero exit code is final.
     pub last_try: bool,
-    /// Whether the task begins anew with more memory if it takes more than it has.
+    /// Whether the task restarts with a higher memory limit if it exceeds this one.
     pub has_more_memory_to_come: bool,
     /// Between SIGTERM and SIGKILL.
     pub grace_ms: u64,
@@ -42,7 +42,7 @@ pub struct Plan {
     pub outlives_lease: bool,
 }
 
-/// How the process ended, or why there was none.
+/// How the process ended, or why it never started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProcessEnd {
     Exited {
@@ -54,7 +54,7 @@ pub enum ProcessEnd {
         error: SpawnError,
         message: String,
     },
-    /// The container it was to run in could not be made.
+    /// The task's container could not be created.
     NoContainer(FailureInfo),
     /// The keeper died, and the process with it.
     KeeperLost,
@@ -62,27 +62,27 @@ pub enum ProcessEnd {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// The directories are clean and there.
+    /// The directories exist and are empty.
     Prepared(Result<(), FailureInfo>),
     PrologFailed,
-    /// All resource files are laid down.
+    /// All resource files are downloaded.
     Fetched(Result<(), FailureInfo>),
     Process(ProcessEnd),
-    /// The coordination command returned 0. The attempt lives on with what it left, and no clock ends it but the task's own.
+    /// The coordination command returned 0. Its background processes keep running, and only the task's own time limit applies.
     Coordinated,
-    /// All uploads were tried; the first failure.
+    /// All uploads were tried; holds the first failure, if any.
     Uploaded(Option<FailureInfo>),
     Kill(KillReason),
     WallClock {
         wall_clock_ms: Option<u64>,
     },
-    /// Whether a non-zero exit code is final has changed.
+    /// Updates whether a non-zero exit code is final.
     LastTry(bool),
     /// The worker shuts down: the attempt is to be run again elsewhere, uncounted.
     HostStopping {
         grace_ms: u64,
     },
-    /// It has failed for want of room on a disk that others have filled.
+    /// The attempt failed because others filled the disk.
     NoRoom {
         why: String,
         survivors: u32,
@@ -106,7 +106,7 @@ pub enum Effect {
     Warn,
     /// Upload these output files (indices); answered by [`Input::Uploaded`].
     Upload(Vec<usize>),
-    /// Tell that the coordination command returned 0.
+    /// Report that the coordination command returned 0.
     Coordinated,
     /// The last effect.
     Finish {
@@ -115,7 +115,7 @@ pub enum Effect {
     },
 }
 
-/// What follows from one input: never more than two things.
+/// The effects of one input; at most two.
 pub type Effects = SmallVec<[Effect; 2]>;
 
 /// Why the attempt is being ended from outside.
@@ -126,7 +126,7 @@ enum Ending {
     HostStopping,
 }
 
-/// What is reported once the uploads are done.
+/// The result to report once the uploads are done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ended {
     Exited(i32),
@@ -143,9 +143,9 @@ enum Step {
     Done,
 }
 
-/// How long after a restart of the worker wall clocks end nothing.
+/// How long time limits are suspended after a restart of the worker.
 const SPARED_MS: u64 = 10_000;
-/// Most time between the warning and a requeue, since another job waits for the room.
+/// The maximum time between the warning and a requeue; short because another job waits for the resources.
 const REQUEUE_WARNING_MAX_MS: u64 = 20_000;
 
 #[derive(Debug)]
@@ -155,9 +155,9 @@ pub struct AttemptMachine {
     step: Step,
     ending: Option<Ending>,
     coordinated: bool,
-    /// After a restart of the worker it is warned again: a signal that comes twice is better than none.
+    /// A restart of the worker resets this, because a repeated warning is better than a missed one.
     is_warned: bool,
-    /// Until then its wall clock ends nothing.
+    /// The time limit is not enforced before this time.
     spared_until_ms: u64,
     /// When to end the process, which has been warned of a requeue.
     requeue_ms: Option<u64>,
@@ -179,8 +179,7 @@ impl AttemptMachine {
         (machine, smallvec![Effect::Prepare])
     }
 
-    /// An attempt whose process the keeper has, found again after a restart of the worker. Its limits may have changed since it
-    /// was started, and there has to be time to hear of it.
+    /// Adopts a running attempt after a restart of the worker. Its limits may have changed, so the leader gets time to send them.
     pub fn adopt(plan: Plan, started_ms: u64, now_ms: u64) -> AttemptMachine {
         AttemptMachine {
             plan,
@@ -212,7 +211,7 @@ impl AttemptMachine {
         }
     }
 
-    /// When its wall clock ends it.
+    /// When the attempt reaches its time limit.
     fn end_ms(&self) -> Option<u64> {
         Some(self.started_ms.saturating_add(self.plan.wall_clock_ms?).max(self.spared_until_ms))
     }
@@ -221,7 +220,7 @@ impl AttemptMachine {
         self.plan.wall_clock_ms.is_some_and(|limit_ms| now_ms.saturating_sub(self.started_ms) >= limit_ms)
     }
 
-    /// When it is warned of that. One that has less time than that in all is not: it would have to stop as it begins.
+    /// When to warn of the time limit. `None` if the limit is shorter than the notice, as the task would have to stop at its start.
     fn warning_ms(&self) -> Option<u64> {
         let before = self.plan.wall_clock_ms?.checked_sub(self.plan.warn_before_ms?)?;
         (before > 0).then(|| self.started_ms.saturating_add(before))
@@ -232,7 +231,7 @@ impl AttemptMachine {
             (Step::Done, _) => Effects::new(),
             (_, Input::WallClock { wall_clock_ms }) => {
                 self.plan.wall_clock_ms = wall_clock_ms;
-                // A later end has a warning of its own.
+                // If the time limit was extended, warn again.
                 self.is_warned &= self.warning_ms().is_some_and(|at| at <= now_ms);
                 self.tick(now_ms)
             }
@@ -282,7 +281,7 @@ impl AttemptMachine {
                 let (outcome, survivors) = (uploaded(*result, failure), *survivors);
                 self.finish(outcome, survivors)
             }
-            // The answer to a step that was left meanwhile.
+            // A late result of a step that was abandoned.
             (
                 _,
                 Input::Prepared(_)
@@ -301,7 +300,7 @@ impl AttemptMachine {
         smallvec![Effect::Launch]
     }
 
-    /// A failure before the process was there. Somebody's wish to end the attempt goes first.
+    /// Handles a failure before the process started. A pending request to end the attempt takes precedence.
     fn finish_early(&mut self, failure: FailureInfo) -> Effects {
         let outcome = match self.ending {
             Some(ending) => outcome_of(ending, None),
@@ -335,11 +334,11 @@ impl AttemptMachine {
         self.end(Ending::WallClock, self.plan.grace_ms)
     }
 
-    /// Ends the attempt from outside. A kill beats a wall clock that has just run out, and so does the host's end.
+    /// Ends the attempt from outside. A kill or a host shutdown takes precedence over a time limit that has just expired.
     fn end(&mut self, ending: Ending, grace_ms: u64) -> Effects {
         let (before, is_only_warned) = (self.ending.replace(ending), self.requeue_ms.take().is_some());
         match self.step {
-            // The directories are being made: their result ends it.
+            // While the directories are being created, the attempt ends when that step returns.
             Step::Preparing | Step::Done => Effects::new(),
             Step::Fetching => {
                 let mut effects = smallvec![Effect::CancelTransfer];
@@ -387,17 +386,17 @@ impl AttemptMachine {
             (Cause::Deadline, _) if self.plan.outlives_lease && self.is_over_time(now_ms) => {
                 Ended::WallClock(Some(exit_code))
             }
-            // The host was out of contact for longer than its lease: that is no fault of the node, and counts as none.
+            // The host was out of contact for longer than its lease, which does not count as a fault of the node.
             (Cause::Deadline, _) => {
                 return self.finish(interrupted(Some(exit_code), RestartCause::LeaseExpired), survivors);
             }
             (Cause::Asked, Some(Ending::WallClock)) => Ended::WallClock(Some(exit_code)),
-            // The keeper was asked by its own operator.
+            // An operator stopped the keeper directly.
             (Cause::Asked, None) => {
                 return self.finish(lost("the keeper of the host was stopped"), survivors);
             }
             (Cause::Memory { used_mib, limit_mib }, _) => Ended::OverMemory { used_mib, limit_mib },
-            // It ended by itself, perhaps at the very moment its time ran out.
+            // The process exited on its own, perhaps just as its time ran out.
             (Cause::Itself, _) => Ended::Exited(exit_code),
         };
         let uploads = self.uploads(result);
@@ -408,7 +407,7 @@ impl AttemptMachine {
         smallvec![Effect::Upload(uploads)]
     }
 
-    /// Which output files are due: only on the attempt that is final, and by their condition.
+    /// Returns the output files whose upload condition holds. Only the final attempt uploads.
     fn uploads(&self, result: Ended) -> Vec<usize> {
         let success = result == Ended::Exited(0);
         let is_final = match result {

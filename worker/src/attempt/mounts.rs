@@ -1,7 +1,7 @@
 //! Mounts of pools: shares that the machine has mounted already appear below `AZ_BATCH_NODE_MOUNTS_DIR`.
 //!
-//! Nothing is mounted here, since that takes root and credentials, and whatever removes a node's files must never walk into a share. A
-//! link is enough; and where there is no such share the node says so, instead of giving tasks an empty directory.
+//! The worker mounts nothing: that needs root and credentials, and deleting a node's files must never descend into a share. It creates a
+//! symlink instead. If the share is missing, the node reports an error and does not give tasks an empty directory.
 
 use lote_shared::model::FailureInfo;
 use std::fs;
@@ -9,11 +9,11 @@ use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-/// What a start task fails with whose node lacks a share.
+/// The start task's failure code if its node lacks a share.
 pub const FAILURE: &str = "MountConfigurationError";
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// Has the share appear at `path` below the node's root.
+/// Creates a symlink to the share at `path` below the node's root.
 pub fn show(root: &Path, share: &str, path: &Path) -> Result<(), FailureInfo> {
     let failed = |message: String| {
         FailureInfo::user(FAILURE, message).with("Source", share).with("Path", path.display().to_string())
@@ -47,7 +47,7 @@ fn find(table: &str, share: &str) -> Option<PathBuf> {
         let (mount, of_system) = line.split_once(" - ")?;
         let source = of_system.split(' ').nth(1)?;
         let mut fields = mount.split(' ').skip(3);
-        // What shows a part of it only is something else.
+        // A mount of only a subdirectory of the share does not match.
         let (part, at) = (fields.next()?, fields.next()?);
         (part == "/" && plain(&unescaped(source)) == wanted).then(|| PathBuf::from(unescaped(at)))
     };
@@ -66,7 +66,7 @@ fn plain(share: &str) -> String {
         true => text.trim_end_matches('/'),
         false => text,
     };
-    // Names of machines, and of such shares, have no case.
+    // Host names and Windows share names are case-insensitive.
     match (is_windows, kept.split_once(':')) {
         (true, _) => format!("//{}", kept.to_lowercase()),
         (false, Some((server, export))) => format!("{}:{export}", server.to_lowercase()),

@@ -1,8 +1,8 @@
 //! Output that goes to files of the task's user.
 //!
 //! A task with a `Process` opens its files itself (`keeper/setup.rs`). The files of `outputTo`, from the Batch interface, are opened twice.
-//! First by us with the rights of that user, so that a task whose files cannot be opened fails with the reason.
-//! Then by a shell round the command, since the keeper makes the files of the task's directory alone.
+//! The worker opens them first with the user's rights, so that it can report why they cannot be opened. Then a wrapper shell opens them,
+//! because the keeper creates files only in the task's directory.
 
 use crate::beneath::open_without_magic;
 use crate::users::User;
@@ -14,7 +14,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
-/// A file server that is away would keep a task from being ended.
+/// Without a timeout, an unreachable file server would make the task impossible to end.
 const OPEN_WITHIN: Duration = Duration::from_secs(60);
 
 /// Refuses output files for a user of a pool, who has no files outside the node.
@@ -50,11 +50,11 @@ pub async fn prepare(to: OutputTo, user: Option<User>) -> Result<(), FailureInfo
 fn open(path: &str, append: bool) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(!append).mode(0o666);
-    // Neither a pipe that nobody reads nor a terminal is to hold us.
+    // Do not block on a pipe without a reader, or acquire a controlling terminal.
     options.custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path).map(drop)
 }
 
-/// Opens what a task wrote there, if that is a file.
+/// Opens a task's output for reading, if it is a regular file.
 pub fn read(path: &str, user: Option<&User>) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);

@@ -1,15 +1,14 @@
 //! [`Source`] and [`Sink`] for the cluster's own storage: chunks over `/lote/data/1` instead of HTTP.
 //!
-//! A URL below one of the endpoints that coordinators named in their welcomes is resolved at the last of them, or at
-//! another that can be reached, with the signature it carries; the chunks come into a cache that all tasks of the host
-//! share, and the file is laid down from it, so a retry or the next task transfers only what is not here. Outputs are cut into chunks in the same cache, and only
-//! those the coordinator lacks are given before the blob is committed. Every other URL goes over HTTP. Once an
-//! endpoint is known nothing below it falls back to HTTP: where no coordinator can be reached, or a stream breaks, it is a
-//! transient fault like any other. Before the first welcome of a process (only a task adopted from an earlier one can be
-//! so early) files are fetched over HTTP, and outputs wait.
+//! Coordinators name the storage endpoints in their welcomes. A URL below such an endpoint is resolved, with its signature, at the
+//! coordinator that sent the last welcome, or at any reachable one. Its chunks go into the host's shared cache, from which the file is
+//! written, so later fetches transfer only missing chunks. Outputs are chunked in the same cache, and only chunks that the coordinator
+//! lacks are sent before the blob is committed. All other URLs use HTTP. A known endpoint never falls back to HTTP: an unreachable
+//! coordinator or a broken stream is a transient fault. Before the worker's first welcome, which only adopted tasks can precede, downloads
+//! use HTTP and uploads wait.
 //!
-//! An output that goes this way is committed in the name of its attempt, and refused once that has been given up: it never
-//! replaces what the next attempt wrote. At other URLs nobody can see to that.
+//! Such an upload names its attempt, and is refused if the attempt is fenced, so it never overwrites the next attempt's output. Other URLs
+//! have no such protection.
 //!
 //! The cache survives crashes, but nothing depends on it: a torn or missing chunk is noticed and fetched again.
 
@@ -37,32 +36,32 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// Conversations at once, half of what a peer admits; each holds a few chunks in memory.
+/// The maximum number of concurrent streams, half of a peer's limit; each holds a few chunks in memory.
 const CONVERSATIONS_MAX: usize = 8;
 
-/// A coordinator that cannot be reached in this time gives way to the next.
+/// The connection timeout, after which the next coordinator is tried.
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
-/// An output waits so long for the first welcome of its worker before it is tried again.
+/// How long an upload waits for the worker's first welcome before it is retried.
 const WELCOME_WITHIN: Duration = Duration::from_secs(60);
 /// Endpoints remembered; each coordinator names one per account, for each of its names.
 const ENDPOINTS_MAX: usize = 1_024;
 
-/// Where the own storage is: told by the coordinators that welcomed this host. Clones mean the same.
+/// The location of the cluster's own storage, from the coordinators' welcomes. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct Home {
     told: Arc<Mutex<Option<StorageRoutes>>>,
-    /// Whether anybody has told.
+    /// Whether a welcome has arrived.
     known: Arc<watch::Sender<bool>>,
 }
 
 #[derive(Debug)]
 struct StorageRoutes {
-    /// Who welcomed this host last.
+    /// The coordinator that welcomed this host last.
     peer: PeerId,
-    /// Asked when it cannot be reached.
+    /// The fallbacks if `peer` is unreachable.
     others: Vec<PeerId>,
-    /// Newest first. A task that an earlier leader gave out names that one's endpoint, and every coordinator serves
-    /// every blob, so none is forgotten while there is room.
+    /// Newest first. Old endpoints stay while there is room: tasks from an earlier leader still name them, and every coordinator serves
+    /// every blob.
     endpoints: Vec<String>,
 }
 
@@ -76,7 +75,7 @@ impl StorageRoutes {
 }
 
 impl Home {
-    /// Who else can be asked.
+    /// Sets the fallback coordinators.
     pub fn set_coordinators(&self, peers: Vec<PeerId>) {
         if let Some(told) = &mut *self.told.lock() {
             told.others = peers;
@@ -94,9 +93,9 @@ impl Home {
         self.known.send_replace(true);
     }
 
-    /// Waits until somebody has said which storage is the own; false if nobody does for so long.
+    /// Waits until a coordinator has named the storage endpoints; false on timeout.
     async fn is_known(&self, within: Duration) -> bool {
-        // The sender is here, so the wait ends with a value.
+        // `self` holds the sender, so the channel cannot close.
         tokio::time::timeout(within, self.known.subscribe().wait_for(|known| *known)).await.is_ok()
     }
 
@@ -105,7 +104,7 @@ impl Home {
         self.told.lock().iter().flat_map(StorageRoutes::peers).collect()
     }
 
-    /// Whom to ask for this URL, in this order, if it is one of the own storage, and the URL as HTTP would send it.
+    /// For a URL of the cluster's own storage, returns the coordinators to try, in order, and the normalised URL.
     fn of(&self, url: &str) -> Option<(Vec<PeerId>, String)> {
         let url = String::from(Url::parse(url).ok()?);
         let home = self.told.lock();
@@ -116,14 +115,14 @@ impl Home {
     }
 }
 
-/// The own storage, with all others behind it. Cheap to clone.
+/// A client of the cluster's own storage that uses HTTP for all other URLs. Cheap to clone.
 #[derive(Clone)]
 pub struct OwnStore {
     network: Network,
     home: Home,
     cache: ChunkStore,
     others: HttpStore,
-    /// Longest silence of the coordinator.
+    /// The timeout for a coordinator that sends nothing.
     idle: Duration,
     room: Arc<Semaphore>,
     swarm: Swarm,
@@ -151,7 +150,7 @@ impl OwnStore {
         &self.cache
     }
 
-    /// Brings all chunks of a content into the cache, which the caller holds.
+    /// Fetches all chunks of `content` into the cache. The caller must have a hold on the cache.
     pub async fn fetch_content(&self, content: Manifest) -> Result<(), Error> {
         let is_here = || {
             let cache = self.cache.clone();
@@ -189,13 +188,13 @@ impl OwnStore {
         retrying(retries, || async { self.converse(&self.home.peers(), send).await }).await
     }
 
-    /// The first that can be reached: any coordinator serves every blob.
+    /// Opens a stream to the first reachable coordinator, since each serves every blob.
     async fn open(&self, peers: &[PeerId], protocol: Protocol) -> Result<Stream, OpenError> {
         let (last, before) = peers.split_last().ok_or(OpenError::NotServed)?;
         for peer in before {
             let open = self.network.open(*peer, protocol);
             match tokio::time::timeout(OPEN_WITHIN, open).await.unwrap_or(Err(OpenError::Timeout)) {
-                // Whoever serves is as good as any other, and so is what it does not serve.
+                // Coordinators are interchangeable, so `NotServed` from one of them is final too.
                 found @ (Ok(_) | Err(OpenError::NotServed)) => return found,
                 Err(error) => tracing::debug!(
                     %peer,
@@ -207,7 +206,7 @@ impl OwnStore {
         self.network.open(*last, protocol).await
     }
 
-    /// Holds one conversation and ends it in good order if nothing broke.
+    /// Runs one exchange on a stream, and closes the stream cleanly on success.
     async fn converse<T>(
         &self,
         peers: &[PeerId],
@@ -245,11 +244,11 @@ impl OwnStore {
         self.converse(peers, resolve).await
     }
 
-    /// What is known of files, and the small ones among them here: those that many hosts may need come as one content from
-    /// whoever the coordinator names, as a large one does.
+    /// Resolves the files and prefetches the small ones. Small files that many hosts may need come as one bundle from the peer that the
+    /// coordinator names, as a large file does.
     async fn gather_files(&self, mut files: Vec<FileToFetch>) -> Vec<FileToFetch> {
         let owned: Vec<_> = files.iter().map(|file| self.home.of(&file.url)).collect();
-        // A list may be readable where what it lists is not, and its signature is good for all of it or for none.
+        // A signature may allow listing but not reading. It covers all listed blobs or none, so one check is enough.
         let listed = files.iter().zip(&owned).find_map(|(file, own)| file.content.and(own.as_ref()));
         if let Some((peers, url)) = listed
             && let Err(error) = self.resolve(peers, url).await
@@ -265,7 +264,7 @@ impl OwnStore {
             let (peers, url) = own.as_ref().filter(|_| file.content.is_none())?;
             Some(async move { (at, self.resolve(peers, url).await.ok()) })
         });
-        // One alone is resolved where it is fetched.
+        // A single file is resolved later, by its fetch.
         let resolved: Vec<_> = match files.len() {
             0 | 1 => Vec::new(),
             _ => stream::iter(unknown.collect::<Vec<_>>()).buffered(CONVERSATIONS_MAX).collect().await,
@@ -298,10 +297,9 @@ impl OwnStore {
         target: &Path,
         mode: u32,
     ) -> Result<u64, Error> {
-        // What is touched below stays until the file is laid down.
+        // The hold keeps the chunks in the cache until the file is written.
         let _hold = self.cache.hold();
-        // A large one comes from whoever the coordinator names; the conversation is over by then, so that it holds up
-        // nobody.
+        // A large file comes from the peer that the coordinator names. The stream is closed first, so that it blocks no other transfer.
         let manifest = match content {
             Some(manifest) => manifest,
             None => {
@@ -319,7 +317,7 @@ impl OwnStore {
             return Ok(manifest.length);
         }
         if !self.lay_here(manifest, target, mode, false).await? {
-            // The swarm did not bring all of it, or something that was here went before it was touched.
+            // The swarm did not deliver every chunk, or a cached chunk was evicted before it was touched.
             let fetch =
                 async |client: &mut Conversation| client.fetch(&self.cache, &manifest).await.map_err(failed);
             self.converse(peers, fetch).await?;
@@ -328,8 +326,8 @@ impl OwnStore {
         Ok(manifest.length)
     }
 
-    /// Lays down what is in the cache, in one go: there may be thousands of small files. False if not all of it is there,
-    /// unless it `must` be.
+    /// Writes a file from the cache in one blocking call, as there may be thousands of small files. A missing chunk gives false, or an
+    /// error if `must` is set.
     async fn lay_here(
         &self,
         manifest: Manifest,
@@ -348,7 +346,7 @@ impl OwnStore {
         blocking(lay).await
     }
 
-    /// By way of the swarm, the file laid down while it comes; false if not all of it came, whatever the reason.
+    /// Downloads through the swarm, and writes the file as chunks arrive. Returns false if any chunk did not arrive.
     async fn follow(
         &self,
         peers: &[PeerId],
@@ -357,7 +355,7 @@ impl OwnStore {
         mode: u32,
     ) -> Result<bool, Error> {
         let Some(coordinator) = peers.first() else { return Ok(false) };
-        // Whoever lays down holds a thread as long as the content comes, so there are no more than that come at once.
+        // Writing occupies a thread for the whole download, so wait for a download slot first.
         let turn = self.swarm.turn(manifest.root).await?;
         let path = target.to_owned();
         let file = blocking(move || laying::create(&path, mode)).await?;
@@ -380,7 +378,7 @@ impl OwnStore {
         drop(coming);
         match laying.await.unwrap_or_else(|error| Err(Error::Broken(error.to_string()))) {
             Ok(()) => Ok(true),
-            // The disk of the task: no other way helps.
+            // The task's disk failed, so another source would not help.
             Err(error @ Error::Write(_)) => Err(error),
             Err(error) => {
                 tracing::debug!(
@@ -437,7 +435,7 @@ impl OwnStore {
         let (stream, producer) = match producer {
             None => (self.open(peers, Protocol::Data).await, None),
             Some(producer) => match self.open(peers, Protocol::Output).await {
-                // A build that judges no attempts takes outputs as it always did.
+                // An older coordinator does not fence uploads, so use the older protocol.
                 Err(OpenError::NotServed) => (self.open(peers, Protocol::Data).await, None),
                 stream => (stream, Some(producer)),
             },
@@ -499,7 +497,7 @@ impl Sink for OwnStore {
         producer: Option<Producer>,
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
-            // An adopted task may end before its worker is welcomed. Over HTTP nobody would judge its attempt.
+            // An adopted task may end before its worker is welcomed. An upload over HTTP could not be fenced.
             if producer.is_some() && !self.home.is_known(WELCOME_WITHIN).await {
                 return Err(Error::Broken("no coordinator has said yet which storage is its own".into()));
             }
@@ -518,8 +516,7 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(Error::Broken(error.to_string())))
 }
 
-/// A file that ends in an error once nobody waits for what is read of it: a thread cannot be called back, and a process that
-/// stops waits for its threads.
+/// A file whose reads fail once the caller stops waiting. A blocking thread cannot be cancelled, and would delay the worker's exit.
 struct WhileWanted {
     file: std::fs::File,
     is_wanted: Weak<()>,
@@ -544,7 +541,7 @@ impl Tap for Digester {
 
 type Metadata = Vec<(String, String)>;
 
-/// What Put Blob would make of these headers: `x-ms-blob-…` goes before the plain one.
+/// Interprets the headers as Put Blob does: `x-ms-blob-…` overrides the plain header.
 fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata), Error> {
     let find = |name: &str| {
         let value = |wanted: &str| {
@@ -571,7 +568,7 @@ fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata),
     Ok((blob, metadata.collect()))
 }
 
-/// A refusal in the terms of HTTP, so that the same failure codes come out.
+/// Maps a fetch error to its HTTP equivalent, so that both transports give the same failure codes.
 pub(crate) fn failed(error: fetch::Error) -> Error {
     match error {
         fetch::Error::Refused(refusal) => match refusal {

@@ -1,7 +1,7 @@
-//! Laying down application packages, once a node (`files-and-storage.md` §8).
+//! Installs application packages, once per node (`files-and-storage.md` §8).
 //!
-//! A package is unpacked beside its place and moved there when it is complete, so that whoever finds it there finds all of
-//! it. Attempts that need the same one at the same time wait for whoever came first.
+//! A package is unpacked in a temporary directory and then renamed, so it is never seen incomplete. Attempts that need the same package at
+//! the same time wait for the first of them.
 
 use super::transfer::{FileToFetch, Retries, Source, retrying};
 use crate::layout::inside;
@@ -19,25 +19,25 @@ use std::path::{Component, Path, PathBuf};
 use zip::read::ZipFile;
 use zip::{CompressionMethod, HasZipMetadata, System, ZipArchive};
 
-/// Entries of one package.
+/// The maximum number of entries in a package.
 const ENTRIES_MAX: usize = 500_000;
 /// Longest target of a link.
 const LINK_MAX: u64 = 4_096;
-/// Where links may lead to outside of the package.
+/// The directories outside a package that its symlinks may point to.
 const PROGRAMS: [&str; 3] = ["/bin/", "/usr/bin/", "/usr/local/bin/"];
-/// The mode of files of which the zip says none, so that programs run.
+/// The mode of files that have no mode in the zip; executable, so that programs run.
 const FILE_MODE: u32 = 0o755;
 
-/// Whose turn it is, by directory. One of a process.
+/// Process-wide locks, one per package directory.
 static TURNS: Turns<PathBuf> = Turns::new();
 
-/// Why a package is not there.
+/// The failure for a package that could not be installed.
 pub fn failure(reference: &PackageReference, message: impl Into<String>) -> FailureInfo {
     FailureInfo::user("ApplicationPackageError", message)
         .with("ApplicationPackageReference", reference.to_string())
 }
 
-/// Lays a package down below the node's root, if it is not there yet.
+/// Installs a package below the node's root, if it is not there yet.
 pub async fn deploy(
     source: &dyn Source,
     root: &Path,
@@ -64,8 +64,7 @@ pub async fn deploy(
             let (from, to) = (zip.clone(), unpacked.clone());
             let work = move || {
                 unpack(&from, &to)?;
-                // Or a machine that loses its power then could find its place taken by files that are empty. All at once is quicker
-                // than one by one.
+                // Sync before the rename, or a power loss could leave empty files. One `syncfs` is faster than a sync per file.
                 syncfs(File::open(&to)?).map_err(io::Error::from)?;
                 Ok(fs::rename(&to, &target)?)
             };
@@ -74,7 +73,7 @@ pub async fn deploy(
                 .map_err(|error| failed(error.to_string()))
         }
     };
-    // It may be what fills the disk.
+    // The zip may have filled the disk.
     let _ = tokio::fs::remove_file(&zip).await;
     if result.is_err() {
         let _ = tokio::task::spawn_blocking(move || remove_tree(&unpacked)).await;
@@ -82,7 +81,7 @@ pub async fn deploy(
     result
 }
 
-/// Removes what was left when a worker ended while it laid packages down.
+/// Removes the leftovers of installations that a worker's exit interrupted.
 pub fn clear_unfinished(root: &Path) {
     let inside =
         |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -123,19 +122,19 @@ fn unpack(zip: &Path, into: &Path) -> Result<(), Error> {
     read(zip, Some(into))
 }
 
-/// Whether nodes will be able to unpack this zip. Its files are not read: one may be damaged all the same.
+/// Whether nodes will be able to unpack this zip. File contents are not read, so corruption goes unnoticed.
 pub fn check(zip: &Path) -> Result<(), Error> {
     read(zip, None)
 }
 
-/// Goes over a package, and lays it down where it is to be.
+/// Validates a package's entries, and unpacks them if `into` is given.
 fn read(zip: &Path, into: Option<&Path>) -> Result<(), Error> {
     let mut archive = ZipArchive::new(io::BufReader::new(File::open(zip)?))?;
     if archive.len() > ENTRIES_MAX {
         return Err(Error::TooMany);
     }
     let mut names = Names::default();
-    // Links come last: nothing is written through one.
+    // Create symlinks last, so that no file is written through a symlink.
     let mut links = Vec::new();
     for index in 0..archive.len() {
         let entry = archive.by_index_raw(index)?;
@@ -168,7 +167,7 @@ fn read(zip: &Path, into: Option<&Path>) -> Result<(), Error> {
         }
     }
     let Some(into) = into else { return Ok(()) };
-    // Nor is one link made through another.
+    // A symlink must not be created through another symlink either.
     for (path, _) in &links {
         fs::create_dir_all(into.join(path).parent().unwrap_or(into))?;
     }
@@ -178,12 +177,12 @@ fn read(zip: &Path, into: Option<&Path>) -> Result<(), Error> {
     Ok(())
 }
 
-/// What has which name in a package; true: a directory.
+/// The paths in a package; the value is true for a directory.
 #[derive(Debug, Default)]
 struct Names(HashMap<PathBuf, bool>);
 
 impl Names {
-    /// Whether the name is free, and those above it are directories.
+    /// Claims a path. Returns whether it was free and all its ancestors are directories.
     fn take(&mut self, path: &Path, is_directory: bool) -> bool {
         for above in path.ancestors().skip(1) {
             match self.0.get(above) {
@@ -204,7 +203,7 @@ impl Names {
 /// Where an entry belongs, and whether it is a directory.
 fn place<R: Read>(entry: &ZipFile<'_, R>) -> Result<(PathBuf, bool), Error> {
     let mut name = entry.name()?.into_owned();
-    // Old tools of Windows write it for the slash; there no name can have one.
+    // Old Windows tools use a backslash as the separator; Windows names cannot contain one.
     if entry.get_metadata().system == System::Dos {
         name = name.replace('\\', "/");
     }
@@ -216,14 +215,14 @@ fn write_file<R: Read>(entry: &mut ZipFile<'_, R>, target: &Path) -> Result<(), 
     if let Some(parent) = target.parent() {
         fs::create_dir_all(parent)?;
     }
-    // Of an entry that was made on Windows it would be one that nobody may run.
+    // Ignore the mode of an entry from Windows, which is never executable.
     let is_known = entry.get_metadata().system != System::Dos;
     let mode = entry.unix_mode().filter(|_| is_known).map(|mode| mode & 0o777).filter(|mode| *mode != 0);
     let mode = mode.unwrap_or(FILE_MODE);
-    // What its owner may read and run, every user of the node may.
+    // Give every user of the node the owner's read and execute permissions.
     let mode = mode | (mode & 0o500) >> 3 | (mode & 0o500) >> 6;
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(target)?;
-    // No more than it says: what is longer is damaged.
+    // An entry that exceeds its declared size is corrupt.
     let said = entry.size();
     room::ask(&file, said)?;
     let written = io::copy(&mut entry.take(said.saturating_add(1)), &mut file)?;
@@ -242,8 +241,8 @@ fn link_target<R: Read>(entry: &mut ZipFile<'_, R>) -> Result<String, Error> {
     Ok(text)
 }
 
-/// Whether a link at `place` that says `to` leads to something below the directory of both. Upwards it may only go first: behind a
-/// name, which may be another link, that would be up from wherever this leads.
+/// Whether a symlink at `place` with target `to` stays inside the package. `..` may only come first, because a preceding name could be
+/// another symlink.
 fn stays_inside(place: &Path, to: &str) -> bool {
     let mut depth = place.components().count().saturating_sub(1);
     let mut descends = false;
@@ -258,7 +257,7 @@ fn stays_inside(place: &Path, to: &str) -> bool {
     !to.is_empty()
 }
 
-/// Whether a link leads to a program of the machine, as that of each Python environment to its interpreter. Everybody may read those.
+/// Whether a symlink points to a system program, such as a Python environment's interpreter. These programs are world-readable.
 fn is_program(to: &str) -> bool {
     let name = PROGRAMS.iter().find_map(|folder| to.strip_prefix(folder));
     name.is_some_and(|name| !name.contains('/') && !["", ".", ".."].contains(&name))

@@ -12,11 +12,11 @@ use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-/// More matches than this are not looked for.
+/// The search stops after this many matches.
 const MATCHES_MAX: usize = 100_000;
-/// Obstacles that are told.
+/// The maximum number of obstacles to report.
 const OBSTACLES_MAX: usize = 20;
-/// Nor is anything after so many steps: links may make a small tree as large as they like.
+/// The search stops after this many steps, because symlinks can make a small tree arbitrarily large.
 const STEPS_MAX: usize = 500_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,12 +56,12 @@ pub struct Match {
     pub name: String,
 }
 
-/// What a search came to.
+/// The matches and errors of a search.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SearchResult {
     /// Sorted by name.
     pub matches: Vec<Match>,
-    /// Why there may be more: directories that could not be read, and a search that was given up.
+    /// Why matches may be missing: unreadable directories, or a search that hit a limit.
     pub obstacles: Vec<Obstacle>,
 }
 
@@ -94,8 +94,7 @@ impl Pattern {
         !self.rest.is_empty()
     }
 
-    /// The regular files that match now. `is_lost` says of a link that leads to nothing whether it may lead to something for whoever
-    /// laid it; then it counts as a match.
+    /// The regular files that match now. A dangling symlink matches if `is_lost` says that its target may exist for the link's creator.
     pub fn find(&self, is_lost: &dyn Fn(&Path) -> bool) -> SearchResult {
         let first = Step { path: self.base.clone(), name: String::new(), part: 0 };
         let mut search = Search {
@@ -127,10 +126,10 @@ impl Pattern {
     }
 }
 
-/// A directory, and from which part on the pattern is still to come there.
+/// A directory to search, and the first part of the pattern that remains to be matched there.
 struct Step {
     path: PathBuf,
-    /// From the base on; empty for that itself.
+    /// Relative to the base; empty for the base itself.
     name: String,
     part: usize,
 }
@@ -140,7 +139,7 @@ struct Search<'a> {
     is_lost: &'a dyn Fn(&Path) -> bool,
     waiting: Vec<Step>,
     found: SearchResult,
-    /// Several `**` lead to the same directories in more ways than could ever be gone.
+    /// The visited steps. Several `**` can reach the same directory in exponentially many ways.
     seen: BTreeSet<(usize, String)>,
 }
 
@@ -157,7 +156,7 @@ impl Search<'_> {
         }
         let visible: Vec<OsString> =
             names.into_iter().filter(|name| !name.as_encoded_bytes().starts_with(b".")).collect();
-        // No directory at all, ...
+        // `**` matches zero directories, ...
         if is_last {
             visible.iter().for_each(|name| self.take_name(&step, name, true));
         } else {
@@ -173,7 +172,7 @@ impl Search<'_> {
         }
     }
 
-    /// A name that fits: a match, or a directory to look into.
+    /// Handles a matching name: records a match, or queues a directory to search.
     fn take_name(&mut self, step: &Step, name: &OsStr, is_last: bool) {
         let path = step.path.join(name);
         let name = below(&step.name, name);
@@ -196,7 +195,7 @@ impl Search<'_> {
         self.look(directory, read()).unwrap_or_default()
     }
 
-    /// What was found there; a reason why it could not be seen is kept, unless there simply is nothing.
+    /// Returns the value, or records the error as an obstacle. A missing file is not an obstacle.
     fn look<T>(&mut self, path: &Path, found: io::Result<T>) -> Option<T> {
         let error = match found {
             Ok(found) => return Some(found),
@@ -247,7 +246,7 @@ fn parse_part(text: &str) -> Part {
     plain.map_or(Part::Wild(tokens), Part::Name)
 }
 
-/// What follows `[`: the set and what is behind its `]`. A `]` in first place stands for itself. A set of one
+/// Parses the text after `[`, and returns the set and the text after its `]`. A `]` in first place stands for itself. A set of one
 /// character is that character: this is how special characters are escaped.
 fn parse_set(text: &str) -> Option<(Token, &str)> {
     let (negated, body) = match text.strip_prefix('!') {
@@ -280,7 +279,7 @@ fn matches(tokens: &[Token], name: &str) -> bool {
         return false;
     }
     let name: Vec<char> = name.chars().collect();
-    // Greedy with one way back: to the last `*` seen.
+    // Greedy matching that backtracks only to the last `*`.
     let (mut token, mut at) = (0, 0);
     let mut back: Option<(usize, usize)> = None;
     loop {
@@ -316,7 +315,7 @@ fn matches(tokens: &[Token], name: &str) -> bool {
 pub fn fits(pattern: &str, path: &str) -> bool {
     let parts = pattern.split('/').filter(|part| !part.is_empty() && *part != ".");
     let parts: Vec<Part> = parts.map(parse_part).collect();
-    // After how many parts one can be.
+    // `at[n]` is true if the path so far can match the first `n` parts.
     let mut at = vec![false; parts.len() + 1];
     at[0] = true;
     for name in path.split('/') {

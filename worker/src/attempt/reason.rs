@@ -1,18 +1,18 @@
-//! The reason of a failure, out of the end of what a command wrote.
+//! Extracts the reason for a failure from the end of a command's output.
 //!
-//! Many programs write more after it: a trace, advice, their version. So each line has a weight, and the last line of the greatest
-//! weight is the reason. What a program says of the failure of another one counts only if that one said nothing.
+//! Many programs write more after it: a trace, advice, their version. So each line has a weight, and the last line of the greatest weight
+//! is the reason. A report of a child program's failure counts only if the child printed no reason itself.
 
 use crate::layout::TaskLayout;
 
-/// So many characters of a reason are told.
+/// The maximum length of a reason, in characters.
 pub const LENGTH_MAX: usize = 200;
-/// Texts that may follow an error. After more of them the command had gone on.
+/// An error followed by more ordinary lines than this did not stop the command.
 const TEXTS_AFTER: usize = 50;
-/// Digits of an address; shorter numbers are values.
+/// The minimum number of digits in a memory address; shorter numbers are ordinary values.
 const ADDRESS_MIN: usize = 6;
 
-/// How lines begin that stand after the reason.
+/// Prefixes of lines that programs print after the reason.
 const ASIDE: [&str; 24] = [
     // R
     "Execution halted",
@@ -46,12 +46,12 @@ const ASIDE: [&str; 24] = [
     "user\t",
     "sys\t",
 ];
-/// How indented lines of traces begin without a heading.
+/// Prefixes of indented frames in stack traces that have no heading.
 const FRAMES: [&str; 3] = ["at ", "from ", "... "];
-/// What the frames of other traces stand below, in small letters.
+/// The headings of other stack traces, in lower case.
 const TRACES: [&str; 5] =
     ["stack backtrace:", "stack traceback:", "stacktrace:", "stack trace:", "backtrace:"];
-/// What programs say of another one that they ran.
+/// Phrases with which programs report a child program's failure.
 const OF_OTHERS: [&str; 13] = [
     "*** [",
     "Aborted  ",
@@ -67,10 +67,10 @@ const OF_OTHERS: [&str; 13] = [
     "Look above for error message",
     "srun: error: ",
 ];
-/// How launchers of MPI begin what they say of it, up to a line of dashes.
+/// Prefixes of MPI launchers' failure reports, which end at a line of dashes.
 const LAUNCHERS: [&str; 5] = ["MPI_ABORT was invoked", "Primary job ", "mpirun ", "mpiexec ", "prterun "];
 const LOGGED: [&str; 6] = ["arning:", "WARN", "INFO", "DEBUG", "[info]", "[debug]"];
-/// What names an error by itself.
+/// Phrases that mark a line as an error.
 const ERRORS: [&str; 19] = [
     "ERROR",
     "FATAL",
@@ -93,14 +93,14 @@ const ERRORS: [&str; 19] = [
     "cannot open file '",
     "cannot open compressed file '",
 ];
-/// What names an error before a colon.
+/// Words that mark a line as an error if a colon follows.
 const LABELS: [&str; 8] = ["Error", "error", "Exception", "exception", "Fatal", "fatal", "Panic", "panic"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Weight {
     /// A part of a trace, advice.
     Aside,
-    /// A warning, or how things go.
+    /// A warning or a progress message.
     Logged,
     /// The failure of another program.
     OfOther,
@@ -108,11 +108,11 @@ enum Weight {
     Error,
 }
 
-/// What the next lines belong to.
+/// The kind of multi-line block that is being parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Within {
     Nothing,
-    /// Its frames are indented; then comes the exception.
+    /// A Python traceback: indented frames, then the exception.
     Traceback,
     /// Up to a line that is not indented.
     Trace,
@@ -122,7 +122,7 @@ enum Within {
     Launcher,
 }
 
-/// What a line is by those before it.
+/// A line's role, given the preceding lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
     Frame,
@@ -143,13 +143,13 @@ pub fn reason(stderr: &str, directories: &TaskLayout) -> String {
     best(stderr, Weight::Aside, directories)
 }
 
-/// The same of stdout, where most lines are results: one that names an error.
+/// Like [`reason`], for stdout. Most lines there are results, so only a line that names an error counts.
 pub fn error(stdout: &str, directories: &TaskLayout) -> String {
     best(stdout, Weight::Error, directories)
 }
 
 fn best(end: &str, least: Weight, directories: &TaskLayout) -> String {
-    // What a terminal would obey is for people to read.
+    // Strip terminal escape sequences.
     let end = anstream::adapter::strip_str(end).to_string();
     let lines = lines(&end);
     let mut found: Option<(usize, Weight)> = None;
@@ -157,7 +157,7 @@ fn best(end: &str, least: Weight, directories: &TaskLayout) -> String {
     for (at, line) in lines.iter().enumerate().rev() {
         let Some(weight) = line.weight() else { continue };
         texts_after += usize::from(weight > Weight::Aside);
-        // Of programs that run each other the innermost is the first to say so.
+        // Among nested programs, the innermost reports the failure first.
         let is_better = |(_, best)| weight > best || (weight == best && weight == Weight::OfOther);
         if found.is_none_or(is_better) {
             found = Some((at, weight));
@@ -180,7 +180,7 @@ fn best(end: &str, least: Weight, directories: &TaskLayout) -> String {
     shortened(&reason, directories)
 }
 
-/// The lines that say something.
+/// Splits the output into its meaningful lines.
 fn lines(end: &str) -> Vec<Line<'_>> {
     let mut within = Within::Nothing;
     let mut lines = Vec::new();
@@ -188,7 +188,7 @@ fn lines(end: &str) -> Vec<Line<'_>> {
         let line = without_rank(line.strip_suffix('\r').unwrap_or(line));
         // Groups of exceptions are drawn as trees.
         let line = line.trim_start().strip_prefix("| ").unwrap_or(line);
-        // A bar of progress writes over its line again and again. An error may stand behind it.
+        // A progress bar keeps overwriting its line, and an error may follow on the same line.
         let (is_bar, line) = match line.rsplit_once('\r') {
             Some((_, last)) => (true, behind_bar(last)),
             None => (false, line),
@@ -226,7 +226,7 @@ fn follow(text: &str, is_indented: bool, within: Within) -> (Part, Within) {
 }
 
 impl Line<'_> {
-    /// `None`: a bar of progress.
+    /// `None` for a progress bar.
     fn weight(&self) -> Option<Weight> {
         let begins = |with: &[&str]| with.iter().any(|with| self.text.starts_with(with));
         let has = |parts: &[&str]| parts.iter().any(|part| self.text.contains(part));
@@ -251,12 +251,12 @@ impl Line<'_> {
     }
 }
 
-/// Whether a word of the line ends so, and a colon follows: `ValueError: `.
+/// Whether a word ends in `end` and a colon follows, as in `ValueError: `.
 fn is_before_colon(text: &str, end: &str) -> bool {
     text.match_indices(end).any(|(at, _)| text[at + end.len()..].trim_start().starts_with(':'))
 }
 
-/// Without the rank that launchers of parallel programs put before each line: `[rank0]: `, `[host:1234] `, `[1,0]<stderr>:`.
+/// Strips the rank that launchers of parallel programs put before each line: `[rank0]: `, `[host:1234] `, `[1,0]<stderr>:`.
 fn without_rank(line: &str) -> &str {
     let Some((rank, rest)) = line.strip_prefix('[').and_then(|line| line.split_once(']')) else {
         return line;
@@ -267,7 +267,7 @@ fn without_rank(line: &str) -> &str {
     text.filter(|_| is_rank).unwrap_or(line)
 }
 
-/// What was written behind a bar that ends in `]`, if anything was.
+/// Returns any text after a progress bar that ends in `]`.
 fn behind_bar(line: &str) -> &str {
     line.rsplit_once(']')
         .map(|(_, rest)| rest)
@@ -275,7 +275,7 @@ fn behind_bar(line: &str) -> &str {
         .unwrap_or(line)
 }
 
-/// Without what differs from task to task where the reason does not: the task's directory, and addresses of memory.
+/// Strips the task's directory and memory addresses, so that the same failure reads the same in every task.
 fn shortened(reason: &str, directories: &TaskLayout) -> String {
     let reason = reason
         .replace(&format!("{}/", directories.working().display()), "")
@@ -291,7 +291,7 @@ fn shortened(reason: &str, directories: &TaskLayout) -> String {
     both_ends(&short.replace(char::is_control, " "), LENGTH_MAX)
 }
 
-/// Of a text that is too long for people its beginning and its end: so many characters in all.
+/// Shortens a long text to `most` characters by cutting out its middle.
 pub fn both_ends(text: &str, most: usize) -> String {
     let letters: Vec<char> = text.chars().collect();
     if letters.len() <= most {

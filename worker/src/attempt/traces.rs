@@ -1,4 +1,4 @@
-//! What a failed attempt leaves: the reason in what it wrote, and whether it has failed for want of room on the disk.
+//! Examines a failed attempt: finds the reason in its output, and checks whether it ran out of disk space.
 //!
 //! Opening a file of the task may block, so this runs on a blocking thread.
 
@@ -16,37 +16,37 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
-/// So much of the end of a stream is looked at: a reason may have a long trace behind it.
+/// How much of a stream's end is searched. A long stack trace may follow the reason.
 const TAIL_BYTES: u64 = 32 * 1_024;
-/// So much of it tells why there was no container.
+/// How much of the end of stderr is used to explain why a container was not created.
 const WORDS_BYTES: usize = 2_048;
 
 /// The file in the working directory in which a process names the step of its setup that failed.
 pub const SETUP_MARK: &str = ".lote-setup";
 
-/// Where to look.
+/// The locations to examine after a failure.
 #[derive(Debug, Clone)]
 pub struct TraceSources {
     pub node_root: PathBuf,
     pub directories: TaskLayout,
     pub reserved_disk_bytes: u64,
-    /// Files outside of that, and who writes them if not we.
+    /// Output files outside the task's directory, and their user if that is not the worker's.
     pub output: Option<(OutputTo, Option<User>)>,
 }
 
-/// What was found.
+/// The findings about a failed attempt.
 #[derive(Debug, Default)]
 pub struct Traces {
     /// The end of its stderr.
     end: String,
-    /// What it wrote of its failure.
+    /// The reason for the failure, taken from the output.
     reason: String,
-    /// A disk with little room, and what the task has of it.
+    /// Set if the disk is nearly full: the disk, and the space that the task uses on it.
     low: Option<(Disk, Room)>,
     pub failed_step: Option<SetupStep>,
 }
 
-/// Whether this tells of a failure whose traces matter.
+/// Whether this input reports a failure that should be examined.
 pub fn are_wanted(input: &Input) -> bool {
     match input {
         Input::Prepared(Err(_)) | Input::Fetched(Err(_)) => true,
@@ -72,7 +72,7 @@ pub fn look(place: &TraceSources) -> Traces {
         stderr = end(Some(path), place.directories.stderr());
     }
     let disk = Disk::of(&place.node_root, place.reserved_disk_bytes).ok().filter(Disk::is_low);
-    // One that cannot be read says nothing.
+    // A disk whose usage cannot be read is ignored.
     let low = disk.map(|disk| (disk, taken(&place.directories.directory)));
     let mut reason = reason(&stderr, &place.directories);
     if reason.is_empty() {
@@ -95,12 +95,12 @@ fn end_of(mut file: File) -> io::Result<String> {
 }
 
 impl Traces {
-    /// The attempt's last words.
+    /// The last part of the attempt's stderr.
     pub fn words(&self) -> &str {
         &self.end[self.end.ceil_char_boundary(self.end.len().saturating_sub(WORDS_BYTES))..]
     }
 
-    /// What is to be heard in place of an end, and the reason of the failure.
+    /// Returns the input, corrected by these findings, and the reason for the failure.
     pub fn judge(&self, input: Input) -> (Input, String) {
         let line = self.reason.clone();
         let has_met = |disk: &Disk| match &input {
@@ -167,7 +167,7 @@ mod tests {
             assert_eq!(look(&place).end, "");
         }
         if rustix::process::geteuid().is_root() {
-            // Where the kernel lets users link what they cannot read.
+            // Some kernels let users hard-link files that they cannot read.
             fs::remove_dir(&stream).unwrap();
             let alice = Credentials { user: 0x7000_0001, group: 0x7000_0009, also: 0x7000_0009 };
             fs::write(&stream, "own\n").unwrap();

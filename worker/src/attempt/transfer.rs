@@ -1,7 +1,7 @@
-//! The door through which files come and go: [`Source`] and [`Sink`].
+//! The traits for downloads and uploads: [`Source`] and [`Sink`].
 //!
-//! `http` implements both for any URL. `own` stands before it: it recognises the cluster's own storage and hands
-//! everything else on. Content is streamed between network and disk; nothing here ever holds a whole file.
+//! `http` implements both for any URL. `own` wraps `http`: it recognises the cluster's own storage and hands everything else on. Content is
+//! streamed between network and disk; nothing here ever holds a whole file.
 
 use futures::future::BoxFuture;
 use lote_shared::chunks::Manifest;
@@ -16,7 +16,7 @@ use std::time::Duration;
 pub enum Error {
     #[error("the server answered 404")]
     NotFound,
-    /// With what the server said of it, if anything.
+    /// The HTTP status, and the server's explanation, if any.
     #[error("the server answered {0}{separator}{1}", separator = if .1.is_empty() { "" } else { ": " })]
     Denied(u16, String),
     #[error("the server answered {0}")]
@@ -25,7 +25,7 @@ pub enum Error {
     TimedOut,
     #[error("the server answered {0}")]
     Status(u16),
-    /// The cluster's own storage takes nothing now: no coordinator can be reached, or it is busy.
+    /// The cluster's own storage is unavailable: no coordinator can be reached, or it is busy.
     #[error("{0}")]
     Away(String),
     /// The connection or the content was broken; trying again may help.
@@ -66,7 +66,7 @@ impl Error {
 pub struct Listed {
     pub name: String,
     pub length: u64,
-    /// Where the store says so.
+    /// The blob's manifest, if the store lists it.
     pub content: Option<Manifest>,
 }
 
@@ -74,29 +74,29 @@ pub struct Listed {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileToFetch {
     pub url: String,
-    /// If it is known already.
+    /// The file's manifest, if already known.
     pub content: Option<Manifest>,
 }
 
 impl FileToFetch {
-    /// Of which nothing is known yet.
+    /// A file whose manifest is not known yet.
     pub fn at(url: impl Into<String>) -> FileToFetch {
         FileToFetch { url: url.into(), content: None }
     }
 }
 
-/// A part of a container's list.
+/// One page of a container's listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Page {
     pub blobs: Vec<Listed>,
-    /// Where the next part begins; `None` at the end.
+    /// The marker of the next page; `None` on the last page.
     pub next: Option<String>,
 }
 
 /// Where files come from.
 pub trait Source: Send + Sync {
-    /// Makes files ready that will be fetched next, where that is less work for all of them together, and gives them with
-    /// what has become known. Whatever goes wrong here is for [`Source::fetch`] to say.
+    /// Prefetches files if a batch is cheaper, and returns them with any manifests it found. Errors are left for [`Source::fetch`] to
+    /// report.
     fn gather(&self, files: Vec<FileToFetch>) -> BoxFuture<'_, Vec<FileToFetch>> {
         Box::pin(async { files })
     }
@@ -110,7 +110,7 @@ pub trait Source: Send + Sync {
         mode: u32,
     ) -> BoxFuture<'a, Result<u64, Error>>;
 
-    /// One part of the blobs of a container whose names start with `prefix`, in the server's order.
+    /// Lists one page of the blobs of a container whose names start with `prefix`, in the server's order.
     fn list<'a>(
         &'a self,
         container: &'a str,
@@ -137,18 +137,18 @@ pub trait Sink: Send + Sync {
     ) -> BoxFuture<'a, Result<u64, Error>>;
 }
 
-/// How often a transient fault is tried again, and how long is waited first.
+/// The retry count and back-off for transient faults.
 #[derive(Debug, Clone, Copy)]
 pub struct Retries {
     pub count: u32,
-    /// Before the first; doubles each time, with up to half of it added at random.
+    /// The delay before the first retry. It doubles each time, plus up to 50% jitter.
     pub first_delay: Duration,
-    /// How long the cluster's own storage may be away in all. Coordinators that are restarted, look for a leader or have a
-    /// full disk come back, and no task is to fail for that.
+    /// The total time for which the cluster's own storage may be unavailable. A coordinator's restart, election or full disk is temporary
+    /// and should not fail a task.
     pub patience: Duration,
 }
 
-/// It is not waited longer than this at a time.
+/// The maximum delay between retries.
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
 impl Default for Retries {
@@ -234,7 +234,7 @@ mod tests {
             assert!(result.is_err());
             assert_eq!(count, tries, "{}", error());
         }
-        // 1, 2, 4 … ms and up to half of that more, until it was 100 ms; then three times more.
+        // The delays are 1, 2, 4 … ms plus jitter, until they total 100 ms; three ordinary retries follow.
         let mut count = 0;
         let away = retrying::<(), _>(retries, || {
             count += 1;

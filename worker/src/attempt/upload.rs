@@ -1,5 +1,5 @@
-//! Uploading output files (`files-and-storage.md` §5, codes §12): find what matches, give it a name, send it, and
-//! write down what happened in the task's own logs.
+//! Uploading output files (`files-and-storage.md` §5, codes §12): finds the matching files, names their blobs, sends them, and records the
+//! results in the task's upload logs.
 
 use super::environment::expand;
 use super::pattern::{Match, Obstacle, Pattern, lies_in};
@@ -21,32 +21,32 @@ use std::path::{Path, PathBuf};
 
 /// Files of a task that are uploaded at the same time.
 const UPLOADS_AT_ONCE: usize = 8;
-/// Characters of a path that messages have.
+/// The maximum number of characters of a path in a message.
 const PATH_SHOWN: usize = 400;
 
-/// Where and with what the patterns are read.
+/// The context in which output patterns are resolved.
 #[derive(Debug, Clone)]
 pub struct UploadContext {
     pub node_root: PathBuf,
     pub directories: TaskLayout,
     pub environment: BTreeMap<String, String>,
-    /// Whose files they are.
+    /// The attempt that produced the files.
     pub producer: Option<Producer>,
     pub reader: Reader,
-    /// The further groups of the task's user.
+    /// The supplementary groups of the task's user.
     pub groups: Vec<u32>,
     /// The folder in which the task ran, if that is not its working directory. Relative patterns begin there.
     pub folder: Option<PathBuf>,
 }
 
-/// With whose rights files are looked for and read.
+/// The permissions with which files are searched and read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reader {
-    /// The worker's, which are the task's own.
+    /// The worker's permissions, because the task ran as the worker.
     Worker,
-    /// The task's.
+    /// The permissions of the task's user.
     Task(Credentials),
-    /// The worker's, who may more than the container could: only where the task may write.
+    /// The worker's permissions. They exceed the container's, so reading is confined to directories that the task may write.
     Container,
 }
 
@@ -57,7 +57,7 @@ impl UploadContext {
         own.into_iter().find(|root| lies_in(path, root))
     }
 
-    /// Does something with files as the task could.
+    /// Runs `work` with the task's file permissions.
     fn as_task<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         match self.reader {
             Reader::Task(credentials) => acting_in(credentials, &self.groups, work)?,
@@ -73,8 +73,8 @@ struct Item {
     blob: String,
 }
 
-/// Uploads everything these output files match; the first failure is returned, the others are still tried. Of several files for one
-/// blob the last one stays, and what is in no blob in the end is a failure.
+/// Uploads everything these output files match; the first failure is returned, the others are still tried. If several files map to one
+/// blob, the last wins; a file that ends up in no blob is a failure.
 pub async fn upload_all(
     sink: &dyn Sink,
     files: &[&OutputFile],
@@ -156,7 +156,7 @@ fn shortened(path: &Path) -> String {
     both_ends(&path.to_string_lossy(), PATH_SHOWN)
 }
 
-/// Opens a file as its task could, whatever becomes of its name then.
+/// Opens a file with the task's permissions. Later changes to the path do not affect the open file.
 async fn open(path: &Path, place: &UploadContext) -> io::Result<File> {
     let (path, place) = (path.to_owned(), place.clone());
     let open = move || match place.reader {
@@ -164,11 +164,11 @@ async fn open(path: &Path, place: &UploadContext) -> io::Result<File> {
             Some(root) => open_below(&root, &path),
             None => Err(io::ErrorKind::PermissionDenied.into()),
         },
-        // In /proc are links to what this process has open, whoever the thread is.
+        // Magic links in /proc would expose the worker's open files, whatever the thread's user is.
         Reader::Worker | Reader::Task(_) => {
             let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
             let file = place.as_task(|| Ok(File::from(open_without_magic(&path, flags)?)))?;
-            // A pipe that has taken its place would keep us waiting.
+            // The task may have replaced the file with a pipe, which would block the read.
             if file.metadata()?.is_file() {
                 Ok(file)
             } else {
@@ -180,15 +180,15 @@ async fn open(path: &Path, place: &UploadContext) -> io::Result<File> {
     opened.unwrap_or_else(|fault| Err(io::Error::other(fault)))
 }
 
-/// What one output file matches now.
+/// The current matches of one output pattern.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct OutputMatches {
     items: Vec<Item>,
-    /// What matches, or may match, and cannot be uploaded.
+    /// Paths that match, or may match, but cannot be uploaded.
     obstacles: Vec<Obstacle>,
 }
 
-/// Which file each blob has become of, by container and name, and which files others have replaced.
+/// The source file of each blob, by container and name, and the files whose blobs were overwritten.
 #[derive(Debug, Default)]
 struct Uploaded {
     blobs: BTreeMap<(String, String), PathBuf>,
@@ -196,7 +196,7 @@ struct Uploaded {
 }
 
 impl Uploaded {
-    /// Of files for the same blob only the last one.
+    /// Keeps only the last file for each blob.
     fn last_of_each(&mut self, items: Vec<Item>) -> Vec<Item> {
         let mut last = BTreeMap::new();
         for Item { file, blob } in items {
@@ -207,7 +207,7 @@ impl Uploaded {
         last.into_iter().map(|(blob, file)| Item { file, blob }).collect()
     }
 
-    /// Gives the file that this one has replaced.
+    /// Records an upload, and returns the file whose blob it overwrote.
     fn add(&mut self, container: &str, Item { file, blob }: &Item) -> Option<PathBuf> {
         let place = (shown(container).to_string(), blob.clone());
         let before = self.blobs.insert(place, file.clone()).filter(|before| before != file)?;
@@ -225,8 +225,8 @@ impl Uploaded {
 fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
     let text = expand(&file.pattern, |name| place.environment.get(name).map(String::as_str));
     let pattern = Pattern::parse(&text, &place.folder.clone().unwrap_or_else(|| place.directories.working()));
-    // What the task could read, wherever links lead. Only of a container we see more than it does, and less: there, what is
-    // outside of the directories that it shares with its node is unknown to us, names included.
+    // Any file that the task could read may match, even through symlinks. A container sees a different file system from the worker's, so
+    // its matches are confined to the directories that it shares with the node; not even other names are reported.
     let shared = match place.reader {
         Reader::Container => match place.of_container(&pattern.base) {
             Some(root) => Some(root.canonicalize().unwrap_or(root)),
@@ -250,7 +250,7 @@ fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
             wanted.obstacles.push(Obstacle { path: found.path, why });
         }
     }
-    // Elsewhere on the machine there is much that is closed to a task, and nothing of its own.
+    // Outside these folders many paths are unreadable for a task, and none of them is its output.
     let own = |path: &Path| place.folder.iter().chain([&place.node_root]).any(|own| lies_in(path, own));
     let was_given_up = |obstacle: &Obstacle| obstacle.path == pattern.base;
     wanted
@@ -286,7 +286,7 @@ fn failure(error: &Error, container: &str, file: &Path) -> FailureInfo {
     failure.with("FilePath", file.to_string_lossy()).with("Url", shown(container))
 }
 
-/// `fileuploadout.txt` and `fileuploaderr.txt`. What cannot be written to them is not worth failing a task for.
+/// `fileuploadout.txt` and `fileuploaderr.txt`. A failure to write them does not fail the task.
 #[derive(Default)]
 struct Logs {
     out: Option<File>,
@@ -296,7 +296,7 @@ struct Logs {
 impl Logs {
     fn open(place: &UploadContext) -> Logs {
         let directory = &place.directories.directory;
-        // Never what the task has left in their place.
+        // Always create a new file; the task may have left a symlink at this path.
         let create = |name: &str| {
             let path = directory.join(name);
             let create = || {
@@ -397,7 +397,7 @@ mod tests {
         check("$AZ_BATCH_TASK_DIR/wd/t-?.log", "", &["t-1.log"]);
         check("${AZ_BATCH_TASK_DIR}/stdout.txt", "", &["stdout.txt"]);
         check("*.lnk", "", &["inner.lnk"]);
-        // The task could as well have copied what its link leads to.
+        // Following the symlink is safe: the task could have copied the target itself.
         check("e*.txt", "", &["escape.txt"]);
         check("out.txt", "logs/", &["logs/out.txt"]);
         let of_container = UploadContext { reader: Reader::Container, ..place.clone() };

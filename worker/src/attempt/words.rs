@@ -1,8 +1,8 @@
-//! The words of a command line: quoting is a shell's, and nothing else of it (`task-execution.md` §5).
+//! Splits a command line into words, with shell quoting but no other shell syntax (`task-execution.md` §5).
 
 /// `None`: a quote is not closed.
 pub fn words(line: &str) -> Option<Vec<String>> {
-    // A shell, and `shell_words` like it, takes a word that begins with it for the beginning of a comment.
+    // Like a shell, `shell_words` treats a word that starts with `#` as a comment.
     let stand_in =
         ('\u{E000}'..='\u{F8FF}').find(|letter| !line.contains(*letter)).unwrap_or('#').to_string();
     let words = shell_words::split(&line.replace('#', &stand_in)).ok()?;

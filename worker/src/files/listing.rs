@@ -1,6 +1,6 @@
 //! Lists the files of a node page by page, in the order of their names.
 //!
-//! A page begins where the last one ended: what had been seen and not yet told is kept for a minute, so that a directory of many
+//! A page begins where the last one ended: names that were read but not yet returned are kept for a minute, so that a directory of many
 //! files is read once and not once for each page.
 
 use super::{ENTRIES_MAX, NodeFiles, Root, TASK_DEPTH, or_packed, packs, refuse};
@@ -17,13 +17,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 const KEPT_MS: u64 = 60_000;
-/// Names that are kept of all listings together.
+/// The maximum number of names cached for all listings together.
 const NAMES_MAX: usize = 500_000;
 
-/// Names from the listed directory on, each with whether it is a directory to go into.
+/// Names relative to the listed directory; the value is true for a directory to descend into.
 type Waiting = BTreeMap<String, bool>;
 
-/// What is to be listed.
+/// The parameters of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListQuery {
     pub path: String,
@@ -53,7 +53,7 @@ pub struct Listings(Mutex<VecDeque<PausedListing>>);
 #[derive(Debug)]
 struct PausedListing {
     node: NodeKey,
-    /// What the next page will ask for.
+    /// The expected query for the next page.
     next: ListQuery,
     waiting: Waiting,
     since_ms: u64,
@@ -74,7 +74,7 @@ impl Listings {
         }
     }
 
-    /// Forgets those that nobody went on with.
+    /// Drops the listings that were not continued in time.
     pub fn forget_old(&self) {
         let now = boottime_ms();
         self.0.lock().retain(|kept| kept.since_ms + KEPT_MS > now);
@@ -91,15 +91,15 @@ impl NodeFiles<'_> {
         listings: &Listings,
     ) -> Result<(Vec<Entry>, bool), Error> {
         let base = wanted.path.trim_end_matches('/').to_owned();
-        // Names come out in the order of the whole text, in which `a.txt` stands between `a` and `a/b`: so one
-        // ordered set of what was seen and not yet visited, not a walk.
+        // Results are sorted by full path, where `a.txt` comes between `a` and `a/b`. A tree walk cannot give that order, so an ordered set
+        // holds the unvisited names.
         let mut waiting = match listings.take(node, &wanted) {
             Some(waiting) => waiting,
             None => self.children(&base, "")?,
         };
         let mut entries: Vec<Entry> = Vec::new();
         while let Some((name, is_directory)) = waiting.pop_first() {
-            // Links are shown as what they lead to; what is gone, or leads out of the root, is not shown.
+            // A symlink shows its target's properties. Deleted files and symlinks out of the root are omitted.
             let properties = wanted.takes(&name).then(|| self.properties(&join(&base, &name)).ok()).flatten();
             if let Some(properties) = properties {
                 if entries.len() >= max.min(ENTRIES_MAX) as usize {
@@ -111,7 +111,7 @@ impl NodeFiles<'_> {
                 entries.push(Entry { name: name.clone(), properties });
             }
             if is_directory && wanted.descends(&name) {
-                // Gone meanwhile: nothing to see there.
+                // A directory that has just been deleted counts as empty.
                 waiting.extend(self.children(&base, &name).unwrap_or_default());
             }
         }
@@ -159,7 +159,7 @@ impl Root {
         let entries = std::iter::from_fn(move || {
             let entry = directory.read()?.and_then(|entry| {
                 let kind = match entry.file_type() {
-                    // Some file systems do not say it here.
+                    // Some file systems do not report the type in directory entries.
                     FileType::Unknown => {
                         statat(directory.fd()?, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
                             .map_or(FileType::Unknown, |stat| FileType::from_raw_mode(stat.st_mode))

@@ -16,19 +16,19 @@ use std::os::unix::fs::FileExt;
 
 const VERSION: u8 = 1;
 const SIZE_BYTES: usize = 4;
-/// Several times what is packed; a larger size is damage.
+/// Several times the size limit for packing; a larger slot is corrupt.
 const SLOT_BYTES_MAX: u32 = 256 * 1024;
 
 /// A task's directory, or a file or directory in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// From the task's directory, whose own is empty.
+    /// Relative to the task's directory; empty for that directory itself.
     pub name: String,
     pub properties: Properties,
     pub content: Vec<u8>,
 }
 
-/// Where in its pack a task is, behind the size.
+/// The position of a task in its pack, after the size field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slot {
     at: u32,
@@ -90,7 +90,7 @@ impl Slot {
         items.ok_or_else(|| io::Error::other(format!("the packed files of task `{task}` are damaged")))
     }
 
-    /// Keeps these of its items; without any, the task is erased.
+    /// Rewrites the slot with only these items. An empty list erases the task.
     pub fn keep(self, pack: &File, task: &str, items: &[Item]) -> io::Result<()> {
         let mut bytes = if items.is_empty() { Vec::new() } else { encode(task, items)? };
         bytes.resize(self.size as usize, 0);

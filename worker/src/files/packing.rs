@@ -13,20 +13,20 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// A job with fewer directories on the node keeps them. Jobs from Slurm's commands count together.
+/// A job with fewer directories on the node is not packed. Jobs from Slurm's commands count together.
 const TASKS_MIN: usize = 32;
 /// Requests for the node's files wait while one pack is made.
 const PACK_TASKS: usize = 256;
-/// A directory is small with at most so many files and directories, ...
+/// A directory is small with at most this many files and directories, ...
 const ITEMS_MAX: usize = 16;
-/// ... whose names and contents have so many bytes together.
+/// ... whose names and contents total at most this many bytes.
 const BYTES_MAX: u64 = 16 * 1024;
 
 /// A task's directory that is to be packed.
 #[derive(Debug)]
 pub(super) struct Loose {
     job: SmolStr,
-    /// From the directory that holds the pack's folder.
+    /// Relative to the directory that holds the pack's folder.
     name: SmolStr,
 }
 
@@ -36,7 +36,7 @@ impl Packs {
         self.wanted.lock().extend(jobs.iter().cloned());
     }
 
-    /// A task of a job of this name begins. Once this returns, none of its directories is moved.
+    /// Stops packing a job, because one of its tasks starts. Once this returns, none of its directories is moved.
     pub fn stop(&self, job: &str) {
         self.wanted.lock().remove(job);
     }
@@ -109,7 +109,7 @@ impl Packs {
             let mut replaced = Vec::new();
             for (Loose { job, name }, _) in slots {
                 let (real, wanted) = (self.root.join(directory).join(name.as_str()), self.wanted.lock());
-                // It may be in use again, or have been removed since it was read.
+                // The directory may be in use again, or have been removed since it was read.
                 let aside = wanted.contains(job).then(|| set_aside(&real, &removed(&self.root))).flatten();
                 drop(wanted);
                 match aside.filter(|aside| *aside != real) {
@@ -123,7 +123,7 @@ impl Packs {
 }
 
 impl Root {
-    /// All of a task's directory, if it is small and has nothing but directories and files that its task could read.
+    /// Reads a whole task's directory, if it is small and has nothing but directories and files that its task could read.
     fn read_small(&self, task: &str) -> Option<Vec<Item>> {
         let (mut items, mut waiting, mut room) = (Vec::new(), vec![String::new()], BYTES_MAX);
         while let Some(name) = waiting.pop() {
@@ -135,7 +135,7 @@ impl Root {
             match FileType::from_raw_mode(stat.st_mode) {
                 FileType::Directory => {
                     for entry in self.entries(path, OFlags::NOFOLLOW).ok()?.take(ITEMS_MAX) {
-                        // A name that is no text can be asked for in several spellings.
+                        // A name that is not UTF-8 can be requested in several spellings, so its directory is not packed.
                         let child = entry.ok()?.0.into_string().ok()?;
                         waiting.push(super::listing::join(&name, &child));
                     }

@@ -23,13 +23,13 @@ use std::path::{Path, PathBuf};
 pub const FOLDER: &str = ".packs";
 /// The directory of all jobs.
 pub const JOBS: &str = "workitems";
-/// Jobs whose index stays in memory.
+/// The number of jobs whose index is cached in memory.
 const INDEXES_MAX: usize = 4;
 
 /// A path in a task's directory, or that directory itself.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TaskPath {
-    /// From the node's root.
+    /// Relative to the node's root.
     job: PathBuf,
     task: String,
     below: String,
@@ -50,7 +50,7 @@ impl TaskPath {
         [(&self.job, self.task.clone()), (Path::new(JOBS), shared.to_string_lossy().into_owned())]
     }
 
-    /// What follows this path in the name of an item below it.
+    /// Returns an item's name relative to this path, if the item is below it.
     fn rest_of<'a>(&self, item: &'a Item) -> Option<&'a str> {
         let rest = item.name.strip_prefix(&self.below)?;
         if self.below.is_empty() {
@@ -65,9 +65,9 @@ impl TaskPath {
 #[derive(Debug)]
 pub(super) struct Index {
     folder: PathBuf,
-    /// How many directories, from `folder` upwards, go with the last pack.
+    /// How many directories, from `folder` upwards, are deleted with the last pack.
     own_directories: usize,
-    /// With the number of its pack.
+    /// Each task's pack number and slot.
     tasks: BTreeMap<SmolStr, (u32, Slot)>,
     /// How many tasks each pack still has.
     counts: BTreeMap<u32, usize>,
@@ -107,7 +107,7 @@ impl Index {
             .open(self.path(number))
     }
 
-    /// A task that an earlier pack has as well is erased there.
+    /// Adds a pack's tasks to the index, and erases their copies in earlier packs.
     fn enter(&mut self, number: u32, tasks: Vec<(SmolStr, Slot)>) -> io::Result<()> {
         if tasks.is_empty() {
             return fs::remove_file(self.path(number));
@@ -159,7 +159,7 @@ impl Index {
         if *left > 0 { slot.keep(&self.open(number, false)?, task, &[]) } else { self.remove_pack(number) }
     }
 
-    /// The directories of the job go with its last pack, as they do with its last task.
+    /// The directories of the job are deleted with its last pack, as they are with its last task.
     fn remove_pack(&mut self, number: u32) -> io::Result<()> {
         self.counts.remove(&number);
         fs::remove_file(self.path(number))?;
@@ -168,21 +168,21 @@ impl Index {
     }
 }
 
-/// Those of one node. All methods block.
+/// The packs of one node. All methods block.
 #[derive(Debug)]
 pub struct Packs {
     pub(super) root: PathBuf,
-    /// Written while directories move into a pack, read by everything else: so each task is in one place or the other.
+    /// Write-locked while directories move into a pack, and read-locked otherwise, so that no reader sees a half-moved task.
     pub(super) moving: RwLock<()>,
     /// The ids of the jobs that are to be packed.
     pub(super) wanted: Mutex<BTreeSet<SmolStr>>,
-    /// The directories of small jobs that wait for others.
+    /// The directories of small jobs, waiting until there are enough for a shared pack.
     pub(super) of_small_jobs: Mutex<Vec<Loose>>,
     /// The latest first.
     indexes: Mutex<VecDeque<Index>>,
 }
 
-/// For a path above the directories of tasks: how the names of its tasks begin in the shared packs.
+/// For a path above the task directories, returns the prefix of its tasks' names in the shared packs.
 fn shared_prefix(path: &str) -> Option<String> {
     let path = inside(path).filter(|path| path.iter().count() < TASK_DEPTH)?;
     path.strip_prefix(JOBS).ok()?.iter().map(|name| Some(format!("{}/", name.to_str()?))).collect()
@@ -248,7 +248,7 @@ impl Packs {
         self.with_index(Path::new(JOBS), names).map_err(failed)
     }
 
-    /// All items of the task that a path leads into, and the place of its own among them.
+    /// Returns all items of the task that contains `path`, and the index of the item at `path`.
     fn find(&self, path: &TaskPath) -> Result<(Vec<Item>, usize), Error> {
         if fs::symlink_metadata(self.root.join(&path.job).join(&path.task)).is_ok() {
             return Err(Error::NotFound);
@@ -313,7 +313,7 @@ impl Packs {
 
     /// Erases the task with this directory if it is packed, or the tasks of small jobs below this directory.
     pub fn erase(&self, directory: &str) -> io::Result<()> {
-        // A request that deletes the directory holds it already.
+        // A request that deletes the directory already holds this lock.
         let _nothing_moves = self.moving.read_recursive();
         if let Some(prefix) = shared_prefix(directory) {
             return self.with_index(Path::new(JOBS), |index| {

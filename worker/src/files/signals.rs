@@ -43,7 +43,7 @@ fn running(root: &Root, directory: &str) -> Vec<u64> {
         .collect()
 }
 
-/// The task may have put anything at this path, so nothing but a pipe without another name is written to.
+/// The task may have put anything at this path, so write only to a pipe that has no other hard link.
 fn write(root: &Root, path: &str, signal: u8) -> Option<usize> {
     let pipe = root.open(path, OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::NOFOLLOW).ok()?;
     fstat(&pipe)

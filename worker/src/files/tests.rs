@@ -157,7 +157,7 @@ fn lists_are_sorted_paged_and_bounded() {
     let all = ["a/", "a.txt", "a/b/", "a/b.txt", "a/b/c.txt", "a/b/up/", "z/", "z/empty", "z/in"];
     assert_eq!(tree.list("", "", true, None, 1000), (all.map(str::to_owned).to_vec(), false));
     assert_eq!(tree.list("", "", false, None, 1000), (vec!["a/".into(), "a.txt".into(), "z/".into()], false));
-    // Page by page the same, whatever the size of the page.
+    // Paging gives the same result for every page size.
     for page in 1..=all.len() as u32 {
         let (mut found, mut after) = (Vec::new(), None::<String>);
         loop {
@@ -241,7 +241,7 @@ fn a_large_directory_is_read_once() {
     }
     let (first, more) = tree.list("many", "", false, None, 1_000);
     assert!(more && first.len() == 1_000);
-    // What comes between two pages is not in the second: it goes on with what was read.
+    // A file created between two pages is not listed, because the second page uses the cached names.
     std::fs::write(directory.join("2499a"), "").unwrap();
     std::fs::remove_file(directory.join("1500")).unwrap();
     let (second, more) = tree.list("many", "", false, first.last().map(String::as_str), 1_000);

@@ -55,7 +55,7 @@ pub struct Config {
     pub wants_scope: bool,
 }
 
-/// What the keeper takes beyond [`Request::Spawn`]. One of an older build takes less, until its host is empty once.
+/// The requests that the keeper supports beyond [`Request::Spawn`]. An older keeper supports fewer, and stays until its host is idle.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Knows {
     /// [`Request::SpawnWith`].
@@ -66,13 +66,13 @@ pub struct Knows {
     bounds: bool,
     /// [`Request::SpawnInTerminal`].
     pub terminals: bool,
-    /// The level of [`Request::Start`]; 0 for a keeper of a release.
+    /// The level of [`Request::Start`]; 0 for a keeper of an older release.
     pub start: u32,
     pub groups: wire::GroupSupport,
 }
 
 impl Knows {
-    /// Starts an attempt, with as many of its options as the keeper takes. A keeper of a release takes no setup.
+    /// Builds a spawn request with the options that the keeper supports. A keeper of an older release supports no setup.
     pub fn spawn(self, spawn: Spawn, options: Options) -> Request {
         let spawn = Box::new(spawn);
         if self.start > 0 {
@@ -106,20 +106,20 @@ impl Link {
         Link { requests: mpsc::channel(1).0 }
     }
 
-    /// Hands a request over. An error means the connection is as good as gone.
+    /// Queues a request. An error means that the connection is unusable.
     pub fn send(&self, request: Request) -> Result<(), Error> {
         self.requests.try_send(request).map_err(|_| Error::Gone)
     }
 }
 
-/// A fresh connection and what the keeper holds.
+/// A new connection, and the attempts that the keeper tracks.
 #[derive(Debug)]
 pub struct Connection {
     pub boot: u64,
     pub running: Vec<Running>,
     /// Exits not yet acknowledged, with their context (empty if an earlier keeper saw them).
     pub exited: Vec<(Exit, Vec<u8>)>,
-    /// What is known of these beside their exits: [`Event::Used`] and its like.
+    /// Further events about the exited attempts, such as [`Event::Used`].
     pub told: Vec<Event>,
     pub knows: Knows,
     pub link: Link,
@@ -140,7 +140,7 @@ pub async fn connect(config: &Config) -> Result<Connection, Error> {
                     reap_in_time(child);
                     return Ok(connection);
                 }
-                // It may be on its way out: its socket goes with it.
+                // The keeper may be exiting, and its socket will then disappear.
                 Ok(Err(_)) => {}
                 Err(_) => return Err(Error::NoAnswer(config.directory.clone())),
             }
@@ -166,8 +166,8 @@ pub async fn find(config: &Config) -> Result<Connection, Error> {
     timeout(ANSWER_WITHIN, greet(open(config).await?)).await.map_err(silent)?
 }
 
-/// A keeper is our child until we die; somebody has to wait for it. It outlives us or ends at our request, so a
-/// parked thread of 16 KiB is the simplest waiter.
+/// A keeper is the worker's child, so the worker has to reap it. It outlives us or ends at our request, so a parked thread of 16 KiB is the
+/// simplest waiter.
 fn reap_in_time(child: Option<std::process::Child>) {
     let Some(mut child) = child else { return };
     let waiter = std::thread::Builder::new().name("keeper-wait".into()).stack_size(16 * 1024);
@@ -182,7 +182,7 @@ async fn open(config: &Config) -> io::Result<UnixStream> {
     UnixStream::connect(path).await
 }
 
-/// Starts the keeper detached: it makes a session of its own, and reads and writes nothing of ours.
+/// Starts the keeper detached: in its own session, and without the worker's standard streams.
 fn start(config: &Config, in_scope: bool) -> Result<std::process::Child, Error> {
     let failed = |source: io::Error| {
         let words: Vec<_> = config.command.iter().map(|w| w.to_string_lossy()).collect();
@@ -249,7 +249,7 @@ async fn greet(stream: UnixStream) -> Result<Connection, Error> {
                     let link = Link { requests };
                     return Ok(Connection { boot, running, exited, told, knows, link, events });
                 }
-                // What happened before the listing is contained in it.
+                // The listing already covers earlier events.
                 _ => {}
             }
         }

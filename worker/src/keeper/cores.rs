@@ -1,4 +1,4 @@
-//! Keeps attempts on their cores, and moves those without cores of their own when the reserved ones change.
+//! Pins attempts to their cores, and moves attempts on shared cores when the reservations change.
 
 use super::{Keeper, State, tree, warden};
 use rustix::process::Pid;
@@ -19,7 +19,7 @@ pub fn list(cores: &[u32]) -> String {
     cores.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Empty stands for all.
+/// An empty list means all cores.
 fn set_of(cores: &[u32]) -> CpuSet {
     if cores.is_empty() {
         return sched_getaffinity(None).unwrap_or_default();
@@ -39,7 +39,7 @@ pub(super) fn on_cores<T>(cores: &[u32], start: impl FnOnce() -> T) -> T {
         return start();
     }
     let before = sched_getaffinity(None);
-    // A core that is gone keeps no task from running.
+    // Ignore errors: an offline core must not prevent a task from running.
     let _ = sched_setaffinity(None, &set_of(cores));
     let started = start();
     if let Ok(before) = before {

@@ -1,7 +1,8 @@
 //! A control group for each attempt that runs as a user of its own.
 //!
-//! Its processes are born into it and cannot leave it, whatever they do to their environment or session. So it is the surest sign of
-//! whose a process is. Attempts that run as the keeper does could leave theirs and have none; there `tree` goes by the other signs.
+//! Its processes are born into it and cannot leave it, whatever they do to their environment or session. So the group is the most reliable
+//! sign of a process's attempt. Attempts that run as the keeper's user could leave a group and get none; for them `tree` uses the other
+//! signs.
 //!
 //! Where the keeper has the controllers, a group also holds its attempt to its memory, its cores and a share of the machine's processes.
 //! A device filter needs no controller.
@@ -22,21 +23,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Groups that wait for their next attempt: making one takes longer than starting a process.
+/// The number of idle groups kept for reuse, because creating a group takes longer than starting a process.
 const FREE_MAX: usize = 64;
 const CONTROLLERS: &str = "+cpuset +memory +pids";
-/// An attempt may have one in so many of the processes and threads that the machine allows.
+/// An attempt's limit on processes and threads is the machine's limit divided by this number.
 const PROCESS_SHARE: u64 = 4;
 
 #[derive(Debug)]
 pub struct Groups {
-    /// Where ours are in the file system.
+    /// The directory of this keeper's groups.
     directory: PathBuf,
-    /// How `/proc/…/cgroup` begins for what is in one of them.
+    /// The prefix of the path in `/proc/…/cgroup` for processes in these groups.
     prefix: String,
     uses: Mutex<Uses>,
     pub support: GroupSupport,
-    /// The cores of a group that has none of its own.
+    /// The cores for a group without reserved cores.
     all_cores: Vec<u32>,
     processes_max: u64,
 }
@@ -46,7 +47,7 @@ struct Group {
     /// The group's name.
     number: u32,
     directory: Arc<File>,
-    /// Empty stands for all.
+    /// An empty list means all cores.
     cores: Vec<u32>,
     /// A group with a memory limit or a filter serves one attempt: the files that it leaves in memory would count against the next.
     is_reusable: bool,
@@ -61,7 +62,8 @@ struct Uses {
 }
 
 impl Groups {
-    /// Ends what an earlier keeper of this id left in its groups, whose place the file `record` has. `None`: this machine has no groups.
+    /// Kills the processes that an earlier keeper with this id left in its groups. The file `record` stores the groups' path. `None`: this
+    /// machine has no groups.
     pub fn open(id: &str, record: &Path) -> Option<Groups> {
         let own = group_of("self")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
@@ -72,7 +74,7 @@ impl Groups {
             let left = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
             left.filter(|path| path.is_dir()).for_each(|group| clear(&group));
         }
-        // On a full disk the next keeper goes by the other signs.
+        // If the disk is full, the next keeper identifies the processes by the other signs.
         let _ = fs::write(record, &own);
         let is_root = rustix::process::geteuid().is_root();
         let mut groups = Groups {
@@ -117,7 +119,7 @@ impl Groups {
         let memory_mib = terms.memory_mib.filter(|_| self.support.has_controllers);
         let is_reusable = memory_mib.is_none() && denied.is_empty();
         let mut uses = self.uses.lock();
-        // When systemd restarts the service that we belong to, it removes those that are empty.
+        // When systemd restarts the keeper's service, it removes empty groups.
         let is_there = |group: &Group| self.path(group.number).exists();
         let free = std::iter::from_fn(|| uses.free.pop_if(|_| is_reusable)).find(is_there);
         let group = free.map(Ok).unwrap_or_else(|| {
@@ -134,7 +136,7 @@ impl Groups {
         drop(uses);
         if let Some(mib) = memory_mib {
             fs::write(path.join("memory.max"), format!("{mib}M"))?;
-            // Or the attempt would swap instead of ending. A kernel that does not count swap lacks the file.
+            // Otherwise the attempt would swap instead of ending. A kernel that does not count swap lacks the file.
             let _ = fs::write(path.join("memory.swap.max"), "0");
         }
         if !denied.is_empty() {
@@ -177,7 +179,7 @@ impl Groups {
         Some((counter(&all, "anon")? + counter(&all, "shmem")?).div_ceil(1 << 20))
     }
 
-    /// The attempt is over; `is_empty`: and nothing of it is left.
+    /// Releases the group of an attempt that has ended. `is_empty`: no process of the attempt is left.
     pub fn give_back(&self, key: &str, is_empty: bool) {
         let mut uses = self.uses.lock();
         let Some(group) = uses.by_key.remove(key) else { return };
@@ -189,14 +191,14 @@ impl Groups {
         }
     }
 
-    /// Whose group a process is in.
+    /// Returns the key of the attempt whose group contains the process.
     pub fn key_of(&self, process: u32) -> Option<String> {
         let group = group_of(&process.to_string())?;
         let number = group.strip_prefix(&self.prefix)?.split('/').next()?.parse().ok()?;
         self.uses.lock().by_number.get(&number).cloned()
     }
 
-    /// The keeper ends.
+    /// Cleans up the groups when the keeper exits.
     pub fn close(&self) {
         for Group { number, .. } in self.uses.lock().free.drain(..) {
             let _ = fs::remove_dir(self.path(number));
@@ -230,7 +232,7 @@ fn counter(text: &str, name: &str) -> Option<u64> {
 fn clear(group: &Path) {
     let all_at_once = fs::write(group.join("cgroup.kill"), "1").is_ok();
     for _ in 0..50 {
-        // Before Linux 5.14 one after the other.
+        // Kernels before 5.14 lack `cgroup.kill`, so kill the processes one by one.
         if !all_at_once {
             let members = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
             let members = members.lines().filter_map(|id| Pid::from_raw(id.parse().ok()?));
@@ -243,7 +245,7 @@ fn clear(group: &Path) {
     }
 }
 
-/// The control group of a process, in the hierarchy that has no controllers of the old kind.
+/// The control group of a process in the cgroup v2 hierarchy.
 pub fn group_of(process: &str) -> Option<String> {
     let groups = fs::read_to_string(format!("/proc/{process}/cgroup")).ok()?;
     groups.lines().find_map(|line| line.strip_prefix("0::")).map(str::to_owned)

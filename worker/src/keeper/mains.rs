@@ -1,10 +1,10 @@
-//! Which processes are the main ones of attempts, on disk.
+//! Records the main processes of attempts on disk.
 //!
-//! By that the next keeper ends them, should this one die. Their environment need not tell: `env -i` clears it, and some programs write
-//! over it. Nothing is synced, as no process outlives the machine.
+//! If this keeper dies, the next keeper uses the file to kill them. The marker in their environment is not reliable: `env -i` clears it,
+//! and some programs write over it. Nothing is synced, as no process outlives the machine.
 //!
-//! The first line names the boot of the machine, each further one a process. Lines have one length, and one that has lost its process is
-//! used again; until then it names nobody.
+//! The first line holds the machine's boot id, and each further line a process. Lines have a fixed length. The line of an ended process
+//! matches no process until it is reused.
 
 use super::tree::{Process, TICK_MS};
 use std::collections::BTreeMap;
@@ -14,10 +14,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 const LINE_BYTES: u64 = 43;
-/// More is damage.
+/// A larger file is corrupt.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// A process by its id and when it began, as closely as that is known.
+/// Identifies a process by its id and its approximate start time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Main {
     pub process: u32,
@@ -27,7 +27,7 @@ pub struct Main {
 }
 
 impl Main {
-    /// Whether this process is the one, and not another that has its id.
+    /// Whether this is the recorded process, and not a later process that reuses its id.
     pub fn is(&self, id: u32, process: &Process) -> bool {
         let began_ms = process.start_ticks * TICK_MS;
         id == self.process && began_ms <= self.to_ms && began_ms + TICK_MS > self.from_ms
@@ -53,10 +53,10 @@ fn boot() -> String {
     format!("{}\n", id.trim())
 }
 
-/// Those that an earlier keeper wrote down since the machine was started. Some may have ended long ago.
+/// Returns the processes that an earlier keeper recorded since boot. Some may have ended long ago.
 pub fn read(path: &Path) -> Vec<Main> {
     let mut text = Vec::new();
-    // A folder that is new has none.
+    // A new directory has no such file.
     let _ = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text));
     let text = String::from_utf8_lossy(&text);
     text.strip_prefix(&boot()).into_iter().flat_map(str::lines).filter_map(Main::parse).collect()
@@ -75,7 +75,7 @@ impl Mains {
     /// An empty file in place of an earlier keeper's.
     pub fn create(path: &Path) -> io::Result<Mains> {
         let (file, boot) = (File::create(path)?, boot());
-        // On a full disk the next keeper has to do without.
+        // If the disk is full, the next keeper works without this file.
         let _ = file.write_all_at(boot.as_bytes(), 0);
         Ok(Mains { file, first_line: boot.len() as u64, lines: BTreeMap::new(), free: Vec::new() })
     }
@@ -86,7 +86,7 @@ impl Mains {
         let _ = self.file.write_all_at(main.line().as_bytes(), self.first_line + line * LINE_BYTES);
     }
 
-    /// The process has ended, whosesoever it was.
+    /// Frees the line of a process that has ended, if it has a line.
     pub fn remove(&mut self, process: u32) {
         self.free.extend(self.lines.remove(&process));
     }

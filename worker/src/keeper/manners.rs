@@ -1,30 +1,30 @@
-//! Tasks stand back: what keeps the cluster alive, and the machine's other users, get processor time and memory first.
+//! Lowers the priority of tasks, so that the cluster's own processes and the machine's other users get CPU time and memory first.
 //!
-//! Failures are left alone. They cost manners, and no task.
+//! Errors are ignored, since tasks still run without these settings.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 
-/// Tasks run a little behind.
+/// Tasks run at a slightly lower priority.
 const NICENESS: i32 = 5;
-/// Thousandths of the machine's memory that a task is taken to use more than it does when the kernel looks for what to end.
+/// The tasks' `oom_score_adj`: the OOM killer adds this many thousandths of the machine's memory to their usage.
 const MEMORY_SCORE: i32 = 500;
 const MEMORY_SCORE_MAX: i32 = 1_000;
 
-/// Of the calling thread, and of what it starts.
+/// Lowers the priority of the calling thread and of the processes that it starts.
 pub fn run_behind() {
     let _ = rustix::process::setpriority_process(None, NICENESS);
 }
 
-/// Each task leads a session, and kernels with autogroups give each session the same share of the processors, whatever the
-/// niceness of its processes. Those who are not root may say so ten times a second, all together.
+/// Each task leads a session, and kernels with autogroups give each session the same share of the processors, whatever the niceness of its
+/// processes. Non-root users can renice an autogroup only ten times a second, machine-wide.
 pub fn run_session_behind(leader: u32) {
     let _ = write(&format!("/proc/{leader}/autogroup"), NICENESS);
 }
 
-/// When memory runs out the kernel ends the largest process, which may be a coordinator that serves many tasks of middling
-/// size. The keeper takes the score on itself, for tasks to have it from their first moment; it is so small that it is the
-/// last of them. A worker that is safe by an order of systemd does not make its tasks so.
+/// The OOM killer picks the largest process, which may be a coordinator among many medium-sized tasks. The keeper raises its own score, so
+/// that tasks inherit it from the start; being tiny, the keeper is killed last. This also keeps tasks from inheriting the worker's OOM
+/// protection from systemd.
 pub fn give_memory_back_first() {
     let path = "/proc/self/oom_score_adj";
     let own = std::fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<i32>().ok());

@@ -1,4 +1,4 @@
-//! Measures what running attempts use, when the worker asks at a socket of its own. One connection carries one question.
+//! Measures the resource usage of running attempts. The worker asks on a separate socket, one request per connection.
 
 use super::sockets::socket_path;
 use super::{Keeper, manners, meter, sys, tree, warden, wire};
@@ -11,13 +11,13 @@ use std::thread;
 use std::time::Duration;
 
 pub const SOCKET: &str = "measure.sock";
-/// Processor time is counted over this time.
+/// The sampling interval for CPU usage.
 const WINDOW: Duration = Duration::from_millis(300);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// So many questions are answered at once.
+/// The number of requests that are served concurrently.
 pub(super) const THREADS: usize = 2;
 
-/// Frozen, like the messages of [`wire`].
+/// The format must never change, like that of the messages of [`wire`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measured {
     pub cpu_percent: u32,

@@ -71,19 +71,19 @@ use std::time::Duration;
 use table::{Ending, MainEnd, Reaped, Table};
 use wire::{Cause, Event, Exit, More, Request, Spawn, SpawnError};
 
-/// Grace for what an attempt leaves behind after its main process ended by itself.
+/// The grace period for processes that remain after an attempt's main process has exited.
 const LEFTOVER_GRACE_MS: u64 = 5_000;
-/// How long the keeper stays without work and worker until a worker has named its lease.
+/// How long an idle keeper without a worker keeps running, until a worker sets the lease length.
 const LEASE_DEFAULT_MS: u64 = 60_000;
 /// Acknowledged exits are dropped from the file once it has grown to this, and to twice what was left the last time.
 const RECORDS_KEPT_BYTES: u64 = 64 * 1024;
-/// So many exits of an earlier keeper are told at most, the latest: nobody waits for them.
+/// Only this many of an earlier keeper's latest exits are reported, since no worker waits for them.
 const EARLIER_EXITS_MAX: usize = 4_096;
 const SPAWNS_QUEUED_MAX: usize = 20_000;
 const EVENTS_PER_FRAME_MAX: usize = 1024;
 /// `__WNOTHREAD`: wait only for children of the calling thread.
 const WAIT_NO_THREAD: u32 = 0x2000_0000;
-/// What a worker asks whether we know it, and the answer.
+/// The feature probes that a worker may send, each with its reply.
 const KNOWN: [(&str, Event); 5] = [
     (wire::MORE, Event::KnowsMore),
     (wire::TERMS, Event::KnowsTerms),
@@ -118,14 +118,14 @@ struct State {
     records: Journal<Exit>,
     /// Length of `records` when only held exits were in it.
     compacted_bytes: u64,
-    /// Keys of held exits that are not in `records` because the disk did not take them.
+    /// Keys of held exits that are not in `records` because the write failed.
     unrecorded: BTreeSet<String>,
     mains: Mains,
     spawns: VecDeque<(Spawn, Conditions)>,
     spawners: spawners::Spawners,
-    /// Our ends of the terminals of attempts, until their exit is acknowledged: what was written last may still be in there.
+    /// The master ends of the attempts' terminals. Each is kept until the exit is acknowledged, as it may hold unread output.
     terminals: BTreeMap<String, Arc<OwnedFd>>,
-    /// The connection being served, to cut it when a newer one comes.
+    /// The current connection, kept so that a newer connection can close it.
     stream: Option<UnixStream>,
     finished: bool,
     /// See [`Request::ShareCores`].
@@ -167,7 +167,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
         .recursive(true)
         .mode(0o700)
         .create(directory)
-        // Of an older build it may be open.
+        // An older build may have left the directory accessible to others.
         .and_then(|()| std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700)))
         .map_err(context("create the directory"))?;
     let lock = OpenOptions::new()
@@ -251,7 +251,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
     start("mover", cores::run_mover)?;
     start("signals", |keeper| {
         while let Ok(signal) = sys::wait_for_termination() {
-            // The hang-up of a terminal is none of our business.
+            // The keeper must survive the hang-up of a terminal.
             if signal != libc::SIGHUP {
                 keeper.shut_down(LEFTOVER_GRACE_MS);
             }
@@ -380,7 +380,7 @@ impl Keeper {
         }
     }
 
-    /// Nothing of `key` is left: its last command, if it needs one, and when that is over, too, record, then report.
+    /// Called when no process of `key` is left. Runs its clean-up command, if needed, then records and reports the exit.
     fn finish(&self, state: &mut State, key: &str, survivors: u32, now_ms: u64) {
         if survivors == 0
             && let Some(after) = state.table.begin_after(key)
@@ -414,7 +414,7 @@ impl Keeper {
         self.writer.notify_all();
     }
 
-    /// Records what could not be recorded when it happened and is still held.
+    /// Retries writing the unacknowledged exits that could not be recorded earlier.
     fn record_again(&self, state: &mut State) {
         if state.unrecorded.is_empty() {
             return;
@@ -427,7 +427,7 @@ impl Keeper {
         }
     }
 
-    /// Leaves only the records of exits that are held: some always are while tasks upload what they made.
+    /// Rewrites the journal with only the unacknowledged exits. There are always some while tasks upload their output.
     fn compact(&self, state: &mut State) {
         let held: Vec<Exit> = state.table.exited.values().map(|(exit, _)| exit.clone()).collect();
         state.unrecorded.clear();
@@ -443,7 +443,7 @@ impl Keeper {
         self.warden.notify_one();
     }
 
-    /// Serves a new connection and cuts the one before.
+    /// Serves a new connection and closes the previous connection.
     fn connect(self: &Arc<Self>, stream: UnixStream) {
         let (Ok(reading), Ok(kept)) = (stream.try_clone(), stream.try_clone()) else { return };
         let number = {
@@ -536,7 +536,7 @@ impl Keeper {
                 self.warden.notify_one();
             }
             Request::List => {
-                // What waits for the writer is contained in the listing.
+                // The listing covers the events that are still queued for the writer.
                 let greets = |event: &Event| {
                     matches!(event, Event::Hello { .. } | Event::KnowsGroups(_))
                         || KNOWN.iter().any(|(_, known)| known == event)
@@ -576,7 +576,7 @@ impl Keeper {
         }
     }
 
-    /// A new attempt, if it may start.
+    /// Accepts a new attempt, if it may start.
     fn take(&self, state: &mut State, mut spawn: Spawn, more: More, conditions: Conditions, now_ms: u64) {
         let fenced = state.table.deadline_ms.is_some_and(|deadline| deadline <= now_ms);
         let full = state.spawns.len() >= SPAWNS_QUEUED_MAX || spawn.key.len() > wire::KEY_LENGTH_MAX;
@@ -595,7 +595,7 @@ impl Keeper {
                 key: spawn.key.clone(),
                 arguments: more.after,
                 environment: more.after_environment,
-                // What the attempt had as its directory may be gone by then.
+                // The attempt's directory may have been deleted by then.
                 directory: "/".to_owned(),
                 stdout: spawn::NOWHERE.to_owned(),
                 stderr: spawn::NOWHERE.to_owned(),
@@ -623,7 +623,7 @@ impl Keeper {
         self.spawner.notify_one();
     }
 
-    /// To the processes of an attempt, or only to one of them.
+    /// Sends a signal to all processes of an attempt, or only to one process.
     fn signal_tree(&self, owners: &[tree::Owner], (key, only): (&str, Option<u32>), signal: i32) {
         let Some(signal) = rustix::process::Signal::from_named_raw(signal) else { return };
         let members = self.members(&tree::processes(), owners);

@@ -22,7 +22,7 @@ fn folder_of(keeper: &Path, key: &str) -> PathBuf {
     all_in(keeper).join(blake3::hash(key.as_bytes()).to_hex().as_str())
 }
 
-/// Returns the namespace. Those of the `needed` paths that are below the machine's `/tmp` stay visible.
+/// Returns the namespace. The `needed` paths that are below the machine's `/tmp` stay visible.
 pub fn make(keeper: &Path, key: &str, needed: &[PathBuf]) -> io::Result<File> {
     let own = folder_of(keeper, key);
     fs::create_dir_all(all_in(keeper))?;

@@ -1,6 +1,6 @@
 //! Carries out a [`Setup`] in the new process, after it has become its user and before it becomes the program.
 //!
-//! The steps touch paths of the user, and a file server that is away can block them for ever. So the keeper does not wait for them: the
+//! The steps touch paths of the user, and an unreachable file server can block them for ever. So the keeper does not wait for them: the
 //! process is a copy of the keeper, or it blocks only a thread of its own ([`super::starters`]). It must not allocate or lock, so
 //! [`Steps::new`] prepares every string beforehand.
 
@@ -33,7 +33,7 @@ static REASONS: LazyLock<Vec<String>> = LazyLock::new(|| {
     (0..=libc::EHWPOISON).map(|code| format!(": {}\n", io::Error::from_raw_os_error(code))).collect()
 });
 
-/// What a process could not reach, as the letter in its mark file.
+/// The setup step that failed, stored as a letter in the marker file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum SetupStep {
@@ -58,11 +58,11 @@ struct Place {
 
 struct Stream {
     file: Place,
-    /// Where the file of the run before goes.
+    /// The path to which the previous run's file is renamed.
     earlier: Option<CString>,
     /// The folders above the file, the outermost first.
     folders: Vec<CString>,
-    /// The standard streams that the file becomes.
+    /// The standard streams to redirect to the file.
     descriptors: Vec<i32>,
 }
 
@@ -71,7 +71,7 @@ pub struct Steps {
     file: Option<(Place, Vec<u8>)>,
     umask: Option<u32>,
     folder: Option<Place>,
-    /// With the message for another inode.
+    /// The folder's expected inode, and the error message for a mismatch.
     folder_inode: Option<(u64, String)>,
     input: Option<Place>,
     streams: Vec<Stream>,
@@ -85,7 +85,7 @@ pub struct Steps {
     /// [`SHELL`], then the program's name and arguments, then null. The first place is for a script without a `#!` line.
     arguments: Vec<Cell<*const libc::c_char>>,
     environment: Vec<*const libc::c_char>,
-    /// The environment for a `TMPDIR` that names no folder.
+    /// The environment to use if `TMPDIR` is not an existing folder.
     without_tmpdir: Vec<*const libc::c_char>,
     /// Two variables that those lists point to. The first ends in [`ID_BYTES`] zeros, which the process replaces by its id.
     own_id: Option<Box<[Cell<u8>]>>,
@@ -200,7 +200,7 @@ impl Steps {
         })
     }
 
-    /// Does the steps and becomes the program, or exits.
+    /// Runs the steps and executes the program, or exits.
     ///
     /// # Safety
     /// Only in a new process, while no thread of the keeper uses these steps.
@@ -280,7 +280,7 @@ impl Steps {
                 libc::execve(program.as_ptr(), own, environment);
                 match errno() {
                     libc::ENOENT | libc::ENOTDIR => {}
-                    // A folder of `PATH` that the user cannot search hides no program.
+                    // Skip a folder of `PATH` that the user cannot search.
                     libc::EACCES
                         if self.programs.len() > 1 && libc::access(program.as_ptr(), libc::F_OK) == -1 => {}
                     libc::EACCES => reason = libc::EACCES,
@@ -317,7 +317,7 @@ impl Steps {
         let reason = usize::try_from(errno).ok().and_then(|errno| self.reasons.get(errno));
         write_all(2, what.as_bytes());
         write_all(2, reason.map_or("\n", String::as_str).as_bytes());
-        // SAFETY: a plain system call on a string. Nothing of the keeper may run on in this copy.
+        // SAFETY: a plain system call on a string. The forked child must not return into the keeper's code.
         unsafe {
             if let Some(mark) = &self.mark {
                 write_all(
@@ -357,7 +357,7 @@ fn write_all(descriptor: i32, mut bytes: &[u8]) -> bool {
     true
 }
 
-/// Puts an open file in the place of standard streams.
+/// Redirects standard streams to an open file.
 fn replace(descriptor: i32, streams: &[i32]) {
     // SAFETY: plain system calls on descriptors of this process, which has one thread.
     unsafe {

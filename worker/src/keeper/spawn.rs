@@ -22,18 +22,18 @@ use std::sync::atomic::AtomicU32;
 /// Name of the variable that marks every process of an attempt. Its value is `<keeper's id>/<key>`.
 pub const MARKER: &str = "LOTE_ATTEMPT";
 
-/// A failure and the sentence for the user.
+/// An error and its message for the user.
 pub type Failure = (SpawnError, String);
 
-/// Whom the process runs as, and what it may.
+/// The user, privileges and limits of a new process.
 #[derive(Debug, Default)]
 pub struct Conditions {
-    /// `None` = as we do.
+    /// `None`: the keeper's own user.
     pub credentials: Option<Credentials>,
     pub terms: Terms,
-    /// No program gives it more rights than its user has.
+    /// Sets `no_new_privs`, so that set-user-ID programs grant no privileges.
     pub is_bound: bool,
-    /// What it reads from and writes to, in place of files.
+    /// The terminal that replaces the files of the standard streams.
     pub terminal: Option<Ends>,
     /// With a setup, the process looks for its program itself.
     pub setup: Option<Box<Setup>>,
@@ -64,7 +64,7 @@ pub fn spawn(
     let launch = |what: &str, error: io::Error| (SpawnError::Launch, format!("{what}: {error}"));
     let create = |path: &str| {
         let file = create(path)?;
-        // Or the process could not open `/dev/stdout`.
+        // Otherwise the process could not open `/dev/stdout`.
         if let Some(owner) = credentials.filter(|_| path != NOWHERE) {
             fchown(&file, Some(owner.user), Some(owner.group))?;
         }
@@ -73,12 +73,11 @@ pub fn spawn(
     let stdout = create(&request.stdout).map_err(|e| launch("stdout.txt cannot be created", e))?;
     let stderr = create(&request.stderr).map_err(|e| launch("stderr.txt cannot be created", e))?;
     if let (Some(terminal), Some(owner)) = (terminal, credentials) {
-        // Or programs like `tmux` could not open it by its name.
+        // Otherwise programs like `tmux` could not open the terminal by its path.
         fchown(terminal, Some(owner.user), None)
             .map_err(|e| launch("the terminal cannot be given to its user", e))?;
     }
-    // The streams are there, whatever becomes of the command.
-    // A file server may grant the user what it denies to root.
+    // The look-up comes last, so that the output files exist even if it fails. A file server may grant the user what it denies to root.
     let find = |name: Option<&String>| match credentials {
         None => find_program(request, name),
         Some(credentials) => acting_in(*credentials, &terms.groups, || find_program(request, name))
@@ -155,10 +154,10 @@ fn has_windows_line_end(script: &Path) -> bool {
         .is_some_and(|line| line.starts_with(b"#!") && line.ends_with(b"\r"))
 }
 
-/// Where the streams go of a command that nobody listens to.
+/// The path for output that is discarded.
 pub const NOWHERE: &str = "/dev/null";
 
-/// Streams are new files: whatever is there in their place, a link or a pipe included, is not written through.
+/// Creates a new output file, so that nothing is written through a symlink or pipe at that path.
 fn create(path: &str) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true);
@@ -167,7 +166,7 @@ fn create(path: &str) -> io::Result<File> {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        // What is opened again, as `/dev/stdout`, must not write over what is there.
+        // Append, so that writes do not overwrite each other if the task reopens the file as `/dev/stdout`.
         options.create_new(true).mode(0o644).custom_flags(libc::O_APPEND);
     }
     options.open(path)

@@ -1,4 +1,4 @@
-//! The threads that start processes. One stands still while the file server of a program does, so stuck threads get successors.
+//! The threads that start processes. A hanging file server blocks such a thread, so more threads are added when they are stuck.
 
 use super::guests::Template;
 use super::mains::Main;
@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread;
 
-/// Starts that wait this long behind busy spawners get more of them.
+/// If requests wait this long for a spawner thread, more threads are added.
 const STUCK_AFTER_MS: u64 = 500;
 const SPAWNERS_MAX: usize = 1_024;
 
@@ -20,7 +20,7 @@ const SPAWNERS_MAX: usize = 1_024;
 pub(super) struct Spawners {
     count: usize,
     idle: usize,
-    /// When one last took a request.
+    /// When a thread last took a request.
     taken_ms: u64,
 }
 

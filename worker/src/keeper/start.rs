@@ -22,7 +22,7 @@ pub const LEVEL: u32 = 1;
 pub struct Options {
     pub more: More,
     pub terms: Terms,
-    /// No program gives the attempt's processes more rights than they have.
+    /// Sets `no_new_privs`, so that set-user-ID programs grant no privileges.
     pub is_bound: bool,
     /// The user is a person, whatever the id. The processes of pools' users are always bound.
     pub is_person: bool,
@@ -34,15 +34,15 @@ pub struct Options {
     /// The attempt outlives the lease. After this time of the boot clock, its time limit, it does so only while a worker is connected.
     pub spared_until_ms: Option<u64>,
     pub confinement: Confinement,
-    /// Over its memory the attempt loses its largest process, and the others have this time to report that. 0: all are killed.
+    /// Over the memory limit, the largest process is killed, and the others get this long to report that. 0: all are killed at once.
     pub memory_grace_ms: u64,
-    /// The file that then tells them of it: an [`OverMemory`](lote_shared::spec::slurm::steps::OverMemory).
+    /// The file that informs the remaining processes: an [`OverMemory`](lote_shared::spec::slurm::steps::OverMemory).
     pub memory_mark: Option<PathBuf>,
     /// The command of the attempt's [guests](super::guests), if it takes any.
     pub guest_command: Option<Vec<String>>,
 }
 
-/// What keeps an attempt away from the parts of the machine that others have.
+/// The settings that isolate an attempt from the resources of other attempts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Confinement {
@@ -56,8 +56,8 @@ pub struct Confinement {
     pub snapshot: Option<Box<super::mounts::Plan>>,
 }
 
-/// What the new process does itself, as its user, before it becomes the program. The steps run in the order of the fields. If a step
-/// fails, the process writes the reason to its standard error and exits with 126, or with 127 if the program does not exist.
+/// The steps that the new process runs as its user before `exec`. The steps run in the order of the fields. If a step fails, the process
+/// writes the reason to its standard error and exits with 126, or with 127 if the program does not exist.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Setup {
@@ -80,7 +80,7 @@ pub struct Setup {
     pub mark: Option<String>,
     /// Unsets `TMPDIR` unless it names a folder.
     pub checks_tmpdir: bool,
-    /// The value that `TMPDIR` gets then instead.
+    /// The value for `TMPDIR` if that check fails, instead of unsetting it.
     pub other_tmpdir: Option<String>,
     /// The name of a variable to set to the id of the process.
     pub id_variable: Option<String>,
@@ -97,7 +97,7 @@ pub(super) struct Asked {
 }
 
 impl Asked {
-    /// Returns `None` for other requests. The older forms come from workers of a release.
+    /// Returns `None` for other requests. The older forms come from workers of older releases.
     pub fn of(request: Request) -> Option<Asked> {
         let with = |more, terms: Box<Terms>| Options { more, terms: *terms, ..Options::default() };
         let (spawn, options) = match request {

@@ -1,8 +1,8 @@
 //! Threads that start processes with a setup in the keeper's memory, because a copy of that memory takes as long as a short task.
 //!
-//! Such a thread stands still until the process has its program, and a setup can block for ever. So a spawner hands the start to one of
-//! these threads, and waits only a moment for it. Only processes of the keeper's own user start this way: another user would share the
-//! keeper's memory for as long as that user likes, and on older kernels a core dump of that process ends the keeper.
+//! Such a thread blocks until the process calls `exec`, and a setup can block for ever. So a spawner hands the start to one of these
+//! threads, and waits only a moment for it. Only processes of the keeper's own user start this way: another user would share the keeper's
+//! memory for as long as that user likes, and on older kernels a core dump of that process ends the keeper.
 
 use super::spawn::{Conditions, Failure};
 use super::wire::SpawnError;

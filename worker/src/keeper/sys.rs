@@ -49,20 +49,19 @@ pub fn libc_version() -> Option<(u32, u32)> {
 #[derive(Debug, Clone, Copy)]
 pub struct Ended {
     pub process: u32,
-    /// As `wait` gives it.
+    /// The raw status from `wait`.
     pub status: i32,
     pub usage: Usage,
-    /// Most memory that it, or the largest of those below it that were waited for, had; 0 if that was less than we have ourselves, since a
-    /// child begins as a copy of its parent.
+    /// The peak memory of the child or its largest reaped descendant. 0 if below the keeper's own peak, which a child inherits.
     pub peak_mib: u32,
 }
 
-/// Waits for a child of any thread to end, and takes it away. `None`: somebody else did, or a signal came. The error is
+/// Waits for a child of any thread to exit, and reaps it. `None`: another thread reaped it, or a signal interrupted the wait. The error is
 /// `ECHILD` if there is no child.
 pub fn reap() -> io::Result<Option<Ended>> {
-    // First only a look: what it read and wrote is known as long as it is there.
+    // Wait without reaping first, because the child's I/O counters disappear with the zombie.
     let mut found = MaybeUninit::<libc::siginfo_t>::zeroed();
-    // SAFETY: `found` is a place for the answer, and zeroes are a valid one; `si_pid` is set if the call succeeded.
+    // SAFETY: `found` is a valid output buffer, even when zeroed; `si_pid` is set if the call succeeded.
     let process = unsafe {
         match libc::waitid(libc::P_ALL, 0, found.as_mut_ptr(), libc::WEXITED | libc::WNOWAIT) {
             0 => found.assume_init().si_pid(),
@@ -75,7 +74,7 @@ pub fn reap() -> io::Result<Option<Ended>> {
     let Ok(id) = u32::try_from(process) else { return Ok(None) };
     let mut usage = transferred(id);
     let (mut status, mut times) = (0, MaybeUninit::<libc::rusage>::zeroed());
-    // SAFETY: places for the answers; zeroes are a valid `rusage`.
+    // SAFETY: both pointers are valid for writing; zeroes are a valid `rusage`.
     let (taken, times) = unsafe {
         let taken = libc::wait4(process, &raw mut status, 0, times.as_mut_ptr());
         (taken, times.assume_init())
@@ -93,8 +92,8 @@ pub fn reap() -> io::Result<Option<Ended>> {
 }
 
 impl Ended {
-    /// The members of [`Event::Result`](super::wire::Event::Result). What else is measured of an attempt goes here: the cluster stores
-    /// it and shows it in `lote inspect task` by its name.
+    /// The members of [`Event::Result`](super::wire::Event::Result). Add new measurements here: the cluster stores them, and `lote inspect
+    /// task` shows them by name.
     pub fn members(&self) -> String {
         let signal = libc::WIFSIGNALED(self.status).then(|| libc::WTERMSIG(self.status));
         let members = signal.map(|signal| serde_json::json!({ lote_shared::model::ENDING_SIGNAL: signal }));
@@ -112,7 +111,7 @@ fn own_peak_kib() -> i64 {
     peak.inspect(|peak| KNOWN_PEAK_KIB.store(*peak, Ordering::Relaxed)).unwrap_or(i64::MAX)
 }
 
-/// What a process read and wrote, with those below it that were waited for; nothing if the kernel does not say.
+/// The I/O counters of a process and its reaped descendants; zero if the kernel does not report them.
 fn transferred(process: u32) -> Usage {
     let text = tree::read_closed(process, "io").unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
@@ -130,8 +129,8 @@ fn transferred(process: u32) -> Usage {
     usage
 }
 
-/// Reads a file with the rights that this user and group have to files. Only this thread changes, and only meanwhile; a thread that may
-/// not change reads with its own.
+/// Reads a file with the file permissions of this user and group. Only the calling thread switches ids, and only for the read; without the
+/// privilege to switch, it reads with its own ids.
 pub fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
     let become_reader = |user: u32, group: u32| {
         // SAFETY: plain system calls on numbers, which glibc makes for the calling thread alone. Signals and `ptrace` go by other ids.
@@ -155,13 +154,13 @@ pub fn unshare_mounts() -> io::Result<()> {
     }
 }
 
-/// Has the runtime tell when this can be read or written. It must not block.
+/// Registers a non-blocking descriptor with tokio for readiness events.
 pub fn watch(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: it is open, and stays so and the same for as long as it is owned.
+    // SAFETY: an `OwnedFd` stays open and refers to the same file for as long as it is owned.
     Ok(unsafe { AsyncFd::register(descriptor) }?)
 }
 
-/// What a new process gets.
+/// The program, arguments, environment and streams of a new process.
 pub struct Image<'a> {
     pub program: &'a CStr,
     pub arguments: &'a [CString],
@@ -171,11 +170,12 @@ pub struct Image<'a> {
     pub stdin: BorrowedFd<'a>,
     pub stdout: BorrowedFd<'a>,
     pub stderr: BorrowedFd<'a>,
-    /// `stdin` is the terminal of its session.
+    /// Whether `stdin` becomes the session's controlling terminal.
     pub has_terminal: bool,
-    /// The process carries these out, and they find its program. It starts as a copy of the keeper, which does not wait for them.
+    /// The setup steps, which also look up the program. The process is forked, and the keeper does not wait for the steps.
     pub steps: Option<&'a Steps>,
-    /// Lets a process with steps start in the keeper's memory instead. It writes its id here before them, and the call waits for them.
+    /// Lets a process with steps start in the keeper's memory instead. The process first writes its id here, and the call waits for the
+    /// steps.
     pub born: Option<&'a AtomicU32>,
     /// The namespaces that the process enters.
     pub mounts: Option<&'a Namespaces>,
@@ -203,13 +203,12 @@ impl Drop for Attributes {
     }
 }
 
-/// As C wants its lists of strings.
+/// Returns a null-terminated array of C strings.
 fn pointers(strings: &[CString]) -> Vec<*mut libc::c_char> {
     strings.iter().map(|s| s.as_ptr().cast_mut()).chain([ptr::null_mut()]).collect()
 }
 
-/// Has no file that is open now reach a process that is started later: who started us may have left some open. Kernels before 5.11
-/// cannot.
+/// Marks the open descriptors close-on-exec, because the keeper's parent may have leaked some. Needs Linux 5.11.
 pub fn keep_files() {
     const CLOSE_ON_EXEC: libc::c_uint = 4;
     let (first, last): (libc::c_uint, libc::c_uint) = (3, libc::c_uint::MAX);
@@ -231,7 +230,7 @@ pub fn spawn(image: &Image<'_>) -> io::Result<u32> {
 type AddDirectory =
     unsafe extern "C" fn(*mut libc::posix_spawn_file_actions_t, *const libc::c_char) -> libc::c_int;
 
-/// What has a process begin in a directory. The C library has it since 2.29, and packages run with 2.28 as well.
+/// Looks up the `posix_spawn` action that changes directory. glibc has it since 2.29, but the packages also run on 2.28.
 fn directory_adder() -> Option<AddDirectory> {
     static FOUND: OnceLock<Option<AddDirectory>> = OnceLock::new();
     *FOUND.get_or_init(|| {
@@ -285,21 +284,21 @@ fn by_posix_spawn(image: &Image<'_>, add_directory: AddDirectory) -> io::Result<
     u32::try_from(pid).map_err(io::Error::other)
 }
 
-/// These of the `libc` crate are too narrow for them.
+/// The `libc` crate declares these flags with a type that is too narrow.
 const CLONE_CLEAR_SIGHAND: u64 = 0x1_0000_0000;
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
-/// What `clone3` is told.
+/// The arguments of `clone3`.
 #[repr(C)]
 #[derive(Default)]
 struct CloneArguments {
     flags: u64,
-    /// The parent's descriptor, ids in parent and child.
+    /// `pidfd`, `child_tid` and `parent_tid`.
     places: [u64; 3],
     exit_signal: u64,
     stack: u64,
     stack_size: u64,
-    /// Thread's storage, ids to set.
+    /// `tls`, `set_tid` and `set_tid_size`.
     nothing: [u64; 3],
     group: u64,
 }
@@ -315,25 +314,24 @@ impl CloneArguments {
     }
 }
 
-/// Whose process it becomes, if not ours.
+/// The credentials of a process that runs as another user.
 struct Rights {
     credentials: Credentials,
     groups: Vec<u32>,
     is_bound: bool,
 }
 
-/// What becomes a process without the help of `posix_spawn`.
+/// The data for starting a process without `posix_spawn`.
 struct Birth<'a> {
     image: &'a Image<'a>,
     rights: Option<Rights>,
     arguments: &'a [*mut libc::c_char],
     environment: &'a [*mut libc::c_char],
-    /// Why there is no program; 0 if there is.
+    /// The `errno` of a failed start; 0 on success.
     failure: i32,
 }
 
-/// As [`spawn`], as another user, with more groups, without a way to more rights if it is bound, and in a control group. `posix_spawn`
-/// cannot do that.
+/// Like [`spawn`], but sets the user, supplementary groups, control group and, if bound, `no_new_privs`. `posix_spawn` cannot do that.
 pub fn spawn_as(
     image: &Image<'_>,
     (credentials, more_groups, is_bound): (Credentials, &[u32], bool),
@@ -356,17 +354,16 @@ fn start(image: &Image<'_>, rights: Option<Rights>, group: Option<BorrowedFd<'_>
     }
 }
 
-/// The process is born as `posix_spawn` does it: in our memory, and this thread stands still until it has a program or has failed.
-/// A copy of our memory would take longer than the rest of a short task. The kernel closes a memory to everybody but root as soon as
-/// a process in it becomes somebody else, so other processes of that user cannot look into ours meanwhile. `None`: the kernel or
-/// somebody's rules have none of it.
+/// Starts the process as `posix_spawn` does: it shares the keeper's memory, and this thread blocks until `exec` or a failure. Copying the
+/// memory would take longer than a short task. When the process changes its user, the kernel closes that memory to all but root, so the
+/// user's other processes cannot read it. `None`: the kernel or a security policy refuses the call.
 #[cfg(target_arch = "x86_64")]
 fn in_our_memory(birth: &mut Birth<'_>, group: Option<BorrowedFd<'_>>) -> Option<libc::pid_t> {
-    /// Of 16 bytes each, as the stack is to be aligned.
+    /// In units of 16 bytes, the stack's alignment.
     const STACK: usize = 4_096;
 
     extern "C" fn begin(birth: *mut Birth<'_>) -> ! {
-        // SAFETY: the parent waits for us, and nobody else knows of it. Nothing of this process may run on.
+        // SAFETY: the parent is suspended, and no other thread has this pointer. The child must not return into the keeper's code.
         unsafe {
             let error = become_program(&*birth);
             (*birth).failure = error.raw_os_error().unwrap_or(libc::EIO);
@@ -414,7 +411,7 @@ fn in_our_memory(_: &mut Birth<'_>, _: Option<BorrowedFd<'_>>) -> Option<libc::p
     None
 }
 
-/// A fork into a control group, of which a descriptor is given; -1 if the kernel or somebody's rules have none of it.
+/// Forks into the control group `group`; -1 if the kernel or a security policy refuses the call.
 ///
 /// # Safety
 /// As after `fork`, but glibc does not know of it: in the child only plain system calls are safe.
@@ -425,16 +422,16 @@ unsafe fn fork_into(group: BorrowedFd<'_>) -> libc::pid_t {
     libc::pid_t::try_from(child).unwrap_or(-1)
 }
 
-/// Moves the calling process into a control group, where it could not be born into it. Does not allocate.
+/// Moves the calling process into a control group, if it could not be forked into the group. Does not allocate.
 fn join(group: BorrowedFd<'_>) -> io::Result<()> {
     use rustix::fs::{Mode, OFlags, openat};
     let members = openat(group, c"cgroup.procs", OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
     Ok(rustix::io::write(members, b"0").map(drop)?)
 }
 
-/// The process begins as a copy of this one.
+/// Starts the process by forking the keeper.
 fn by_fork(birth: &Birth<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> {
-    // Ends without a word when the program is in place.
+    // A successful `exec` closes this pipe without writing to it.
     let (mut failure, report) = io::pipe()?;
     // SAFETY: the child only makes calls that are safe after a fork of a process with threads, on memory that was prepared
     // before it, and never returns.
@@ -451,7 +448,7 @@ fn by_fork(birth: &Birth<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> 
                 .and_then(|group| join(group).err())
                 .unwrap_or_else(|| unsafe { become_program(birth) });
             let code = error.raw_os_error().unwrap_or(libc::EIO).to_ne_bytes();
-            // SAFETY: the bytes are there; nothing of this process may run on.
+            // SAFETY: the buffer is valid. The child must not return into the keeper's code.
             unsafe {
                 libc::write(report.as_raw_fd(), code.as_ptr().cast(), code.len());
                 libc::_exit(127)
@@ -463,20 +460,19 @@ fn by_fork(birth: &Birth<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> 
             let mut code = [0; 4];
             match failure.read(&mut code)? {
                 0 => u32::try_from(child).map_err(io::Error::other),
-                // It is reaped with all others.
+                // The reaper collects the failed child like any other.
                 _ => Err(io::Error::from_raw_os_error(i32::from_ne_bytes(code))),
             }
         }
     }
 }
 
-/// From here on no program gives this process more rights than it has: root in a container of the same pool could leave one that
-/// makes its users root on the machine.
+/// Sets `no_new_privs`, because root in a container of the same pool could leave a set-user-ID root program on the machine.
 ///
 /// # Safety
 /// Only in the child of a fork.
 unsafe fn keeps_its_rights() -> bool {
-    // As the kernel wants them, which looks at all their bits.
+    // The kernel checks all bits of these arguments, so they must have the full width.
     let (on, nothing): (libc::c_ulong, libc::c_ulong) = (1, 0);
     let option = libc::c_long::from(libc::PR_SET_NO_NEW_PRIVS);
     // SAFETY: a plain system call on numbers.
@@ -490,8 +486,8 @@ unsafe fn become_program(birth: &Birth<'_>) -> io::Error {
     let succeeded = |result: libc::c_int| result != -1;
     let becomes = |Rights { credentials, groups, is_bound }: &Rights| {
         let Credentials { user, group, .. } = *credentials;
-        // SAFETY: plain system calls on numbers and a list of them. Not by glibc, which would have all threads follow: those of the
-        // parent, which are not here.
+        // SAFETY: plain system calls on numbers and a list of them. glibc's wrappers would try to change the parent's threads too, which
+        // the child lacks.
         unsafe {
             libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()) != -1
                 && libc::syscall(libc::SYS_setresgid, group, group, group) != -1

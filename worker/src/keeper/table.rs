@@ -1,9 +1,9 @@
 //! The keeper's memory: every attempt it holds, as a plain structure behind one lock.
 //!
-//! An entry goes `Spawning → Running → Ending → Exited` and is forgotten when its exit is acknowledged. `Ending`
-//! means the main process has ended, or is being ended, and the rest of the tree is on its way out; only when
-//! nothing of it is left does the entry become `Exited` and the exit go to the record file and to the worker. Some have a
-//! last command before that, for what others did for them ([`Table::begin_after`]).
+//! An entry goes `Spawning → Running → Ending → Exited` and is forgotten when its exit is acknowledged. `Ending` means the main process has
+//! ended, or is being ended, and the rest of the tree is on its way out; only when nothing of it is left does the entry become `Exited` and
+//! the exit go to the record file and to the worker. Some attempts first run a clean-up command, for example to remove a container
+//! ([`Table::begin_after`]).
 
 use super::wire::{Cause, Event, Exit, Running, Spawn, SpawnError, Usage};
 use std::collections::{BTreeMap, VecDeque};
@@ -34,15 +34,15 @@ pub struct Entry {
     /// Exit code and time of the main process, once it was reaped.
     pub main_exit: Option<(i32, u64)>,
     pub ending: Option<Ending>,
-    /// To be run when the attempt had to be ended and is.
+    /// The clean-up command to run after the attempt was killed.
     pub after: Option<Box<Spawn>>,
-    /// It runs, and is left alone. Who had ended the attempt.
+    /// Set while the clean-up command runs, which is not interrupted. Holds the cause of the attempt's end.
     pub closing: Option<Cause>,
     /// Processes that outlive the main one stay.
     pub leave_children: bool,
-    /// More than this it may not take.
+    /// The attempt's memory limit.
     pub memory_mib: Option<u64>,
-    /// The exit was handed out; only processes that were to stay are left.
+    /// The exit was reported; only background processes that may stay are left.
     pub lingering: bool,
     /// See [`Options::spared_until_ms`](super::start::Options::spared_until_ms).
     pub spared_until_ms: Option<u64>,
@@ -70,7 +70,7 @@ pub struct MainEnd {
     pub orphans: bool,
 }
 
-/// What [`Table::reaped`] found.
+/// The result of [`Table::reaped`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reaped {
     /// The main process of this attempt; its tree has still to be looked at.
@@ -85,23 +85,23 @@ pub struct Table {
     pub exited: BTreeMap<String, (Exit, Vec<u8>)>,
     /// How the main processes of attempts ended, until the exit is acknowledged.
     pub ends: BTreeMap<String, MainEnd>,
-    /// The worker of this connection wants to know, ...
+    /// Whether the connected worker wants reports of resource usage.
     pub tells_usage: bool,
-    /// ... and also how much memory it was.
+    /// Whether the connected worker also wants reports of peak memory.
     pub tells_peaks: bool,
     pub tells_results: bool,
     by_main: BTreeMap<u32, String>,
-    /// Spawns between `posix_spawn` and [`Table::spawned`], and what was reaped meanwhile: the exit of a very short
-    /// process can be seen before its start.
+    /// Spawns between `posix_spawn` and [`Table::spawned`], and the processes reaped in that time: the exit of a very short process can be
+    /// seen before its start.
     starting: usize,
     early: BTreeMap<u32, MainEnd>,
     /// Counts started processes, so that the reaper knows whether waiting again can succeed.
     pub started_count: u64,
-    /// For the writer thread.
+    /// The events queued for the writer thread.
     pub outbox: VecDeque<Event>,
     pub deadline_ms: Option<u64>,
     pub lease_ms: u64,
-    /// Grace of the shutdown that was asked for.
+    /// The grace period, if a shutdown was requested.
     pub shutdown: Option<u64>,
     /// Number of the connection that is served; events go to this one only.
     pub connection: u64,
@@ -122,7 +122,7 @@ impl Table {
         true
     }
 
-    /// The process runs. Returns `Some(orphans)` if it was reaped already: what [`Table::reaped`] was told then.
+    /// Registers a started process. If it was already reaped, returns the `orphans` flag that [`Table::reaped`] got.
     pub fn spawned(&mut self, key: &str, main: u32, now_ms: u64) -> Option<bool> {
         self.starting -= 1;
         self.started_count += 1;
@@ -164,7 +164,7 @@ impl Table {
         Reaped::Main(key)
     }
 
-    /// Begins to end an attempt unless that has begun; a shorter grace than before counts.
+    /// Starts ending an attempt. A repeated call can only shorten the grace period.
     pub fn end(&mut self, key: &str, cause: Cause, grace_ms: u64) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         if let Some(ended_by) = &mut entry.closing {
@@ -184,8 +184,7 @@ impl Table {
         }
     }
 
-    /// Nothing of the attempt is left: its last command, if it has one and did not end by itself. To be started as any other,
-    /// and what [`Table::finish`] waits for.
+    /// Returns the clean-up command of a killed attempt whose processes are gone. The caller spawns it, and [`Table::finish`] waits for it.
     pub fn begin_after(&mut self, key: &str) -> Option<Box<Spawn>> {
         let entry = self.entries.get_mut(key)?;
         let after = entry.after.take()?;
@@ -200,7 +199,7 @@ impl Table {
         Some(after)
     }
 
-    /// The last command could not be started. `false` if it was the attempt itself.
+    /// Records that the clean-up command could not start. `false` if the failed spawn was the attempt itself.
     pub fn after_failed(&mut self, key: &str) -> bool {
         let is_after = self.entries.get(key).is_some_and(|entry| entry.closing.is_some());
         if is_after {
@@ -216,7 +215,7 @@ impl Table {
         }
     }
 
-    /// Nothing of the attempt is left: keeps its exit and hands it out. `None` if it is not held.
+    /// Stores and returns the exit of an attempt whose processes are all gone. `None` for an unknown key.
     pub fn finish(&mut self, key: &str, survivors: u32, now_ms: u64) -> Option<Exit> {
         let entry = self.entries.remove(key)?;
         if entry.lingering {
@@ -240,7 +239,7 @@ impl Table {
         Some(exit)
     }
 
-    /// The main process ended and what it started may stay: hands its exit out and remembers whose they are.
+    /// Returns the exit of an attempt whose background processes may stay, and keeps tracking those processes.
     pub fn linger(&mut self, key: &str, now_ms: u64) -> Option<Exit> {
         let started_ms = self.entries.get(key)?.started_ms;
         let exit = self.finish(key, 0, now_ms);
@@ -284,7 +283,7 @@ impl Table {
         self.entries.values().all(|entry| entry.lingering)
     }
 
-    /// What is held. Events that waited for the writer are contained in it.
+    /// Lists all tracked attempts. The list covers the events that were queued for the writer.
     fn listing(&self) -> Event {
         let held = self.entries.iter().filter(|(_, entry)| !entry.lingering);
         let running = held.map(|(key, entry)| Running {
@@ -340,7 +339,7 @@ mod tests {
         assert_eq!(table.spawned("a", 70, 7), Some(false), "the caller must finish it");
         let exit = table.finish("a", 0, 8).unwrap();
         assert_eq!((exit.exit_code, exit.cause), (3, Cause::Itself));
-        // Only while something is being started may an unknown process matter.
+        // An unknown process matters only while a spawn is in progress.
         assert_eq!(table.reaped(71, ended(1), 9), Reaped::Other);
         assert!(table.early.is_empty());
     }
@@ -371,7 +370,7 @@ mod tests {
             table.reaped(70, ended(exit_code), 7);
             let begun = table.begin_after("a").is_some();
             if begun {
-                // Whatever is ended now, this is not.
+                // A request to end the attempt does not affect its clean-up command.
                 table.end("a", Cause::Asked, 0);
                 assert!(table.entries["a"].ending.is_none() && !table.is_idle());
                 assert_eq!(table.spawned("a", 80, 8), None);

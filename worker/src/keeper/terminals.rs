@@ -1,5 +1,5 @@
-//! Terminals of attempts. The keeper has the end that is opposite to the program, so that a worker that comes back finds it again.
-//! Workers ask for a copy of the descriptor through a socket of its own: frames cannot carry one.
+//! Pseudo-terminals of attempts. The keeper holds the master end, so that it survives a restart of the worker. Workers get a copy of the
+//! descriptor through a separate socket, because frames cannot carry descriptors.
 
 use super::Keeper;
 use super::sockets::socket_path;
@@ -20,14 +20,14 @@ use std::time::Duration;
 
 /// Name of the socket in the keeper's directory.
 pub const SOCKET: &str = "terminals.sock";
-/// A worker says at once what it wants.
+/// The timeout for the request on a new connection.
 const REQUEST_WITHIN: Duration = Duration::from_secs(2);
 
 /// Both ends of a terminal.
 #[derive(Debug)]
 pub struct Ends {
     pub ours: Arc<OwnedFd>,
-    /// That of the program.
+    /// The program's end.
     pub theirs: OwnedFd,
 }
 
@@ -38,7 +38,7 @@ impl Ends {
         unlockpt(&ours)?;
         let theirs = ioctl_tiocgptpeer(&ours, flags)?;
         resize(&ours, rows, columns)?;
-        // Or erasing a letter of several bytes would leave a part of it.
+        // Without UTF-8 mode, backspace would erase only one byte of a multi-byte character.
         let mut modes = tcgetattr(&ours)?;
         modes.input_modes |= InputModes::IUTF8;
         tcsetattr(&ours, OptionalActions::Now, &modes)?;
@@ -46,7 +46,7 @@ impl Ends {
     }
 }
 
-/// The programs in the terminal hear of it if that changes anything.
+/// Sets the terminal's size. Its programs get SIGWINCH if the size changes.
 pub fn resize(terminal: impl AsFd, rows: u16, columns: u16) -> io::Result<()> {
     let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     Ok(tcsetwinsize(terminal, size)?)
@@ -55,7 +55,7 @@ pub fn resize(terminal: impl AsFd, rows: u16, columns: u16) -> io::Result<()> {
 /// Gives workers the terminals that they name, one after the other.
 pub(super) fn serve(keeper: &Keeper, listener: &UnixListener) {
     for stream in listener.incoming().flatten() {
-        // Who asked may be gone, and asks again if not.
+        // Ignore errors: the worker is either gone or will ask again.
         let _ = answer(keeper, stream);
     }
 }

@@ -11,7 +11,7 @@
 //! 4. none of these (environment cleared *and* own session): it is a *stray*, and may come from any attempt that
 //!    runs and started before it. When only one such attempt is left, or none, it belongs to that one.
 //!
-//! Rule 4 errs on the side of living: a stray never dies while another attempt could own it.
+//! Rule 4 is conservative: a stray never dies while another attempt could own it.
 
 use super::mains::Main;
 use super::spawn::MARKER;
@@ -40,10 +40,9 @@ pub(super) const TICK_MS: u64 = 10;
 #[derive(Debug, Clone)]
 pub struct Owner {
     pub key: String,
-    /// Main process, which may be gone already; `None` while it is being started, when the only sign of it is the
-    /// marker, and not even that before its program is in place.
+    /// The main process, which may have exited. `None` during the spawn, when only the marker identifies it, and only after `exec`.
     pub main: Option<u32>,
-    /// When it was asked for, so no later than it started.
+    /// When the spawn was requested: a lower bound on the start time.
     pub started_ms: u64,
 }
 

@@ -10,7 +10,7 @@ use lote_shared::protocol::host::Part;
 use std::sync::Arc;
 
 impl AttemptActor {
-    /// Runs the prolog or the epilog, and says whether it passed. On each machine they surround a task once.
+    /// Runs the prolog or the epilog, and returns whether it passed. Each runs once per task and machine.
     pub(super) fn run_hook(&self, hook: Hook) -> Option<impl Future<Output = bool> + use<>> {
         self.host.hooks.command(hook)?;
         let AttemptSubject::Task(work) = &self.subject else { return None };
@@ -57,7 +57,7 @@ impl AttemptActor {
         );
     }
 
-    /// Tells an exit in the setup from an exit of the task's program, and remembers the folder in which a program ran.
+    /// Distinguishes a failed setup from an exit of the task's program, and records the folder in which the program ran.
     fn look_at_setup(&self, outcome: AttemptOutcome) -> AttemptOutcome {
         let AttemptOutcome::Exited { exit_code, upload } = outcome else { return outcome };
         let (known, folder) =

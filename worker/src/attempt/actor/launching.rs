@@ -37,8 +37,8 @@ impl AttemptActor {
         user.map_or(self.host.user.as_str(), |user| &user.name)
     }
 
-    /// The task as the keeper gets it. A shell line replaces its process for a keeper of a release, and for a task that compares its files
-    /// with their hashes, which `sha256sum` does as the task's user.
+    /// The task spec to send to the keeper. A shell line replaces its `Process` for a keeper of an older release, and for a task that
+    /// compares its files with their hashes, which `sha256sum` does as the task's user.
     fn spec_to_start(&self) -> Option<Cow<'_, TaskSpec>> {
         let AttemptSubject::Task(work) = &self.subject else { return None };
         let mut spec = Cow::Borrowed(&work.launch.spec);

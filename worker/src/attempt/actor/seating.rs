@@ -1,4 +1,4 @@
-//! What an attempt gets of its machine, and how it is held to that: cores, memory, GPUs and temporary folders.
+//! Reserves an attempt's cores, memory, GPUs and temporary folders, and enforces these limits.
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::container::{GpuAccess, ResourceLimits};
@@ -18,7 +18,7 @@ impl AttemptActor {
             true => Terms { cores: self.cores(), ..Terms::default() },
             false => Terms {
                 memory_mib: Some(self.memory_mib()).filter(|mib| *mib > 0),
-                // A keeper of a release would not give the task more cores when they come free.
+                // A keeper of an older release would not give the task more cores when they become free.
                 cores: match self.shares_cores() && self.host.keeper_knows.start > 0 {
                     true => self.host.machine.shared_cores().borrow().clone(),
                     false => self.cores(),

@@ -54,7 +54,7 @@ impl AttemptActor {
             Some(array) if events == [Event::Begin] && order.index(task) == Some(array.min) => {
                 order.number.to_string()
             }
-            // The end of a whole array has a job of its own.
+            // A separate job sends the mail for the end of a whole array.
             Some(_) => return,
         };
         self.send_mail(order, format!("Slurm Job_id={id} {state}"), &format!("Machine: {}", self.host.name));

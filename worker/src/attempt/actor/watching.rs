@@ -1,4 +1,4 @@
-//! Watches what a running attempt leaves in files: the mark of a coordination command, the id of its container, and its terminal.
+//! Watches a running attempt: the marker file of its coordination command, the id file of its container, and its terminal.
 
 use super::{AttemptActor, AttemptName, AttemptSubject, Progress};
 use crate::attempt::machine::{Input, ProcessEnd};

@@ -1,22 +1,22 @@
-//! How programs in a container check the cluster's certificate, and still believe in what their image does.
+//! Makes programs in a container trust the cluster's certificate as well as the CAs of their image.
 //!
-//! Most programs take the list that they are pointed to for all there is. So the container gets one with the authorities of its image, of
-//! the machine and of the cluster. What an image has is read once a node, from a container that never starts.
+//! Most programs trust only the CA bundle that they are pointed to. So the container gets a bundle with the CAs of its image, the machine
+//! and the cluster. An image's CAs are read once per node, from a container that never starts.
 
 use super::options::take;
 use super::text;
 use lote_shared::trust;
 use std::path::Path;
 
-/// Where containers have the list.
+/// The path of the CA bundle inside containers.
 const INSIDE: &str = "/mnt/batch/trust.pem";
-/// In the attempt's private directory: the list, and the variables that name it.
+/// Files in the attempt's private directory: the CA bundle, and the variables that point to it.
 pub const LIST: &str = "trust.pem";
 const VARIABLES: &str = "authorities";
 
-/// `$0` is the runtime, and what comes after the eleventh word its arguments. All is done in a shell below, since a variable of a task
-/// may have the same name as one here. Variables that the image sets are left out. If the image cannot be looked at there are none, and
-/// the runtime says itself what is wrong with it.
+/// The script that builds the CA bundle. `$0` is the runtime; its arguments follow the eleventh word. The work runs in a subshell, so that
+/// it overwrites no variable of the task. Variables that the image sets are left out. If the image cannot be inspected, no variables are
+/// set, and the runtime reports the error itself.
 const LOOK: &str = r#"(
 folder=$1 known=$2 images=$3 label=$4 image=$5 config=$6 login=$7 tls=$8 platform=$9 names=${10} inside=${11}
 look() {
@@ -60,16 +60,16 @@ chmod 644 "$folder/trust.pem"
 shift 11
 exec "$0" "$@""#;
 
-/// Where the lists are.
+/// The locations of the CA bundles.
 #[derive(Debug, Clone, Copy)]
 pub struct Authorities<'a> {
-    /// Those of the machine and the cluster.
+    /// The CAs of the machine and the cluster.
     pub known: &'a Path,
-    /// Of the node: those of images, by image.
+    /// The node's cache of CA bundles, one per image.
     pub images: &'a Path,
 }
 
-/// What the runtime needs to get at the image, as single words; empty: nothing.
+/// The runtime's options for access to the image. Each is a single argument, or empty if not needed.
 #[derive(Debug, Default)]
 pub struct Access {
     /// Docker's `--config`.
@@ -78,13 +78,13 @@ pub struct Access {
     pub login: String,
 }
 
-/// The options with which a container finds its list. They come before the user's own, which win.
+/// The options that give a container its CA bundle. They come first, so that the user's options override them.
 pub fn options(private: &Path) -> [String; 4] {
     let list = format!("{}:{INSIDE}:ro", text(&private.join(LIST)));
     ["--env-file".to_owned(), text(&private.join(VARIABLES)), "--volume".to_owned(), list]
 }
 
-/// The command that makes the list, and then becomes this call of the runtime.
+/// Wraps a call of the runtime in a script that builds the CA bundle first.
 pub fn before(
     call: Vec<String>,
     authorities: Authorities<'_>,

@@ -1,16 +1,16 @@
-//! What a job says of its containers (`containerRunOptions`), and what this machine has to add.
+//! Checks a job's `containerRunOptions`, and adds the options that this machine needs.
 
 use super::Trust;
 use rustix::process::geteuid;
 use std::fs;
 use std::path::Path;
 
-/// What of this machine decides how its runtime is called.
+/// The properties of this machine that affect the runtime's options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Here {
     pub is_podman: bool,
     has_selinux: bool,
-    /// Whether a container can be kept on some cores.
+    /// Whether a container can be pinned to cores.
     pub has_cores: bool,
 }
 
@@ -30,8 +30,8 @@ fn has_cores(controllers: &str) -> bool {
     controllers.split_ascii_whitespace().any(|name| name == "cpuset")
 }
 
-/// What an ordinary user's containers can be limited by, where that is known: mostly memory and processes, and podman fails with anything
-/// else. They are below the user's own service, if there is one, and not below us.
+/// The cgroup controllers available to rootless containers, if known: usually memory and pids. Podman fails on any other limit. The
+/// containers run under the user's systemd service, if there is one, and not in the worker's cgroup.
 fn controllers() -> Option<String> {
     let user = geteuid().as_raw();
     let of_user = format!("/user.slice/user-{user}.slice/user@{user}.service");
@@ -40,7 +40,7 @@ fn controllers() -> Option<String> {
     files.filter_map(|file| fs::read_to_string(file).ok()).next()
 }
 
-/// Options that give a container nothing of the machine.
+/// Options that give a container no access to the host.
 const HARMLESS: [&str; 38] = [
     "--add-host",
     "--cpu-shares",
@@ -82,18 +82,18 @@ const HARMLESS: [&str; 38] = [
     "-w",
 ];
 
-/// Where machines have the certificates that they believe in. Nextflow has both mounted in every container, whether they are there
-/// or not. There may be keys as well: who is not trusted gets just these files.
+/// The usual directories of CA certificates. Nextflow mounts both in every container, even if they do not exist. They may also hold private
+/// keys, so an untrusted container gets only the listed files.
 const CERTIFICATES: [(&str, &[&str]); 2] = [
     ("/etc/ssl/certs", &["/ca-certificates.crt"]),
     ("/etc/pki", &["/ca-trust/extracted", "/tls/certs/ca-bundle.crt"]),
 ];
-/// Networks that anybody's container may be in. The machine's is the one that it is in without a word.
+/// The networks that any container may join. The default is `host`.
 const NETWORKS: [&str; 3] = ["host", "bridge", "none"];
-/// How NVIDIA's tools call GPUs for runtimes that know devices by name.
+/// The prefix of NVIDIA's GPUs in the Container Device Interface (CDI).
 pub const GPU: &str = "nvidia.com/gpu=";
 
-/// Takes those of these options out that have a value as wanted.
+/// Removes the options in `names` whose value satisfies `is_wanted`.
 pub fn take(options: &mut Vec<String>, names: &[&str], is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let (mut taken, mut others) = (Vec::new(), Vec::new());
     let mut words = std::mem::take(options).into_iter().peekable();
@@ -119,7 +119,7 @@ fn of_certificates(mount: &str) -> Option<(&str, &str)> {
     CERTIFICATES.iter().any(|(known, _)| *known == source).then_some((source, target))
 }
 
-/// The options for these mounts, as far as there is anything to mount: docker makes what is missing, podman refuses it.
+/// Returns the options for the mounts whose source exists. Docker would create a missing source, and podman would fail.
 fn certificates(mounts: &[String], trust: Trust, is_there: impl Fn(&str) -> bool) -> Vec<String> {
     let parts = mounts.iter().filter_map(|mount| of_certificates(mount)).flat_map(|(source, target)| {
         let known = CERTIFICATES.iter().find(|(known, _)| *known == source);
@@ -133,14 +133,14 @@ fn certificates(mounts: &[String], trust: Trust, is_there: impl Fn(&str) -> bool
     there.map(|(source, target)| format!("--volume={source}:{target}:ro")).collect()
 }
 
-/// Docker's `--gpus` as podman wants it: before version 5 it takes that option and does nothing, and later it takes a number for a name.
+/// Translates docker's `--gpus` for podman, which ignores the option before version 5, and later reads a count as a name.
 fn gpus(asked: &str) -> Result<Vec<String>, String> {
     let names = cards(&asked.replace('"', "")).filter(|names| names.iter().all(|name| is_card(name)));
     let names = names.ok_or_else(|| format!("`--gpus {asked}` in containerRunOptions is not understood"))?;
     Ok(names.iter().map(|name| format!("--device={GPU}{name}")).collect())
 }
 
-/// `all`, a number of them, or settings as `device=0,1,capabilities=utility`.
+/// Parses `all`, a count of GPUs, or settings such as `device=0,1,capabilities=utility`.
 fn cards(asked: &str) -> Option<Vec<String>> {
     let some = |count: &str| match count {
         "all" | "-1" => Some(vec!["all".to_owned()]),
@@ -158,7 +158,7 @@ fn cards(asked: &str) -> Option<Vec<String>> {
         match setting {
             "count" => names = some(value)?,
             "device" => names.push(value.to_owned()),
-            // Podman gives all that a card can do.
+            // Podman always enables all capabilities of a GPU.
             "capabilities" | "driver" | "options" => {}
             _ => return None,
         }
@@ -166,14 +166,14 @@ fn cards(asked: &str) -> Option<Vec<String>> {
     Some(names)
 }
 
-/// Its number, the identity that NVIDIA gives it, or `all`. Nothing that could be a path.
+/// Whether `name` is a GPU's index, its UUID, or `all`. A path never passes.
 fn is_card(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b':';
     !name.is_empty() && name.bytes().all(is_plain)
 }
 
-/// The user's options, if they are allowed, behind those that keep a container in its place: a word that is no option would be taken
-/// for the image, and what comes after it for its command.
+/// Returns the options that confine a container, then the user's options if they are allowed. The order matters: the runtime reads the
+/// first word that is not an option as the image, and the rest as the command.
 pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec<String>, String> {
     let mut networks = take(&mut options, &["--network", "--net"], |_| true);
     let mounts = take(&mut options, &["--volume", "-v"], |mount| of_certificates(mount).is_some());
@@ -184,11 +184,11 @@ pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec
             given.extend(gpus(&asked)?);
         }
     }
-    // Without SELinux's labels a container has what every other process has.
+    // Disabling SELinux labels gives a container no more rights than any other process has.
     let labels = take(&mut options, &["--security-opt"], |label| label.starts_with("label"));
     given.extend(labels.iter().map(|label| format!("--security-opt={label}")));
     if here.has_selinux && labels.is_empty() {
-        // What is mounted has those of the host, and could not even be read.
+        // Mounted files carry the host's SELinux labels, so the container could not read them otherwise.
         given.push("--security-opt=label=disable".to_owned());
     }
     if let Trust::OnlyMember(_) = trust {
@@ -209,7 +209,7 @@ pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec
     let mut all: Vec<String> = networks.iter().map(|network| format!("--network={network}")).collect();
     all.extend(certificates(&mounts, trust, |path| Path::new(path).exists()));
     if let Trust::OnlyMember(_) = trust {
-        // With the machine's network it could listen to it.
+        // With `NET_RAW`, a container on the host's network could sniff its traffic.
         let taken = ["--cap-drop=MKNOD", "--cap-drop=NET_RAW", "--security-opt=no-new-privileges"];
         all.extend(taken.map(str::to_owned));
     }

@@ -156,7 +156,7 @@ fn a_warning_comes_once_before_each_end() {
             (2000, Input::Tick, end.clone()),
         ],
     );
-    // There would be no time to begin.
+    // No warning, because it would arrive as the task starts.
     check_running(warned(1000), &[(1099, Input::Tick, vec![]), (1100, Input::Tick, end)]);
 }
 
@@ -194,7 +194,7 @@ fn the_wall_clock_covers_downloads_and_not_uploads() {
             (1101, Input::Fetched(Ok(())), vec![]),
         ],
     );
-    // Nothing is uploaded when a time-out meets a process that never was, a failure upload when it was.
+    // A timeout triggers the on-failure uploads only if the process had started.
     check_running(
         Plan { last_try: false, ..plan() },
         &[
@@ -205,7 +205,7 @@ fn the_wall_clock_covers_downloads_and_not_uploads() {
             (9999, Input::Uploaded(Some(failure())), finish(out(Some(143)))),
         ],
     );
-    // It ended by itself at the same moment.
+    // The process exited on its own at the same moment.
     check_running(
         Plan { uploads: vec![], ..plan() },
         &[
@@ -338,13 +338,13 @@ fn what_a_coordination_left_is_ended_by_nothing_but_its_task() {
         Plan { uploads: vec![], ..plan() },
         &[
             coordinated.clone(),
-            // Its clock was for the command.
+            // The time limit applied only to the coordination command.
             (5_000, Input::Tick, vec![]),
             (6_000, Input::Kill(KillReason::Ended), vec![Effect::EndProcess { grace_ms: 5000 }]),
             (6_100, exited(143, Cause::Asked), finish(AttemptOutcome::Killed { exit_code: Some(143) })),
         ],
     );
-    // One that does not return runs out of time.
+    // A coordination command that does not return times out.
     check_running(
         Plan { uploads: vec![], ..plan() },
         &[

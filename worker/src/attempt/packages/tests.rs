@@ -19,7 +19,7 @@ fn file(writer: &mut ZipWriter<io::Cursor<Vec<u8>>>, name: &str, mode: Option<u3
     writer.write_all(content).unwrap();
 }
 
-/// Gives the same bytes for every URL, and counts.
+/// Returns the same bytes for every URL, and counts the fetches.
 struct Fixed(Vec<u8>, AtomicUsize);
 
 impl Source for Fixed {
@@ -75,7 +75,7 @@ async fn a_package_is_laid_down_with_its_modes_and_links() {
     result.unwrap();
     let at = root.path().join("applications/blender/2.7");
     let mode = |path: &str| fs::metadata(at.join(path)).unwrap().permissions().mode() & 0o777;
-    // What the owner may do, every user of the node may.
+    // Every user of the node gets the owner's read and execute permissions.
     assert_eq!((mode("bin/run"), mode("data/a.txt")), (0o755, 0o644));
     assert_eq!(mode("made-on-windows"), 0o755);
     assert_eq!(fs::read(at.join("bin/again")).unwrap(), b"a");
@@ -133,7 +133,7 @@ fn what_no_node_could_unpack_is_known_before() {
         writer.add_symlink("lib64", "lib", plain()).unwrap();
         file(writer, "lib/", None, b"");
     };
-    // The mark for a password is the first bit of the flags, in the entry and in the list.
+    // The first flag bit marks encryption, both in the entry and in the central directory.
     let mut locked = zipped(|writer| file(writer, "a", None, b"x"));
     let list = locked.windows(4).position(|bytes| bytes == b"PK\x01\x02").unwrap();
     locked[6] |= 1;
@@ -180,7 +180,7 @@ fn links_inside_are_told_from_those_that_lead_out() {
         ("b", "..", false),
         ("b", "/c", false),
         ("a/b", "./../y", true),
-        // Up from wherever `x` leads.
+        // `x` could be a symlink, so its parent is unknown.
         ("a/b", "x/../y", false),
         ("b", "", false),
     ] {

@@ -1,4 +1,4 @@
-//! Every case runs twice, by the keeper's own steps and by the shell line for the releases, and both have to give the same result.
+//! Every case runs twice and must give the same result: through the keeper's setup, and through the shell line for older releases.
 
 use super::*;
 use crate::attempt::words::words;
@@ -195,7 +195,7 @@ fn a_failure_names_the_path() {
     });
 }
 
-/// A pipe without a reader blocks whoever opens it, like a file server that is away.
+/// Opening a pipe without a reader blocks, like an unreachable file server.
 #[test]
 fn the_keeper_does_not_wait_for_a_path_of_the_user() {
     use rustix::fs::{CWD, FileType, Mode, mknodat};

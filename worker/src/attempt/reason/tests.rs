@@ -1,6 +1,6 @@
 use super::*;
 
-/// What programs write to stderr when they fail, and the reason in it.
+/// Samples of failing programs' stderr, each with the expected reason.
 const WRITTEN: &[(&str, &str, &str)] = &[
     ("a script's own words", "reading scene\nno brick.png\n\n  \n", "no brick.png"),
     ("nothing", "", ""),

@@ -217,7 +217,7 @@ fn small_jobs_of_slurm_share_packs_and_are_served_and_deleted_as_before() {
         (".packs", true),
     ] {
         let path = format!("workitems/{path}");
-        // The directories of a packed job go with its last task.
+        // The directories of a packed job are deleted with its last task.
         let expected = loose.delete(&path, recursive);
         let expected = if path.ends_with("s2") { Err(Error::NotFound) } else { expected };
         assert_eq!(packed.delete(&path, recursive), expected, "{path}");
