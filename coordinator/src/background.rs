@@ -1,7 +1,7 @@
-//! Tasks that go on as long as the coordinator does.
+//! Background tasks that run for the coordinator's whole lifetime.
 //!
-//! One that ends by itself, say by a panic, would leave a coordinator that looks well and no longer does its part. So its
-//! end is told to whoever runs the coordinator, who ends it: it starts again from what it has on disk.
+//! If a task ended, for example by a panic, the coordinator would look healthy but neglect that task's work. So the end is reported to the
+//! coordinator's owner, which shuts it down. The coordinator then restarts from its disk.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ pub struct BackgroundTasks(Arc<Tasks>);
 #[derive(Debug)]
 struct Tasks {
     handles: Mutex<Vec<AbortHandle>>,
-    /// What ended by itself first.
+    /// The name of the first task that ended unexpectedly.
     ended: watch::Sender<Option<&'static str>>,
 }
 
-/// Tells of the end of a task, whatever ended it.
+/// A drop guard that reports the end of a task, whatever the cause.
 struct Alarm {
     what: &'static str,
     ended: watch::Sender<Option<&'static str>>,
@@ -38,7 +38,7 @@ impl Default for BackgroundTasks {
 }
 
 impl BackgroundTasks {
-    /// `what` it does, as in "… has ended".
+    /// Spawns a task. `what` names the task in the message "… has ended".
     pub fn spawn(&self, what: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         let alarm = Alarm { what, ended: self.0.ended.clone() };
         let task = tokio::spawn(async move {
@@ -48,7 +48,7 @@ impl BackgroundTasks {
         self.0.handles.lock().push(task.abort_handle());
     }
 
-    /// Waits until one of them ends; then what it did.
+    /// Waits until a task ends, and returns its name.
     pub async fn ended(&self) -> &'static str {
         let mut ended = self.0.ended.subscribe();
         match ended.wait_for(Option::is_some).await.map(|what| *what) {

@@ -1,4 +1,4 @@
-//! The coordinator's only door to the clocks of the machine. Cores get the time as an argument.
+//! The coordinator's only access to the clocks of the machine. Cores get the time as an argument.
 
 use crate::leader::Now;
 use lote_shared::model::Timestamp;
@@ -19,14 +19,14 @@ pub fn wall() -> Timestamp {
     Timestamp(wall_ms.min(Timestamp::MAX.0))
 }
 
-/// The wall clock by which the file system gives files their times, in ms since 1970. No test sets it wrong.
+/// The wall clock that file timestamps come from, in ms since 1970. The tests' offset does not apply.
 #[expect(clippy::disallowed_methods, reason = "this module is the door")]
 pub fn files_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The time since this process first asked; never backwards.
+/// The monotonic time since the first call in this process.
 #[expect(clippy::disallowed_methods, reason = "this module is the door")]
 pub fn monotonic() -> Duration {
     static START: OnceLock<Instant> = OnceLock::new();
@@ -38,7 +38,7 @@ pub fn monotonic_ms() -> u64 {
     u64::try_from(monotonic().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Both clocks.
+/// Reads the wall clock and the monotonic clock.
 pub fn now() -> Now {
     Now { time: wall(), ms: monotonic_ms() }
 }

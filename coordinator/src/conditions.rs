@@ -1,4 +1,4 @@
-//! What is wrong with this coordinator, as it tells the others: each of them judges the whole cluster by what all have said.
+//! Exchanges health reports between coordinators, so that each can judge the health of the whole cluster.
 
 use crate::auth::CLOCK_SKEW_MAX_MS;
 use crate::data::copies::CopiesStatus;
@@ -10,10 +10,10 @@ use lote_shared::protocol::condition::Condition;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A caller that takes longer goes without an answer.
+/// The time limit for serving one health request.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Whether clients are refused by a clock that is so far off: theirs may be a little off as well.
+/// Whether this clock offset makes the coordinator reject clients' requests. It allows for a small error in the clients' clocks.
 pub fn refuses_clients(clock_off_ms: i64) -> bool {
     clock_off_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS - CLOCK_OFF_MS
 }
@@ -43,7 +43,7 @@ impl Own {
     }
 }
 
-/// Tells every other coordinator that asks.
+/// Answers other coordinators' requests for this coordinator's health.
 pub async fn serve(mut incoming: Incoming, own: Own) {
     while let Some((peer, mut stream)) = incoming.next().await {
         let own = own.clone();
@@ -63,7 +63,7 @@ pub async fn serve(mut incoming: Incoming, own: Own) {
     }
 }
 
-/// What another coordinator says of itself: nothing is wrong if its build does not say. `None` if there is no answer.
+/// Asks another coordinator for its health; `None` if it does not answer. A build without health reports counts as healthy.
 pub async fn ask(network: &Network, peer: PeerId) -> Option<Condition> {
     match network.open(peer, Protocol::Condition).await {
         Ok(mut stream) => stream.receive().await.ok().flatten(),

@@ -1,7 +1,7 @@
-//! Who belongs to the cluster and where, as everything sees it that has to find a member: the network's allow-list,
-//! hosts that look for the leader, coordinators that keep chunks for one another.
+//! The cluster's members and their addresses. The list serves the network's allow-list, hosts that look for the leader, and coordinators
+//! that keep chunks for one another.
 //!
-//! One list, replaced as a whole when it changes; whoever holds a [`Directory`] sees the newest.
+//! Each change replaces the whole list, and every [`Directory`] sees the newest list.
 
 use lote_shared::network::{Network, PeerId, Role};
 use lote_shared::protocol::members::{self, Member};
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 #[derive(Debug, Clone)]
 pub struct Directory(watch::Receiver<Arc<Vec<Member>>>);
 
-/// Where a new list is put in place of the old.
+/// The handle that publishes a new member list.
 #[derive(Debug)]
 pub struct Publisher(watch::Sender<Arc<Vec<Member>>>);
 
@@ -31,18 +31,18 @@ impl Directory {
         members.iter().filter(|member| member.role == Role::Coordinator).cloned().collect()
     }
 
-    /// The coordinators but `own`, in the order of the list.
+    /// All coordinators except `own`, in the order of the list.
     pub fn other_coordinators(&self, own: PeerId) -> Vec<PeerId> {
         let others = members::read(&self.coordinators());
         others.into_iter().map(|member| member.peer).filter(|peer| *peer != own).collect()
     }
 
-    /// Waits until the list is another than the one seen last through this handle; false if it never will be.
+    /// Waits for a list that this handle has not seen. Returns false if the publisher is gone.
     pub async fn changed(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }
 
-    /// The list, which then counts as seen.
+    /// Returns the list, and marks it as seen.
     pub fn see(&mut self) -> Arc<Vec<Member>> {
         self.0.borrow_and_update().clone()
     }
@@ -60,18 +60,18 @@ impl Publisher {
     }
 }
 
-/// Keeps the network's allow-list and addresses those of the directory, until nobody can change it any more.
+/// Keeps the network's allow-list and addresses in sync with the directory, until the publisher is dropped.
 pub async fn admit(network: Network, mut directory: Directory) {
     loop {
         apply(&network, &directory.see());
         if !directory.changed().await {
-            // Nobody changes it any more.
+            // The publisher is gone, so the list is final.
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Makes the list the network's.
+/// Sets the network's allow-list and addresses from `list`.
 pub fn apply(network: &Network, list: &[Member]) {
     let known = members::read(list).into_iter().filter(|member| member.peer != network.peer());
     let known: Vec<_> = known.collect();

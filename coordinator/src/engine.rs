@@ -262,7 +262,7 @@ impl Engine {
         })
     }
 
-    /// Calls `look` with the state under the read lock. Keep `look` short, because no log entry can be applied meanwhile. For work that
+    /// Calls `look` with the state under the read lock. Keep `look` short, because no log entry can be applied while it runs. For work that
     /// grows with the number of records, use [`Engine::by_turns`].
     #[track_caller]
     pub fn read<T>(&self, look: impl FnOnce(&Cluster) -> T) -> T {

@@ -1,4 +1,4 @@
-//! Joins the fragments of WebSocket messages, which a proxy may make of them (RFC 6455 §5.4).
+//! Reassembles WebSocket messages, which a proxy may split into fragments (RFC 6455 §5.4).
 
 use actix_http::ws::{Frame, Item};
 use bytes::BytesMut;

@@ -1,7 +1,7 @@
 //! The coordinator: replicated state, scheduling, supervised pools, and the REST interfaces.
 //!
-//! A request becomes a [`state::Command`]; [`engine::Engine`] has it made durable and applied; what changed wakes
-//! the actor groups of [`pools`], which ask [`scheduling`] and [`leader`] what to do and propose the next commands.
+//! A request becomes a [`state::Command`]; [`engine::Engine`] commits and applies it; the changes wake the actor groups of [`pools`], which
+//! ask [`scheduling`] and [`leader`] what to do and propose the next commands.
 //!
 //! Who owns what: [`state`], [`scheduling`] and [`leader`] decide and own no thread; [`replication`] and [`store`] own the
 //! disk; [`pools`] owns soft state only; [`api`] owns nothing.

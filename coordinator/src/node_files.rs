@@ -1,9 +1,9 @@
 //! Files of nodes over the network: each operation is one substream to the node's host (`shared::protocol::files`).
 //!
-//! Any coordinator answers: one that has no connection to the host asks the leader, which has the host's session, and
-//! passes on what comes ([`serve`]). Bytes go through at the pace of the slowest reader; nothing gathers.
+//! Any coordinator can answer. Without a connection to the host, it relays through the leader, which has the host's session ([`serve`]).
+//! Bytes are streamed at the pace of the slowest reader, so they never pile up.
 //!
-//! A host that is away is told at once: the state knows, and opening a stream has a bound of its own.
+//! A request for a disconnected host fails at once: the state knows that the host is away, and opening a stream has its own timeout.
 
 use crate::api::batch::files::{Content, Listing, Logs, NodeFiles};
 use crate::api::native::tunnels::OpenTunnels;
@@ -27,21 +27,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::io::ReaderStream;
 
-/// Within these two the API says that the files are unavailable, at most 2 s in all (`ARCHITECTURE.md`, hosts and
-/// leases): the way to the leader, and the way from there, or from here, to the host.
+/// The timeouts for reaching the leader, and for reaching the host. Together they let the API report unavailable files within 2 s
+/// (`ARCHITECTURE.md`, hosts and leases).
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
 pub const OPEN_TIMEOUT: Duration = Duration::from_millis(1_300);
-/// A coordinator that opens a stream says quickly what it wants.
+/// How long a coordinator may take to send its request after it opens a stream.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Requests passed on at once; further ones wait, and then the network refuses them as busy.
+/// Maximum number of requests relayed at once. Further requests wait, and then the network refuses them as busy.
 const RELAYED_MAX: usize = 64;
-/// A host that answers, but slowly: its disk may be busy.
+/// How long a host may take to answer. The limit allows for a busy disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// A result may have many gigabytes.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 const READ_BUFFER: usize = 256 * 1024;
 
-/// The way to the files of every connected host.
+/// A client for the files of every connected host.
 #[derive(Debug, Clone)]
 pub struct HostFiles {
     engine: Engine,
@@ -61,14 +61,14 @@ impl HostFiles {
         HostFiles { engine, network, leadership, builder, tunnels: Arc::default() }
     }
 
-    /// Who has the host's session, if it is not this coordinator.
+    /// Returns the leader, which has the hosts' sessions; `None` if this coordinator leads or knows no leader.
     fn leader(&self) -> Option<PeerId> {
         let leadership = self.leadership.borrow();
         let leader = leadership.leader.as_ref().filter(|_| !leadership.is_ours)?;
         leader.peer.parse().ok().filter(|peer| *peer != self.network.peer())
     }
 
-    /// Opens a stream to whoever can answer for this host.
+    /// Opens a stream to the host, or to the leader as a relay.
     pub async fn open(&self, host: PeerId, protocol: Protocol) -> Result<Stream, Error> {
         let is_here = self.network.connected().contains(&host);
         let (peer, within) = match self.leader() {
@@ -86,8 +86,8 @@ impl HostFiles {
         }
     }
 
-    /// Answers another coordinator: its request goes to the host, and the host's answer back, bytes and all. It is not
-    /// sent on to a third, so no request goes round in circles.
+    /// Relays another coordinator's request to the host, and the answer with its data back. A request is never relayed to a third
+    /// coordinator, so it cannot loop.
     async fn relay(&self, mut asking: Stream) -> Result<(), StreamError> {
         let request = tokio::time::timeout(REQUEST_TIMEOUT, asking.receive::<Request>()).await;
         let Ok(Some(request)) = request.unwrap_or(Ok(None)) else { return Ok(()) };
@@ -104,7 +104,7 @@ impl HostFiles {
         if let (Response::Content { length, .. }, Some(stream)) = (&response, stream) {
             let mut content = BufReader::with_capacity(READ_BUFFER, stream.take(*length));
             if tokio::io::copy_buf(&mut content, &mut asking).await? < *length {
-                // Dropped without an end: the reader sees that bytes are missing.
+                // Drop the stream without finishing it, so that the reader notices the missing bytes.
                 return Ok(());
             }
             asking.flush().await?;
@@ -113,7 +113,7 @@ impl HostFiles {
         Ok(())
     }
 
-    /// Sends one request; the answer, and the stream for the bytes behind it.
+    /// Sends one request. Returns the response, and the stream on which its data follows.
     async fn ask(&self, node: NodeKey, operation: Operation) -> Result<(Response, Stream), Error> {
         let request = Request { node, operation };
         let peer = self.receiver(&request).ok_or(Error::NodeUnavailable)?;
@@ -138,7 +138,7 @@ impl HostFiles {
         }
     }
 
-    /// Asks what a running task uses on a node, where it consists of `attempts`.
+    /// Asks for the resource usage of a running task's `attempts` on a node.
     pub async fn measure(
         &self,
         node: NodeKey,
@@ -212,7 +212,7 @@ fn broken(error: &StreamError) -> Error {
     Error::NodeUnavailable
 }
 
-/// An answer that does not belong to the question.
+/// The error for a response that does not match the request.
 fn unexpected() -> Error {
     Error::Io("the host answered something else".to_owned())
 }
@@ -273,7 +273,7 @@ impl NodeFiles for HostFiles {
     }
 }
 
-/// The same pieces, and an error at the end if they are not `length` bytes in all.
+/// Passes a stream through, and appends an error if its total size is not `length`.
 fn exact(
     pieces: impl futures::Stream<Item = io::Result<Bytes>>,
     length: u64,

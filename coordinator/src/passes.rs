@@ -1,5 +1,5 @@
-//! Lets people in by the word of their machine's worker, which asks for them (`protocol::people`). Every coordinator can: what it signs is
-//! good at all of them.
+//! Issues tokens (passes) to users for whom their machine's worker vouches (`protocol::people`). Any coordinator can issue a pass, and all
+//! coordinators accept it.
 
 use crate::audit;
 use crate::auth::bearer::Claim;
@@ -19,27 +19,27 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long what programs ask for by themselves is good. They ask again in time.
+/// The lifetime of a pass that a program requests automatically. Programs renew it before it expires.
 const PASS_MS: u64 = 8 * 60 * 60 * 1_000;
-/// The same for what people take to other machines, at most.
+/// The maximum lifetime of a login token, which a person takes to other machines.
 const LOGIN_SECONDS_MAX: u64 = 366 * 24 * 60 * 60;
-/// Of one person at a time.
+/// Maximum number of login tokens per person.
 const LOGINS_MAX: usize = 20;
 const ASKS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Signs for people; clone freely.
+/// Issues passes to users; clone freely.
 #[derive(Debug, Clone)]
 pub struct Passes {
     pub engine: Engine,
-    /// This coordinator's own.
+    /// This coordinator's interfaces.
     pub interfaces: Interfaces,
-    /// The hash of the authority that they are served under.
+    /// The fingerprint of the authority that signed the interfaces' certificate.
     pub authority: Option<String>,
     /// This coordinator's peer id, which names a cluster that has no id of its own.
     pub peer: String,
 }
 
-/// Answers until the network ends. The limits on streams are the network's.
+/// Answers workers' requests until the network ends. The network layer limits the number of streams.
 pub async fn serve(mut incoming: Incoming, passes: Passes) {
     while let Some((peer, mut stream)) = incoming.next().await {
         let passes = passes.clone();
@@ -66,7 +66,7 @@ pub async fn serve(mut incoming: Incoming, passes: Passes) {
 }
 
 impl Passes {
-    /// What a worker's user gets, as JSON; an error is for people.
+    /// Returns the answer for a worker's user as JSON. The error is a message for that user.
     async fn answer(&self, worker: &str, request: Request) -> Result<String, String> {
         let Request { user, name, wish } = request;
         let wish: Wish = match wish.len() {
@@ -76,7 +76,7 @@ impl Passes {
             _ => return Err("the request is too long".to_owned()),
         };
         if !self.engine.read(|cluster| cluster.is_trusted(worker)) {
-            // Another coordinator may have heard it a moment ago.
+            // An operator may have just marked the worker as trusted, through another coordinator.
             self.engine.linearize().await.map_err(|error| error.to_string())?;
             self.engine.read(|cluster| is_let_in(cluster, worker))?;
         }
@@ -149,7 +149,7 @@ let Some(wanted) = account else {
         serde_json::to_string(&pass).map_err(|error| error.to_string())
     }
 
-    /// A pass that is listed with the account's access tokens, and can be revoked.
+    /// Issues a pass that is listed with the account's access tokens, and can be revoked.
     pub async fn login(&self, user: User, account: Option<&str>, seconds: u64) -> Result<String, String> {
         let account = self.admit(&user, account)?;
         if !(1..=LOGIN_SECONDS_MAX).contains(&seconds) {
@@ -216,7 +216,7 @@ fn login_name(number: u64) -> String {
     format!("login-{number:016x}")
 }
 
-/// As tokens have it.
+/// Rounds a time down to whole seconds, the precision of tokens.
 fn whole_seconds(time: Timestamp) -> Timestamp {
     Timestamp(time.0 / 1_000 * 1_000)
 }

@@ -508,7 +508,7 @@ impl Coordinator {
         }
     }
 
-    /// Where the other coordinators answer.
+    /// Returns the interfaces of the other coordinators.
     pub fn others(&self) -> Vec<Interfaces> {
         let own = self.peer().to_string();
         self.engine.read(|cluster| {

@@ -1,4 +1,4 @@
-//! The way to running tasks: their terminals, and ports of their machines (`shared::protocol::tunnel`).
+//! Tunnels to running tasks: their terminals, and ports of their machines (`shared::protocol::tunnel`).
 //!
 //! As with files of nodes, a coordinator that has no connection to the host asks the leader, which passes on all bytes.
 
@@ -15,7 +15,7 @@ const AWAY: &str =
     "the machine of the task does not answer now, or its worker is older than this coordinator";
 
 impl HostFiles {
-    /// Opens a way to a task: how much came through it before, and the stream. An error is for people.
+    /// Opens a tunnel to a task. Returns how much data has passed through it before, and the stream. The error is a message for the user.
     pub async fn reach(&self, request: &Request) -> Result<(u64, Stream), String> {
         let away = || AWAY.to_owned();
         let host = self.peer_of(request.node).ok_or_else(away)?;
@@ -49,7 +49,7 @@ impl HostFiles {
     }
 }
 
-/// Passes on what other coordinators ask for until the network ends. The limits on streams are the network's.
+/// Relays other coordinators' tunnels until the network ends. The network layer limits the number of streams.
 pub async fn serve(mut incoming: Incoming, hosts: Arc<HostFiles>) {
     while let Some((peer, stream)) = incoming.next().await {
         let hosts = Arc::clone(&hosts);

@@ -15,18 +15,18 @@ use std::time::Duration;
 const HTTP_WORKERS: usize = 2;
 /// The most connections of one worker thread.
 const CONNECTIONS_MAX: usize = 25_000;
-/// Longer than most clients wait before they use a connection again: one that is closed at that moment fails the request.
+/// Longer than most clients keep an idle connection, because a request fails if the server closes the connection just as it is reused.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// An answer that nobody reads keeps its connection, a file and some memory. Azure gives up after two minutes for each MiB.
+/// An unread response ties up its connection, a file and some memory. Azure gives up after two minutes for each MiB.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(600);
-/// Clients that upload hundreds of files at once connect first and speak later.
+/// Clients that upload hundreds of files at once connect first and start the handshake later.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// For so long a browser does not ask again whether a page may.
+/// How long a browser may cache the result of a CORS preflight request.
 const PREFLIGHT_S: usize = 60 * 60;
 
-/// Adds the pages of an interface. One type for all of them, or the compiler would make an HTTP server for each.
+/// Registers an interface's routes. All interfaces share this type, so that the HTTP server is compiled only once.
 pub type Configure = dyn Fn(&mut actix_web::web::ServiceConfig) + Send + Sync;
 
 pub fn bind(address: SocketAddr, flag: &'static str) -> Result<TcpListener, Error> {
@@ -89,7 +89,7 @@ fn connections() -> usize {
     usize::try_from(share).unwrap_or(CONNECTIONS_MAX).min(CONNECTIONS_MAX)
 }
 
-/// Ends the connections accepted here whose other side takes nothing of what was sent for so long; they inherit it.
+/// Closes connections whose client reads no data for `after`. Accepted connections inherit this option from the listener.
 fn give_up_idle_readers(listener: &TcpListener, after: Duration) -> std::io::Result<()> {
     Ok(sockopt::set_tcp_user_timeout(listener, u32::try_from(after.as_millis()).unwrap_or(u32::MAX))?)
 }

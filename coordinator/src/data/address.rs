@@ -1,8 +1,8 @@
-//! Which account, container and blob a URL names (`blob-wire.md` §1). Pure.
+//! Finds the account, container and blob that a URL names (`blob-wire.md` §1). Pure.
 
 use percent_encoding::percent_decode_str;
 
-/// Decoded names.
+/// The percent-decoded names of account, container and blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
     pub account: String,
@@ -34,7 +34,7 @@ pub struct Parts<'a> {
     pub query: &'a str,
 }
 
-/// Takes a URL apart; `None` if it is none. Nothing is normalised: a name may hold `..`.
+/// Splits a URL into its parts; `None` if the text is not a URL. Nothing is normalised: a name may hold `..`.
 pub fn split(url: &str) -> Option<Parts<'_>> {
     let (scheme, rest) = url.split_once("://")?;
     let rest = rest.split('#').next().unwrap_or_default();
@@ -81,7 +81,8 @@ fn account_of_host(host: &str) -> Option<&str> {
     (rest.starts_with("blob.") && !account.is_empty()).then_some(account)
 }
 
-/// 3–63 of a–z, 0–9 and single `-`, beginning and ending with a letter or digit; or one of the service's own.
+/// A valid name has 3–63 of a–z, 0–9 and single `-`, beginning and ending with a letter or digit. The service's reserved names are valid
+/// too.
 pub fn is_container_name(name: &str) -> bool {
     if matches!(name, "$root" | "$logs" | "$web") {
         return true;
@@ -94,7 +95,7 @@ pub fn is_container_name(name: &str) -> bool {
         && !name.ends_with('-')
 }
 
-/// 1–1024 characters.
+/// A valid name has 1–1024 characters.
 pub fn is_blob_name(name: &str) -> bool {
     (1..=1024).contains(&name.chars().count())
 }

@@ -27,7 +27,7 @@ pub trait Backend: Send + Sync + 'static {
 
     fn version(&self) -> ClusterVersion;
 
-    /// Whose bearer token this is, if it is good.
+    /// Returns the holder of a bearer token, if the token is valid.
     fn bearer(&self, token: &str, now: Timestamp) -> Option<Bearer>;
 
     /// Returns the rights of the access token with this number.
@@ -43,7 +43,7 @@ pub trait Backend: Send + Sync + 'static {
     /// returns never will be.
     async fn settle(&self) -> Result<(), Unavailable>;
 
-    /// Has an action made durable and applied.
+    /// Proposes an action, and waits until it is durable and applied.
     async fn propose(&self, account: AccountId, action: BlobAction) -> Result<Reply, Unavailable>;
 
     /// Like [`Backend::propose`], for the output of an attempt on the host `peer`. Fails with `Fenced` if the attempt is no
@@ -77,7 +77,7 @@ impl dyn Backend {
     }
 }
 
-/// The engine as it is.
+/// The production backend.
 #[async_trait]
 impl Backend for Engine {
     fn store_result(
@@ -121,7 +121,7 @@ impl Backend for Engine {
     }
 
     async fn settle(&self) -> Result<(), Unavailable> {
-        // An entry that changes nothing. Whatever any log has before it is applied when it is, or has given way to it.
+        // Propose a no-op. Once it is applied, every earlier entry in any member's log is either applied or superseded.
         let nothing = Action::VersionRaise { to: version::OLDEST, witnesses: Vec::new() };
         Engine::propose(self, keys::CLUSTER, nothing).await.map(drop)
     }

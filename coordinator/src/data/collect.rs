@@ -1,4 +1,4 @@
-//! Which chunks may go: the decisions of collection. Pure; [`super::upkeep`] lists, marks and removes.
+//! Decides which chunks garbage collection may remove. Pure; [`super::upkeep`] lists, marks and removes.
 //!
 //! An unreferenced chunk is first *condemned*. A later pass removes the chunk if it has stayed condemned for the whole grace
 //! period: no pass found a reference, and no write reused it. These rules make that safe
@@ -28,10 +28,10 @@ pub const CONDEMNED_MAX: usize = 512 * 1024;
 pub const SOON_MS: u64 = 30_000;
 /// A file's time may be this much earlier than the write, because kernels use a coarse clock.
 pub const MARGIN_MS: u64 = 1_000;
-/// Clocks that differ by more than this from one look to the next have jumped.
+/// The wall clock has jumped if it drifts more than this from the monotonic clock between two readings.
 pub const JUMP_MS: u64 = 10_000;
 
-/// Half of a chunk's name, which tells it from any other.
+/// Half of a chunk's hash, which is enough to identify the chunk.
 type Key = [u8; 16];
 
 fn key(id: ChunkId) -> Key {
@@ -44,7 +44,7 @@ fn key(id: ChunkId) -> Key {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScannedChunk {
     pub id: ChunkId,
-    /// Wall clock, ms.
+    /// The wall-clock time of the last write, in ms.
     pub written_ms: u64,
     /// The size of the chunk's file.
     pub bytes: u32,
@@ -52,7 +52,7 @@ pub struct ScannedChunk {
     pub referenced: bool,
 }
 
-/// A chunk that may go, unless it was written at or after `before_ms` (wall clock).
+/// A chunk that may be removed, unless it was written at or after `before_ms` (wall clock).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Removal {
     pub id: ChunkId,
@@ -80,7 +80,7 @@ pub struct Slice {
 }
 
 impl Slice {
-    /// Removes nothing, and forgets nothing that was condemned.
+    /// Returns a slice that removes no chunks, but keeps condemned chunks condemned.
     #[must_use]
     pub fn sparing(self) -> Slice {
         Slice { grace_ms: u64::MAX, ..self }
@@ -98,12 +98,12 @@ fn has_jumped(before: Clock, after: Clock) -> bool {
     (walled - passed).unsigned_abs() > u128::from(JUMP_MS)
 }
 
-/// Both times are of the monotonic clock, ms.
+/// When a chunk was condemned. Both times are in ms of the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 struct Condemned {
     since_ms: u64,
-    /// When the mark was complete that did not find it referred to. Readers have their time from then on, writers from before the
-    /// listing.
+    /// The end of the marking that found no reference to the chunk. The grace period counts from here for readers, and from before the
+    /// listing for writers.
     marked_ms: u64,
 }
 
@@ -122,7 +122,7 @@ impl Collector {
         Collector { grace_ms, condemned: BTreeMap::new(), last: None, jumped_ms: None }
     }
 
-    /// How long something is condemned before it goes.
+    /// How long a chunk stays condemned before it is removed.
     pub fn grace_ms(&self, pace: Pace) -> u64 {
         match pace {
             Pace::Usual => self.grace_ms,
@@ -130,8 +130,8 @@ impl Collector {
         }
     }
 
-    /// Begins to look at a slice; `None` if nothing may be collected now. `oldest_hold_ms`: for how long the oldest hold
-    /// has been open on any coordinator; asked after `now` was taken, and before anything is listed.
+    /// Starts a slice; `None` if nothing may be collected now. `oldest_hold_ms` is the age of the oldest hold on any coordinator. The
+    /// caller must query it after reading `now`, and before listing chunks.
     pub fn begin(&mut self, now: Clock, pace: Pace, oldest_hold_ms: Option<u64>) -> Option<Slice> {
         if self.last.is_some_and(|last| has_jumped(last, now)) {
             self.condemned.clear();
@@ -179,7 +179,7 @@ impl Collector {
         for chunk in found.iter().filter(|chunk| !chunk.referenced && chunk.written_ms < slice.limit_ms) {
             let now_ms = slice.began.monotonic_ms;
             let entry = before.get(&key(chunk.id)).filter(|entry| {
-                // Met since it was condemned: that counts as new.
+                // A chunk that was reused since it was condemned counts as new.
                 chunk.written_ms < self.wall_of(slice.began, entry.since_ms)
             });
             match entry {
@@ -200,12 +200,12 @@ impl Collector {
         removals
     }
 
-    /// Chunks that wait for the end of their grace period.
+    /// The number of chunks that wait for the end of their grace period.
     pub fn waiting(&self) -> usize {
         self.condemned.len()
     }
 
-    /// A time of the monotonic clock as the wall clock's, a margin earlier.
+    /// Converts a monotonic time to wall-clock time, minus a safety margin.
     fn wall_of(&self, now: Clock, monotonic_ms: u64) -> u64 {
         let ago = now.monotonic_ms.saturating_sub(monotonic_ms);
         now.wall_ms.saturating_sub(ago.saturating_add(MARGIN_MS))

@@ -1,4 +1,4 @@
-//! Whether files have their copies, as a coordinator knows it from its passes of repair.
+//! Tracks whether all files have enough copies, according to this coordinator's repair passes.
 //!
 //! No record says which coordinator holds a chunk. So after the set of keepers changes, the copies are unknown until a new pass
 //! of repair has ended. Once a pass has found all copies, that result holds until the next change, because a write is
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// The findings of a pass of repair so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RepairCounts {
-    /// Chunks with too few copies, and without any.
+    /// The numbers of chunks with too few copies, and with no copy.
     pub missing: u64,
     pub lost: u64,
     /// Chunks that have enough copies only if a silent coordinator holds one.
@@ -54,7 +54,7 @@ pub fn together(known: impl IntoIterator<Item = Copies>, keepers: u64) -> Copies
 #[derive(Debug, Clone)]
 pub struct CopiesStatus {
     copies: Arc<Mutex<Copies>>,
-    /// Has the keepers for whom everything was whole, if it was.
+    /// The file that stores the hash of the keepers for which a pass found all copies, if a pass did.
     note: Arc<Path>,
 }
 

@@ -1,4 +1,4 @@
-//! Content on coordinators: where it is kept, who has it, and tidying up.
+//! File content on coordinators: its storage, distribution and garbage collection.
 //!
 //! * [`storage`] joins records and chunks; [`backend`] is its view of the state.
 //! * [`address`] finds the account, container and blob that a URL names.
@@ -10,7 +10,8 @@
 //!   the chunks in use.
 //! * [`sweeper`] drives the removal of detached records.
 //!
-//! But for a note of [`copies`] nothing here survives a crash, and nothing needs to: chunks are on the disk, records in the state.
+//! Apart from the status file of [`copies`], nothing here survives a crash, and nothing needs to: chunks are on the disk, records in the
+//! state.
 
 pub mod address;
 pub mod backend;

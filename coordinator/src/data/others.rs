@@ -1,4 +1,4 @@
-//! The other coordinators, as far as chunks go: who keeps them, who is only read from, and who cannot go yet.
+//! Tracks which other coordinators keep chunks, which only serve reads, and which may not leave yet.
 //!
 //! A leaving coordinator still serves chunks, but does not count as a copy. New chunks and repairs go to the coordinators that
 //! stay. It may leave once a pass of repair has found no chunk that depends on it. [`Farewells`] carries that result from
@@ -11,14 +11,14 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The coordinators but this one.
+/// All coordinators except this one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Others {
     pub staying: Vec<PeerId>,
     pub leaving: Vec<PeerId>,
-    /// Whether this one is leaving itself.
+    /// Whether this coordinator is leaving.
     pub own_leaves: bool,
-    /// [`keepers`], if the state is known.
+    /// The hash from [`keepers`], if the state is known.
     pub keepers: u64,
 }
 
@@ -51,7 +51,7 @@ impl Others {
 }
 
 impl From<Vec<PeerId>> for Others {
-    /// All of them stay.
+    /// Builds a list in which no coordinator is leaving.
     fn from(staying: Vec<PeerId>) -> Others {
         Others { staying, ..Others::default() }
     }

@@ -21,16 +21,16 @@ use lote_shared::network::PeerId;
 use lote_shared::protocol::swarm::Trouble;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Contents known at a time; the one that was asked for longest ago is forgotten first.
+/// Maximum number of contents in the plan. The least recently requested content is evicted first.
 pub const CONTENTS_MAX: usize = 4_096;
-/// Hosts of one content; further ones pull from the coordinator.
+/// Maximum number of hosts per content. Further hosts pull from the coordinator.
 pub const HOSTS_MAX: usize = 4_096;
-/// Alternatives beside the first source.
+/// The number of fallback sources that a host gets besides its first source.
 const ALTERNATIVES: usize = 2;
 /// A host that sent wrong bytes is not used as a source for this long.
 const BANNED_MS: u64 = 10 * 60 * 1_000;
 
-/// Whom to pull from.
+/// The peer from which a host pulls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     Host(PeerId),
@@ -44,9 +44,9 @@ struct Holder {
     have: u64,
     /// The host's source; `None` if the host is not pulling.
     parent: Option<Source>,
-    /// Sources that failed it.
+    /// Sources from which this host failed to pull.
     failed: BTreeSet<PeerId>,
-    /// Whether it may be a source: it was not found dead or without the content.
+    /// Whether the host may be a source: it was not found dead or without the content.
     is_good: bool,
 }
 
@@ -79,8 +79,7 @@ impl Holders for DistributionPlan {
 }
 
 impl DistributionPlan {
-    /// A host wants this content and holds so much of it: from whom it pulls, best first. The coordinator is always the
-    /// last.
+    /// Records that a host wants this content and already has `have` of it. Returns its sources, best first and the coordinator last.
     pub fn want(
         &mut self,
         now_ms: u64,
@@ -111,7 +110,7 @@ impl DistributionPlan {
         self.assign(now_ms, content, host)
     }
 
-    /// A host has so much by now.
+    /// Records how much of a content a host has received.
     pub fn progress(&mut self, content: ChunkId, host: PeerId, have: u64) {
         if let Some(known) = self.contents.get_mut(&content)
             && let Some(holder) = known.holders.get_mut(&host)
@@ -120,7 +119,7 @@ impl DistributionPlan {
         }
     }
 
-    /// A source is no good: from whom this host pulls instead.
+    /// Records that a source failed this host, and returns the sources to use instead.
     pub fn failed(
         &mut self,
         now_ms: u64,
@@ -149,7 +148,7 @@ impl DistributionPlan {
         self.assign(now_ms, content, host)
     }
 
-    /// A host holds all of it.
+    /// Records that a host has the whole content.
     pub fn done(&mut self, content: ChunkId, host: PeerId) {
         if let Some(known) = self.contents.get_mut(&content)
             && let Some(holder) = known.holders.get_mut(&host)
@@ -159,7 +158,7 @@ impl DistributionPlan {
         }
     }
 
-    /// A host gave up pulling this content.
+    /// Records that a host gave up pulling this content.
     pub fn gave_up(&mut self, content: ChunkId, host: PeerId) {
         let Some(known) = self.contents.get_mut(&content) else { return };
         known.holders.remove(&host);
@@ -168,7 +167,7 @@ impl DistributionPlan {
         }
     }
 
-    /// A host cannot be reached any more.
+    /// Records that a host cannot be reached any more.
     pub fn gone(&mut self, host: PeerId) {
         self.contents.retain(|_, content| {
             content.holders.remove(&host);

@@ -1,11 +1,11 @@
-//! Every chunk that the state refers to, list nodes included, a page of records at a time.
+//! Walks every chunk that the state refers to, list nodes included, a page of records at a time.
 
 use crate::data::backend::Backend;
 use crate::state::blobs::{ManifestCursor, Referred};
 use lote_shared::chunks::{self, ChunkId, ChunkStore, read};
 use std::sync::Arc;
 
-/// Records looked at under the state's lock at a time.
+/// The number of records read each time the state's lock is taken.
 const PAGE: usize = 4_096;
 
 #[derive(Debug, thiserror::Error)]

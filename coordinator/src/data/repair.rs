@@ -21,7 +21,7 @@ pub enum Holding {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Enough,
-    /// These, by their places in the question, make a copy each.
+    /// Each of these coordinators makes a copy. The numbers are indexes into `peers` of [`judge`].
     Copy(Vec<usize>),
     /// No coordinator that answered has the chunk, and at least one did not answer.
     Unknown,
@@ -42,7 +42,7 @@ pub fn judge(id: ChunkId, copies: u8, peers: &[&[u8]], said: &[Holding], leaving
     let count = |what: Holding| said.iter().filter(|holding| **holding == what).count();
     let (holding, silent) = (count(Holding::Holds), count(Holding::Silent));
     if holding == 0 && !leaving.contains(&Holding::Holds) {
-        // The silent ones may have it; that is seen when they answer or are gone.
+        // A silent coordinator may hold the chunk. That stays unknown until it answers or counts as gone.
         let is_known = silent == 0 && !leaving.contains(&Holding::Silent);
         return if is_known { Verdict::Lost } else { Verdict::Unknown };
     }
@@ -59,7 +59,7 @@ pub fn judge(id: ChunkId, copies: u8, peers: &[&[u8]], said: &[Holding], leaving
     Verdict::Copy(lacking)
 }
 
-/// Whether a coordinator that is leaving, and said this of a chunk, has to stay for it.
+/// Whether a leaving coordinator must stay for a chunk, given its answer `said` about that chunk.
 pub fn is_needed(verdict: &Verdict, said: Holding) -> bool {
     match verdict {
         Verdict::Enough | Verdict::Lost => false,

@@ -1,5 +1,5 @@
-//! Content on more than one coordinator: chunks are given to others before a record that names them is proposed,
-//! and fetched from the others where they are missing (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 8).
+//! Replicates content: chunks are sent to other coordinators before a record that names them is proposed, and fetched from the others where
+//! they are missing (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 8).
 //!
 //! A write is acknowledged once its chunks are durable on as many coordinators as its account asks for (2 by default), or on all
 //! if there are fewer. With one coordinator, this module does nothing. If no other coordinator can be reached, the write is
@@ -27,10 +27,10 @@ const CONVERSATIONS_MAX: usize = 8;
 const TURN_WITHIN: Duration = Duration::from_secs(20);
 /// A coordinator that cannot be reached in this time is down, as far as a write is concerned.
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
-/// Longest silence of a coordinator: its disk may be busy.
+/// How long a coordinator may stay silent. The limit allows for a busy disk.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// Why a second copy was not made. Worth another try later.
+/// Why a second copy was not made. The caller may retry later.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("too much content waits to be copied to another coordinator")]
@@ -56,7 +56,7 @@ impl Trouble {
     }
 }
 
-/// The way to the chunks of the other coordinators; clone freely.
+/// A client for the chunks of the other coordinators; clone freely.
 #[derive(Clone)]
 pub struct Replicas {
     network: Network,
@@ -93,7 +93,7 @@ impl Replicas {
         (self.others)()
     }
 
-    /// Whether this peer may have chunks kept.
+    /// Whether this peer is a coordinator, and so may store chunks here.
     pub fn is_coordinator(&self, peer: PeerId) -> bool {
         (self.others)().all().contains(&peer)
     }
@@ -116,8 +116,8 @@ impl Replicas {
         }
     }
 
-    /// Returns once every chunk of the content, which is on stable storage here, is so on `copies` coordinators in all, or
-    /// on all that stay if there are not so many.
+    /// Copies locally durable content until each chunk is durable on `copies` coordinators, or on all staying coordinators if there are
+    /// fewer.
     pub async fn secure(&self, store: &ChunkStore, content: &Manifest, copies: u8) -> Result<(), Error> {
         let known = (self.others)();
         let here = usize::from(!known.own_leaves);
@@ -156,7 +156,7 @@ impl Replicas {
         Ok(Client::new(Patient::new(stream, IDLE)))
     }
 
-    /// Asks the others in turn.
+    /// Asks the other coordinators for a chunk, one after another.
     pub async fn find(&self, id: ChunkId) -> Option<(Vec<u8>, Seal)> {
         let _turn = self.fetching.acquire().await.ok()?;
         for peer in self.in_order((self.others)().all()) {

@@ -10,7 +10,7 @@ use lote_shared::chunks::{ChunkStore, Manifest};
 use lote_shared::model::{AccountId, Producer, Timestamp};
 use std::sync::Arc;
 
-/// Why content has no record, or none that may be acknowledged.
+/// Why a write was not committed, or may not be acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -19,14 +19,14 @@ pub enum Error {
     Unavailable(#[from] Unavailable),
 }
 
-/// Clone freely.
+/// A handle to the file storage; clone freely.
 #[derive(Clone)]
 pub struct Storage {
     pub backend: Arc<dyn Backend>,
     pub chunks: ChunkStore,
     /// The time by which dates and expiries are judged.
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
-    /// The other coordinators' stores; `None` where there is only this one.
+    /// The other coordinators' stores; `None` with a single coordinator.
     replicas: Option<Replicas>,
 }
 
@@ -46,10 +46,9 @@ impl Storage {
         Storage { chunks, replicas: Some(replicas), ..self }
     }
 
-    /// Has an action made durable and applied. The content that it names, which is durable here, is so on as many
-    /// coordinators as the account asks for before, and still when this returns: one that was given a copy may have been
-    /// replaced before the record was there, and the repair that followed may have been through by then.
-    /// `producer`: the attempt that wrote it, and its host, which are refused as `Fenced` if the attempt was given up.
+    /// Proposes an action whose content is already durable here. Makes as many copies as the account asks for, both before and after the
+    /// commit: a coordinator with a copy may be replaced before the record exists, and the following repair may miss the record. `producer`
+    /// names the attempt that wrote the content, and its host. An abandoned attempt is refused as `Fenced`.
     pub async fn propose(
         &self,
         account: AccountId,

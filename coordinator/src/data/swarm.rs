@@ -21,7 +21,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::RecvError;
 
-/// Pulls at once, each with a chunk in memory.
+/// Maximum number of concurrent pulls. Each holds one chunk in memory.
 const PULLS_MAX: usize = 512;
 /// The coordinator serves at most this many swarm streams at once. A stream on which a host asks for sources stays open for the whole
 /// download but costs almost nothing, so the limit allows one for every host in addition to the pulls.
@@ -30,11 +30,11 @@ const CONVERSATIONS_MAX: usize = HOSTS_MAX + PULLS_MAX;
 #[derive(Debug, Default)]
 struct State {
     plan: DistributionPlan,
-    /// Where hosts can be reached, as they say.
+    /// The addresses that hosts have reported for themselves.
     addresses: BTreeMap<PeerId, Vec<String>>,
 }
 
-/// The plan and who is in it. Clones mean the same.
+/// The distribution plan and its hosts. Clones share the state.
 #[derive(Debug, Clone)]
 pub struct Swarm {
     state: Arc<Mutex<State>>,
@@ -67,7 +67,7 @@ impl Swarm {
         self.state.lock().plan.held(content, host)
     }
 
-    /// Accepts until the network ends.
+    /// Accepts streams until the network ends.
     pub async fn accept(self, mut incoming: Incoming) {
         let room = Arc::new(Semaphore::new(CONVERSATIONS_MAX));
         while let Some((peer, mut stream)) = incoming.next().await {
@@ -139,7 +139,7 @@ impl Swarm {
         }
     }
 
-    /// The rest of a conversation about one content.
+    /// Handles a host's further messages about one content.
     async fn follow(
         &self,
         peer: PeerId,

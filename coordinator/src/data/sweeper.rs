@@ -1,4 +1,4 @@
-//! Drives [`BlobAction::Sweep`]: the records say that there is something to remove, this proposes the slices.
+//! Proposes [`BlobAction::Sweep`], one slice at a time, while blob records await removal.
 //!
 //! Any number of coordinators may run it; a sweep that finds nothing to do changes nothing. Only the leader should,
 //! to save the proposals.
@@ -8,7 +8,7 @@ use crate::state::Outcome;
 use crate::state::blobs::BlobAction;
 use std::time::Duration;
 
-/// Pause between looks when there is nothing to do.
+/// Pause between checks when there is nothing to do.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Pause between slices, so that other traffic goes first.
 const SLICE_PAUSE: Duration = Duration::from_millis(20);
@@ -35,7 +35,7 @@ pub async fn round(storage: &Storage, is_leader: impl Fn() -> bool) {
                     tracing::warn!(%error, "could not sweep deleted blobs; the next sweep tries again");
                     break;
                 }
-                // Busy or without quorum: the next round will do.
+                // The cluster is busy or has no quorum; the next round retries.
                 Err(error) => {
                     tracing::debug!(
                         %error,

@@ -7,14 +7,14 @@ use std::ops::ControlFlow;
 use std::panic::Location;
 use std::time::Duration;
 
-/// Reads that hold the lock for longer are logged, for `cargo xtask bench lock` and for people who look for what slows a cluster down.
+/// Reads that hold the lock for longer are logged, for `cargo xtask bench lock` and for diagnosing a slow cluster.
 const NOTED: Duration = Duration::from_millis(1);
 /// How long a [`Turn`] may hold the lock.
 const TURN: Duration = Duration::from_millis(2);
-/// Records between two looks at the clock.
+/// The number of records read between two checks of the clock.
 const RECORDS: u32 = 32;
 
-/// To be called once the lock has been given back, with the time when it was taken.
+/// Logs a slow read. Call this after releasing the lock; `since` is when the lock was taken.
 pub(super) fn note(by: &Location<'static>, since: Duration) {
     let held = monotonic().saturating_sub(since);
     if held > NOTED {
@@ -35,7 +35,7 @@ impl Turn {
         Turn { began: monotonic(), looked_at: 0 }
     }
 
-    /// To be asked after each record: whether others have waited long enough.
+    /// Whether the reader should release the lock now. Call this after each record.
     pub fn is_over(&mut self) -> bool {
         self.looked_at += 1;
         self.looked_at.is_multiple_of(RECORDS) && monotonic().saturating_sub(self.began) > TURN
@@ -55,7 +55,7 @@ impl Engine {
                 let found = self.read_for(by, |cluster| look(cluster, &mut Turn::begin()));
                 match found {
                     ControlFlow::Break(found) => return found,
-                    // Others on this thread get their turn as well.
+                    // Let other tasks on this thread run too.
                     ControlFlow::Continue(()) => tokio::task::yield_now().await,
                 }
             }

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const AUTHORITY_DAYS: u64 = 30 * 365;
-/// From the first day to the last: Apple's programs refuse server certificates that are good for more than 825 days.
+/// A server certificate's total validity. Apple's programs refuse certificates that are valid for more than 825 days.
 const SERVER_DAYS: u64 = 820;
-/// A server certificate is made anew when less than this is left of it.
+/// A server certificate is renewed when fewer days than this remain.
 const RENEW_DAYS: u64 = 365;
-/// Clocks differ: certificates are good from a little before they were made.
+/// Certificates are backdated by this much, to allow for clock skew.
 const EARLIER_DAYS: u64 = 1;
 
 #[derive(Debug, thiserror::Error)]
@@ -46,18 +46,18 @@ impl std::fmt::Debug for Authority {
     }
 }
 
-/// A certificate for a server and its key, both PEM, and what decides whether it still serves.
+/// A server's certificate and key, both PEM, with the data that decides when to renew them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerCertificate {
     pub certificate: String,
     pub key: String,
-    /// Host names and addresses it is for, sorted.
+    /// Host names and addresses that the certificate covers, sorted.
     pub names: Vec<String>,
     pub until: Timestamp,
-    /// The first moment at which it is good; `None`: made by a build whose certificates were good for three years.
+    /// The start of the validity period. `None` for a certificate from an older build, which is valid for three years.
     #[serde(default)]
     pub from: Option<Timestamp>,
-    /// Fingerprint of the authority that made it.
+    /// Fingerprint of the authority that issued the certificate.
     pub authority: String,
 }
 
@@ -68,7 +68,7 @@ impl std::fmt::Debug for ServerCertificate {
 }
 
 impl ServerCertificate {
-    /// Whether it is for these names, not about to expire, and not good for longer than all clients take.
+    /// Whether the certificate covers these names, is not about to expire, and has a lifetime that all clients accept.
     pub fn still_serves(&self, authority: &str, names: &[String], now: Timestamp) -> bool {
         let days = SERVER_DAYS * DAY_MS;
         self.authority == authority
@@ -83,7 +83,7 @@ pub fn fingerprint(certificate: &CertificateDer<'_>) -> [u8; 32] {
     Sha256::digest(certificate.as_ref()).into()
 }
 
-/// As 64 hexadecimal digits.
+/// Formats a hash as 64 hexadecimal digits.
 pub fn hex(bytes: &[u8; 32]) -> String {
     blake3::Hash::from(*bytes).to_hex().to_string()
 }
@@ -96,7 +96,7 @@ fn parameters((from, until): (Timestamp, Timestamp), names: &[String]) -> Result
     Ok(params)
 }
 
-/// From a little before now, for so many days in all.
+/// Returns a validity period of `days` days that starts shortly before `now`.
 fn term(now: Timestamp, days: u64) -> (Timestamp, Timestamp) {
     let from = Timestamp(now.0.saturating_sub(EARLIER_DAYS * DAY_MS));
     (from, from.plus_ms(days * DAY_MS))
@@ -123,12 +123,12 @@ impl Authority {
             .map_err(|error| Error::Damaged { what: "authority's certificate", why: error.to_string() })
     }
 
-    /// By which everybody knows this authority.
+    /// The fingerprint by which members and clients recognize this authority.
     pub fn fingerprint(&self) -> Result<[u8; 32], Error> {
         Ok(fingerprint(&self.der()?))
     }
 
-    /// A certificate for a server at these names.
+    /// Issues a server certificate for these names.
     pub fn server(&self, names: &[String], now: Timestamp) -> Result<ServerCertificate, Error> {
         self.server_for_days(names, now, SERVER_DAYS)
     }
@@ -165,7 +165,7 @@ impl Authority {
         })
     }
 
-    /// Serves under that certificate, and shows the authority's own behind it.
+    /// Builds a TLS configuration whose chain is the server's certificate, followed by the authority's.
     pub fn tls(&self, server: &ServerCertificate) -> Result<Arc<rustls::ServerConfig>, Error> {
         let damaged = |error: rustls::pki_types::pem::Error| Error::Damaged {
             what: "server certificate",

@@ -33,10 +33,10 @@ pub enum Error {
 #[derive(Debug, Clone, Default)]
 pub struct Newcomer {
     pub name: String,
-    /// Multiaddresses at which it listens; empty if it only dials.
+    /// Multiaddresses at which the machine listens; empty if it only dials.
     pub addresses: Vec<String>,
     pub machine: String,
-    /// The coordinator whose place it takes.
+    /// The coordinator that this machine replaces.
     pub replaces: Option<String>,
 }
 
@@ -76,7 +76,7 @@ pub async fn join(token: &Token, identity: &Identity, newcomer: &Newcomer) -> Re
 }
 
 enum Trouble {
-    /// Another coordinator may do better.
+    /// The request failed at this coordinator, but may succeed at another.
     Here(String),
     Final(Error),
 }
@@ -107,7 +107,7 @@ async fn ask(http: &reqwest::Client, address: &str, request: &Request) -> Result
     Err(Trouble::Final(Error::Refused { code: refused.code, message: refused.message }))
 }
 
-/// The innermost reason: what lies around it only repeats the address.
+/// Returns the innermost error, because the outer errors only repeat the address.
 fn root_cause(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// Path of the call.
 pub const PATH: &str = "/lote/join";
-/// The newcomer's build and what it supports. Not a member of the request, which older coordinators would refuse for it.
+/// The header with the newcomer's build and supported versions. Older coordinators would refuse an extra field in the request's body.
 pub const BUILD_HEADER: &str = "lote-build";
 pub const BODY_MAX: usize = 16 * 1024;
 /// How far a request's date may be from ours.
@@ -17,12 +17,12 @@ const NAME_MAX: usize = 64;
 const ADDRESSES_MAX: usize = 8;
 const ADDRESS_MAX: usize = 256;
 
-/// A newcomer asks in.
+/// A machine's request to join the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Request {
     pub token: String,
-    /// Hexadecimal.
+    /// The join token's secret, in hexadecimal.
     pub secret: String,
     pub peer: String,
     pub role: MemberRole,
@@ -36,7 +36,7 @@ pub struct Request {
     pub signature: String,
 }
 
-/// A member as the answer tells of it.
+/// A cluster member, as listed in the answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Member {
@@ -61,7 +61,7 @@ impl std::fmt::Debug for Account {
     }
 }
 
-/// The newcomer is a member.
+/// The answer to an accepted join request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Answer {
@@ -71,13 +71,13 @@ pub struct Answer {
     pub ca_certificate: String,
     /// The coordinators.
     pub members: Vec<Member>,
-    /// A coordinator's number, and what it needs to be one.
+    /// For a new coordinator: its member number. The following fields hold the other data that a coordinator needs.
     pub member: Option<u64>,
     pub authority: Option<Authority>,
     pub account: Option<Account>,
 }
 
-/// The newcomer is none.
+/// The answer to a refused join request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Refused {
     pub code: String,
@@ -85,8 +85,7 @@ pub struct Refused {
 }
 
 impl Request {
-    /// The text that the newcomer signs: everything it asks for, and in which cluster, so that nothing of it can be used for
-    /// anything else.
+    /// The text that the newcomer signs. It covers the whole request and the cluster, so that the signature cannot be reused elsewhere.
     pub fn statement(&self, authority: &[u8; 32]) -> String {
         format!(
             "lote join 1\n{}\n{}\n{}\n{}\n{:?}\n{:?}\n{}\n{:?}\n{}",
@@ -102,7 +101,7 @@ impl Request {
         )
     }
 
-    /// The admission that is asked for, if its shape is good; the error is a sentence.
+    /// Validates the request's format, and returns the requested admission. The error is a sentence for the user.
     pub fn check(&self) -> Result<(TokenId, [u8; 32], Admission), String> {
         let token = self.token.parse::<TokenId>().map_err(|error| error.to_string())?;
         let secret = blake3::Hash::from_hex(&self.secret).map_err(|_| "the secret is not one".to_owned())?;
@@ -139,7 +138,7 @@ impl Request {
     }
 }
 
-/// Names are shown and typed by people.
+/// Checks that people can read and type a member's name.
 pub fn check_name(name: &str) -> Result<(), String> {
     let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if (1..=NAME_MAX).contains(&name.len()) && name.chars().all(good) {

@@ -7,8 +7,8 @@
 //!            server ──► MemberAdmit (judged and counted in the state) ──► members, cluster, member number
 //! ```
 //!
-//! Whether somebody may join is decided by the state when the command is applied; this module carries, proves and
-//! explains. It keeps nothing but a bounded memory of callers that failed.
+//! The state decides whether a machine may join when the command is applied. This module transports requests, verifies signatures and
+//! explains refusals. Its only state is a bounded list of callers that failed.
 
 pub mod authority;
 pub mod client;
@@ -35,13 +35,13 @@ pub struct Joinable {
     /// This coordinator's display name.
     pub name: String,
     pub authority: Arc<Authority>,
-    /// Serves under a certificate of the authority.
+    /// The TLS configuration, with a certificate issued by the authority.
     pub tls: Arc<rustls::ServerConfig>,
     /// Where the join port listens.
     pub bind: SocketAddr,
-    /// The name or address by which others reach this machine; `None`: what the ports are bound to.
+    /// The name or address by which others reach this machine; `None`: the bind address.
     pub advertise: Option<String>,
-    /// Where other coordinators may be as well, should all have moved since they last spoke.
+    /// Additional addresses of other coordinators, in case all have moved since their last contact.
     pub peers: Vec<Multiaddr>,
     /// Whether this is a `lote up`. Its interfaces stay on loopback, so the join port also serves Batch, for tasks.
     pub is_embedded: bool,
@@ -59,7 +59,7 @@ impl Joinable {
         public(self.advertise.as_deref(), bound)
     }
 
-    /// Where members dial this one, from where it listens.
+    /// Derives the addresses that other members dial from the addresses on which this coordinator listens.
     pub fn p2p_addresses(&self, listening: &[Multiaddr]) -> Vec<String> {
         let Some(advertise) = self.advertise.as_deref() else {
             return listening.iter().map(Multiaddr::to_string).collect();
@@ -72,16 +72,16 @@ impl Joinable {
     }
 }
 
-/// Serving over HTTPS.
+/// The settings for serving HTTPS.
 #[derive(Clone)]
 pub struct Https {
     pub tls: Arc<rustls::ServerConfig>,
-    /// Its certificate, in PEM.
+    /// The authority's certificate, in PEM.
     pub authority: String,
 }
 
 impl Https {
-    /// By which clients know the authority, in hexadecimal digits.
+    /// The fingerprint by which clients recognize the authority, in hexadecimal.
     pub fn fingerprint(&self) -> Option<String> {
         let certificate = CertificateDer::from_pem_slice(self.authority.as_bytes()).ok()?;
         Some(authority::hex(&authority::fingerprint(&certificate)))
@@ -99,15 +99,15 @@ impl std::fmt::Debug for Https {
 pub struct Front {
     /// `None` = plain HTTP.
     pub https: Option<Https>,
-    /// Where accounts have names of their own: `ACCOUNT.blob.DOMAIN` and `ACCOUNT.batch.DOMAIN`.
+    /// The domain under which each account has its own host names: `ACCOUNT.blob.DOMAIN` and `ACCOUNT.batch.DOMAIN`.
     pub domain: Option<String>,
-    /// Further names that lead here, such as that of a load balancer.
+    /// Further host names of this coordinator, such as a load balancer's name.
     pub names: Vec<String>,
     /// The origins whose web pages may use the interfaces: `https://host`, or `*` for any.
     pub origins: Vec<String>,
 }
 
-/// The URL of an interface that is bound there.
+/// Returns the URL of an interface that listens on `bound`.
 pub fn base_url(joinable: Option<&Joinable>, https: bool, bound: SocketAddr) -> String {
     let scheme = if https { "https" } else { "http" };
     let advertise = joinable.and_then(|joinable| joinable.advertise.as_deref());

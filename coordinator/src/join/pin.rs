@@ -1,8 +1,8 @@
-//! TLS towards a server that is known by the fingerprint of its authority's certificate alone.
+//! Certificate pinning: a TLS client that knows a server only by the fingerprint of its authority's certificate.
 //!
-//! The server must show that certificate, and its own must be signed by it and in date. Host names are not compared:
-//! the fingerprint came by a way the operator trusts (the token, the data folder), and only coordinators hold keys
-//! under it.
+//! The server must show that certificate, and its own certificate must be current and signed by the authority. Host names are not compared:
+//! the fingerprint came through a channel that the operator trusts (the token, the data folder), and only coordinators hold keys that the
+//! authority has certified.
 
 use super::authority::{fingerprint, hex};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

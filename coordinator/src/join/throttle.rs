@@ -1,5 +1,5 @@
-//! Callers that failed lately are asked to wait. A secret of 256 bits is not guessed; this keeps the guessing from
-//! costing anything, signatures and log entries above all.
+//! Rate-limits callers whose join requests failed recently. A 256-bit secret cannot be guessed; the limit only keeps guesses from costing
+//! signature checks and log entries.
 
 use lote_shared::network::neighbourhood;
 use std::collections::BTreeMap;
@@ -10,10 +10,10 @@ const FAILURES_MAX: u32 = 20;
 /// Failures of all callers in one window.
 const FAILURES_ALL_MAX: u32 = 2_000;
 const WINDOW_MS: u64 = 60_000;
-/// Callers remembered; the others count only among all.
+/// Maximum number of callers tracked individually. Further callers count only towards the total.
 const CALLERS_MAX: usize = 1_024;
 
-/// Failures by caller in the window that began last.
+/// Counts each caller's failures in the current time window.
 #[derive(Debug, Default)]
 pub struct Throttle {
     began_ms: u64,

@@ -1,7 +1,7 @@
-//! The text of a join token: one line that holds where to ask, whom to believe, and by what leave.
+//! The text of a join token: one line that holds the addresses to contact, the authority to trust, and the secret.
 //!
-//! `lote1.` and base64url of a body in the common codec and four bytes of its hash, so that a line that was cut or
-//! mistyped is told from one that is no good any more.
+//! The format is `lote1.`, then base64url of the encoded body and four bytes of its hash. The hash distinguishes a truncated or mistyped
+//! token from one that is no longer valid.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -27,14 +27,14 @@ pub struct Token {
     pub addresses: Vec<String>,
 }
 
-/// The secret is not for logs.
+/// Omits the secret, to keep it out of logs.
 impl std::fmt::Debug for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Token").field("id", &self.id).field("role", &self.role).finish_non_exhaustive()
     }
 }
 
-/// Why a text is no token.
+/// Why a text cannot be parsed as a token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("that is no join token; one starts with `{PREFIX}` and comes from `lote token create`")]

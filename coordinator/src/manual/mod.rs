@@ -1,4 +1,4 @@
-//! The manual, as the program carries it: its files by their paths in the repository, so that links between them hold.
+//! The manual that is embedded in the program. Its files keep their repository paths, so that links between them work.
 //!
 //! `lote` provides the files when it starts. This crate does not contain them, or every change of a page would compile it again.
 
@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 
 /// The table of contents.
 pub const START: &str = "docs/README.md";
-/// What error messages mean, in tables.
+/// The page whose tables explain error messages.
 const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
 
 static CARRIED: OnceLock<Manual> = OnceLock::new();
@@ -26,13 +26,13 @@ impl Manual {
         Manual { files: files.into_iter().collect() }
     }
 
-    /// From now on this process shows these pages.
+    /// Installs these pages as the manual of this process.
     pub fn carry(self) {
         // Only a second call would fail, and it would bring the same pages.
         let _ = CARRIED.set(self);
     }
 
-    /// An empty one in programs that are not `lote`, such as tests.
+    /// Returns the installed manual. It is empty in programs other than `lote`, such as tests.
     pub fn carried() -> &'static Manual {
         CARRIED.get_or_init(Manual::default)
     }
@@ -63,7 +63,7 @@ impl Manual {
         let page = self.page(TROUBLESHOOTING).unwrap_or_default();
         let cells = page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
         cells.flat_map(|cell| cell.split('`').step_by(2)).any(|message| {
-            // A single word, such as a code, says too little.
+            // A single word, such as a code, is too unspecific to match.
             message.contains(' ') && error.contains(message)
         })
     }

@@ -4,13 +4,13 @@ use super::Manual;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// Sections of an answer.
+/// Maximum number of sections in a search result.
 const SHOWN_MAX: usize = 12;
 /// Longest question that is read.
 const QUESTION_MAX: usize = 200;
-/// Words of a question that count; anyone may ask, and each costs time.
+/// Maximum number of search words. Anyone may search, and each word costs time.
 const WORDS_MAX: usize = 12;
-/// Words that questions have and answers do not need.
+/// Stop words, which the search ignores.
 const COMMON: [&str; 41] = [
     "a", "an", "and", "are", "as", "at", "be", "by", "can", "do", "does", "for", "from", "get", "have",
     "how", "i", "if", "in", "is", "it", "me", "my", "of", "on", "or", "so", "that", "the", "there", "this",
@@ -65,20 +65,20 @@ fn sections<'a>(path: &'a str, text: &'static str) -> Vec<Section<'a>> {
     sections
 }
 
-/// A word of a question, and how much it tells: rare ones tell most.
+/// A search word and its weight. Rare words weigh most.
 struct Word {
     stem: String,
     weight: u32,
 }
 
-/// The weights of the words that a text has.
+/// Sums the weights of the search words that occur in `text`.
 fn fits(wanted: &[Word], text: &str) -> u32 {
     let found: BTreeSet<String> = words(text).map(stem).collect();
     wanted.iter().filter(|word| found.contains(&word.stem)).map(|word| word.weight).sum()
 }
 
 impl Section<'_> {
-    /// How well it fits, and the line that fits best; `None`: not at all.
+    /// Returns the section's score and its best matching line; `None` if the section does not match.
     fn rank(&self, wanted: &[Word]) -> Option<(u32, &'static str)> {
         let body = self.lines.join("\n");
         let all = fits(wanted, &format!("{} {} {body}", self.title, self.heading));

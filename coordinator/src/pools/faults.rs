@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What happens at the next step of that kind.
+/// The fault to inject into an actor's next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     Panic,
-    /// Holds the actor's thread for so long.
+    /// Blocks the actor's thread for this long.
     BusyLoop(Duration),
 }
 
@@ -25,7 +25,7 @@ struct Inner {
     waiting: Mutex<BTreeMap<(PoolKey, ActorStep), Fault>>,
 }
 
-/// Shared by a test and the groups.
+/// The pending faults, shared by a test and the groups.
 #[derive(Debug, Clone, Default)]
 pub struct Faults(Arc<Inner>);
 

@@ -14,7 +14,7 @@ pub enum ActorStep {
     Timer,
 }
 
-/// Told to the parent once a step of a group panicked; the generation it names is finished.
+/// Sent to the parent when a group's step has panicked. It ends the named generation.
 #[derive(Debug, Clone, actix::Message)]
 #[rtype(result = "()")]
 pub struct GroupFailed {
@@ -24,7 +24,7 @@ pub struct GroupFailed {
     pub reason: String,
 }
 
-/// Whom an actor of a group tells about its failure.
+/// Reports the failure of a group's actor to its parent.
 #[derive(Debug, Clone)]
 pub struct Guard {
     pub pool: PoolKey,
@@ -33,8 +33,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Runs one step. After a panic the actor's own state is not looked at again: the parent is told and drops
-    /// the generation.
+    /// Runs one step. After a panic the actor's own state is not used again: the parent is notified and drops the generation.
     pub fn step<A: Actor<Context = Context<A>>>(
         &self,
         place: ActorStep,
@@ -54,9 +53,9 @@ impl Guard {
     }
 }
 
-/// Puts a signal between a parent and its child into the mailbox, full or not. Only for signals that must not be
-/// lost and whose number something else bounds; the caller says what. Whatever a host or a client can send as often
-/// as it likes goes by `send(..).await`, which waits until it is handled.
+/// Sends a signal between a parent and its child, even if the mailbox is full. Use it only for signals that must not be lost and whose
+/// number is bounded; the caller documents the bound. Messages that hosts or clients can trigger freely must use `send(..).await`, which
+/// waits until they are handled.
 #[expect(clippy::disallowed_methods, reason = "the number of these signals is bounded by something else")]
 pub fn signal<A, M>(to: &Addr<A>, message: M)
 where
@@ -68,7 +67,7 @@ where
     to.do_send(message);
 }
 
-/// Runs `work`; a panic becomes its message.
+/// Runs `work`, and turns a panic into an error with the panic's message.
 pub fn contain<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());

@@ -178,7 +178,7 @@ impl HostRegistry {
     }
 
     fn propose(&self, proposal: Proposal, ctx: &mut Context<Self>) {
-        // Every new leader finds the lease of a host expired that was lost or removed long ago.
+        // Every new leader sees expired leases for hosts that were lost or removed long ago.
         let name = |host| {
             self.engine.read(|cluster| {
                 cluster.host(host).filter(|host| host.state != HostState::Lost).map(|host| host.name.clone())

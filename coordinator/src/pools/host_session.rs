@@ -444,7 +444,7 @@ async fn take(
     })))
 }
 
-/// Submits an action, waiting for room in the engine's queue. The host's stream is not read meanwhile, which gives back-pressure.
+/// Submits an action, waiting for room in the engine's queue. The host's stream is not read during the wait, which gives back-pressure.
 async fn submit(
     parts: &SessionContext,
     account: AccountId,

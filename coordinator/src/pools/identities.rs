@@ -1,4 +1,4 @@
-//! Files that a task reads and writes as itself: whose URL has no signature, and whose container its pool's tasks may use.
+//! Signs the URLs of files that a task accesses with its own identity: unsigned URLs in containers that the pool's tasks may use.
 
 use super::messages::MessageBuilder;
 use crate::api::batch::identity;
@@ -9,7 +9,7 @@ use crate::data::address::{self, Hints};
 use crate::engine::Engine;
 use lote_shared::model::{AccountId, OutputFile, Owner, ResourceFile, ResourceSource};
 
-/// Who reads and writes.
+/// The identity with which a task reads and writes files.
 #[derive(Clone, Copy)]
 pub struct Identity<'a> {
     pub account: AccountId,
@@ -19,7 +19,8 @@ pub struct Identity<'a> {
 }
 
 impl Identity<'_> {
-    /// Puts a signature where an identity is named. What is none of this identity's goes without, and is refused where it is read.
+    /// Signs the URLs of files that name an identity. A URL that this identity may not use stays unsigned, so access to it is refused
+    /// later.
     pub fn sign(
         self,
         builder: &MessageBuilder,

@@ -1,8 +1,8 @@
 //! Ties the actor tree to leadership: one [`Tree`] for each term in which this member leads, none otherwise.
 //!
 //! A tree is built once this member leads and has applied all entries of earlier terms. It is dropped when leadership is lost or the term
-//! changes, even if the loss itself went unnoticed. A separate task does both, so requests do not wait for them: meanwhile callers find no
-//! tree, and hosts reconnect later.
+//! changes, even if the loss itself went unnoticed. A separate task does both, so requests do not wait for them: during a change, callers
+//! find no tree, and hosts reconnect later.
 
 use super::cluster_supervisor::GroupStatus;
 use super::faults::Faults;

@@ -278,7 +278,7 @@ if spec.process.is_some() { engine.read(|cluster| crate::folders::complete(clust
     }
 }
 
-/// Whether the node's worker starts a task's process itself. A worker of a release needs a shell line.
+/// Whether the node's worker starts a task's process itself. A worker of an older release needs a shell line.
 fn reads_process(cluster: &Cluster, node: NodeKey) -> bool {
     cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, PROCESS_PROTOCOL))
 }

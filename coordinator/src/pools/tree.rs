@@ -181,7 +181,7 @@ async fn pump(mut events: Receiver<Arc<Vec<Event>>>, roots: RootActors) {
     }
 }
 
-/// Waits for room in both mailboxes. Meanwhile events queue up in the engine's bounded event channel.
+/// Waits for room in both mailboxes. During the wait, events queue up in the engine's bounded event channel.
 async fn deliver(roots: &RootActors, batch: Option<Arc<Vec<Event>>>) {
     let _ = roots.supervisor.send(StateEvents(batch.clone())).await;
     let _ = roots.registry.send(StateEvents(batch)).await;

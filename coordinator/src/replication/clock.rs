@@ -1,6 +1,6 @@
 //! Cluster time: the timestamp that the leader gives each entry.
 //!
-//! Pure; the driver brings the readings of the machine's two clocks.
+//! This logic is pure: the driver passes in the readings of the wall clock and the monotonic clock.
 
 use lote_shared::model::Timestamp;
 use std::sync::Arc;
@@ -18,12 +18,11 @@ pub struct Reading {
     pub monotonic_us: u64,
 }
 
-/// Turns clock readings into stamps that never run backwards and never leap: a stamp is at most the previous one
-/// plus the monotonic time since, plus one second. While the wall clock is behind, time goes on at half speed, so
-/// that nothing that waits for it hangs.
+/// Turns clock readings into stamps that never run backwards and never leap: a stamp is at most the previous one plus the monotonic time
+/// since, plus one second. While the wall clock is behind, time advances at half speed, so that timers still expire.
 ///
-/// The first stamp of a process has no monotonic time since the previous one, which may be days old, and takes the
-/// wall clock at its word (but never backwards).
+/// The first stamp of a process has no monotonic time since the previous one, which may be days old, and so trusts the wall clock (but
+/// never moves backwards).
 #[derive(Debug, Clone)]
 pub struct ClockCore {
     /// In microseconds, so that half speed does not round to standstill.
@@ -64,7 +63,7 @@ impl ClockCore {
     }
 }
 
-/// Where the driver reads time.
+/// The driver's source of time.
 pub trait Time: Send + Sync + 'static {
     fn read(&self) -> Reading;
 }

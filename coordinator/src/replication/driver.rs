@@ -1,7 +1,7 @@
 //! The driver: takes requests from the engine's queue, gets their commands into the log (directly or through the leader), and answers the
 //! callers.
 //!
-//! **Group commit.** One batch is in flight at a time. Requests that arrive meanwhile accumulate and form the next batch, up to
+//! **Group commit.** One batch is in flight at a time. Requests that arrive in that time accumulate and form the next batch, up to
 //! [`COMMANDS_MAX`] commands or [`COMMAND_BYTES_MAX`] bytes. Beyond that, the engine's bounded queue fills up and callers must retry. So
 //! the number of disk syncs does not depend on the number of callers. Commands are proposed in submission order, except that bulk commands
 //! may be deferred to a later batch.

@@ -1,11 +1,11 @@
-//! Answers that are known and not yet given: their caller must find them in the state of this member.
+//! Holds answers back until this member has applied their entry, so that callers can read their own writes.
 
 use super::waiting::Answer;
 use crate::engine::Unavailable;
 use crate::state::{RefusalCode, Reply};
 use tokio::time::Instant;
 
-/// A read that waits.
+/// A pending linearizable read.
 pub struct Read {
     pub answer: Answer<()>,
     /// The request is answered only while this member leads in this term.

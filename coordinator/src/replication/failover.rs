@@ -1,4 +1,4 @@
-//! Fast failover: a leader that was killed is replaced before its silence would tell.
+//! Fast failover: replaces a killed leader without waiting for the election timeout.
 //!
 //! Connections of a killed process break at once. A voter that cannot reconnect to the leader asks the other voters whether they
 //! lost the leader too. If a majority did, the voter stands for election after a small random delay. Only that frees it from
@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch::Receiver;
 
-/// A leader that does not take a stream within this is taken for lost.
+/// A leader that accepts no stream within this time counts as lost.
 const REDIAL_WITHIN: Duration = Duration::from_millis(500);
 const LEAVE_WITHIN: Duration = Duration::from_millis(100);
 const ASK_WITHIN: Duration = Duration::from_millis(200);
@@ -33,7 +33,7 @@ const ASK_WITHIN: Duration = Duration::from_millis(200);
 const ASK_ROUNDS_MAX: u32 = 10;
 const ELECT_ROUNDS_MAX: u32 = 8;
 const ASK_AGAIN_AFTER_MS: u64 = 40;
-/// Delays before standing for election are spread over this.
+/// The range of the random delay before a voter stands for election.
 const SPREAD_MS: u64 = 30;
 /// The wait for answers after the first election. It grows with each round.
 const PAUSE_MS: u64 = 50;
@@ -45,18 +45,18 @@ const DEFER_MS: u64 = 200;
 pub enum Next {
     /// Ask the others again after this many milliseconds.
     Ask(u64),
-    /// Stand for election after so many milliseconds, then leave the others so many to do as much, then ask again.
+    /// Stand for election after `after_ms`, give the other voters `pause_ms` to do the same, then ask again.
     Elect { after_ms: u64, pause_ms: u64 },
     /// The other voters still reach the leader, or all rounds have failed.
     GiveUp,
 }
 
-/// One leader under suspicion, as one voter sees it.
+/// One voter's progress in replacing a leader that seems to be gone.
 #[derive(Debug)]
 pub struct Suspicion {
     me: MemberId,
     voters: BTreeSet<MemberId>,
-    /// This member should lead, if it has most of the log.
+    /// Whether this member should become leader if it has the longest log.
     stands: bool,
     asked: u32,
     elected: u32,

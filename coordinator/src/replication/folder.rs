@@ -7,7 +7,7 @@
 //! raft/log/        segments            raft/snapshots/   the newest snapshot
 //! state/current    name of the folder that holds the state: state/0000000000000001/ …
 //! ```
-//! The log and the vote are the truth. A state folder that cannot be trusted, or is behind what the log still has,
+//! The log and the vote are the source of truth. A state folder that cannot be trusted, or is behind what the log still has,
 //! is moved aside and rebuilt from snapshot and log.
 
 pub(super) mod blocking;
@@ -43,7 +43,7 @@ const POINTER: &str = "current";
 #[derive(Debug)]
 pub struct Folder {
     root: PathBuf,
-    /// The lock goes with the file.
+    /// Closing the file releases the lock.
     _lock: File,
 }
 
@@ -75,7 +75,7 @@ impl Folder {
         }
     }
 
-    /// A folder that holds no coordinator yet.
+    /// Opens a folder that holds no coordinator's data yet.
     pub(super) fn open_new(root: &Path) -> Result<Folder, Error> {
         if root.join("raft").exists() || root.join("state").exists() || root.join("format-version").exists() {
             return Err(Error::Exists { path: root.to_owned() });
@@ -112,12 +112,11 @@ impl Folder {
         }
     }
 
-    /// This member's number, if it has run before. A number that cannot be believed is an error: under another one it
-    /// could vote twice.
+    /// This member's number, if it has run before. A corrupt number is an error, because under a wrong number the member could vote twice.
     pub fn member(&self) -> Result<Option<MemberId>, Error> {
         let path = self.root.join("raft/member");
         let Some(text) = read_small(&path)? else {
-            // The state is made after the number was written, so it must have been there.
+            // The number is written before the state is created, so the number's file was lost.
             if self.root.join("state").join(POINTER).exists() {
                 return Err(Error::MemberUnknown { path });
             }
@@ -166,7 +165,7 @@ pub struct StateFolders {
     current: Option<String>,
     /// Made by [`Home::fresh`], not yet adopted.
     fresh: Option<String>,
-    /// The one before the current, while this process may have it open.
+    /// The previous state folder, which this process may still have open.
     replaced: Option<String>,
     next: u64,
 }
@@ -258,7 +257,7 @@ impl StateFolders {
             return Ok(());
         }
         let aside = self.folder.join("damaged");
-        // One is kept: the latest.
+        // Only the latest damaged folder is kept.
         if aside.exists() {
             fs::remove_dir_all(&aside).map_err(io_error(&aside))?;
         }
@@ -285,7 +284,7 @@ impl Home for StateFolders {
         };
         write_small(&self.folder.join(POINTER), &format!("{name}\n"))
             .map_err(|error| applier::Error::Home(error.to_string()))?;
-        // The old folder may still be open here; it goes with the next one, or at the next start.
+        // The old folder may still be open, so it is deleted at the next replacement or the next start.
         if let Some(older) = std::mem::replace(&mut self.replaced, self.current.replace(name)) {
             let _ = fs::remove_dir_all(self.folder.join(older));
         }
@@ -311,7 +310,7 @@ pub fn note_version(root: &Path, version: ClusterVersion) -> Result<(), Error> {
     Ok(())
 }
 
-/// `number checksum`: a flipped bit must not make it another member's.
+/// Writes `number checksum`. The checksum keeps a flipped bit from producing another member's number.
 pub(super) fn write_member(path: &Path, member: MemberId) -> Result<(), Error> {
     let number = member.to_string();
     write_small(path, &format!("{number} {}\n", crc_of(&number)))
@@ -330,7 +329,7 @@ fn read_small(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// Replaces a small file: the old or the new text is there, whatever happens.
+/// Replaces a small file atomically: a crash leaves either the old or the new text.
 pub(super) fn write_small(path: &Path, text: &str) -> Result<(), Error> {
     let temporary = path.with_extension("new");
     let parent = path.parent().unwrap_or(Path::new("."));

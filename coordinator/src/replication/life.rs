@@ -65,7 +65,7 @@ pub struct Life {
 /// The running member, and whether it is the only voter.
 pub type Started<C = TypeConfig> = Result<(Replica<C>, bool), Error>;
 
-/// The whole life of the `lote-raft` thread.
+/// The main function of the `lote-raft` thread.
 pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Started>) {
     let opened =
         open(&life.config, &life.start, &life.disks, machine.clone()).and_then(|(opened, applier)| {
@@ -82,7 +82,7 @@ pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Sta
             return;
         }
     };
-    // Nothing is ever sent: that it closes is the message.
+    // This channel carries no messages; closing it stops the flush thread.
     let (flush_end, flushing) = std_mpsc::sync_channel::<()>(0);
     let flusher = {
         let (machine, view) = (machine.clone(), state_machine.view());
@@ -124,7 +124,7 @@ pub struct Parts<M, L> {
     pub log_store: L,
     pub state_machine: StateMachine<M>,
     pub clock: ClockCore,
-    /// Turns true when the folder is free again.
+    /// Turns true when the folder is unlocked.
     pub ended: watch::Receiver<bool>,
 }
 
@@ -248,7 +248,7 @@ async fn join<C: Types, M: Machine>(
         .map_err(|error| failed(&error))?;
     let is_initialized = raft.is_initialized().await.map_err(|error| failed(&error))?;
     match start {
-        // A folder that waits to be added under another number founds nothing.
+        // Only the first member founds a cluster. A member with another number waits to be added.
         Start::Found { me } if !is_initialized && member == FIRST_MEMBER => {
             let members = BTreeMap::from([(member, me.clone())]);
             raft.initialize(members).await.map_err(|error| failed(&error))?;
@@ -256,7 +256,7 @@ async fn join<C: Types, M: Machine>(
         }
         _ => {}
     }
-    // The metrics may not say it yet.
+    // Ask Raft directly, because its metrics may lag.
     let is_only_voter = raft
         .with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([member]))
         .await

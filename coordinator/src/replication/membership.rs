@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A learner may vote when it lacks no more entries than this: it has the rest before anybody notices.
+/// A learner may become a voter when it lags by at most this many entries, because it then catches up almost at once.
 const LAG_MAX: u64 = 200;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// A step waits for a quorum; without one the next leader does it.
+/// How long a step waits for a quorum. If the quorum is lost, the next leader repeats the step.
 const STEP_WITHIN: Duration = Duration::from_secs(10);
 
 /// The facts from which the next step follows.
@@ -28,10 +28,10 @@ pub struct MembershipFacts {
     pub leaving: BTreeSet<MemberId>,
     /// The leaving coordinators whose chunks are still needed. They stay learners.
     pub needed: BTreeSet<MemberId>,
-    /// Everybody whom Raft replicates to.
+    /// All members to which Raft replicates: voters and learners.
     pub members: BTreeMap<MemberId, Member>,
     pub voters: BTreeSet<MemberId>,
-    /// A change of voters was begun and not ended.
+    /// Whether a change of voters is in progress (joint consensus).
     pub is_joint: bool,
     /// The last entry each member is known to have.
     pub matched: BTreeMap<MemberId, u64>,
@@ -44,9 +44,9 @@ pub enum Step {
     AddLearner(MemberId, Member),
     /// The member's addresses have changed.
     Update(MemberId, Member),
-    /// These vote from now on; the others are learners.
+    /// Makes these members the voters, and all others learners.
     SetVoters(BTreeSet<MemberId>),
-    /// A learner goes.
+    /// Removes a learner.
     Remove(MemberId),
 }
 
@@ -171,7 +171,7 @@ pub trait Roster: Send + Sync + 'static {
         BTreeSet::new()
     }
 
-    /// Raft no longer knows this one, says the leader of `term`. It is asked again until it is no longer leaving.
+    /// The leader of `term` reports that Raft has removed this member. The call repeats while the member is listed as leaving.
     fn left(&self, _term: u64, _member: MemberId) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
@@ -368,7 +368,7 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// From any start the steps end, with an odd number of voters that are all desired, if enough have caught up.
+        /// From any membership, the steps terminate. If enough members have caught up, the voters are then all desired and odd in number.
         #[test]
         fn steps_come_to_an_end(
             desired in proptest::collection::btree_set(1_u64..7, 1..6),

@@ -6,7 +6,7 @@
 //!   │ reads           └── replies ◄── state_machine ◄──┘
 //!   └── memory, store ◄── applier (its own thread) ──► store (rows and position in one batch), snapshots
 //! ```
-//! On a member that does not lead, the driver sends what gathers to the leader instead ([`forward`]); openraft speaks
+//! On a member that does not lead, the driver sends its batches to the leader instead ([`forward`]); openraft speaks
 //! to the other members through [`transport`] and [`serve`], over libp2p.
 //!
 //! Threads: `lote-raft` runs openraft, the driver and the streams to other members on a tokio runtime of its own and
@@ -72,7 +72,7 @@ const MIB: u64 = 1024 * 1024;
 pub struct Config {
     /// The data folder; created if it is missing.
     pub folder: PathBuf,
-    /// Entries between two snapshots. `None`: one is made when the log has outgrown the last one.
+    /// Entries between two snapshots. `None`: a snapshot is built when the log outgrows the last snapshot.
     pub snapshot_entries: Option<u64>,
     /// Entries kept in the log although a snapshot has them.
     pub keep_entries: u64,
@@ -83,7 +83,7 @@ pub struct Config {
     pub segment_bytes: u64,
     /// Memory for sled's pages.
     pub store_cache_bytes: u64,
-    /// Where the other members are looked for besides where they said they are.
+    /// Additional addresses to try for the other members, besides their announced addresses.
     pub elsewhere: Vec<Multiaddr>,
 }
 
@@ -110,7 +110,7 @@ pub enum Start {
     /// An empty folder waits until the leader adds this number. The number must be new, because a member that lost its log may
     /// have forgotten votes. A folder that was recovered since keeps its higher number.
     Join { member: MemberId },
-    /// Only a folder that was used before.
+    /// Requires an existing member's folder.
     Resume,
 }
 
@@ -149,7 +149,7 @@ pub enum Error {
     NoCoordinator { path: PathBuf },
     #[error("`{path}` is there already; choose another folder")]
     Exists { path: PathBuf },
-    /// Includes a log that lost acknowledged writes: [`log::Error::BehindMark`] and its kin.
+    /// Includes a log that lost acknowledged writes: [`log::Error::BehindMark`] and similar errors.
     #[error(transparent)]
     Log(#[from] log::Error),
     #[error(
@@ -174,7 +174,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether nothing is wrong but the build: the data belong to a cluster version that it does not support.
+    /// Returns the cause if the only problem is that this build does not support the data's cluster version.
     fn unsupported(&self) -> Option<&Unsupported> {
         use crate::store::Error as Store;
         match self {
@@ -187,7 +187,7 @@ impl Error {
     }
 }
 
-/// A state of `path` that does not load: another build is the remedy, or a recovery.
+/// Converts a failure to load the state at `path` into an error that names the remedy: another build, or a recovery.
 fn load_error(path: &Path) -> impl FnOnce(LoadError) -> Error {
     let path = path.to_owned();
     move |error| match error {
@@ -220,7 +220,7 @@ pub async fn open_member_at(
     network: Option<Network>,
     time: Arc<dyn Time>,
 ) -> Result<(Engine, Replica), Error> {
-    // The folder's store takes this one's place before anything is read or applied.
+    // A placeholder: the folder's store replaces it before anything is read or applied.
     let store = Arc::new(SwitchStore::new(Arc::new(MemoryStore::new())));
     let (engine, queue) = Engine::new(Cluster::new(), store.clone());
     let machine = Arc::new(EngineMachine::new(&engine, store));

@@ -1,4 +1,4 @@
-//! One running member, as the rest of the coordinator holds it. Its threads are in [`super::life`].
+//! The coordinator's handle to its running Raft member. Its threads are in [`super::life`].
 
 use super::apply::applier::View;
 use super::apply::machine::Machine;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// The only voter needs no one's vote; this only ends a start that hangs.
+/// A sole voter needs no other votes, so this timeout only ends a start that hangs.
 const LEAD_WITHIN: Duration = Duration::from_secs(30);
 
 /// A member's current role.
@@ -37,7 +37,7 @@ pub enum Role {
     Stopped,
 }
 
-/// A look at a member.
+/// A member's status at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub member: MemberId,
@@ -59,7 +59,7 @@ pub struct Status {
     pub log: log::Counts,
     /// Why this member has stopped by itself.
     pub stopped: Option<String>,
-    /// Why the last snapshot was not made, if it was not; it is tried again.
+    /// The error of the last snapshot build, if it failed. Failed builds are retried.
     pub snapshot_trouble: Option<String>,
     /// Why no entry can be written now: too little is free on the disk.
     pub disk_trouble: Option<FullDisk>,
@@ -70,7 +70,7 @@ pub struct Status {
 pub struct MemberStatus {
     pub member: Member,
     pub is_voter: bool,
-    /// The last entry it is known to have; only the leader knows.
+    /// The last entry that the member is known to have. Only the leader knows this.
     pub matched: Option<u64>,
 }
 
@@ -148,7 +148,7 @@ impl<C: Types> Replica<C> {
         let _ = self.ended.clone().wait_for(|ended| *ended).await;
     }
 
-    /// Has this member stop by itself: it takes part in nothing from now on.
+    /// Stops this member as if it had failed: it no longer takes part in the cluster.
     pub fn halt(&self, why: String) {
         halt(&self.view, &self.stop, why);
     }
@@ -161,7 +161,7 @@ impl<C: Types> Replica<C> {
         self.status().stopped.unwrap_or_else(|| "the member has stopped".to_owned())
     }
 
-    /// Follows who leads.
+    /// Subscribes to changes of leadership.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
@@ -210,7 +210,7 @@ impl<C: Types> Replica<C> {
         self.gate.free()
     }
 
-    /// Raft's members. Every member knows them; how far each is only the leader does.
+    /// Returns Raft's members. Only the leader also knows their replication progress.
     pub fn members(&self) -> BTreeMap<MemberId, MemberStatus> {
         let metrics = self.raft.metrics().borrow().clone();
         let membership = metrics.membership_config.membership();
@@ -234,7 +234,7 @@ impl<C: Types> Replica<C> {
         self.runtime.spawn(membership::keep(self.raft.clone(), self.leadership(), roster));
     }
 
-    /// Has a snapshot written now; it is done some time after this returns.
+    /// Triggers a snapshot build, and returns without waiting for it.
     pub async fn snapshot(&self) -> Result<(), Error> {
         self.raft.trigger().snapshot().await.map_err(|error| Error::Raft(error.to_string()))
     }

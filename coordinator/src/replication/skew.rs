@@ -19,13 +19,13 @@ use super::types::MemberId;
 use lote_shared::model::Timestamp;
 use std::collections::BTreeMap;
 
-/// Further off than this a member may not lead.
+/// A member whose clock is further than this from the median may not lead.
 pub const OFF_MS: u64 = 5_000;
 /// A wrong clock counts as right again within this distance of the median.
 const BACK_MS: u64 = 4_000;
-/// A member that knows no other clock yet waits so long for the first answers before it stands for election.
+/// A member that knows no other clock yet waits this long for the first answers before it stands for election.
 const FIRST_ANSWERS_MS: u64 = 3_000;
-/// Without a leader for so long even a member whose clock is off stands for election.
+/// After this long without a leader, even a member with a wrong clock stands for election.
 const LEADERLESS_MS: u64 = 6_000;
 /// How long a leader stays silent for another one to be elected.
 const HAND_OVER_MS: u64 = 10_000;
@@ -35,9 +35,9 @@ const REST_MS: u64 = 60_000;
 /// The offset of another member's wall clock from this member's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Offset {
-    /// How far it is ahead, in milliseconds; negative if it is behind.
+    /// How far the other clock is ahead, in milliseconds; negative if it is behind.
     pub ahead_ms: i64,
-    /// The truth is at most so far from that.
+    /// The maximum error of `ahead_ms`.
     pub within_ms: u64,
 }
 
@@ -48,7 +48,7 @@ impl Offset {
         let round_ms = after.monotonic_us.saturating_sub(before.monotonic_us).div_ceil(1_000);
         let ours = before.wall.0.saturating_add(round_ms / 2);
         let ahead = i128::from(theirs.0) - i128::from(ours);
-        // One more for the two clocks' rounding.
+        // The error bound gets one extra millisecond, because both clocks round.
         let ahead_ms = i64::try_from(ahead).unwrap_or(if ahead > 0 { i64::MAX } else { i64::MIN });
         Offset { ahead_ms, within_ms: round_ms.div_ceil(2) + 1 }
     }
@@ -83,7 +83,7 @@ pub fn judge(clocks: &BTreeMap<MemberId, Offset>, voters: usize) -> BTreeMap<Mem
     clocks.iter().map(|(member, clock)| (*member, off(clock))).collect()
 }
 
-/// Whether a clock that is so far off is wrong.
+/// Whether a clock that is `off_ms` from the median counts as wrong.
 pub fn is_off(off_ms: i64, was_off: bool) -> bool {
     off_ms.unsigned_abs() > if was_off { BACK_MS } else { OFF_MS }
 }
@@ -93,7 +93,7 @@ pub fn is_off(off_ms: i64, was_off: bool) -> bool {
 pub struct ClockFacts {
     /// The time on this member's monotonic clock.
     pub now_ms: u64,
-    /// This member's own clock, if others are known.
+    /// The distance of this member's clock from the median, if other clocks are known.
     pub off_ms: Option<i64>,
     /// No other member votes.
     pub is_alone: bool,
@@ -107,9 +107,9 @@ pub struct ClockFacts {
 /// Whether this member may stand for election and act as leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ElectionPermission {
-    /// Stand for election.
+    /// Whether the member may stand for election.
     pub stands: bool,
-    /// Lead, if it does: else it falls silent, so that another one is elected.
+    /// Whether a leader may continue. If false, it stops sending heartbeats, so that another member is elected.
     pub leads: bool,
 }
 

@@ -21,7 +21,7 @@ pub type MemberId = u64;
 pub struct Member {
     /// The libp2p peer id; empty while there is one coordinator without a network.
     pub peer: String,
-    /// Where it can be dialled, as multiaddresses.
+    /// The multiaddresses at which the member can be dialled.
     pub addresses: Vec<String>,
 }
 
@@ -79,7 +79,7 @@ pub enum Error {
     Kind(u8),
 }
 
-/// Limits of one entry: so many commands, so many bytes of commands.
+/// Limits on the number of commands in one entry, and on their total size.
 pub const COMMANDS_MAX: usize = 2_000;
 pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 const _: () = assert!(COMMAND_BYTES_MAX >= 4 * command::SIZE_MAX as usize);
@@ -120,7 +120,7 @@ impl From<MembershipRow> for Membership<MemberId, Member> {
     }
 }
 
-/// An openraft entry as the log keeps it.
+/// Converts an openraft entry to the log's format.
 pub fn to_log<C: Types>(entry: &openraft::Entry<C>) -> Result<log::Entry, codec::Error> {
     let mut body = BytesMut::new();
     match &entry.payload {
@@ -138,7 +138,7 @@ pub fn to_log<C: Types>(entry: &openraft::Entry<C>) -> Result<log::Entry, codec:
     Ok(log::Entry { id: to_id(&entry.log_id), body: body.freeze() })
 }
 
-/// The entry that the log kept; its payload shares the log's bytes.
+/// Converts a stored entry to an openraft entry, whose payload shares the log's bytes.
 pub fn from_log<C: Types>(entry: &log::Entry) -> Result<openraft::Entry<C>, Error> {
     let payload = match entry.body.first() {
         None => return Err(Error::Empty),

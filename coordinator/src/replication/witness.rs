@@ -25,11 +25,10 @@ use tokio::time::Instant;
 pub const GRACE: Duration = Duration::from_secs(3);
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// When it takes part already.
+/// The retry interval once this member takes part in Raft.
 const ASK_LATER: Duration = Duration::from_secs(5);
 
-/// How far a log was on stable storage, and under which vote. A later vote may have taken entries away again, the same
-/// one never did.
+/// A log's last durable entry, and the vote at that time. Entries may be truncated under a later vote, but never under the same vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Standing {
     /// Term and member voted for.
@@ -65,7 +64,7 @@ impl Standing {
         known.map(|(vote, last)| Standing { vote: (vote.term, vote.member), last: last.map(EntryId::from) })
     }
 
-    /// Whether this is an older copy of a disk that others remember so.
+    /// Whether this disk is behind the standing that another member remembers, and so is an older copy.
     fn is_older_than(&self, known: &Standing) -> bool {
         self.vote <= known.vote && self.last < known.last
     }
@@ -97,13 +96,13 @@ impl Memory {
 enum Next {
     /// These members have not answered yet.
     Ask(Vec<MemberId>),
-    /// All have, and none knows of more than this disk.
+    /// All members have answered, and no member remembers more than this disk holds.
     Done,
-    /// This one does.
+    /// The named member remembers more than this disk holds.
     Older(MemberId),
 }
 
-/// The questions of one start.
+/// Tracks the answers to the check that a member makes at each start.
 #[derive(Debug)]
 struct Inquiry {
     /// The standing of this member's disk at the start.

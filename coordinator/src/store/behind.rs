@@ -1,13 +1,13 @@
-//! A [`Store`] that takes batches at once and has another one write them, on a thread of its own.
+//! A write-behind [`Store`]: it accepts batches at once, and a background thread writes them to an inner store.
 //!
-//! Whoever writes to the cluster waits for the entry to be applied, and sled takes 10 to 20 µs for a row, and half a
-//! millisecond and a dozen wake-ups for the smallest batch: with this, what is applied is told as soon as memory has it. The
-//! log is what survives; the rows behind are written in its order, so after a crash they are those of an earlier entry, as
-//! they always could be. Rows that are written again meanwhile are written once.
+//! Every write to the cluster waits until its entry is applied. sled takes 10 to 20 µs per row, and half a millisecond and a dozen wake-ups
+//! for the smallest batch. With this store, an entry is answered as soon as its rows are in memory. The log provides durability. Rows are
+//! written in log order, so a crash leaves the rows of an earlier entry, as it could without this store. A row that changes again while it
+//! waits is written once.
 //!
-//! While the store behind has no room, what is taken waits in memory; little comes then, for the log has none either.
+//! While the disk is full, accepted rows wait in memory. Few rows arrive then, because the log has no space either.
 //!
-//! Reads see what was taken: what is not written yet lies in two maps, one being filled and one being written.
+//! Reads see all accepted rows. Unwritten rows are in two maps: one being filled and one being written.
 
 use super::{Error, Store, Write};
 use parking_lot::{Condvar, Mutex};
@@ -18,14 +18,14 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// From so many rows on, writers wait until those before are written: some 40 ms of sled's work.
+/// With this many rows pending, writers wait until earlier rows are written. That is about 40 ms of sled's work.
 const ROWS_MAX: usize = 4_000;
-/// Fewer than these wait a moment for more: the row of a short task is then written once, and the disk syncs the log instead.
+/// A smaller batch waits briefly for more rows: the row of a short task is then written once, and the disk syncs the log instead.
 const ROWS_SOON: usize = 1_000;
 const MOMENT: Duration = Duration::from_millis(100);
-/// How long a store without room is left alone.
+/// The pause before a write to a full disk is retried.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
-/// More rows than this do not wait for room.
+/// Maximum number of rows that wait in memory while the disk is full.
 const FULL_ROWS_MAX: usize = 100_000;
 /// Rows that a scan takes out of the maps at once.
 const SLICE_ROWS: usize = 1_024;
@@ -35,13 +35,13 @@ pub(super) type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 #[derive(Debug, Default)]
 struct State {
     filling: Rows,
-    /// Empty unless the thread is at it.
+    /// The rows that the thread is writing; empty while it is idle.
     writing: Arc<Rows>,
-    /// Why nothing is written any more.
+    /// The error that has stopped all writing for good.
     failure: Option<Error>,
-    /// Why nothing is written for now.
+    /// The disk-full error that pauses writing.
     full: Option<Error>,
-    /// Nothing waits for more.
+    /// Whether the thread writes at once, without waiting for more rows.
     hurries: bool,
     is_over: bool,
 }
@@ -49,13 +49,13 @@ struct State {
 #[derive(Debug, Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Something is to be written, or it is over.
+    /// Signalled when there are rows to write, or the store closes.
     filled: Condvar,
-    /// What was being written is, or never will be.
+    /// Signalled when a write has finished or failed.
     written: Condvar,
 }
 
-/// The store before the one that is behind.
+/// A write-behind buffer in front of another store.
 pub struct BehindStore {
     inner: Arc<dyn Store>,
     shared: Arc<Shared>,
@@ -77,17 +77,17 @@ impl State {
         self.full.clone().map_or(Ok(()), Err)
     }
 
-    /// Whether it helps to wait for the thread.
+    /// Whether the thread can make progress, so that waiting for it is useful.
     fn is_writing(&self) -> bool {
         self.failure.is_none() && self.full.is_none()
     }
 
-    /// What is not written yet of the rows from `start` on, and where the next of them is if these are not all.
+    /// Returns a slice of the unwritten rows from `start` on, and the next key if more remain.
     fn slice(&self, start: &[u8], end: Option<&[u8]>) -> (Rows, Option<Vec<u8>>) {
         let range = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
         let mut rows = Rows::new();
         let mut next: Option<Vec<u8>> = None;
-        // The newer ones last.
+        // The newer map comes last, so that its rows win.
         for map in [&*self.writing, &self.filling] {
             for (taken, (key, value)) in map.range::<[u8], _>(range).enumerate() {
                 if taken == SLICE_ROWS {
@@ -98,7 +98,7 @@ impl State {
             }
         }
         if let Some(next) = &next {
-            // Of the other map there may be more beyond.
+            // Cut the slice at `next`, because the other map may have added rows beyond it.
             rows.split_off(next);
         }
         (rows, next)
@@ -143,7 +143,7 @@ impl Shared {
         }
     }
 
-    /// It is over before there is room: the log brings the rows forward at the next start.
+    /// Retries a write while the disk is full. If the store closes first, the next start restores the rows from the log.
     fn write_when_there_is_room(&self, inner: &dyn Store, batch: &[Write]) -> Result<(), Error> {
         loop {
             let result = inner.write(batch);
@@ -152,7 +152,7 @@ impl Shared {
             if state.full.replace(error.clone()).is_none() {
                 tracing::error!(%error, "the disk is full; changes of the stored state wait in memory");
             }
-            // Nobody is to wait for it.
+            // Wake the waiting callers, because they must not block on a full disk.
             self.written.notify_all();
             if state.is_over {
                 return result;
@@ -232,7 +232,7 @@ impl Store for BehindStore {
         }
     }
 
-    /// Waits if too much is not written yet. An error may be that of an earlier batch.
+    /// Blocks while too many rows are unwritten. An error may come from an earlier batch.
     fn write(&self, batch: &[Write]) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
@@ -247,7 +247,7 @@ impl Store for BehindStore {
         }
         let before = state.filling.len();
         state.filling.extend(batch.iter().cloned());
-        // It is woken for the first rows, and when there are enough.
+        // Wake the thread for the first rows, and again when the batch is large enough.
         let wakes = before == 0 || (before < ROWS_SOON && state.filling.len() >= ROWS_SOON);
         drop(state);
         if wakes {
@@ -258,7 +258,7 @@ impl Store for BehindStore {
 
     fn flush(&self) -> Result<(), Error> {
         let mut state = self.shared.state.lock();
-        // Whoever writes meanwhile may be waited for, too, but not for ever: two turns of the thread are enough.
+        // Two rounds of the thread cover all earlier rows. The limit keeps concurrent writers from delaying the flush for ever.
         for _ in 0..2 {
             if state.is_writing() && !(state.filling.is_empty() && state.writing.is_empty()) {
                 state.hurries = true;
@@ -278,7 +278,7 @@ impl Store for BehindStore {
     }
 }
 
-/// Everything that was taken is written before the store is closed.
+/// Writes all accepted rows before the store closes.
 impl Drop for BehindStore {
     fn drop(&mut self) {
         self.shared.state.lock().is_over = true;

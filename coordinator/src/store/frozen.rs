@@ -1,56 +1,56 @@
-//! A store's rows as they were at one moment, read slice by slice while batches go on being written.
+//! A point-in-time view of a store, which is read in slices while writes continue.
 //!
-//! Copy-aside: whoever writes first shows the keys to [`Frozen::before_write`], which keeps what those rows were, if
-//! they lie ahead of the cursor and are not kept yet. [`Frozen::next_slice`] reads on from the cursor and puts what was
-//! kept in the place of what is there now. So no scan has to be a point in time: sled's is none.
+//! Copy-on-write: a writer first passes its keys to [`Frozen::before_write`], which saves the old values of rows ahead of the cursor, once
+//! each. [`Frozen::next_slice`] reads from the cursor, and substitutes the saved values for the current ones. So the store's scans need not
+//! be consistent snapshots, and sled's are not.
 //!
-//! Memory: a key, its old value and [`KEPT_OVERHEAD`] bytes for each row that was written ahead of the cursor. It is
-//! given back as the cursor passes; whoever reads slices must be quick enough ([`Frozen::kept_bytes`]).
+//! Memory: a key, its old value and [`KEPT_OVERHEAD`] bytes for each row that was written ahead of the cursor. It is freed as the cursor
+//! passes; the reader must keep up with the writes ([`Frozen::kept_bytes`]).
 
 use super::{Error, Store};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What an entry of the map takes beside its bytes, about.
+/// The approximate memory overhead of one map entry.
 const KEPT_OVERHEAD: usize = 96;
 
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// How much one slice may take: it ends at the first row beyond either.
+/// The limits of one slice. A slice ends at the first row beyond either limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SliceMax {
-    /// Rows that are looked at, also those that are left out because they are new.
+    /// The number of rows scanned, including new rows that are skipped.
     pub rows: usize,
     /// Bytes of keys and values.
     pub bytes: usize,
 }
 
-/// The view. One thread writes the store and reads slices, so neither happens in the middle of the other.
+/// The point-in-time view. One thread writes the store and reads slices, so neither happens in the middle of the other.
 #[derive(Debug)]
 pub struct Frozen {
     store: Arc<dyn Store>,
-    /// Every row below it has been read; `None` after the last one.
+    /// Every row before this key has been read; `None` after the last row.
     cursor: Option<Vec<u8>>,
-    /// What rows from the cursor on were when the view was made, if they were written since; `None`: not there.
+    /// The original values of changed rows from the cursor on. `None` means that the row did not exist.
     kept: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     kept_bytes: usize,
-    /// A slice could not be read, and what it had taken is gone; or a row could not be kept.
+    /// Whether old values were lost, because reading a slice or saving a row failed.
     is_broken: bool,
 }
 
 impl Frozen {
-    /// The rows as they are now.
+    /// Freezes the store's current rows.
     pub fn new(store: Arc<dyn Store>) -> Frozen {
         Frozen { store, cursor: Some(Vec::new()), kept: BTreeMap::new(), kept_bytes: 0, is_broken: false }
     }
 
-    /// Bytes kept aside, with what the map takes for them.
+    /// The memory that the saved rows use, including the map's overhead.
     pub fn kept_bytes(&self) -> usize {
         self.kept_bytes
     }
 
-    /// To be called before rows with these keys are written, in whatever order and however often they occur.
+    /// Saves the old values of these rows; call it before writing them. Keys may repeat and come in any order.
     pub fn before_write<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) -> Result<(), Error> {
         let Some(cursor) = &self.cursor else { return Ok(()) };
         for key in keys {
@@ -74,7 +74,7 @@ impl Frozen {
         let mut slice = Slice { max, rows: Vec::new(), looked_at: 0, bytes: 0 };
         let mut next = None;
         let scanned = store.scan(&start, None, &mut |key, value| {
-            // Rows that are gone by now come in between.
+            // First add the deleted rows that sort before this key.
             next = self.take_kept(&mut slice, Some(key)).or_else(|| slice.is_full().then(|| key.to_vec()));
             if next.is_some() {
                 return false;
@@ -91,7 +91,7 @@ impl Frozen {
         Ok(Some(slice.rows))
     }
 
-    /// Moves what was kept of keys below `end` into the slice; the key at which that became full, if it did.
+    /// Moves the saved rows with keys below `end` into the slice. If the slice fills up, returns the key at which to continue.
     fn take_kept(&mut self, slice: &mut Slice, end: Option<&[u8]>) -> Option<Vec<u8>> {
         while let Some(first) = self.kept.first_entry()
             && end.is_none_or(|end| first.key().as_slice() < end)
@@ -105,7 +105,7 @@ impl Frozen {
         None
     }
 
-    /// The first one that was kept; with a key, only if it is that of this key.
+    /// Removes and returns the first saved row. If `key` is given, the row must have that key.
     fn pop_kept(&mut self, key: Option<&[u8]>) -> Option<(Vec<u8>, Option<Vec<u8>>)> {
         let first = self.kept.first_entry()?;
         if key.is_some_and(|key| first.key().as_slice() != key) {
@@ -129,12 +129,12 @@ struct Slice {
 }
 
 impl Slice {
-    /// There is always room for one, so that the cursor moves.
+    /// A slice always has room for one row, so that the cursor advances.
     fn is_full(&self) -> bool {
         self.looked_at > 0 && (self.looked_at >= self.max.rows || self.bytes >= self.max.bytes)
     }
 
-    /// Takes a row as it was then, if it was there.
+    /// Adds a row with its frozen value, unless the row did not exist then.
     fn add(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         self.looked_at += 1;
         self.bytes += key.len() + value.as_ref().map_or(0, Vec::len);

@@ -40,7 +40,7 @@ impl<'a> Page<'a> {
         (is_packed || crc == expected).then_some(Page { crc, first_key, body, is_packed })
     }
 
-    /// Calls `each` for the rows in order until it returns false. Returns whether it never did.
+    /// Calls `each` for the rows in order until it returns false. Returns whether the walk reached the end.
     pub fn walk(&self, mut each: impl FnMut(&[u8], &[u8]) -> bool) -> Result<bool, Malformed> {
         if !self.is_packed {
             return Ok(each(self.first_key, self.body));

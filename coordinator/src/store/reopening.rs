@@ -1,8 +1,8 @@
-//! A [`Store`] that is left alone while its disk has no room, and opened anew if a write failed all the same.
+//! A [`Store`] that avoids writes while its disk is full, and is reopened if a write fails anyway.
 //!
-//! After such a write sled takes none any more and fails many reads, and what it had not flushed may be gone when it is
-//! opened again. So nothing is written without room, and the rows since the last flush are kept here, to be written once
-//! more. Until there is room every write and flush answers [`Error::Full`]; the first one after that mends the store.
+//! After a failed write, sled refuses all writes and fails many reads, and reopening may lose unflushed rows. So nothing is written without
+//! room, and the rows since the last flush are kept here, to be written once more. Until there is room every write and flush answers
+//! [`Error::Full`]; the next call after that reopens the store.
 
 use super::behind::Rows;
 use super::{Error, Store, Write};
@@ -10,42 +10,42 @@ use parking_lot::{Mutex, RwLock};
 use std::fmt;
 use std::sync::Arc;
 
-/// Rows that are kept at most: with more the store is flushed.
+/// Maximum number of unflushed rows in memory. More rows trigger a flush.
 const KEPT_ROWS_MAX: usize = 50_000;
 
-/// Opens the store; the one before is closed by then.
+/// Opens the store. The previous instance is closed first.
 pub type Open = Box<dyn Fn() -> Result<Arc<dyn Store>, Error> + Send + Sync>;
-/// Whether something may be written.
+/// Checks whether the disk has space for a write.
 pub type HasRoom = Box<dyn Fn() -> bool + Send + Sync>;
 
 #[derive(Debug, Default)]
 struct UnflushedRows {
-    /// Since the last flush began.
+    /// Rows written since the last flush began.
     written: Rows,
-    /// Before, while that flush is under way.
+    /// Earlier rows, kept while that flush runs.
     flushing: Rows,
-    /// The store takes nothing until it is opened anew.
+    /// Whether the store must be reopened before it accepts writes.
     is_broken: bool,
-    /// How often it was.
+    /// How often the store was reopened.
     reopened: u64,
 }
 
 impl UnflushedRows {
-    /// No flush is under way any more, and none has succeeded.
+    /// Marks the rows of an unsuccessful flush as unflushed again.
     fn take_back(&mut self) {
         let newer = std::mem::replace(&mut self.written, std::mem::take(&mut self.flushing));
         self.written.extend(newer);
     }
 }
 
-/// Locks are taken in the order of the fields; whoever reads takes the last alone.
+/// Locks are taken in the order of the fields; readers take only the last lock.
 pub struct ReopeningStore {
     open: Open,
     has_room: HasRoom,
-    /// Held by whoever flushes.
+    /// Held during a flush.
     flush: Mutex<()>,
     kept: Mutex<UnflushedRows>,
-    /// `None` if it could not be opened.
+    /// `None` if the store could not be opened.
     inner: RwLock<Option<Arc<dyn Store>>>,
 }
 
@@ -61,7 +61,7 @@ impl ReopeningStore {
         Ok(ReopeningStore { open, has_room, flush: Mutex::default(), kept: Mutex::default(), inner })
     }
 
-    /// A scan may read other rows on its way, so a writer that waits keeps no reader out.
+    /// A scan's callback may read other rows, so a waiting writer must not block readers.
     fn with<T>(&self, call: impl FnOnce(&dyn Store) -> Result<T, Error>) -> Result<T, Error> {
         match &*self.inner.read_recursive() {
             Some(store) => call(&**store),
@@ -69,7 +69,7 @@ impl ReopeningStore {
         }
     }
 
-    /// There is room, and the store takes what is written.
+    /// Checks for disk space, and reopens the store if it is broken.
     fn prepare(&self, kept: &mut UnflushedRows) -> Result<(), Error> {
         if !(self.has_room)() {
             return Err(Error::Full("its disk has no room".to_owned()));
@@ -77,7 +77,7 @@ impl ReopeningStore {
         if !kept.is_broken {
             return Ok(());
         }
-        // In one batch, so that the rows are those of one moment whatever happens.
+        // Write one atomic batch, so that the rows stay consistent even after a crash.
         let rows = kept.flushing.iter().filter(|(key, _)| !kept.written.contains_key(*key));
         let batch: Vec<Write> =
             rows.chain(&kept.written).map(|(key, value)| (key.clone(), value.clone())).collect();
@@ -136,7 +136,7 @@ impl Store for ReopeningStore {
             Ok(()) => kept.flushing.clear(),
             Err(error) => {
                 kept.take_back();
-                // Somebody who wrote may have mended it meanwhile.
+                // A concurrent writer may have reopened the store already.
                 kept.is_broken |= matches!(error, Error::Full(_)) && kept.reopened == reopened;
             }
         }

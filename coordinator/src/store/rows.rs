@@ -1,15 +1,15 @@
-//! All rows of a store as an iterator, read in slices, so that millions of rows never stand in memory at once.
+//! All rows of a store as an iterator, read in slices, so that millions of rows are never in memory at once.
 
 use super::{Error, Store};
 
 /// Rows read by one scan.
 const SLICE_ROWS: usize = 1_024;
-/// A slice ends early once it holds so many bytes.
+/// A slice ends early once it holds this many bytes.
 const SLICE_BYTES: usize = 1024 * 1024;
 
 type Row = (Vec<u8>, Vec<u8>);
 
-/// Every row in key order. Ends after the first error. Not a point in time if somebody writes meanwhile.
+/// Every row in key order. Ends after the first error. Concurrent writes can make the result inconsistent.
 pub fn rows(store: &dyn Store) -> Rows<'_> {
     Rows { store, next: Some(Vec::new()), slice: Vec::new().into_iter() }
 }
@@ -22,7 +22,7 @@ pub struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    /// Leaves out all rows whose keys begin with these bytes, as that of the last row did.
+    /// Skips the remaining rows with this key prefix. The last returned row must have the prefix.
     pub fn skip_prefix(&mut self, prefix: &[u8]) {
         while self.slice.as_slice().first().is_some_and(|(key, _)| key.starts_with(prefix)) {
             self.slice.next();

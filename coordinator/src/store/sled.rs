@@ -1,8 +1,7 @@
-//! [`Store`] on sled 0.34, trusted as little as it deserves (`docs/development/dependencies.md`).
+//! [`Store`] on sled 0.34, with its own integrity checks (`docs/development/dependencies.md`).
 //!
-//! sled survives a killed process, but not power loss, and answers damage by panicking or by silently losing rows.
-//! What is stored here can always be rebuilt from snapshot and log, so every doubt becomes [`Error::Damaged`] and
-//! the caller moves the folder aside:
+//! sled survives a killed process, but not power loss, and answers damage by panicking or by silently losing rows. The rows can always be
+//! rebuilt from snapshot and log, so every doubt becomes [`Error::Damaged`] and the caller moves the folder aside:
 //!
 //! * every call into sled runs under `catch_unwind`;
 //! * each [page](super::page) of rows has a CRC-32C, checked on every read;
@@ -30,7 +29,7 @@ const SCAN_PAGES: usize = 16;
 /// Version, page count, checksum sum, and a CRC-32C of these.
 const TOTALS_SIZE: usize = 1 + 8 + 8 + CRC_SIZE;
 const TOTALS_VERSION: u8 = 1;
-/// A reader of many pages makes one more access to sled for every so many bytes; see [`SledStore::let_evict`].
+/// A reader of many pages makes one more access to sled each time it has read this many bytes; see [`SledStore::let_evict`].
 const BYTES_PER_ACCESS: usize = 2_048;
 
 /// How often, and how far apart, a folder whose lock is still held is tried again. sled's own background threads keep
@@ -38,7 +37,7 @@ const BYTES_PER_ACCESS: usize = 2_048;
 const LOCK_TRIES: u32 = 150;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
-/// What the pages must add up to.
+/// The expected page count and sum of checksums.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Totals {
     pages: u64,
@@ -83,13 +82,13 @@ impl Totals {
 /// One sled folder, opened by one process.
 pub struct SledStore {
     db: ::sled::Db,
-    /// Also keeps writers apart.
+    /// This lock also serializes writers.
     totals: Mutex<Totals>,
-    /// A batch moves rows between pages, so nobody looks for a page while one is applied.
+    /// A batch moves rows between pages, so page lookups wait while a batch is applied.
     applying: RwLock<()>,
 }
 
-/// A page as sled has it.
+/// A page as stored in sled.
 struct Stored {
     key: IVec,
     bytes: IVec,
@@ -125,7 +124,7 @@ impl fmt::Debug for SledStore {
 }
 
 impl SledStore {
-    /// Opens or creates the folder and walks all of it. `Damaged` whenever anything is not as it was written.
+    /// Opens or creates the folder and verifies every page. Any corruption gives `Damaged`.
     pub fn open(folder: &Path, cache_bytes: u64) -> Result<SledStore, Error> {
         let config = ::sled::Config::new()
             .path(folder)
@@ -139,7 +138,7 @@ impl SledStore {
         Ok(store)
     }
 
-    /// Checks every page and that they add up.
+    /// Verifies each page's checksum, and compares the pages with the stored totals.
     fn walk(&self) -> Result<Totals, Error> {
         let (mut found, mut expected) = (Totals::default(), Totals::default());
         let mut values = guard(|| Ok(self.db.iter()))?;
@@ -170,7 +169,7 @@ impl SledStore {
         Ok(())
     }
 
-    /// The page that has this row if any has: the last one that does not begin after it.
+    /// Returns the page that would hold `key`: the last page that begins at or before it.
     fn page_of(&self, key: &[u8]) -> Result<Option<Stored>, Error> {
         let found = guard(|| self.db.range(..=sled_key(key)).next_back().transpose())?;
         Ok(found.map(Stored::of).filter(|stored| stored.key != TOTALS_KEY))
@@ -182,7 +181,7 @@ impl SledStore {
         guard(|| self.db.range(later).take(most).map(|found| found.map(Stored::of)).collect())
     }
 
-    /// Adds to `batch` what these changes make of the page that they all belong to.
+    /// Applies changes that all belong to one page, and adds the resulting pages to `batch`.
     fn rewrite(
         old: Option<&Stored>,
         changes: &[(&[u8], Option<&[u8]>)],
@@ -252,7 +251,7 @@ impl Store for SledStore {
     }
 
     fn write(&self, batch: &[Write]) -> Result<(), Error> {
-        // In the order of their keys, and only the last write of each.
+        // Sort the writes by key, and keep only the last write of each key.
         let changes: BTreeMap<&[u8], Option<&[u8]>> =
             batch.iter().map(|(key, value)| (key.as_slice(), value.as_deref())).collect();
         let changes: Vec<_> = changes.into_iter().collect();
@@ -278,7 +277,7 @@ impl Store for SledStore {
     }
 }
 
-/// Opens the folder, waiting a while for whoever closed it last to let go of its lock.
+/// Opens the folder, waiting a while for the previous instance to release its lock.
 pub(super) fn open_unlocked(config: &::sled::Config) -> Result<::sled::Db, ::sled::Error> {
     for _ in 1..LOCK_TRIES {
         match config.open() {
@@ -298,7 +297,7 @@ fn sled_key(key: &[u8]) -> Vec<u8> {
     [&[PAGE_PREFIX], key].concat()
 }
 
-/// Calls into sled. A panic there means damage; so do sled's own words for it.
+/// Calls into sled, and reports its panics and corruption errors as damage.
 fn guard<T>(call: impl FnOnce() -> Result<T, ::sled::Error>) -> Result<T, Error> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),

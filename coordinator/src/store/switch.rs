@@ -1,13 +1,13 @@
-//! A [`Store`] that hands everything on to another one, which can be exchanged.
+//! A [`Store`] that delegates to a replaceable inner store.
 //!
-//! Installing a snapshot fills a fresh store; whoever holds the state keeps holding this one and sees the new rows
-//! after [`SwitchStore::set`].
+//! Installing a snapshot fills a fresh store. Users of the state keep their handle to this wrapper, and see the new rows after
+//! [`SwitchStore::set`].
 
 use super::{Error, Store, Write};
 use parking_lot::RwLock;
 use std::sync::Arc;
 
-/// The store of the day.
+/// Delegates to the current store.
 #[derive(Debug)]
 pub struct SwitchStore {
     current: RwLock<Arc<dyn Store>>,
@@ -22,7 +22,7 @@ impl SwitchStore {
         self.current.read().clone()
     }
 
-    /// Puts another store in place. Calls that are under way end on the old one.
+    /// Replaces the inner store. Calls in progress finish on the old store.
     pub fn set(&self, store: Arc<dyn Store>) {
         *self.current.write() = store;
     }

@@ -1,4 +1,4 @@
-//! One conformance suite for all stores, and what sled alone must show.
+//! One conformance suite for all stores, and tests specific to sled.
 
 use super::*;
 use rand::rngs::StdRng;
@@ -39,7 +39,7 @@ fn each_store(case: impl Fn(&dyn Store)) {
     case(&reopening(&Arc::default()));
 }
 
-/// A store that writes while nobody holds its gate, and fails when it is told to.
+/// A store whose writes block while its gate is locked, and fail on demand.
 #[derive(Debug, Default)]
 struct Gated {
     rows: MemoryStore,
@@ -85,7 +85,7 @@ fn what_is_not_written_yet_is_read_all_the_same() {
     behind.flush().unwrap();
     let closed = gated.gate.lock();
     behind.write(&[put("aa", "2"), delete("b")]).unwrap();
-    // The thread is at those before it is given more.
+    // Wait until the thread is writing these rows before adding more.
     while behind.is_idle() {
         std::thread::yield_now();
     }
@@ -98,7 +98,7 @@ fn what_is_not_written_yet_is_read_all_the_same() {
     drop(closed);
     behind.write(&many(0)).unwrap();
     behind.flush().unwrap();
-    // More than a scan takes at once, between rows that are written.
+    // Put more unwritten rows than fit into one scan slice between the written rows.
     let closed = gated.gate.lock();
     behind.write(&many(1)).unwrap();
     assert_eq!(rows(&behind).count(), 3_004);
@@ -121,12 +121,12 @@ fn a_store_that_fails_behind_is_told_of() {
     assert_eq!(behind.backlog(), 0);
 }
 
-/// A disk as sled uses it: a store fails for good once there was no room, and what it had not flushed is gone then.
+/// Imitates sled on a small disk: once the disk is full, the store fails for good and loses its unflushed rows.
 #[derive(Debug, Default)]
 struct SmallDisk {
     durable: parking_lot::Mutex<Vec<Row>>,
     is_full: AtomicBool,
-    /// What is found by looking, which may be too late.
+    /// The result of the check for free space, which may be out of date.
     looks_full: AtomicBool,
     opened: std::sync::atomic::AtomicUsize,
 }
@@ -232,7 +232,7 @@ fn what_is_taken_while_the_store_behind_is_full_is_written_later() {
     behind.write(&[put("a", "1")]).unwrap();
     behind.flush().unwrap();
     disk.is_full.store(true, Ordering::SeqCst);
-    // More than writers otherwise have to wait for.
+    // Write more rows than the limit at which writers normally block.
     for n in 0..5_000_u32 {
         behind.write(&[(n.to_be_bytes().to_vec(), Some(vec![1]))]).unwrap();
     }
@@ -372,7 +372,7 @@ fn a_folder_closed_a_moment_ago_is_waited_for() {
     let (opening, opened) = std::sync::mpsc::sync_channel(1);
     std::thread::scope(|scope| {
         scope.spawn(|| opening.send(scan(&SledStore::open(&path, CACHE_BYTES).unwrap(), "", None)).unwrap());
-        // Nothing is opened while the folder is held.
+        // The open blocks while the folder is locked.
         assert!(opened.recv_timeout(std::time::Duration::from_millis(100)).is_err());
         drop(held);
         assert_eq!(opened.recv().unwrap(), "a=1");
@@ -426,8 +426,7 @@ fn damage_is_reported_or_harmless_but_never_changes_what_is_read() {
                 match found {
                     Err(_) => affected += 1,
                     Ok(rows) => {
-                        // sled may fall back to an older consistent state, which the log brings forward again;
-                        // but what is there must be whole.
+                        // sled may fall back to an older state, which replaying the log repairs. But that state must be consistent.
                         let counter = rows.iter().find(|(key, _)| key == b"counter");
                         let counter = counter.map_or(0, |(_, value)| {
                             String::from_utf8(value.clone()).unwrap().parse::<usize>().unwrap() + 2

@@ -1,10 +1,10 @@
 //! Crashes three coordinators at random points of uploads, compositions, copies, deletions, collection and repair. Their disks
 //! lose unflushed writes, and every manifest must stay readable.
 //!
-//! The decisions are the real ones ([`Collector`], [`judge`], [`Blobs`] with its paged walk); disks, clocks, the way of a
-//! proposal and the threads are played. A disk follows [`lote_shared::chunks::ChunkStore`]: a chunk that is met gets the
-//! present time, a name is durable after the commit of a group that wrote or met it. Each run is one seed. The number of
-//! crash points is `LOTE_CRASH_POINTS`, or few enough for a second or two. Faults of the rules can be planted, and are found.
+//! The decisions are the real ones ([`Collector`], [`judge`], [`Blobs`] with its paged walk); disks, clocks, proposal delivery and threads
+//! are simulated. A disk follows [`lote_shared::chunks::ChunkStore`]: a reused chunk gets the current time, and a name is durable after the
+//! commit of a group that wrote or reused it. Each run is one seed. The number of crash points is `LOTE_CRASH_POINTS`, or few enough for a
+//! second or two. Tests also plant bugs in the rules, and check that they are found.
 
 use super::super::repair::{Holding, Verdict, judge};
 use super::*;
@@ -18,14 +18,14 @@ use std::collections::BTreeSet;
 
 const ACCOUNT: AccountId = AccountId(1);
 const GRACE: u64 = 60_000;
-/// A proposal that was sent is in the log after at most this, or never will be.
+/// A sent proposal reaches the log within this time, or never.
 const ON_ITS_WAY_MAX: u64 = SOON_MS * 5 / 6;
 const COORDINATORS: usize = 3;
 const STEPS: usize = 1_500;
 const NAMES: u64 = 5;
 const CONTENTS: u64 = 30;
 
-/// A rule left out.
+/// A planted bug: a safety rule that the run omits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Plant {
     Nothing,
@@ -50,7 +50,7 @@ struct Disk {
 }
 
 impl Disk {
-    /// Writes a chunk, or makes the one that is here young.
+    /// Writes a chunk, or refreshes the timestamp of an existing chunk.
     fn add(&mut self, id: ChunkId, wall_ms: u64) {
         let durable = self.files.get(&id).is_some_and(|file| file.durable);
         self.files.insert(id, File { written_ms: wall_ms, durable });
@@ -72,7 +72,7 @@ enum Stage {
     Flush,
     Second(usize),
     Keep,
-    /// A third copy is made, until then.
+    /// A third copy is being made until the given time.
     Third(u64),
     Propose,
 }
@@ -81,7 +81,7 @@ enum Stage {
 struct Upload {
     at: usize,
     second: usize,
-    /// Begin of its hold here, and there once it has begun.
+    /// When the upload took its hold on the first coordinator; `second_began` is the same for the second.
     began: u64,
     second_began: Option<u64>,
     chunks: Vec<ChunkId>,
@@ -89,7 +89,7 @@ struct Upload {
     kept: Vec<ChunkId>,
     stage: Stage,
     action: BlobAction,
-    /// Takes longer than grace periods.
+    /// Whether the upload outlasts the grace period.
     is_slow: bool,
 }
 
@@ -137,7 +137,7 @@ fn content(n: u64) -> ChunkId {
 
 fn apply(blobs: &mut Blobs, index: usize, action: &BlobAction) {
     let stamp = Stamp { index: index as u64 + 1, now: Timestamp(index as u64) };
-    // A refusal is a decision, too.
+    // A refusal is a valid outcome, so ignore it.
     let _ = blobs.apply(stamp, ACCOUNT, action, &mut Batch::default());
 }
 
@@ -202,7 +202,8 @@ impl World {
         needed
     }
 
-    /// `manifests_readable`: even if all machines lost their power now, and one its disk, unless one has.
+    /// Finds a chunk that violates `manifests_readable`. Each needed chunk must survive a power loss on all machines plus the loss of one
+    /// disk. In runs that lose disks, one durable copy is enough.
     fn unreadable(&self) -> Option<ChunkId> {
         let copies = |id: &ChunkId| {
             let holds = |one: &&Coordinator| one.disk.files.get(id).is_some_and(|file| file.durable);
@@ -236,7 +237,7 @@ impl World {
                 named.extend(&chunks);
                 self.list(named)
             }
-            // A copy of another blob: all of it must be met.
+            // Copying another blob must touch all of its chunks.
             (1, _, Some(content)) => {
                 chunks = self.references(&content);
                 if self.plant == Plant::NoAdoption {
@@ -472,7 +473,7 @@ impl World {
         self.uploads.retain(|upload| upload.at != at && (upload.second != at || sent(upload)));
     }
 
-    /// A disk is lost only when everything is on two others or is on this and another: then nothing may be lost.
+    /// Loses a disk, but only if every needed chunk is durable on another coordinator. So no data may be lost.
     fn lose_disk(&mut self, at: usize) {
         let others = |id: &ChunkId| {
             let holds = |n: &usize| {
@@ -547,7 +548,7 @@ impl World {
         Ok(self)
     }
 
-    /// Nothing else happens: then repair makes two of everything, and collection leaves nothing else.
+    /// Lets the cluster idle. Repair must then make two copies of each needed chunk, and collection must remove all other chunks.
     fn settle(mut self) -> Result<(), String> {
         self.uploads.clear();
         self.on_their_way.clear();

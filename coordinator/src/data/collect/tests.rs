@@ -47,7 +47,7 @@ fn a_reference_in_between_or_a_writer_that_meets_it_begins_the_period_anew() {
     pass(&mut collector, 0, None, &old);
     pass(&mut collector, 50_000, None, &[ScannedChunk { referenced: true, ..chunk(1, 0) }]);
     assert!(pass(&mut collector, 100_000, None, &old).is_empty());
-    // Met at 100.5 s, seen when that is longer ago than the grace period.
+    // The chunk is reused at 100.5 s, and the next pass comes more than a grace period later.
     let met = [chunk(1, at(100_500).wall_ms)];
     assert!(pass(&mut collector, 170_000, None, &met).is_empty());
     assert!(pass(&mut collector, 170_000 + GRACE, None, &met).is_empty());
@@ -142,7 +142,7 @@ fn what_is_condemned_is_bounded_and_what_is_gone_is_forgotten() {
 }
 
 proptest! {
-    /// Whatever the order of passes and folders: nothing goes that was referred to or met within the grace period.
+    /// In any order of passes and folders, no chunk is removed that was referenced or reused within the grace period.
     #[test]
     fn nothing_goes_that_was_needed_lately(steps in prop::collection::vec((1_u64..40_000, 0_u8..4, prop::bool::ANY, prop::bool::ANY), 1..60)) {
         let mut collector = Collector::new(GRACE);

@@ -1,4 +1,4 @@
-//! The plan by itself, and in a model of rounds: each round a host passes on one part to each of its children.
+//! Tests the plan directly, and in a simulation where each host passes one part per round to each of its children.
 
 use super::*;
 use proptest::prelude::*;
@@ -56,7 +56,7 @@ fn whoever_lies_pulls_from_the_end_of_the_chain() {
     let instead = plan.failed(1, CONTENT, peers[1], Source::Host(peers[0]), Trouble::Lying);
     assert_eq!(instead, [Source::Coordinator], "all others hang on this one");
     assert!(plan.is_banned(2, peers[0]) && !plan.is_banned(2, peers[1]));
-    // The coordinator turned it away.
+    // The coordinator has refused the banned host.
     let liars = plan.failed(2, CONTENT, peers[0], Source::Coordinator, Trouble::Missing);
     assert_eq!(liars[0], Source::Host(peers[3]), "{liars:?}");
     assert_eq!(liars.last(), Some(&Source::Coordinator));
@@ -104,7 +104,7 @@ fn play(comes: &[usize], dies: &[Option<usize>]) -> Result<(usize, u64), TestCas
                     .first()
                     .copied();
                 sources[host] = source;
-                continue; // Noticing takes its time.
+                continue; // Detecting the failure takes time.
             }
             let Some(source) = source else { continue };
             let gives = match source {

@@ -6,7 +6,7 @@ use crate::api::content::{Caller, conversation};
 use lote_shared::chunks::{CHUNK, read};
 use lote_shared::network::{Config, Identity, Role};
 
-/// A coordinator, as far as content goes: its interface, its store, its network.
+/// The parts of a coordinator that handle content: its API, store and network.
 struct TestCoordinator {
     rig: Rig,
     network: Network,
@@ -122,7 +122,7 @@ async fn a_damaged_chunk_is_replaced_by_the_other_copy() {
         std::fs::write(&path, file).unwrap();
     }
     assert!(places[0].read(manifest).await.unwrap() == content);
-    // Missing everywhere is an error, not a wait.
+    // Reading a chunk that no coordinator has fails instead of waiting.
     let nowhere = Manifest { root: ChunkId([9; 32]), length: 7, tree: lote_shared::chunks::Tree::Chunk };
     assert!(places[0].read(nowhere).await.is_err());
 }
@@ -136,7 +136,7 @@ async fn without_a_second_coordinator_the_write_is_refused() {
     let account = lote_shared::model::AccountId(1);
     let known = places[0].rig.api.storage.backend.read(|blobs| blobs.blob(account, "cont", "b").is_ok());
     assert_eq!(known, Some(false), "nothing is half done");
-    // No bytes, nothing to lose.
+    // An empty blob needs no second copy.
     assert_eq!(places[0].put(b"").await, 201);
 }
 
@@ -155,7 +155,7 @@ async fn who_was_given_a_copy_may_be_replaced_before_the_record_is_there() {
     let mut places = places(3).await;
     places[0].rig.create("cont").await;
     let peers: Vec<PeerId> = places.iter().map(|place| place.network.peer()).collect();
-    // The second coordinator keeps chunks until the blob is there, and then the third one in its place.
+    // The second coordinator keeps chunks until the blob is committed; then the third replaces it.
     let backend = Arc::clone(&places[0].rig.api.storage.backend);
     let others = Arc::new(move || {
         let is_there =

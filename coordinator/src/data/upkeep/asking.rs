@@ -1,11 +1,11 @@
-//! The questions of `/lote/storage/1` and the answers to them.
+//! Sends and answers the requests of `/lote/storage/1`.
 
 use super::Upkeep;
 use lote_shared::network::{Incoming, Network, OpenError, PeerId, Protocol, Stream};
 use lote_shared::protocol::storage::{HOLDS_MAX, Request, Response};
 use std::time::Duration;
 
-/// Longest silence of either side: a disk may be busy.
+/// How long either side may stay silent. The limit allows for a busy disk.
 const IDLE: Duration = Duration::from_secs(20);
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
 
@@ -52,7 +52,7 @@ impl PeerConversation {
     }
 }
 
-/// One question to one coordinator.
+/// Sends a single request to a coordinator.
 pub async fn ask(network: &Network, peer: PeerId, request: &Request) -> Result<Response, Error> {
     let mut asked = PeerConversation::open(network, peer).await?;
     let response = asked.ask(request).await?;

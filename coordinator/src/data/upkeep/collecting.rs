@@ -1,4 +1,4 @@
-//! Collection over this coordinator's folder: one pass after the other, or several in a row where room is wanted soon.
+//! Garbage collection of this coordinator's chunks: single periodic passes, or several in a row when space is needed soon.
 //!
 //! The folder is worked through in slices of as many sub-folders as hold [`SLICE_MAX`] chunks: a slice is listed, then
 //! marked by a walk over everything that the state refers to. So memory does not grow with the store, while the lists of
@@ -14,16 +14,16 @@ use lote_shared::protocol::storage::{Request, Response};
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Chunks of a slice, about 48 bytes each. A sub-folder with more alone is looked at in part.
+/// Maximum number of chunks in a slice, at about 48 bytes each. A sub-folder with more chunks is only partly scanned.
 const SLICE_MAX: usize = 512 * 1024;
 /// Removals between two pauses.
 const BREATH: usize = 64;
 const PAUSE: Duration = Duration::from_millis(5);
-/// Between two passes where room is wanted soon, at least.
+/// The minimum pause between two passes when space is needed soon.
 const REST: Duration = Duration::from_secs(5);
-/// How often a pass that rests looks whether the coordinator stops.
+/// How often a pausing pass checks for shutdown.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A coordinator that does not say in this time how long its writes have been open is silent.
+/// A coordinator counts as silent if it does not report the age of its open writes within this time.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// The totals of one pass.
@@ -40,13 +40,13 @@ struct Sum {
 struct Held {
     /// The age of the oldest open write.
     oldest_ms: Option<u64>,
-    /// Coordinators that do not say.
+    /// The number of coordinators that did not answer.
     silent: usize,
     /// The clock has jumped, and the times of files mean nothing for a grace period.
     has_jumped: bool,
 }
 
-/// How long to rest after work that took so long, so that clients have their half of the disk.
+/// Returns the pause after work that took `busy`, so that clients get half of the disk's time.
 pub(super) fn rest(busy: Duration) -> Duration {
     REST.max(busy)
 }
@@ -87,7 +87,7 @@ pub(super) async fn collect(
     }
 }
 
-/// Why there is content left that nothing refers to, if that is not just new.
+/// Returns an error that explains why unreferenced content remains, unless that content is merely too new.
 fn kept(upkeep: &Upkeep, sum: &Sum, held: &Held, grace_ms: u64) -> Result<(), String> {
     let size = Mib(sum.unreferenced_bytes.div_ceil(1 << 20));
     let minutes = |duration: Duration| duration.as_secs().div_ceil(60);
@@ -155,7 +155,7 @@ async fn pass(upkeep: &Upkeep, collector: &mut Collector, pace: Pace) -> Result<
         }
         let work = upkeep.clone();
         let (folders, mut found) = blocking(move || list(&work, first)).await?;
-        // Everything that was acknowledged before is in the state that is looked at now.
+        // The marking must see every write that was acknowledged so far.
         let backend = &upkeep.inner.storage.backend;
         let applied = match pace {
             Pace::Usual => backend.linearize().await,
@@ -199,7 +199,7 @@ fn ms(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
-/// The chunks of as many sub-folders as there is room for, in the order of their names.
+/// Lists the chunks of as many sub-folders as fit into a slice, sorted by name.
 fn list(upkeep: &Upkeep, first: u8) -> Result<(RangeInclusive<u8>, Vec<ScannedChunk>), String> {
     let mut found = Vec::new();
     let mut last = first;
@@ -218,7 +218,7 @@ fn list(upkeep: &Upkeep, first: u8) -> Result<(RangeInclusive<u8>, Vec<ScannedCh
         });
         listed.map_err(|error| error.to_string())?;
         last = byte;
-        // Another like the last one would not fit.
+        // Stop if another sub-folder of the same size would not fit.
         if found.len() + (found.len() - before) > SLICE_MAX {
             break;
         }
@@ -227,7 +227,7 @@ fn list(upkeep: &Upkeep, first: u8) -> Result<(RangeInclusive<u8>, Vec<ScannedCh
     Ok((first..=last, found))
 }
 
-/// Notes which of them the state refers to.
+/// Marks the chunks in `found` that the state refers to.
 fn mark(upkeep: &Upkeep, mut found: Vec<ScannedChunk>) -> Result<Vec<ScannedChunk>, String> {
     if found.is_empty() {
         return Ok(found);

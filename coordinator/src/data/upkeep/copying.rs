@@ -1,5 +1,5 @@
-//! Fetches the copies that repair decided on. Most files are small, and a copy of one is all waiting, for the network and for the disk. So
-//! several are on their way at once, and several are made durable together.
+//! Fetches the copies that repair decided on. Most files are small, so network and disk latency dominate. Chunks are therefore fetched
+//! concurrently and synced in groups.
 
 use crate::clock;
 use lote_shared::chunks::store::Group;
@@ -12,9 +12,9 @@ use std::time::Duration;
 /// The number of fetching threads, each with one chunk in memory. This leaves as many requests for clients that read missing
 /// chunks ([`super::super::replicas`]).
 const TOGETHER: usize = 4;
-/// Copies of a thread that are made durable together.
+/// The number of copies that a thread syncs together.
 const GROUP: usize = 16;
-/// Pause of a thread after each copy. While clients write it is as long as the copy took, so that they find half of the threads resting.
+/// Pause of a thread after each copy. While clients write the pause lasts as long as the copy took, so that half of the threads are idle.
 const PAUSE: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -76,7 +76,7 @@ mod tests {
     use lote_shared::chunks::store::Elsewhere;
     use std::sync::Arc;
 
-    /// Has the chunks of the numbers below 100, and notes how many were asked for at once.
+    /// A mock that serves the chunks numbered below 100, and records the peak number of concurrent requests.
     #[derive(Debug, Default)]
     struct Others {
         asked: AtomicUsize,
@@ -92,7 +92,7 @@ mod tests {
     impl Elsewhere for Others {
         fn fetch(&self, id: ChunkId) -> Option<(Vec<u8>, Seal)> {
             self.most.fetch_max(self.asked.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
-            // The first waits for the second, as long as that may take.
+            // The first request waits for a second one, so that they overlap even on a slow machine.
             for _ in 0..30_000 {
                 if self.most.load(Ordering::Relaxed) > 1 {
                     break;

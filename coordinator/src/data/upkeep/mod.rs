@@ -28,10 +28,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How often membership is looked at while repair rests.
+/// How often repair checks for membership changes between passes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// While copies are missing, or not everybody could be asked, repair rests for so long at least, and for so long at most
-/// unless a pass takes longer.
+/// The shortest and longest pause between repair passes while copies are missing or a coordinator is silent. A slower pass extends both.
 const AGAIN_SOON: Duration = Duration::from_secs(1);
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// The pause between passes of repair while a leaving coordinator waits for one.
@@ -42,7 +41,7 @@ const DEFERRED: Duration = Duration::from_secs(600);
 /// How often such a request is passed on to the other coordinators.
 const TELL_EVERY: Duration = Duration::from_secs(60);
 
-/// One moment by both clocks, in ms.
+/// A reading of the wall clock and the monotonic clock, in ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Clock {
     pub monotonic_ms: u64,
@@ -50,7 +49,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Files have their times from the true wall clock, which no test sets wrong.
+    /// Reads the real wall clock, without the tests' offset, because file timestamps come from that clock.
     fn now() -> Clock {
         Clock { monotonic_ms: clock::monotonic_ms(), wall_ms: clock::files_ms() }
     }
@@ -61,11 +60,11 @@ impl Clock {
 pub struct Settings {
     /// How long a chunk must be unreferenced before it is removed.
     pub grace: Duration,
-    /// Between the end of a pass of collection or repair and the next.
+    /// The pause between two passes of collection, or of repair.
     pub every: Duration,
-    /// Between two passes of verification.
+    /// The pause between two passes of verification.
     pub verify_every: Duration,
-    /// A coordinator that has been silent for so long is repaired around.
+    /// After a coordinator has been silent for this long, repair replaces its copies.
     pub silent_max: Duration,
 }
 
@@ -115,8 +114,8 @@ struct Inner {
     told_ms: Mutex<Option<u64>>,
 }
 
-/// How long repair rests after a pass that looked for so long and found something to do; `in_vain`: how many in a row have found no less
-/// than the one before. So it looks half of the time while others make copies, and little while one of them is down.
+/// Returns the pause after a repair pass that scanned for `took` and found work. `in_vain` counts consecutive passes without progress. So
+/// repair scans half of the time while other coordinators make copies, and backs off while one is down.
 fn rest(took: Duration, in_vain: u32) -> Duration {
     took.max(AGAIN_SOON).saturating_mul(1 << in_vain.min(10)).min(took.max(AGAIN_AFTER))
 }
@@ -169,7 +168,7 @@ impl Upkeep {
         [&self.inner.free, &self.inner.repair, &self.inner.verify].into_iter().for_each(Notify::notify_one);
     }
 
-    /// Has a pass begin at once; one that is going on is followed by another.
+    /// Starts a pass at once, or right after the running pass.
     pub fn begin(&self, work: Work) {
         match work {
             Work::Verify => self.inner.verify.notify_one(),
@@ -178,7 +177,7 @@ impl Upkeep {
         }
     }
 
-    /// Has nothing removed here for a while.
+    /// Defers collection on this coordinator for a while.
     fn defer_here(&self) {
         let until = Clock::now().monotonic_ms.saturating_add(DEFERRED.as_millis() as u64);
         self.inner.deferred_ms.fetch_max(until, Ordering::Relaxed);
@@ -214,7 +213,7 @@ impl Upkeep {
         }
     }
 
-    /// How things are on this coordinator.
+    /// The status of upkeep on this coordinator.
     pub fn status(&self) -> Status {
         self.inner.status.lock().clone()
     }
@@ -308,7 +307,7 @@ impl Upkeep {
         }
     }
 
-    /// Writes down how a pass goes; whether it came to its end without trouble.
+    /// Runs a pass and records its status. Returns whether the pass ended without an error.
     async fn pass(
         &self,
         of: impl Fn(&mut Status) -> &mut Pass,

@@ -16,16 +16,16 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// Copies that are made before it is asked again who keeps chunks.
+/// The number of copies made between two checks of which coordinators keep chunks.
 const COPIED_MAX: usize = 64;
-/// Names in the sample that tells how often the same chunk is referred to.
+/// Maximum size of the sample that estimates how often the same chunk is referenced.
 const SAMPLE_MAX: usize = 16 * 1024;
-/// Chunks that are looked for a second time before they are called lost; more are believed at once.
+/// Maximum number of missing chunks that are checked again before they count as lost. Further chunks count as lost at once.
 const SUSPECTS_MAX: usize = 64 * 1024;
-/// Unreadable files that are named.
+/// Maximum number of unreadable files that the report names.
 const NAMED_MAX: usize = 8;
 
-/// Adds up in `copying` how long copies were made.
+/// Runs one pass, and adds the time spent on copies to `copying`.
 pub(super) async fn pass(
     upkeep: &Upkeep,
     others: Others,
@@ -33,7 +33,7 @@ pub(super) async fn pass(
     copying: &mut Duration,
 ) -> Result<(), String> {
     if others.own_leaves {
-        // The others see to it; a copy made here would be none.
+        // A copy on a leaving coordinator would not count, so the other coordinators do the repair.
         return Ok(());
     }
     // A stale state would refer to chunks that were collected long ago.
@@ -60,21 +60,21 @@ struct Pass<'a> {
     silence: &'a mut Silence<PeerId>,
     copying: &'a mut Duration,
     others: Others,
-    /// Other coordinators keep chunks than when the pass began, so it is of no more use.
+    /// Whether the set of coordinators that keep chunks has changed during the pass, which makes the pass useless.
     is_outdated: Rc<Cell<bool>>,
     /// The coordinators that should hold chunks, this one first.
     peers: Vec<PeerId>,
     /// The leaving coordinators, and how many chunks depend on each.
     leaving: BTreeMap<PeerId, u64>,
-    /// Did not answer in this pass, and are not asked again in it.
+    /// Coordinators that failed to answer, and are skipped for the rest of this pass.
     quiet: BTreeSet<PeerId>,
-    /// Conversations with the others, as they are needed.
+    /// Streams to the other coordinators, opened on demand.
     open: BTreeMap<PeerId, PeerConversation>,
     /// Chunks, each with the number of copies that it needs.
     batch: Vec<(ChunkId, u8)>,
-    /// Lie on no coordinator, while nothing says that their files are still there.
+    /// Chunks that no coordinator has, but whose files may have been deleted.
     suspects: BTreeSet<ChunkId>,
-    /// Whether a chunk that no coordinator has is lost, no longer only suspected.
+    /// Whether a chunk that no coordinator has counts as lost instead of suspect.
     believes: bool,
     /// The first chunk that is lost.
     lost: Option<ChunkId>,
@@ -89,7 +89,7 @@ struct Pass<'a> {
 struct Unreadable {
     /// The messages about the first unreadable lists.
     named: Vec<String>,
-    /// The lists that are not here.
+    /// The chunk lists that this coordinator lacks.
     lists: Vec<ChunkId>,
     /// The number of lists that are present but unusable.
     useless: u64,
@@ -183,7 +183,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Goes through everything that is referred to.
+    /// Calls `each` for every referenced chunk.
     fn walk(&mut self, mut each: impl FnMut(&mut Self, ChunkId, u8)) -> Result<Unreadable, String> {
         let upkeep = self.upkeep.clone();
         let storage = &upkeep.inner.storage;
@@ -204,7 +204,7 @@ impl<'a> Pass<'a> {
         Ok(unreadable)
     }
 
-    /// Whether everything was looked at.
+    /// Fails if the pass ended before it had checked every chunk.
     fn check_end(&self) -> Result<(), String> {
         if self.upkeep.is_stopping() {
             return Err("the coordinator stops".to_owned());
@@ -257,7 +257,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Whether anybody has one of these lists, or does not say.
+    /// Whether any coordinator holds one of these lists, or is silent.
     fn may_be_somewhere(&mut self, lists: &[ChunkId]) -> bool {
         let store = self.upkeep.inner.storage.chunks.local();
         let others: Vec<PeerId> = self.peers.iter().skip(1).chain(self.leaving.keys()).copied().collect();
@@ -278,7 +278,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Asks about the batch, and makes the copies that are for this coordinator to make.
+    /// Asks which coordinators hold the batch's chunks, and makes the copies assigned to this coordinator.
     fn look(&mut self) {
         if !self.is_of_use() {
             return;
@@ -345,7 +345,7 @@ impl<'a> Pass<'a> {
             let made = self.copy(&ids);
             for (id, is_last, left) in some {
                 if made.contains(id) && *is_last {
-                    // No other coordinator has to make one.
+                    // No other coordinator has to make a copy.
                     self.found.missing -= 1;
                 } else {
                     self.need(&leaving, &Verdict::Copy(Vec::new()), left);
@@ -368,7 +368,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Which of these chunks are here now.
+    /// Fetches these chunks, and returns the ids of the successful copies.
     fn copy(&mut self, ids: &[ChunkId]) -> BTreeSet<ChunkId> {
         let upkeep = self.upkeep;
         let began = clock::monotonic();
@@ -432,19 +432,19 @@ fn holding(holds: bool) -> Holding {
     if holds { Holding::Holds } else { Holding::Lacks }
 }
 
-/// References to chunks whose names begin with enough zero bits: names are hashes, so these stand for all.
+/// Counts references to chunks whose names begin with enough zero bits. Names are hashes, so the sample is representative.
 #[derive(Debug, Default)]
 struct Sample {
     bits: u32,
     references: u64,
-    /// How often each chunk of the sample was met.
+    /// How often each chunk of the sample is referenced.
     met: BTreeMap<[u8; 16], u32>,
 }
 
 impl Sample {
     fn meet(&mut self, id: ChunkId) {
         let mut name = [0; 16];
-        // The first byte names the sub-folder; the sample goes by others.
+        // The first byte names the sub-folder; the sample uses other bytes.
         name.copy_from_slice(&id.0[16..]);
         if u128::from_be_bytes(name).leading_zeros() < self.bits {
             return;

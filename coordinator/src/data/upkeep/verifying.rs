@@ -7,7 +7,7 @@ use std::time::Duration;
 /// A background pass pauses this long after each chunk, so it reads at most 10 MiB/s.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// `asked`: an operator waits for it.
+/// Runs one pass. `asked` means that an operator waits for the result.
 pub(super) async fn pass(upkeep: &Upkeep, asked: bool) -> Result<(), String> {
     let upkeep = upkeep.clone();
     let work = move || verify(&upkeep, if asked { Duration::ZERO } else { PAUSE });
@@ -33,7 +33,7 @@ fn verify(upkeep: &Upkeep, pause: Duration) -> Result<(), String> {
                 // A chunk that was collected during the pass is no loss.
                 Ok(_) | Err(Error::Missing(_)) => {}
                 Err(Error::Damaged { .. }) => upkeep.inner.status.lock().damaged = store.damaged_count(),
-                // The others are to be read all the same.
+                // Continue with the remaining chunks.
                 Err(error) => trouble = Err(format!("chunk {id} cannot be read: {error}")),
             }
             done += 1;
@@ -69,7 +69,7 @@ mod tests {
         store.for_each(|id, _| ids.push(id)).unwrap();
         ids.sort_unstable();
         let [unreadable, damaged] = ids[..] else { panic!("{ids:?}") };
-        // Reading a folder fails, and not as a damaged disk does.
+        // Replace the chunk with a folder, to get a read error that does not count as disk damage.
         fs::remove_file(store.path(unreadable)).unwrap();
         fs::create_dir(store.path(unreadable)).unwrap();
         fs::write(store.path(unreadable).join("file"), "").unwrap();

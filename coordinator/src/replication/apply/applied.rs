@@ -1,4 +1,4 @@
-//! How far the state has been brought: stored with every applied entry, in the same batch as its rows.
+//! The state's applied position in the log. It is stored in the same batch as the rows of each applied entry.
 
 use crate::replication::folder::log::EntryId;
 use crate::replication::types::{Member, MemberId, MembershipRow, from_id, stored_membership};
@@ -43,7 +43,7 @@ fn whole((term, node, index): (u64, u64, u64)) -> EntryId {
 }
 
 impl Applied {
-    /// The key of its row.
+    /// The key of the row that stores the applied position.
     pub fn key() -> Vec<u8> {
         keys::key(keys::CLUSTER, keys::Table::Applied, b"position").into_vec()
     }

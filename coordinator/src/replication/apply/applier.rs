@@ -1,4 +1,4 @@
-//! Brings the state forward, entry by entry; builds and installs snapshots. The only writer of machine and store.
+//! Applies log entries to the state; builds and installs snapshots. The only writer of machine and store.
 //!
 //! An entry is applied once, because its position is stored in the same batch as its rows. An entry that cannot be decoded, or
 //! panics, stops this member with an error that names the entry. Skipping it would make the replicas differ.
@@ -42,11 +42,11 @@ pub enum Error {
     Unflushed(String),
 }
 
-/// Where fresh stores come from.
+/// Creates the empty stores into which snapshots are loaded.
 pub trait Home: Send + 'static {
     /// Creates an empty store that is not in use yet.
     fn fresh(&mut self) -> Result<Arc<dyn Store>, Error>;
-    /// The last fresh store is the one to be found after a restart.
+    /// Makes the last fresh store current, so that a restart opens it.
     fn adopt(&mut self) -> Result<(), Error>;
     /// Deletes the last fresh store unless it was adopted. All its handles must have been dropped.
     fn discard(&mut self);
@@ -97,7 +97,7 @@ struct ViewInner {
     stopped: Option<String>,
     /// Why the last snapshot was not made.
     trouble: Option<String>,
-    /// Builds that failed since one succeeded.
+    /// The number of failed builds since the last success.
     failures: u32,
 }
 
@@ -117,9 +117,9 @@ impl View {
         self.position.send_replace(position);
     }
 
-    /// Returns when no build holds up the entries.
+    /// Waits until no snapshot build blocks the applying of entries.
     pub async fn unpressed(&self) {
-        // The sender is here, so this ends with the wait.
+        // `self` owns the sender, so the wait cannot fail.
         let _ = self.pressed.subscribe().wait_for(|pressed| !*pressed).await;
     }
 
@@ -127,12 +127,12 @@ impl View {
         self.pressed.send_if_modified(|current| std::mem::replace(current, pressed) != pressed);
     }
 
-    /// Why the last snapshot that was tried was not made, if it was not. It is tried again.
+    /// The error of the last snapshot build, if it failed. Failed builds are retried.
     pub fn snapshot_trouble(&self) -> Option<String> {
         self.inner.lock().trouble.clone()
     }
 
-    /// Notes how the last build went; how many failed by now since one succeeded.
+    /// Records the result of a build, and returns the number of failures since the last success.
     pub(in crate::replication) fn set_trouble(&self, trouble: Option<String>) -> u32 {
         let mut inner = self.inner.lock();
         inner.failures = if trouble.is_some() { inner.failures.saturating_add(1) } else { 0 };
@@ -140,12 +140,12 @@ impl View {
         inner.failures
     }
 
-    /// Why nothing is applied any more.
+    /// The reason why the applier has stopped, if it has.
     pub fn stopped(&self) -> Option<String> {
         self.inner.lock().stopped.clone()
     }
 
-    /// From now on nothing is applied.
+    /// Marks the applier as stopped: it applies no more entries.
     pub fn stop(&self, why: String) {
         self.inner.lock().stopped.get_or_insert(why);
     }
@@ -159,9 +159,9 @@ pub struct Applier<M> {
     view: Arc<View>,
     /// The snapshot that is being built.
     build: Option<Build>,
-    /// Builds begun.
+    /// The number of snapshot builds started so far.
     builds: u64,
-    /// A snapshot from elsewhere, in a fresh store, that waits to be installed.
+    /// A received snapshot that is loaded into a fresh store but not installed yet.
     prepared: Option<(Applied, Arc<dyn Store>)>,
 }
 
@@ -230,7 +230,7 @@ impl<M: Machine> Applier<M> {
             if let Some(build) = build {
                 let keys = batch.writes.iter().chain(&more).map(|(key, _)| key.as_slice());
                 match build.before_write(keys, view) {
-                    // The build fails of it; the state does not.
+                    // A full disk fails only the snapshot build; the entry is still applied.
                     Ok(()) | Err(store::Error::Full(_)) => {}
                     Err(error) => unstorable = Some(Error::Store(error)),
                 }
@@ -293,13 +293,13 @@ impl<M: Machine> Applier<M> {
         self.snapshots.receiving()
     }
 
-    /// An empty store for a snapshot from elsewhere. It is given to [`Applier::prepared`] or not wanted.
+    /// Creates an empty store for a received snapshot. The caller passes the store to [`Applier::prepared`] or discards it.
     pub fn fresh(&mut self) -> Result<Arc<dyn Store>, Error> {
         self.check_running()?;
         self.home.fresh()
     }
 
-    /// The fresh store holds a snapshot, which may be installed next.
+    /// Records that the fresh store holds a snapshot, which may be installed next.
     pub fn prepared(&mut self, position: Applied, store: Arc<dyn Store>) {
         self.prepared = Some((position, store));
     }
@@ -331,14 +331,14 @@ impl<M: Machine> Applier<M> {
         self.view.set_pressed(false);
         self.machine.load(fresh)?;
         self.home.adopt()?;
-        // The state that was loaded has not heard it yet.
+        // The newly loaded state does not know the voters yet.
         self.machine.set_voters(position.membership.voters());
         self.set_applied(position);
         Ok(())
     }
 }
 
-/// The rows of a snapshot say the same position as its head.
+/// Checks that a snapshot's rows record the same position as its header.
 pub fn check_position(store: &dyn Store, position: &Applied) -> Result<(), Error> {
     let found = read_applied(store)?;
     if found == *position {
@@ -348,7 +348,7 @@ pub fn check_position(store: &dyn Store, position: &Applied) -> Result<(), Error
     }
 }
 
-/// How far a store's state has been brought. An unreadable row is damage.
+/// Reads a store's applied position. An unreadable row counts as damage.
 pub fn read_applied(store: &dyn Store) -> Result<Applied, store::Error> {
     match store.get(&Applied::key())? {
         None => Ok(Applied::default()),

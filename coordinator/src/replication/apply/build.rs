@@ -31,12 +31,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A slice while nothing is kept aside: a millisecond or two.
+/// The size of a slice while no old rows are saved. Reading it takes a millisecond or two.
 const SLICE: SliceMax = SliceMax { rows: 1_024, bytes: 256 * 1024 };
 const SLICE_GROWTH: usize = 8;
-/// Entries wait while more than so many bytes are kept aside. One batch more may be kept at that moment.
+/// Entries wait while the saved old rows exceed this many bytes. The limit can be overshot by one batch.
 const KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// After a build for which there was no room, doubled each time.
+/// The first pause after a build failed on a full disk. It doubles with each failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -60,7 +60,7 @@ pub struct SnapshotBuild {
 pub enum Slice {
     Rows(Vec<Row>),
     Last,
-    /// Another state has taken the place of the one that was frozen.
+    /// An installed snapshot has replaced the frozen state.
     Superseded,
 }
 
@@ -73,7 +73,7 @@ impl Build {
         self.number
     }
 
-    /// To be called before an entry's rows are written.
+    /// Saves the old values of these rows. Call this before an entry's rows are written.
     pub fn before_write<'a>(
         &mut self,
         keys: impl Iterator<Item = &'a [u8]>,
@@ -91,7 +91,7 @@ impl Build {
     }
 }
 
-/// The next slice, with so much kept aside.
+/// The size limit of the next slice, which grows with the bytes of saved old rows.
 fn slice_max(kept_bytes: usize) -> SliceMax {
     let grow =
         |base: usize| base + base * (SLICE_GROWTH - 1) * kept_bytes.min(KEPT_BYTES_MAX) / KEPT_BYTES_MAX;
@@ -99,7 +99,7 @@ fn slice_max(kept_bytes: usize) -> SliceMax {
 }
 
 impl<M: Machine> Applier<M> {
-    /// Freezes the rows as they are. `None`: the current snapshot is of this very position.
+    /// Freezes the rows for a new build. Returns `None` if the current snapshot is already at this position.
     pub fn begin_build(&mut self) -> Result<Option<SnapshotBuild>, Error> {
         self.check_running()?;
         let position = self.applied().clone();
@@ -122,15 +122,14 @@ impl<M: Machine> Applier<M> {
         }
     }
 
-    /// Nothing is kept aside any more. With a finished file it becomes the current snapshot, unless there is a newer
-    /// one; the file that may go.
+    /// Stops saving old rows. A finished file becomes the current snapshot, unless a newer snapshot exists. Returns the obsolete file.
     pub fn end_build(&mut self, number: u64, built: Option<(Applied, PathBuf)>) -> Option<PathBuf> {
         self.drop_build(number);
         built.and_then(|(position, path)| self.snapshots_mut().keep(position, path))
     }
 }
 
-/// Entries do not wait for a build that is no more, however it ended.
+/// A drop guard that unblocks waiting entries, however the build ends.
 struct Release(Arc<View>);
 
 impl Drop for Release {
@@ -141,8 +140,8 @@ impl Drop for Release {
 
 type Current = Option<(SnapshotMeta<MemberId, Member>, SnapshotFile)>;
 
-/// Builds a snapshot of the state as it is now, or as it is once there is room; gives the newest there is then. Where
-/// there is no clock to wait by, that is the old one for want of room.
+/// Builds a snapshot, waiting for disk space if necessary, and returns the newest snapshot. An inline state machine cannot wait, so on a
+/// full disk it returns the old snapshot.
 pub async fn build<M: Machine>(machine: &StateMachine<M>) -> Result<Current, Error> {
     loop {
         match try_build(machine).await {
@@ -187,7 +186,7 @@ async fn try_build<M: Machine>(machine: &StateMachine<M>) -> Result<(), Error> {
     let built = path.map(|path| (position, path));
     let old = machine.call(move |applier| Ok(applier.end_build(number, built))).await?;
     if let Some(old) = old {
-        // Only space is lost if this fails; the next start removes it.
+        // A failure only wastes space; the next start removes the file.
         let _ = machine.blocking(move || std::fs::remove_file(old)).await?;
     }
     Ok(())

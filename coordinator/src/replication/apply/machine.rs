@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// A state that is brought forward by commands and kept in a store. The coordinator's is [`EngineMachine`]; tests
-/// and the simulator bring smaller ones.
+/// A state machine that applies commands and keeps its state in a store. The coordinator's is [`EngineMachine`]; tests and the simulator
+/// use smaller machines.
 pub trait Machine: Send + Sync + 'static {
     /// Applies one entry's commands and writes their rows, together with those that `position` adds, as one batch.
     /// Answers each command, in order. Called by one thread only.
@@ -20,8 +20,8 @@ pub trait Machine: Send + Sync + 'static {
         position: &mut dyn FnMut(&Batch) -> Vec<Write>,
     ) -> Result<Vec<Reply>, store::Error>;
 
-    /// Told who votes, as of the entry that was applied last: after each change, after a load, and at the start. Two
-    /// sets while that changes.
+    /// Receives the voters as of the last applied entry: at the start, after a load, and after each change. There are two sets during a
+    /// membership change.
     fn set_voters(&self, _voters: &[BTreeSet<MemberId>]) {}
 
     /// The store of the state.
@@ -33,8 +33,7 @@ pub trait Machine: Send + Sync + 'static {
         version::OLDEST
     }
 
-    /// Forgets everything and takes its state from another store, which becomes its own. On an error nothing has
-    /// changed.
+    /// Replaces the whole state with the content of `store`, and uses that store from now on. An error changes nothing.
     fn load(&self, store: Arc<dyn Store>) -> Result<(), LoadError>;
 }
 
@@ -92,7 +91,7 @@ impl Machine for EngineMachine {
     }
 }
 
-/// Rebuilds the memory of the state from a store's hot rows.
+/// Rebuilds the in-memory state from a store's hot rows.
 pub(in crate::replication) fn load_cluster(store: &dyn Store) -> Result<Cluster, LoadError> {
     let mut failure = None;
     let mut rows = store::rows(store);

@@ -5,7 +5,7 @@
 //! end: u32::MAX, row count u64 │ blake3 of everything before, 32 bytes                     (little-endian)
 //! ```
 //! A file is written under a temporary name, synced, renamed, and its name synced ([`writer`]): a file with the final
-//! name is whole. It is still verified in full before anything is taken from it. One is kept, the newest ([`folder`]).
+//! name is whole. It is still verified in full before anything is taken from it. Only the newest is kept ([`folder`]).
 
 mod folder;
 mod writer;
@@ -26,12 +26,12 @@ use std::path::{Path, PathBuf};
 const MAGIC: [u8; 8] = *b"LOTESNP\n";
 const VERSION: u32 = 1;
 const END: u32 = u32::MAX;
-/// Longest key and value that are believed.
+/// Maximum lengths of a key and a value. A greater length means that the file is damaged.
 const KEY_MAX: u32 = 64 * 1024;
 const VALUE_MAX: u32 = 64 * 1024 * 1024;
 const POSITION_MAX: u32 = 4 * 1024 * 1024;
 const HASH_SIZE: usize = 32;
-/// Rows are taken in in batches of about so many bytes.
+/// Rows are loaded in batches of about this many bytes.
 const BATCH_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +61,7 @@ impl Error {
     }
 }
 
-/// Reads a snapshot to its end and checks its hash; gives its position. Each start does it, so the rows are not taken apart.
+/// Verifies a snapshot's hash and returns its position. This runs at every start, so it does not parse the rows.
 pub fn verify(file: &SnapshotFile) -> Result<Applied, Error> {
     let Reader { path, mut input, position, .. } = Reader::open(&file.path)?;
     let mut is_whole = || -> io::Result<bool> {
@@ -166,7 +166,7 @@ impl Reader {
         Ok(Reader { path, input, position, rows: 0 })
     }
 
-    /// The next row; `None` after the last one, when the trailer was found right.
+    /// Returns the next row, or `None` at the end once the trailer is verified.
     fn next_row(&mut self) -> Result<Option<Row>, Error> {
         let path = self.path.clone();
         let key_length = self.input.read_u32().map_err(|error| short(&path, error))?;

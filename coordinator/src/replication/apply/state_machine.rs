@@ -23,13 +23,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// More jobs than ever wait: openraft and its snapshot builder each wait for the answer before they ask again.
+/// This queue limit is never reached: openraft and its snapshot builder each wait for the answer before they ask again.
 const JOBS_MAX: usize = 64;
 
 type Job<M> = Box<dyn FnOnce(&mut Applier<M>) + Send>;
 
 enum Way<M> {
-    /// Ends when the last handle is gone.
+    /// The thread ends when the last handle is dropped.
     Thread(mpsc::SyncSender<Job<M>>),
     Inline(Arc<Mutex<Applier<M>>>),
 }
@@ -72,7 +72,7 @@ impl<M: Machine> StateMachine<M> {
         Ok((StateMachine { way: Way::Thread(queue), view, room }, thread))
     }
 
-    /// Works in the caller's place: deterministic, and blocking.
+    /// Applies entries on the caller's thread, which blocks but is deterministic.
     pub fn inline(applier: Applier<M>) -> StateMachine<M> {
         let (view, room) = (applier.view(), applier.snapshots().room());
         StateMachine { way: Way::Inline(Arc::new(Mutex::new(applier))), view, room }
@@ -83,13 +83,13 @@ impl<M: Machine> StateMachine<M> {
         self.view.clone()
     }
 
-    /// Whether so many more bytes may be written.
+    /// Returns the check for free disk space.
     pub fn room(&self) -> &Room {
         &self.room
     }
 
-    /// Fills a fresh store with a verified snapshot from elsewhere, so that installing it takes but a moment and finds
-    /// its room: openraft takes a snapshot that cannot be installed for the end of this member.
+    /// Loads a received, verified snapshot into a fresh store, so that the install is quick and cannot run out of space. openraft treats a
+    /// failed install as fatal.
     pub async fn prepare(&self, file: SnapshotFile) -> Result<Applied, Error> {
         let fresh = self.call(Applier::fresh).await?;
         let (store, room) = (fresh.clone(), self.room.clone());
@@ -148,7 +148,7 @@ impl<M: Machine> StateMachine<M> {
         self.place().run(work).await.map_err(ended)
     }
 
-    /// Waits; false where there is no clock to wait by.
+    /// Sleeps for `pause`. An inline state machine has no timer, and returns false.
     pub(in crate::replication) async fn pause(&self, pause: Duration) -> bool {
         let has_clock = matches!(self.way, Way::Thread(_));
         if has_clock {

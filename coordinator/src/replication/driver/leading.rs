@@ -19,8 +19,8 @@ impl<C: Types> Driver<C> {
         }
     }
 
-    /// Whether this member should not lead, for want of room or of a right clock. Not even reads are answered then: each
-    /// would be a sign of life, and keep the others from electing one of them.
+    /// Whether this member should stop leading, because its disk is full or its clock is wrong. It then answers no reads either: their
+    /// heartbeats would keep the other members from electing a new leader.
     pub(super) fn steps_back(&self, metrics: &Metrics) -> bool {
         let is_told_to = self.gate.as_ref().is_some_and(Gate::steps_back);
         is_told_to && metrics.membership_config.membership().voter_ids().count() > 1
@@ -35,7 +35,7 @@ impl<C: Types> Driver<C> {
 
     pub(super) fn on_settled(&mut self, is_settled: bool, metrics: &Metrics) {
         let Some((reign, _)) = self.settling.take() else { return };
-        // Leadership may be lost by now; the next look at Raft sees to that.
+        // Leadership may be lost by now; the next check of Raft's metrics handles that.
         if is_settled && reign_led(metrics) == Some(reign) {
             tracing::info!(term = reign.0, "this coordinator is the leader");
             self.settled = Some(reign);

@@ -1,4 +1,4 @@
-//! Questions how far a member must have applied: one answers everybody who asked before it left.
+//! Read-index requests, which find the log index that a read must wait for. One request serves all reads that arrived before it was sent.
 
 use super::leading::reign_led;
 use super::{Destination, Driver, Metrics, RETRY_AFTER};
@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// A question under way, for everybody who had asked when it left.
+/// A read-index request in flight, with the reads that wait for it.
 pub(super) struct Question {
     pub place: Destination,
     pub own: Vec<Read>,
@@ -27,7 +27,7 @@ impl<C: Types> Driver<C> {
                 let raft = self.parts.raft.clone();
                 Box::pin(async move {
                     let asked = raft.get_read_log_id().await;
-                    // Terms only grow, so the quorum answered in the one in which it was asked.
+                    // Terms only grow, so an unchanged term proves that the quorum answered in that term.
                     let same = reign_led(&raft.server_metrics().borrow()) == Some(reign);
                     asked.ok().filter(|_| same).map(|(read, _)| read.map_or(0, |id| id.index))
                 })

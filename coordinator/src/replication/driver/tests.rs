@@ -1,4 +1,4 @@
-//! A leadership that ends at the moment in which an entry is handed over.
+//! Tests a leadership that ends just as the driver hands an entry to Raft.
 
 use super::*;
 use crate::engine::Engine;
@@ -15,7 +15,7 @@ use openraft::{ServerState, Vote};
 
 type PendingReply = tokio::task::JoinHandle<Result<Reply, Unavailable>>;
 
-/// Raft with one member, and a driver that the test turns by hand.
+/// Raft with one member, and a driver that the test steps manually.
 struct Rig {
     driver: Driver<TypeConfig>,
     raft: Raft<TypeConfig>,

@@ -1,11 +1,11 @@
-//! Where work that waits for a disk is done.
+//! Chooses the thread on which blocking disk work runs.
 
 use std::io;
 use std::task::Poll;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Blocking {
-    /// On a thread of the runtime's that others do not need.
+    /// On tokio's pool of blocking threads.
     OnThreads,
     /// On the caller's thread, which is deterministic, for the simulator.
     InPlace,

@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 pub trait Disks: Debug + Send + Sync + 'static {
     fn open_log(&self, folder: &Folder, options: &log::Options) -> Result<Log, Error>;
-    /// The store in a folder of its own, an empty one if there is none.
+    /// Opens the store in the folder `path`, or creates an empty store.
     fn open_store(&self, path: &Path) -> Result<Arc<dyn Store>, store::Error>;
-    /// Free bytes and size of the disk below a folder.
+    /// Returns the free and total bytes of the disk that holds `folder`.
     fn measure(&self, folder: &Path) -> io::Result<(u64, u64)>;
-    /// The largest file beside a member's folder that is none of the cluster's own; blocks for as long as it takes to look.
+    /// Finds the largest file near a member's folder, apart from the cluster's own data. Blocks during the search.
     fn largest(&self, _folder: &Path) -> Option<String> {
         None
     }
@@ -52,7 +52,7 @@ impl Disks for MachineDisks {
 
     fn largest(&self, folder: &Path) -> Option<String> {
         let beside = folder.parent().unwrap_or(folder);
-        // Neither the log nor stored content is anybody's to remove by hand.
+        // Skip the log and the chunks, because operators must not delete them by hand.
         let is_ours = |path: &Path| path == folder || ChunkStore::is_at(path);
         large_files::below_but(beside, 1, &is_ours).first().map(ToString::to_string)
     }

@@ -31,21 +31,21 @@ pub(in crate::replication) fn is_unfinished(root: &Path) -> bool {
     root.join(READY).exists()
 }
 
-/// Members that a position speaks of.
+/// Returns the members in a position's membership.
 pub(in crate::replication) fn members(applied: &Applied) -> BTreeSet<MemberId> {
     let membership: Membership<MemberId, Member> = applied.membership.clone().into();
     membership.nodes().map(|(id, _)| *id).collect()
 }
 
-/// The position with this member as the whole cluster.
+/// Returns the position with `member` as the cluster's only member.
 fn alone(applied: &Applied, member: MemberId) -> Applied {
     let nodes = BTreeMap::from([(member, Member::default())]);
     let membership = Membership::new(vec![BTreeSet::from([member])], nodes);
     Applied { membership_id: applied.id, membership: MembershipRow::from(&membership), ..applied.clone() }
 }
 
-/// Makes the folder's next life: `store` holds the rows of the state as of `applied` and gets the new position.
-/// `term`: the greatest one that anybody may have seen.
+/// Sets the folder up as a new cluster. `store` holds the state as of `applied`, and gets the new position. `term` is the greatest term
+/// that any member may have seen.
 pub(in crate::replication) fn found(
     root: &Path,
     member: MemberId,

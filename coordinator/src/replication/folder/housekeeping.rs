@@ -1,5 +1,5 @@
-//! Keeps the log short. openraft itself only counts entries: with these, a cluster of ten million tasks would write all of them
-//! again every few seconds, and a few large entries would fill the disk.
+//! Keeps the log short. openraft triggers snapshots only by entry count. A cluster of ten million tasks would then rewrite all tasks every
+//! few seconds, and a few large entries would fill the disk.
 
 use super::log::Log;
 use crate::replication::apply::machine::Machine;
@@ -23,7 +23,7 @@ pub async fn keep_log_short<C: Types, M: Machine>(
     bytes: RangeInclusive<u64>,
 ) {
     let mut metrics = raft.metrics();
-    // A snapshot was made already, and the few entries that are kept beside it are too large.
+    // Set when the log is still too large after a snapshot, so that the few retained entries must be purged too.
     let mut keeps_none = false;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -47,7 +47,7 @@ pub async fn keep_log_short<C: Types, M: Machine>(
                 let reached = reached.map(|metrics| metrics.ok().and_then(|metrics| metrics.snapshot));
                 match reached {
                     Ok(snapshot) => break snapshot,
-                    // Raft takes no notice while it builds another, and there may have been no room for this one.
+                    // Ask again: Raft ignores the trigger during another build, and the disk may have been full.
                     Err(_) => raft.trigger().snapshot().await?,
                 }
             };

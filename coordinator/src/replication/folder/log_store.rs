@@ -15,14 +15,14 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Bytes of entries sent to a follower at once, about.
+/// The approximate limit on the bytes of entries in one message to a follower.
 const SEND_BYTES_MAX: usize = crate::replication::peers::wire::APPEND_BYTES_MAX;
 
 /// A handle to the log, also its reader.
 #[derive(Debug, Clone)]
 pub struct LogStore {
     log: Arc<Log>,
-    /// Whose log it is, if it may have led before.
+    /// The member that owns the log; set if that member may have been the leader before.
     me: Option<MemberId>,
 }
 
@@ -63,7 +63,7 @@ fn write_error(error: log::Error) -> StorageError<MemberId> {
     StorageIOError::write_logs(AnyError::new(&error)).into()
 }
 
-/// Starts something and waits until it is durable.
+/// Starts a log operation and waits until it is durable.
 async fn durable(
     start: impl FnOnce(log::Done) -> Result<(), log::Error>,
 ) -> Result<(), StorageError<MemberId>> {

@@ -16,11 +16,11 @@ use std::sync::Arc;
 /// The number of the first member of a cluster.
 pub const FIRST_MEMBER: MemberId = 1;
 
-/// A folder whose state was brought to memory, beside its [`Applier`].
+/// An opened folder whose state is loaded into memory. It is returned together with its [`Applier`].
 pub struct Opened {
     pub member: MemberId,
     pub log: Arc<Log>,
-    /// Goes on after the greatest stamp there is.
+    /// Continues from the greatest timestamp in the log or the state.
     pub clock: ClockCore,
     /// Dropped last, because its lock keeps other processes out of the folder.
     pub folder: Folder,
@@ -54,7 +54,7 @@ pub fn open<M: Machine>(
     };
     let log = Arc::new(disks.open_log(&folder, &options)?);
     if known.is_none() {
-        // A log that was used belongs to a member, whose number is gone.
+        // A non-empty log means that the member's number was lost.
         if log.state() != log::State::default() {
             return Err(Error::MemberUnknown { path: config.folder.join("raft/member") });
         }

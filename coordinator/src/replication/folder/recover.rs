@@ -1,4 +1,4 @@
-//! `lote recover --force-single`: the best state a folder still has becomes a cluster of one, under a new member number.
+//! `lote recover --force-single`: turns the newest readable state in a folder into a single-member cluster, under a new member number.
 //!
 //! The candidates are each valid snapshot, the stored state if it is valid, and the empty state. Each gets the readable log
 //! entries that follow it without a gap, and the candidate that comes furthest wins. Entries that reached no quorum are applied
@@ -27,7 +27,7 @@ const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 /// The result of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
-    /// Number of the one member there is now.
+    /// The number of the cluster's only member.
     pub member: MemberId,
     /// Last entry in the state; `None` for an empty one.
     pub index: Option<u64>,
@@ -48,7 +48,7 @@ struct Candidate {
     source: String,
     rows: Rows,
     applied: Applied,
-    /// Where the log brings it.
+    /// The index that this state reaches when the log is replayed.
     reach: Option<u64>,
 }
 
@@ -122,7 +122,7 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
         return Ok(recovery);
     }
     let voted = found_log.vote.map(|vote| vote.node);
-    // The state counts numbers that Raft never had: of members that were admitted, and gone before they were added.
+    // The state also knows member numbers that Raft never saw: an admitted member may have left before Raft added it.
     let given = load_cluster(&*store).map_err(load_error(root))?.last_member();
     let numbers = members.into_iter().chain(known).chain(voted).chain([given]);
     let next = numbers.max().unwrap_or(0).checked_add(1);
@@ -134,7 +134,7 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
     Ok(recovery)
 }
 
-/// Makes a folder, which must not exist yet, a cluster of one with the state of a snapshot file.
+/// Creates a single-member cluster from a snapshot file. The folder `root` must not exist yet.
 pub fn restore(snapshot: &Path, root: &Path) -> Result<Recovery, Error> {
     let folder = Folder::open_new(root)?;
     let scratch = Scratch::new(root)?;
@@ -157,7 +157,7 @@ pub fn restore(snapshot: &Path, root: &Path) -> Result<Recovery, Error> {
     })
 }
 
-/// Reads a snapshot to its end and checks it; gives its position's index and hash, and its state.
+/// Reads and verifies a snapshot. Returns its index, its state hash and its state.
 pub fn read_snapshot(path: &Path) -> Result<(Option<u64>, String, Cluster), Error> {
     let store = MemoryStore::new();
     let applied = snapshot::load(&SnapshotFile { path: path.to_owned() }, &store)?;
@@ -220,11 +220,11 @@ fn current_state(root: &Path) -> Result<Option<Stored>, String> {
     Ok(Some((store, applied)))
 }
 
-/// The index that a state comes to by entries that follow it without a gap.
+/// Returns the index that a state reaches by applying the log's entries up to the first gap.
 fn reach(applied: &Applied, log: &Salvage) -> Option<u64> {
     let same = |id: &EntryId| log.entries.get(&id.index).is_none_or(|entry| entry.id == *id);
     if !applied.id.as_ref().is_none_or(same) {
-        return applied.index(); // The log tells another story.
+        return applied.index(); // The log has a different history.
     }
     let mut next = applied.index().map_or(0, |index| index + 1);
     let mut term = applied.id.map_or(0, |id| id.term);
@@ -265,7 +265,7 @@ fn bring_forward(
                 types::from_log::<TypeConfig>(entry).map_err(|error| error.to_string()).and_then(|entry| {
                     match applier.apply(&entry).map_err(Error::from) {
                         Ok(_) => Ok(Ok(())),
-                        // Nothing is wrong with it, and all that follows would be lost.
+                        // The entry is valid but needs another build. Recovering without it would lose all later entries.
                         Err(error) if error.unsupported().is_some() => Ok(Err(error)),
                         Err(error) => Err(error.to_string()),
                     }
@@ -304,7 +304,7 @@ fn copy(from: &dyn Store, to: &dyn Store) -> Result<(), Error> {
     Ok(to.write(&batch)?)
 }
 
-/// A folder for the time of the work.
+/// A temporary working folder.
 struct Scratch {
     path: PathBuf,
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const MIB: u64 = 1024 * 1024;
-/// Less than this is too little, or than this part of a small disk.
+/// The minimum of free space. A small disk reserves a fixed fraction of its size instead.
 const RESERVE_BYTES: u64 = 64 * MIB;
 const RESERVE_PART: u64 = 16;
 const BALLAST_BYTES: u64 = 8 * MIB;
@@ -37,7 +37,7 @@ const BALLAST: &str = "ballast";
 struct Limits {
     /// Below this, the member pauses.
     low: u64,
-    /// From this on, the member resumes. It includes the space for a new ballast.
+    /// With this much free space, the member resumes. It includes the space for a new ballast.
     enough: u64,
     ballast: u64,
     /// Below this, uploads are refused.
@@ -53,12 +53,12 @@ impl Limits {
     }
 }
 
-/// Whether there is room now that so much is free.
+/// Whether the member may write with `free` bytes left. The threshold depends on `had_room` (hysteresis).
 fn next(had_room: bool, free: u64, limits: Limits) -> bool {
     free >= if had_room { limits.low } else { limits.enough }
 }
 
-/// The file that gives way. It goes with this value, too.
+/// The file that reserves disk space. It is also deleted when this value is dropped.
 #[derive(Debug)]
 struct Ballast {
     path: PathBuf,
@@ -114,17 +114,17 @@ impl Gate {
         (sender, Gate { disks, folder: folder.to_owned(), has_room, clocks, largest: Arc::default() })
     }
 
-    /// Whether the last look at the disk found enough.
+    /// Whether the last check found enough disk space.
     fn has_room(&self) -> bool {
         *self.has_room.borrow()
     }
 
-    /// Whether this member should not lead: the last look at the disk found too little, or its clock is off.
+    /// Whether this member should not lead, because the last check found too little disk space or its clock is wrong.
     pub fn steps_back(&self) -> bool {
         !self.has_room() || !self.clocks.borrow().duty.leads
     }
 
-    /// Whether an entry may be written now. Looks at the disk as well: it may have been filled since the last look.
+    /// Whether an entry may be written now. Measures the disk again, because it may have filled up since the last check.
     pub fn is_open(&self) -> bool {
         let is_low = |(free, total)| !next(true, free, Limits::of(total));
         self.has_room() && !self.disks.measure(&self.folder).is_ok_and(is_low)
@@ -165,10 +165,10 @@ impl Gate {
 pub struct Room(Arc<dyn Fn(u64) -> bool + Send + Sync>);
 
 impl Room {
-    /// On the disk below a folder.
+    /// Creates the check for the disk that holds `folder`.
     pub fn below(disks: Arc<dyn Disks>, folder: &Path) -> Room {
         let folder = folder.to_owned();
-        // A disk that cannot be measured is not called full.
+        // A disk that cannot be measured does not count as full.
         Room(Arc::new(move |bytes| {
             let has = |(free, total): (u64, u64)| free >= Limits::of(total).low.saturating_add(bytes);
             disks.measure(&folder).map_or(true, has)
@@ -185,7 +185,7 @@ impl Room {
         Room(Arc::new(has))
     }
 
-    /// Whether so many more bytes may be written.
+    /// Whether the disk has room for `bytes` more bytes.
     pub fn has(&self, bytes: u64) -> bool {
         (self.0)(bytes)
     }
@@ -204,7 +204,7 @@ pub struct ContentRoom {
 }
 
 impl ContentRoom {
-    /// On the disk below a folder.
+    /// Creates the check for the disk that holds `folder`.
     pub fn below(folder: &Path) -> ContentRoom {
         ContentRoom { folder: folder.to_owned() }
     }
@@ -225,7 +225,7 @@ impl ContentRoom {
 
 impl chunks::store::Room for ContentRoom {
     fn ask(&self, bytes: u64) -> Result<(), chunks::Error> {
-        // A disk that cannot be measured is not called full.
+        // A disk that cannot be measured does not count as full.
         disks::measure(&self.folder).map_or(Ok(()), |(free, total)| self.judge(free, total, bytes))
     }
 }
@@ -243,7 +243,7 @@ pub async fn watch_disk<C: Types>(
     let mut is_laid = false;
     let metrics = raft.metrics();
     while metrics.has_changed().is_ok() {
-        // A disk that cannot be measured is not called full.
+        // A disk that cannot be measured does not count as full.
         if let Ok((free, total)) = disks.measure(&folder) {
             let limits = Limits::of(total);
             let had_room = *has_room.borrow();

@@ -1,4 +1,4 @@
-//! One long-lived stream to a peer that carries numbered questions, and the other end of it.
+//! Client and server side of a long-lived stream that carries numbered requests to a peer.
 //!
 //! A [`Link`] opens its stream at the first request, and again after the stream broke. A break fails all waiting requests, and
 //! their callers decide whether to retry. Answers come in any order, each with the number of its request.
@@ -13,9 +13,9 @@ use std::future::Future;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// Questions that wait to be written, and answers that wait to be.
+/// Maximum number of requests, or of answers, that wait to be written.
 const QUEUE_MAX: usize = 64;
-/// Questions without an answer on one stream; more of them mean that the peer hangs.
+/// Maximum number of unanswered requests on one stream. More mean that the peer hangs.
 const OPEN_QUESTIONS_MAX: usize = 1_024;
 
 /// A question or an answer with its number.
@@ -39,7 +39,7 @@ pub struct Unanswered {
     why: String,
 }
 
-/// A handle to the stream; clone freely. The stream ends with the last one.
+/// A handle to the stream; clone freely. The stream ends when the last handle is dropped.
 #[derive(Debug)]
 pub struct Link<Q, A> {
     peer: PeerId,
@@ -59,7 +59,7 @@ where
     Q: Serialize + Send + Sync + 'static,
     A: DeserializeOwned + Send + 'static,
 {
-    /// Lives on the current runtime.
+    /// Spawns the link's task on the current runtime.
     pub fn start(network: Network, peer: PeerId, protocol: Protocol) -> Link<Q, A> {
         let (calls, queue) = mpsc::channel(QUEUE_MAX);
         let failure = Arc::new(Mutex::new("the link was not used yet".to_owned()));
@@ -67,7 +67,7 @@ where
         Link { peer, calls, failure }
     }
 
-    /// Waits as long as the peer takes; the caller sets the bound and may drop this at any time.
+    /// Sends a request and waits for the answer without a timeout. The caller sets the limit, and may drop the future at any time.
     pub async fn ask(&self, question: Q) -> Result<A, Unanswered> {
         let (answer, wait) = oneshot::channel();
         let unanswered = || Unanswered { peer: self.peer, why: self.failure.lock().clone() };

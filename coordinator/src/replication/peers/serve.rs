@@ -20,7 +20,7 @@ use openraft::Raft;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-/// Requests of one stream that are with Raft at a time.
+/// Maximum number of one stream's requests that Raft handles concurrently.
 const AT_ONCE_MAX: usize = 32;
 
 /// The checks that a request passes before it reaches Raft.
@@ -107,7 +107,7 @@ async fn answer<C: Types>(raft: Raft<C>, peer: PeerId, question: RaftQuestion, g
         RaftQuestion::Remembered { member } => return Standing::answer(guard.links.memory.of(member)),
         RaftQuestion::Confirmed { vote, last } => {
             let known = Standing::new((vote.term, vote.member), last.map(Into::into));
-            // If one is waiting to be heard already, this one will come again.
+            // If a report is already queued, drop this report; the leader sends it again.
             let _ = guard.told.try_send((from, known));
             return RaftAnswer::Appended;
         }
@@ -121,7 +121,7 @@ async fn accept_snapshots<C: Types, M: Machine>(
     machine: StateMachine<M>,
     takes_part: watch::Receiver<bool>,
 ) {
-    // One at a time. A stream that is dropped makes its sender come back later.
+    // Receive one snapshot at a time. The sender of a dropped stream retries later.
     let turn = Arc::new(Semaphore::new(1));
     while let Some((peer, mut stream)) = incoming.next().await {
         if !*takes_part.borrow() {

@@ -1,4 +1,4 @@
-//! Snapshots between coordinators, each on a stream of its own, so that heartbeats do not wait behind it.
+//! Transfers snapshots between coordinators, each on a stream of its own, so that heartbeats do not wait behind it.
 //!
 //! The file is sent unchanged, after a small header. The receiver trusts nothing: it bounds the length, reads position and
 //! membership from the file itself, verifies every byte, and fills a fresh store before it replaces the state. A failure before
@@ -18,19 +18,19 @@ use std::io::{self, Read as _, Write as _};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// The largest snapshot that is taken in.
+/// The largest snapshot that is accepted.
 const SIZE_MAX: u64 = 1024 * 1024 * 1024 * 1024;
 const PIECE_BYTES: usize = 256 * 1024;
 /// Bytes written between two checks of the free disk space.
 const LOOK_EVERY_BYTES: u64 = 4 * 1024 * 1024;
 /// A snapshot and its new store need this many times the snapshot's size.
 const ROOM_FACTOR: u64 = 3;
-/// A transfer in which nothing moves for so long is given up.
+/// A transfer is aborted after this long without progress.
 const STALL_AFTER: Duration = Duration::from_secs(20);
 /// Installing fills a fresh store with every row, which may take its time.
 const INSTALL_WITHIN: Duration = Duration::from_secs(30 * 60);
 
-/// Why a snapshot did not get to where it should.
+/// Why a snapshot transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -64,7 +64,7 @@ async fn moving<T, E: Into<Error>>(step: impl Future<Output = Result<T, E>>) -> 
     }
 }
 
-/// Sends a snapshot and waits until it is installed; answers the receiver's vote.
+/// Sends a snapshot and waits until it is installed; returns the receiver's vote.
 pub async fn send(
     network: &Network,
     place: Blocking,
@@ -73,7 +73,7 @@ pub async fn send(
     name: &str,
     snapshot: &SnapshotFile,
 ) -> Result<Vote<MemberId>, Error> {
-    // Once open the file stays, also when a newer snapshot takes its place.
+    // An open file stays readable, even if a newer snapshot replaces it.
     let path = snapshot.path.clone();
     let open = move || File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
     let (size_bytes, mut file) = place.run(open).await??;
@@ -100,7 +100,7 @@ pub async fn send(
     }
 }
 
-/// Takes in the snapshot that a stream brings, and answers.
+/// Receives a snapshot from a stream, and replies to the sender.
 pub async fn receive<C: Types, M: Machine>(
     raft: &Raft<C>,
     machine: &StateMachine<M>,
@@ -140,7 +140,7 @@ async fn take_in<C: Types, M: Machine>(
     let installed = fill_and_install(raft, machine, stream, head, file).await;
     // This does nothing if the snapshot was installed.
     let _ = machine.discard().await;
-    // An installed one was renamed; one that was not needed or is no good goes, if it was created at all.
+    // Delete the file of an unneeded or invalid snapshot, if it exists. An installed snapshot was already renamed.
     let _ = machine.place().run(move || fs::remove_file(path)).await;
     installed
 }

@@ -41,9 +41,9 @@ pub type EngineLink = Link<EngineQuestion, EngineAnswer>;
 #[derive(Debug)]
 pub struct Links {
     network: Network,
-    /// Where snapshots are read that are sent.
+    /// Runs the blocking reads of outgoing snapshots.
     place: Blocking,
-    /// Where any of the members may be, for want of better addresses.
+    /// Fallback addresses to try for any member.
     elsewhere: Vec<Multiaddr>,
     raft: Mutex<BTreeMap<PeerId, RaftLink>>,
     engine: Mutex<BTreeMap<PeerId, EngineLink>>,
@@ -89,7 +89,7 @@ impl Links {
             if peer == self.network.peer() {
                 continue;
             }
-            // Each one added becomes the first to be tried, so the preferred one comes last.
+            // The address added last is tried first, so add the preferred address last.
             self.elsewhere.iter().for_each(|address| self.network.add_address(peer, address.clone()));
             for address in member.addresses.iter().rev() {
                 match address.parse::<Multiaddr>() {
@@ -105,7 +105,7 @@ impl Links {
         self.missed.lock().retain(|peer| peers.contains(peer));
     }
 
-    /// Says once that a member is out of reach, and once that it is back, however often Raft tries.
+    /// Logs once that a member is unreachable, and once that it is back, however often Raft retries.
     fn tell_of(&self, peer: PeerId, member: MemberId, failure: Option<&Unanswered>) {
         match failure {
             Some(error) if self.missed.lock().insert(peer) => {
@@ -137,7 +137,7 @@ impl Transport {
     }
 }
 
-/// A way to one member.
+/// openraft's connection to one member.
 #[derive(Debug)]
 pub struct Connection {
     to: Option<(Arc<Links>, PeerId)>,
@@ -197,7 +197,8 @@ impl Connection {
         }
     }
 
-    /// An old disk may know nothing of this leader and so not ask it.
+    /// Tells the member how much of the log it has confirmed. A member on an old copy of its disk may not know this leader, and would not
+    /// ask.
     fn tell_of_its_standing(&self) {
         let Some((links, peer)) = &self.to else { return };
         let Some(known) = links.memory.of(self.target) else { return };

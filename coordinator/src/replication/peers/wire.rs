@@ -12,13 +12,13 @@ use openraft::{LogId, Vote};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Bytes of entries in one request, about: a link of 100 Mbit/s carries them within a heartbeat. One entry may be
-/// larger, and is far below the limit of a frame.
+/// Approximate limit on the bytes of entries in one request: a link of 100 Mbit/s carries them within a heartbeat. One entry may be larger,
+/// and is far below the limit of a frame.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
-/// Entries that one request may claim to bring.
+/// Maximum number of entries in one request.
 const APPEND_ENTRIES_MAX: usize = 4_096;
 
-/// Bytes that are copied as a whole.
+/// Bytes that are serialized as one block, not one by one.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct WireBytes(pub Bytes);
 
@@ -105,7 +105,7 @@ impl From<WireId> for LogId<MemberId> {
     }
 }
 
-/// An entry: its place, and its body as the log keeps it.
+/// An entry: its id, and its body as the log keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireEntry {
     id: WireId,
@@ -125,7 +125,7 @@ pub enum RaftQuestion {
         vote: WireVote,
         last: Option<WireId>,
     },
-    /// How far the one who was asked, while it led, saw this member's log on stable storage.
+    /// Asks how much of its log `member` confirmed as durable while the receiver was the leader.
     Remembered {
         member: MemberId,
     },
@@ -140,7 +140,7 @@ pub enum RaftQuestion {
     },
 }
 
-/// The answer to a [`RaftQuestion`]. Grows only at the end.
+/// The answer to a [`RaftQuestion`]. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RaftAnswer {
     Appended,
@@ -152,9 +152,9 @@ pub enum RaftAnswer {
         granted: bool,
         last: Option<WireId>,
     },
-    /// The request was not taken, with the reason in words.
+    /// The request was refused; the text gives the reason.
     Refused(String),
-    /// The leader's vote at that time, and the entry.
+    /// The leader's vote at that time, and the last entry that the member confirmed.
     Remembered(Option<(WireVote, Option<WireId>)>),
     /// The wall clock, in milliseconds since 1970.
     Clock {
@@ -174,7 +174,7 @@ pub enum Error {
 }
 
 impl RaftQuestion {
-    /// The member that speaks.
+    /// The member that sent the request.
     pub fn from(&self) -> MemberId {
         match self {
             RaftQuestion::Append { vote, .. }
@@ -267,7 +267,7 @@ impl From<VoteResponse<MemberId>> for RaftAnswer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHead {
     pub vote: WireVote,
-    /// The position it is taken at; the file says the same.
+    /// Names the snapshot's position, which must match the position in the file.
     pub name: String,
     pub size_bytes: u64,
 }
@@ -315,7 +315,7 @@ mod tests {
     #[test]
     fn requests_arrive_as_they_were_and_are_cut_by_bytes() {
         let cases = [
-            // sizes of the entries, how many of them go
+            // Columns: the sizes of the entries, and how many entries are sent.
             (vec![], 0),
             (vec![10, 20, 30], 3),
             (vec![APPEND_BYTES_MAX / 2; 5], 1),

@@ -5,7 +5,7 @@ use super::*;
 const HOUR: i64 = 3_600_000;
 const YEAR: i64 = 365 * 24 * HOUR;
 
-/// Clocks that are known exactly, of so many voters; how far each is off.
+/// Returns each clock's distance from the median, given exact measurements and the number of voters.
 fn off(voters: usize, clocks: &[i64]) -> Vec<i64> {
     let clocks = clocks.iter().map(|ahead_ms| Offset { ahead_ms: *ahead_ms, within_ms: 0 });
     judge(&(1..).zip(clocks).collect(), voters).into_values().collect()
@@ -24,14 +24,14 @@ fn who_is_off_the_median() {
         (3, &[0, -HOUR, -HOUR + 300], &[HOUR - 300, -300, 0]),
         (3, &[0, YEAR, 20], &[-20, YEAR - 20, 0]),
         (3, &[0, -YEAR, 20], &[0, -YEAR, 20]),
-        // The one in the middle is always right.
+        // The middle clock is always right.
         (3, &[0, HOUR, YEAR], &[-HOUR, 0, YEAR - HOUR]),
         // One of three is unreachable, then two.
         (3, &[0, HOUR], &[0, 0]),
         (3, &[0], &[0]),
         (5, &[0, 0, 0, 0, YEAR], &[0, 0, 0, 0, YEAR]),
         (5, &[0, 0, 0, HOUR, YEAR], &[0, 0, 0, HOUR, YEAR]),
-        // A majority that is off is the median.
+        // If most clocks share an error, they define the median.
         (5, &[0, 0, HOUR, HOUR, HOUR], &[-HOUR, -HOUR, 0, 0, 0]),
         (5, &[0, 0, HOUR, HOUR], &[0, 0, 0, 0]),
         (5, &[0, HOUR, HOUR, HOUR], &[-HOUR, 0, 0, 0]),

@@ -16,9 +16,9 @@ use tokio::sync::watch;
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const ASK_WITHIN: Duration = Duration::from_millis(800);
-/// A clock that was not heard of for so many rounds is not known.
+/// A member's clock is forgotten after this many rounds without an answer.
 const ROUNDS_KEPT: u64 = 10;
-/// A successor may lack so many entries: it has them before anybody is elected.
+/// A successor may lag by this many entries, because it catches up before the election.
 const LAG_MAX: u64 = 200;
 
 /// The clocks as this member sees them.
@@ -27,12 +27,12 @@ pub struct Clocks {
     /// The least distance of each known clock from the median, in milliseconds; positive if the clock is ahead. It covers the
     /// voters and this member.
     pub off_ms: BTreeMap<MemberId, i64>,
-    /// This member's own is too far off, so it does not lead if another can.
+    /// Whether this member's clock is wrong. The member then leads only if no other member can.
     pub is_off: bool,
     pub(in crate::replication) duty: ElectionPermission,
 }
 
-/// Goes on until Raft ends.
+/// Polls the other voters' clocks until Raft ends.
 pub async fn watch_clocks<C: Types>(
     raft: Raft<C>,
     links: Option<Arc<Links>>,

@@ -132,7 +132,7 @@ async fn node(id: MemberId, network: impl RaftNetworkFactory<TypeConfig>, disk: 
     Node { raft, toy, view, _folder: folder }
 }
 
-/// An engine whose driver works on this member, and does not know the way to another.
+/// Starts an engine whose driver uses this member and cannot forward to other members.
 fn serve(node: &Node) -> (Engine, watch::Sender<bool>) {
     let (engine, queue) = Engine::new(Cluster::new(), Arc::new(MemoryStore::new()));
     let (stop, stopping) = watch::channel(false);

@@ -1,5 +1,5 @@
-//! The campaign of damage with three members that talk over libp2p: one of them, two or all are stopped, files of theirs
-//! are cut, zeroed, flipped, removed or replaced by older copies, and they start again.
+//! Randomized damage tests with three members that talk over libp2p. One, two or all members are stopped and restarted. In between, their
+//! files are truncated, zeroed, bit-flipped, removed or replaced by older copies.
 //!
 //! A damaged member either reaches the others' state, from its disk or by a snapshot, or is refused with an error that names the
 //! remedy. A refused member is replaced by one with an empty disk; if no quorum is left, the remaining member is recovered first.
@@ -21,7 +21,7 @@ const CASES: u64 = 25;
 /// The number of cases in a short run.
 const CASES_SHORT: u64 = 10;
 
-/// Says where the campaign is when it fails.
+/// Prints the current case when the test fails.
 struct CampaignProgress {
     seed: u64,
     case: u64,
@@ -82,7 +82,7 @@ impl Round {
         }
     }
 
-    /// A term has one leader.
+    /// Records the current leaders, and checks that no term has two.
     fn note_leaders(&mut self) {
         for node in &self.nodes {
             let status = node.replica.status();
@@ -115,7 +115,7 @@ impl Round {
         self.write(written).await;
         same_state(&self.nodes.iter().collect::<Vec<_>>()).await;
         self.note_leaders();
-        // How many are stopped, and how many of them are damaged.
+        // How many members are stopped, and how many of them are damaged.
         let (stopped, damaged) =
             [(1, 1), (1, 1), (1, 1), (1, 1), (2, 1), (2, 2), (3, 1), (3, 1)][self.dice.below(8)];
         let mut down = Vec::new();
@@ -138,7 +138,7 @@ impl Round {
             place.what.push(what);
             kinds.insert(member.id, kind);
         }
-        // An older copy for later cases, of one that is whole.
+        // Copy the folders of undamaged members, to serve as older copies in later cases.
         for member in down.iter().skip(damaged) {
             self.keep_copy(member);
         }

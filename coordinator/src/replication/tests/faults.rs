@@ -1,5 +1,5 @@
-//! A campaign of damage: a folder written by a real member with real commands, stopped, one of its files cut, zeroed,
-//! flipped or removed, and started again.
+//! Randomized damage tests: a real member writes a folder and stops. One file is truncated, zeroed, bit-flipped or removed, and the member
+//! starts again.
 //!
 //! Only two outcomes are allowed: the state has the same hash as without the damage, or the start fails with an error that names
 //! the remedy. A refused folder is then recovered, and must have the hash that its last entry had when it was written.
@@ -59,7 +59,7 @@ impl Member {
     }
 }
 
-/// A history with everything in it: pools, nodes, tasks that run, fail, are retried, and go.
+/// Returns varied commands: pools, nodes, and tasks that run, fail, are retried and are deleted.
 fn history() -> Vec<Command> {
     let mut w = World::new();
     w.pool("p", 3, 2);
@@ -82,7 +82,7 @@ fn history() -> Vec<Command> {
     w.log.into_iter().map(|(_, command)| command).collect()
 }
 
-/// Writes the history; gives the hash at every entry that was seen.
+/// Writes the history, and returns the state hash at each observed entry.
 async fn write(folder: &Path) -> BTreeMap<u64, String> {
     let mut hashes = BTreeMap::new();
     let member = Member::start(folder).await.unwrap();
@@ -161,7 +161,7 @@ impl Dice {
     }
 }
 
-/// Damages one file; says which and how.
+/// Damages one file, and describes the file and the damage.
 pub(super) fn damage(folder: &Path, dice: &mut Dice) -> (&'static str, &'static str, String) {
     let all = files(folder);
     let name = |path: &Path| path.strip_prefix(folder).unwrap().to_string_lossy().into_owned();
@@ -169,7 +169,7 @@ pub(super) fn damage(folder: &Path, dice: &mut Dice) -> (&'static str, &'static 
     for path in &all {
         kinds.entry(kind(&name(path))).or_default().push(path);
     }
-    // The large ones more often; the lock holds nothing.
+    // Pick the large files more often. The lock file holds no data.
     let order =
         ["log", "log", "log", "state", "state", "snapshot", "snapshot", "member", "version", "pointer"];
     let drawn = order[dice.below(order.len())];
@@ -231,7 +231,7 @@ async fn damage_is_harmless_or_refused_and_what_is_refused_can_be_recovered() {
             }
             Ok(Err(error)) => {
                 let text = error.to_string();
-                // A newer folder is the one error whose remedy is another: that version.
+                // Only a folder of a newer format has a different remedy: running the newer build.
                 let is_newer = matches!(error, Error::NewerFormat { .. });
                 if is_newer {
                     Ok(1)
@@ -257,12 +257,12 @@ async fn damage_is_harmless_or_refused_and_what_is_refused_can_be_recovered() {
     assert!(sum(0) > 0 && sum(1) > 0, "one of the outcomes never happened");
 }
 
-/// Recovers a folder that was refused; the state it gets is one that was there.
+/// Recovers a refused folder, and checks that the recovered state once existed.
 async fn recover(folder: &Path, hashes: &BTreeMap<u64, String>) -> Result<(), String> {
     let recovery = force_single(folder).map_err(|error| format!("recovery: {error}"))?;
     let last = *hashes.keys().last().unwrap();
     if let Some(index) = recovery.index {
-        // The entries of the start are not in the table: its first one is the last of them.
+        // Among the entries written at startup, only the last has a recorded hash.
         let known = hashes.get(&index).is_none_or(|hash| *hash == recovery.state_hash);
         if !known || index > last {
             return Err(format!("recovered to another state: {recovery:?}"));
@@ -284,7 +284,7 @@ async fn recover(folder: &Path, hashes: &BTreeMap<u64, String>) -> Result<(), St
     Ok(())
 }
 
-/// Whole folders that are gone, alone and together.
+/// Deletes whole folders, singly and in combination.
 #[tokio::test]
 async fn missing_folders_are_made_anew_or_refused() {
     let base = tempfile::tempdir().unwrap();
@@ -385,7 +385,7 @@ async fn an_older_log_is_refused_and_older_rows_and_snapshots_are_made_anew() {
     }
 }
 
-/// A crash between the moves of a recovery: refused, and finished by the next one.
+/// After a crash between a recovery's renames, the start is refused and the next recovery finishes the work.
 #[tokio::test]
 async fn an_interrupted_recovery_is_finished_by_the_next_one() {
     let base = tempfile::tempdir().unwrap();
@@ -441,7 +441,7 @@ async fn a_snapshot_restored_elsewhere_has_the_same_hash_and_goes_on_alone() {
     let member = Member::start(&to).await.unwrap();
     assert!(member.seen().0 > before.0);
     member.replica.shutdown().await;
-    // A damaged one is refused, and leaves nothing behind that could be started.
+    // A damaged snapshot is refused, and leaves nothing behind that could be started.
     let mut bytes = fs::read(&snapshot).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;

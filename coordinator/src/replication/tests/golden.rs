@@ -1,16 +1,16 @@
 //! Recorded logs of earlier cluster versions must always lead to the same state.
 //!
-//! `coordinator/golden/version-N/` holds the log of a member whose cluster was at version N while every kind of command
-//! went by, and the index and state hash it had at its end. From version 10 on, its folder `new` holds a second log with the raise to that
-//! version and the commands that it added. To record a version, set [`RECORDED`] to it and run:
+//! `coordinator/golden/version-N/` holds the log of a member whose cluster was at version N while every kind of command was applied, and
+//! the index and state hash it had at its end. From version 10 on, its folder `new` holds a second log with the raise to that version and
+//! the commands that it added. To record a version, set [`RECORDED`] to it and run:
 //!
 //! ```sh
 //! LOTE_RECORD_GOLDEN=1 cargo nextest run -p lote-coordinator golden
 //! ```
-//! A folder that is there is never written again: if its hash changes, the rule that changed has to be gated.
+//! An existing folder is never written again: if its hash changes, the rule that changed has to be gated.
 //!
-//! `coordinator/golden/release-COMMIT/` holds logs of real clusters that ran that release: of `lote up` killed and
-//! stopped, and of a coordinator with a worker. The release itself told index and hash, in a backup.
+//! `coordinator/golden/release-COMMIT/` holds logs of real clusters that ran that release: of `lote up` killed and stopped, and of a
+//! coordinator with a worker. The release itself reported index and hash, in a backup.
 
 mod version_10;
 
@@ -58,7 +58,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The index and the state hash to which a log brings an empty state, and that state: at the end of the log, or at `until`.
+/// Replays a log on an empty state, to its end or to `until`. Returns the index and state hash as text, and the state.
 fn replay(golden: &Path, until: Option<u64>) -> (String, Cluster) {
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("log");
@@ -85,7 +85,7 @@ fn replay(golden: &Path, until: Option<u64>) -> (String, Cluster) {
     (format!("{} {hash}\n", applied.index().unwrap()), load_cluster(&**engine.store()).unwrap())
 }
 
-/// Files come and go too, of which random histories know nothing.
+/// Returns commands that create and delete files, which random histories lack.
 fn files() -> Vec<Command> {
     let manifest = |n: u64| {
         let root = tree::chunk_id(&n.to_le_bytes(), Position::Whole);
@@ -161,7 +161,7 @@ fn files() -> Vec<Command> {
             condition: any.clone(),
         },
     ];
-    // One of these is the ETag that the blob has.
+    // The blob's ETag is not known here, so try several.
     let append = |base| BlobAction::Append {
         container: container.clone(),
         blob: "appended".to_owned(),
@@ -179,7 +179,7 @@ fn files() -> Vec<Command> {
     (0..).zip(actions).map(command).collect()
 }
 
-/// An array that comes in slices, of which random histories see next to nothing; with some of its tasks changed.
+/// Returns commands that add an array in slices and change some of its tasks. Random histories rarely do that.
 fn arrays() -> Vec<Command> {
     let (job, condition) = (job_id("array"), Condition::default());
     let numbers = SteppedRange { first: 10, step: 3, count: 2_500 };
@@ -197,7 +197,7 @@ fn arrays() -> Vec<Command> {
         Action::JobAdd { spec: Box::new(job_spec("array", "none")) },
         Action::ArrayAdd { job: job.clone(), array },
     ];
-    // One of these is its job.
+    // The key of the array's job is not known here, so try several.
     let rest =
         (0..2).flat_map(|_| (1..400).map(|job| Action::Continue { cursor: CursorKey::Array(JobKey(job)) }));
     let changes = (10..100).step_by(3).flat_map(|number| [terminate(number), delete(number * 7)]);

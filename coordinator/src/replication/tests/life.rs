@@ -1,4 +1,4 @@
-//! A member's life on a real folder.
+//! Tests a member's lifecycle on a real folder.
 
 use super::toy::{self, PANIC, Running, config, start};
 use crate::engine::Unavailable;
@@ -171,7 +171,7 @@ async fn a_panic_in_apply_stops_this_member_and_names_the_entry() {
     assert_eq!(running.replica.status().role, Role::Stopped);
     assert_eq!(running.add("after").await, Err(Unavailable::NoQuorum));
     running.shutdown().await;
-    // Never skipped, not by a restart either.
+    // The entry is never skipped, even after a restart.
     let error = start(config(folder.path())).await.map(|_| ()).unwrap_err();
     assert!(error.to_string().contains("told to panic"), "{error}");
 }
@@ -224,7 +224,7 @@ async fn the_real_engine_opens_answers_and_opens_again() {
     }
 }
 
-/// Set for the child of the test below: the folder it works on.
+/// The environment variable that passes the folder to the child process of the test below.
 const CHILD_FOLDER: &str = "LOTE_TEST_REPLICA_FOLDER";
 
 /// Not a test of its own: the process that is killed. Adds names and prints each one that was acknowledged.
@@ -257,7 +257,7 @@ fn what_was_acknowledged_survives_a_kill() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        // Killed after a different number of acknowledgements each time, in the middle of others.
+        // Kill the child after a different number of acknowledgements in each round, while other writes are in flight.
         let enough = 1 + round * 37 % 211;
         let mut seen = 0;
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();

@@ -24,7 +24,7 @@ use tokio::runtime::Runtime;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// The coordinators there should be, as the state will tell.
+/// The desired coordinators. In production, this list comes from the state.
 pub(super) type Desired = Arc<Mutex<BTreeMap<MemberId, Member>>>;
 
 pub(super) struct Node {
@@ -89,7 +89,7 @@ async fn network(identity: &Identity, listen: &Multiaddr) -> (Network, Backgroun
         let config = net::Config::new(identity.clone(), vec![listen.clone()]);
         match runtime.0.as_ref().unwrap().spawn(Network::start(config)).await.unwrap() {
             Ok(network) => return (network, runtime),
-            // The socket of the one that was killed is still about to close.
+            // The killed node's socket is not closed yet.
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     }
@@ -140,7 +140,7 @@ impl Node {
         self.runtime.end();
     }
 
-    /// Ends it as [`Node::kill`] does, and waits until its folder is free.
+    /// Ends the node as [`Node::kill`] does, and waits until its folder is unlocked.
     pub async fn stop(mut self) -> Stopped {
         self.kill();
         let Node { id, replica, engine, identity, address, folder, .. } = self;
@@ -159,7 +159,7 @@ impl Node {
         Command { account: ACCOUNT, key: IdempotencyKey(key), action }
     }
 
-    /// Adds a task; refusals (a second one of that name) are the test's failure.
+    /// Adds a task. A refusal, such as for a duplicate name, fails the test.
     pub async fn add(&self, name: &str) -> Result<(), Unavailable> {
         let outcome = self.engine.propose(ACCOUNT, add(name)).await?.unwrap();
         assert_added(name, &outcome);
@@ -181,7 +181,7 @@ fn assert_added(name: &str, outcome: &Outcome) {
     assert!(tasks[0].1.is_ok(), "{name}: {:?}", tasks[0].1);
 }
 
-/// Everybody may speak to everybody, as the replicated allow-list will say.
+/// Allows all nodes to connect to each other, as the replicated allow-list does in production.
 pub(super) fn introduce(nodes: &[&Node]) {
     let allowed: BTreeMap<PeerId, Role> =
         nodes.iter().map(|node| (node.network.peer(), Role::Coordinator)).collect();
@@ -210,7 +210,7 @@ pub(super) async fn three() -> (Vec<Node>, Desired) {
     voting(3).await
 }
 
-/// A cluster of so many members that vote, with the account and a job for tasks.
+/// Starts a cluster of `count` voters, with an account and a job for tasks.
 pub(super) async fn voting(count: u64) -> (Vec<Node>, Desired) {
     voting_at((0..count).map(|_| Arc::new(SystemTime::default()) as Arc<dyn Time>)).await
 }
@@ -238,7 +238,7 @@ async fn voting_at(times: impl Iterator<Item = Arc<dyn Time>>) -> (Vec<Node>, De
     (nodes, desired)
 }
 
-/// The place of the member whose leadership is announced.
+/// Waits until a member announces its leadership, and returns its number.
 pub(super) async fn leader<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) -> MemberId {
     until("a leader", || {
         let leads = |node: &&Node| node.replica.leadership().borrow().is_ours;
@@ -247,7 +247,7 @@ pub(super) async fn leader<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) ->
     .await
 }
 
-/// All members have applied the same entry and have the same hash of everything ever written.
+/// Waits until all members have applied the same entry and have the same hash of everything ever written.
 pub(super) async fn same_state(nodes: &[&Node]) {
     until("the same state everywhere", || {
         let states: BTreeSet<_> = nodes
@@ -280,7 +280,7 @@ async fn every_member_takes_writes_and_shows_those_of_the_others() {
         reader.engine.linearize().await.unwrap();
         assert_eq!(reader.tasks(), added, "member {} reads what was acknowledged before", reader.id);
     }
-    // Submitted one after another at one member, applied in that order.
+    // Commands submitted to one member are applied in submission order.
     let follower = nodes.iter().find(|node| node.id != first).unwrap();
     let waits: Vec<_> =
         (0..300).map(|n| follower.engine.submit_action(ACCOUNT, add(&format!("s{n}"))).unwrap()).collect();
@@ -402,7 +402,7 @@ async fn a_member_without_room_for_a_snapshot_refuses_it_until_there_is() {
     let leads = nodes.iter().find(|node| node.id == first).unwrap();
     until("a purged log", || leads.replica.status().purged.filter(|purged| *purged > 50)).await;
     let fourth = Node::start(4, &desired).await;
-    // The first two times the disk is full in the middle of it.
+    // The first two snapshot transfers fail with a full disk.
     let blocked: Vec<_> =
         (1..=2).map(|n| fourth.folder.path().join(format!("raft/snapshots/received-{n}.new"))).collect();
     for path in &blocked {
@@ -444,7 +444,7 @@ async fn a_leader_that_is_to_go_hands_over() {
     same_state(&rest).await;
 }
 
-/// The machine's clocks, the wall clock set wrong by so many milliseconds.
+/// The machine's clocks, with an offset in milliseconds added to the wall clock.
 #[derive(Default)]
 struct SetWrong {
     system: SystemTime,
@@ -481,7 +481,7 @@ async fn a_member_whose_clock_is_off_does_not_lead() {
         let before = node(first).replica.status().now;
         clock(first).store(by_ms, Ordering::Relaxed);
         let others: Vec<&Node> = nodes.iter().filter(|node| node.id != first).collect();
-        // Writes at the old leader are a sign of life to the others, if it makes entries of them.
+        // Keep writing at the old leader: if it made entries of these writes, they would act as heartbeats.
         let writing = async {
             for n in 0.. {
                 node(first).add(&format!("at-{first}-{by_ms}-{n}")).await.unwrap();
@@ -601,7 +601,7 @@ async fn a_coordinator_speaks_for_nobody_but_itself() {
         let answer = link.ask(asked).await.unwrap();
         assert!(matches!(&answer, RaftAnswer::Refused(why) if why.contains("is not member")), "{answer:?}");
     }
-    // Nor does a snapshot that is none do any harm; the name and length it announces are believed as little.
+    // An invalid snapshot does no harm either, and its announced name and length are not trusted.
     for (size_bytes, sent) in [(5, &b"wrong"[..]), (u64::MAX, b""), (0, b"")] {
         let vote = WireVote { term, member: 9, committed: true };
         let mut stream = network.open(target.network.peer(), Protocol::Snapshot).await.unwrap();

@@ -45,8 +45,8 @@ macro_rules! run_suite {
     }};
 }
 
-/// All but one: `get_initial_state_membership_from_log_and_sm` appends entry 1 after the log was purged up to 2,
-/// which Raft never does and our log refuses.
+/// Skips one test: `get_initial_state_membership_from_log_and_sm` appends entry 1 after the log was purged up to 2, which Raft never does
+/// and our log refuses.
 #[tokio::test]
 async fn passes_the_suite_of_openraft() {
     let failed = run_suite!(

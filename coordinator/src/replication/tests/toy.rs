@@ -1,4 +1,4 @@
-//! A machine small enough to see through: it counts how often each name was added.
+//! A minimal state machine for tests: it counts how often each name was added.
 
 use crate::engine::{Engine, Request, Unavailable};
 use crate::replication::{Config, Error, Machine, Member, Replica, Start, SystemTime};
@@ -92,14 +92,14 @@ pub fn command(name: &str) -> Command {
     Command { account: AccountId(1), key: IdempotencyKey(0), action }
 }
 
-/// A running member with a toy, and the engine's door to it.
+/// A running member with the toy state machine, and its engine.
 pub struct Running {
     pub engine: Engine,
     pub toy: Arc<Toy>,
     pub replica: Replica,
 }
 
-/// Small segments and frequent snapshots, so that short tests meet them.
+/// Small segments and frequent snapshots, so that short tests exercise them.
 pub fn config(folder: &Path) -> Config {
     Config { snapshot_entries: Some(40), keep_entries: 5, segment_bytes: 30_000, ..Config::new(folder) }
 }

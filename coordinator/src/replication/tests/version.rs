@@ -1,4 +1,4 @@
-//! A member and a cluster version that its build does not support, on a real folder; and the engine's door.
+//! Tests a member, on a real folder, with a cluster version that its build does not support. Also tests the engine's version check.
 
 use crate::engine::{Engine, Unavailable};
 use crate::replication::folder::note_version;
@@ -60,7 +60,7 @@ async fn a_member_stops_at_a_raise_that_its_build_does_not_support_and_stores_no
     // A recovery with this build must not lose the entries after the raise either.
     let error = loop {
         match crate::replication::recover::force_single(folder.path()) {
-            // The member that did not start still lets go of its folder.
+            // The member that failed to start has not unlocked its folder yet.
             Err(Error::Locked { .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
             recovered => break recovered.unwrap_err(),
         }
@@ -68,7 +68,7 @@ async fn a_member_stops_at_a_raise_that_its_build_does_not_support_and_stores_no
     assert!(error.unsupported().is_some(), "{error}");
 }
 
-/// Where the newer build has brought the state, the older one leaves it alone.
+/// An older build must not touch a state that a newer build has upgraded.
 #[tokio::test]
 async fn a_state_of_a_newer_version_is_refused_and_not_moved_aside() {
     let folder = tempfile::tempdir().unwrap();

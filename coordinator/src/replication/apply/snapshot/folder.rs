@@ -1,4 +1,4 @@
-//! The folder of snapshots, and which of them is the one.
+//! Manages the folder of snapshots, and tracks the current snapshot.
 
 use super::{Error, Writer, verify};
 use crate::replication::apply::applied::Applied;
@@ -14,7 +14,7 @@ const TEMPORARY_SUFFIX: &str = ".new";
 /// The number of rows in one write, when no entry waits for the build.
 const PIECE_ROWS: usize = 1_024;
 
-/// A snapshot as openraft passes it round: the file that holds it or will hold it.
+/// openraft's handle to a snapshot: the path of its file, which may not be written yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SnapshotFile {
     pub path: PathBuf,
@@ -61,14 +61,14 @@ impl Snapshots {
                 let is_newer = current.as_ref().is_none_or(|(newest, _)| newest.id < position.id);
                 let old =
                     if is_newer { current.replace((position, path)).map(|(_, old)| old) } else { Some(path) };
-                // A crash came between the name of the newer one and the removal of the older.
+                // A crash happened after the newer snapshot was renamed and before the older one was removed.
                 old.map_or(Ok(()), fs::remove_file).map_err(at)?;
             }
         }
         Ok(Snapshots { folder: folder.to_owned(), current, received: 0, room: Room::boundless() })
     }
 
-    /// Asks here whether there is room.
+    /// Sets the check for free disk space.
     #[must_use]
     pub fn with_room(self, room: Room) -> Snapshots {
         Snapshots { room, ..self }
@@ -79,20 +79,20 @@ impl Snapshots {
         self.room.clone()
     }
 
-    /// The newest one.
+    /// The position and file of the newest snapshot.
     pub fn current(&self) -> Option<(&Applied, SnapshotFile)> {
         self.current.as_ref().map(|(applied, path)| (applied, SnapshotFile { path: path.clone() }))
     }
 
-    /// Removes the snapshot if it ends before this entry. Beside a whole state and a log that begins there it serves for
-    /// nothing, and Raft, which makes another when it has none, takes it for granted that this does not happen.
+    /// Removes the snapshot if it ends before `purged`. The log cannot continue such a snapshot, and openraft assumes that this never
+    /// happens. The stored state is complete, and openraft builds a new snapshot when it finds none.
     pub fn drop_before(&mut self, purged: Option<EntryId>) -> Result<(), Error> {
         let Some((_, path)) = self.current.take_if(|(applied, _)| applied.id < purged) else { return Ok(()) };
         tracing::warn!(snapshot = %path.display(), "a snapshot is older than the log and is removed");
         fs::remove_file(&path).map_err(|source| Error::io(&path, source))
     }
 
-    /// Where a snapshot from elsewhere may be written.
+    /// Returns a temporary file for an incoming snapshot.
     pub fn receiving(&mut self) -> SnapshotFile {
         self.received += 1;
         SnapshotFile { path: self.folder.join(format!("received-{}{TEMPORARY_SUFFIX}", self.received)) }
@@ -123,13 +123,13 @@ impl Snapshots {
         writer.write(&piece)?;
         let path = writer.finish()?;
         if let Some(old) = self.keep(position.clone(), path) {
-            // Only space is lost if this fails; the next start removes it.
+            // A failure only wastes space; the next start removes the file.
             let _ = fs::remove_file(old);
         }
         Ok(())
     }
 
-    /// Has a finished file be the current one, unless there is a newer one by now; the file that may go.
+    /// Makes a finished file the current snapshot, unless a newer snapshot exists by now. Returns the obsolete file.
     #[must_use]
     pub fn keep(&mut self, position: Applied, path: PathBuf) -> Option<PathBuf> {
         let is_newer = self.current.as_ref().is_none_or(|(current, _)| current.id <= position.id);
@@ -154,7 +154,7 @@ impl Snapshots {
             fs::rename(&temporary, &path).map_err(at)?;
         }
         sync_folder(&self.folder).map_err(at)?;
-        // The state goes there whatever was built here.
+        // The state moves to this position, so this snapshot replaces any locally built one.
         if let Some((_, old)) = self.current.replace((position, path.clone()))
             && old != path
         {

@@ -1,4 +1,4 @@
-//! Snapshot files come back whole or not at all, and one that finds no room leaves nothing behind.
+//! Tests that a snapshot file loads completely or not at all, and that a write to a full disk leaves no file behind.
 
 use super::*;
 use crate::store::{MemoryStore, rows};
@@ -77,7 +77,7 @@ fn a_snapshot_for_which_there_is_no_room_leaves_the_old_one_and_nothing_else() {
     let looked = left.clone();
     let room = Room::scripted(move |_| looked.fetch_sub(1, Ordering::Relaxed) > 0);
     let mut snapshots = Snapshots::open(folder.path()).unwrap().with_room(room);
-    // Enough for several looks at the disk.
+    // Enough rows for several checks of the free disk space.
     let store = MemoryStore::new();
     let batch: Vec<StoreWrite> =
         (0..16_u32).map(|n| (n.to_be_bytes().to_vec(), Some(vec![n as u8; 1024 * 1024]))).collect();

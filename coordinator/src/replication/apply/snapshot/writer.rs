@@ -1,4 +1,4 @@
-//! Writes one snapshot file, piece by piece. Until it is whole it has a temporary name, and goes with its writer.
+//! Writes one snapshot file in pieces. An unfinished file has a temporary name, and is deleted when its writer is dropped.
 
 use super::{END, Error, Hashing, MAGIC, VERSION};
 use crate::replication::apply::applied::Applied;
@@ -19,7 +19,7 @@ pub struct Writer {
     path: PathBuf,
     out: Hashing<BufWriter<File>>,
     rows: u64,
-    /// Bytes that may be written before the next look.
+    /// Bytes that may be written before the next check of the free disk space.
     allowed: u64,
     room: Room,
     is_finished: bool,
@@ -53,7 +53,7 @@ impl Writer {
         Error::io(&self.path, source)
     }
 
-    /// The next rows, in key order.
+    /// Appends rows, which must come in key order.
     pub fn write(&mut self, rows: &[Row]) -> Result<(), Error> {
         for (key, value) in rows {
             self.write_row(key, value).map_err(|error| self.error(error))?;
@@ -77,7 +77,7 @@ impl Writer {
         self.out.write_all(value)
     }
 
-    /// Ends the file and gives it its name, under which it is on the disk when this returns.
+    /// Completes the file and renames it. The file is durable under its final name when this returns.
     pub fn finish(mut self) -> Result<PathBuf, Error> {
         let mut end = || -> io::Result<()> {
             self.out.write_all(&END.to_le_bytes())?;

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Does the writing of one log.
+/// A handle that drives a log's writer manually.
 #[derive(Clone)]
 pub struct Hand(Arc<Inner>);
 

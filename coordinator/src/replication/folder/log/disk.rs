@@ -1,5 +1,4 @@
-//! The door to the disk: one folder of files, as little of it as the log needs, so that a simulator can stand
-//! behind it (see [`super::simulated`]).
+//! The log's minimal interface to one folder of files, so that a simulated disk can replace the real one (see [`super::simulated`]).
 
 use std::fmt::Debug;
 use std::fs::OpenOptions;
@@ -11,12 +10,12 @@ use std::sync::Arc;
 /// A folder. Names are plain file names.
 pub trait Disk: Debug + Send + Sync + 'static {
     fn list(&self) -> io::Result<Vec<String>>;
-    /// A new empty file; an old one of that name is emptied.
+    /// Creates an empty file, or truncates an existing file of that name.
     fn create(&self, name: &str) -> io::Result<Arc<dyn File>>;
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Makes all names durable.
+    /// Syncs the folder, which makes its file names durable.
     fn sync(&self) -> io::Result<()>;
 }
 
@@ -35,7 +34,7 @@ pub trait File: Debug + Send + Sync + 'static {
 #[derive(Debug)]
 pub struct FolderDisk {
     folder: PathBuf,
-    /// A file of nothing that gives way when a write finds the disk full.
+    /// A file that only reserves space. It is deleted when a write finds the disk full.
     ballast: Option<PathBuf>,
 }
 

@@ -17,9 +17,9 @@ pub struct RecordLocation {
 #[derive(Debug)]
 struct Slot {
     id: EntryId,
-    /// `None` until it is written.
+    /// `None` until the entry is written.
     place: Option<RecordLocation>,
-    /// Kept while recent, and always until it is written.
+    /// The cached body. It is kept while the entry is recent or unwritten.
     body: Option<Bytes>,
 }
 
@@ -71,7 +71,7 @@ impl Index {
         self.state
     }
 
-    /// Takes a record in. `body_kept`: whether an entry's bytes stay in memory until it is placed.
+    /// Applies a record to the index. `body_kept` says whether an entry's bytes stay in memory until the entry is written.
     pub fn apply(
         &mut self,
         record: &Record,
@@ -146,7 +146,7 @@ impl Index {
         }
     }
 
-    /// After a replay: nothing between the purged and the last position is missing.
+    /// Checks after a replay that no entry is missing between the purged and the last position.
     pub fn check_complete(&self) -> Result<(), Contradiction> {
         let first = self.slots.front().map(|slot| slot.id.index);
         let purged = self.state.purged.map(|id| id.index);
@@ -179,7 +179,7 @@ impl Index {
         }
     }
 
-    /// Entries from `from` to before `end`, as many as there are, at most `bytes_max` (but one at least).
+    /// Finds the existing entries in `from..end`, up to `bytes_max` bytes. The first entry is included whatever its size.
     pub fn find(&self, from: u64, end: u64, bytes_max: usize) -> Vec<EntrySource> {
         let Some(first) = self.slots.front().map(|slot| slot.id.index) else {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! The Raft log and vote of this member: our own journal of segment files. The truth of the cluster stands here.
+//! The Raft log and vote of this member: our own journal of segment files. It is the cluster's source of truth.
 //!
 //! ```text
 //! append, vote, committed, truncate, purge ──► Index (memory, at once)
@@ -42,7 +42,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use writer::{Op, Writer};
 
-/// Called once something is durable, or will never be.
+/// A callback that runs once a write is durable or has failed.
 pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -66,7 +66,7 @@ pub enum Error {
     Gap { last: Option<u64>, found: u64 },
     #[error("an entry of {size} bytes is above the limit of {limit}")]
     TooLarge { size: usize, limit: usize },
-    /// An earlier failure; the log takes nothing more until it is opened again.
+    /// An earlier write failed. The log refuses all writes until it is reopened.
     #[error("the log has failed: {0}")]
     Failed(String),
 }
@@ -85,13 +85,13 @@ fn io_error(file: &str, what: &'static str, error: io::Error) -> Error {
 
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// A segment is closed once it is so long.
+    /// A segment is closed when it reaches this size.
     pub segment_bytes: u64,
-    /// Recent entries kept in memory.
+    /// Bytes of recent entries kept in memory.
     pub cache_bytes: usize,
     /// Without a thread: every call does its own writing before it returns. For deterministic simulation.
     pub inline: bool,
-    /// Whether a folder without a log is a new one; otherwise it lost it.
+    /// Whether a missing log is created. If false, a missing log counts as data loss.
     pub may_create: bool,
 }
 
@@ -161,7 +161,7 @@ impl Way {
     fn send(&mut self, op: Op) {
         match self {
             Way::Thread(Some(queue), _) => {
-                // The thread ends only after its queue, unless it panicked.
+                // The thread outlives its queue, so the send fails only after a panic.
                 if let Err(mpsc::SendError(op)) = queue.send(op) {
                     refuse(op);
                 }
@@ -263,7 +263,7 @@ impl Log {
         self.shared.files.lock().values().map(|file| file.size().unwrap_or(0)).sum()
     }
 
-    /// Entries that are not purged.
+    /// The number of entries that are not purged.
     pub fn entries(&self) -> usize {
         self.shared.index.lock().entries()
     }
@@ -283,9 +283,9 @@ impl Log {
         self.submit(vec![Record::Vote(vote)], true, Some(done))
     }
 
-    /// Becomes durable with the next thing that must be, or when the log is idle.
+    /// Records the commit position. It becomes durable with the next sync, or when the log is idle.
     pub fn save_committed(&self, committed: EntryId) -> Result<(), Error> {
-        // Never ahead of the entries: a cut tail then takes both.
+        // Never record a commit before its entry, so that a torn tail cannot lose the entry and keep the commit.
         if self.state().last.is_none_or(|last| last.index < committed.index) {
             return Ok(());
         }
@@ -304,7 +304,7 @@ impl Log {
                 }
             }
         };
-        // Nothing to forget: the log ends before.
+        // The log ends before `from`, so there is nothing to truncate.
         if self.state().last == last {
             done(Ok(()));
             return Ok(());
@@ -335,7 +335,7 @@ impl Log {
         Ok(())
     }
 
-    /// The entries there are with `range.start <= index < range.end`, cut off after about `bytes_max`.
+    /// Reads the existing entries in `range`, up to about `bytes_max` bytes.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, Error> {
         let found = self.shared.index.lock().find(range.start, range.end, bytes_max);
         found

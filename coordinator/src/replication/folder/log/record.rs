@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 
-/// Largest record on disk; an entry is far below (see the driver).
+/// Maximum size of a record on disk. The driver keeps entries far smaller.
 pub const SIZE_MAX: usize = 16 * 1024 * 1024;
 /// Length and checksum.
 pub const PREFIX_SIZE: usize = 8;
@@ -51,7 +51,7 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// One entry; the bytes mean nothing to the log.
+/// One log entry. Its body is opaque to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub id: EntryId,
@@ -76,7 +76,7 @@ pub enum Record {
     Entry(Entry),
     Vote(Vote),
     Committed(EntryId),
-    /// Entries from this index on are gone; the last one left.
+    /// Removes the entries from index `from` on. `last` is the last remaining entry.
     Truncate {
         from: u64,
         last: Option<EntryId>,
@@ -84,7 +84,7 @@ pub enum Record {
     Purge(EntryId),
 }
 
-/// Why bytes are no record.
+/// Why bytes cannot be decoded as a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Flaw {
     #[error("the record ends after the end of the file")]
@@ -99,7 +99,7 @@ pub enum Flaw {
     Content,
 }
 
-/// Appends a record's bytes and moves the chain on.
+/// Appends a record's bytes and advances the hash chain.
 pub fn encode(record: &Record, chain: &mut Chain, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; PREFIX_SIZE]);
@@ -113,7 +113,7 @@ pub fn encode(record: &Record, chain: &mut Chain, out: &mut Vec<u8>) {
     out[start + 4..start + PREFIX_SIZE].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Reads the record at the start of `bytes`, which must continue `chain`; also tells its size.
+/// Reads the record at the start of `bytes`, which must continue `chain`; also returns its size.
 pub fn decode(bytes: &Bytes, chain: &mut Chain) -> Result<(Record, usize), Flaw> {
     let (content, size) = unframe(bytes)?;
     let (carried, content) = content.split_first_chunk::<CHAIN_SIZE>().ok_or(Flaw::Content)?;
@@ -135,7 +135,7 @@ pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Flaw> {
     }
 }
 
-/// Chain, kind and body of the record at the start, checked against its checksum; and its whole size.
+/// Verifies the first record's checksum. Returns its content (chain, kind and body) and its total size.
 fn unframe(bytes: &[u8]) -> Result<(&[u8], usize), Flaw> {
     let (length, rest) = bytes.split_first_chunk::<4>().ok_or(Flaw::Short)?;
     let (crc, rest) = rest.split_first_chunk::<4>().ok_or(Flaw::Short)?;
@@ -203,7 +203,7 @@ fn put_vote(vote: Vote, out: &mut Vec<u8>) {
     out.push(u8::from(vote.committed));
 }
 
-/// `content` is a part of `whole`, of which an entry's body becomes a slice.
+/// `content` must lie within `whole`, so that an entry's body can share that buffer.
 fn decode_content(whole: &Bytes, content: &[u8]) -> Option<Record> {
     let (kind, body) = content.split_first()?;
     let mut rest = body;
@@ -318,7 +318,7 @@ mod tests {
         }
     }
 
-    /// The bytes on disk are a promise to the next version.
+    /// Later releases must read these bytes, so the format must not change.
     #[test]
     fn golden_bytes() {
         let mut out = Vec::new();

@@ -1,4 +1,4 @@
-//! Opening a log: replays all segments, cuts a torn tail, and refuses everything else that is not as written.
+//! Opening a log: replays all segments, cuts a torn tail, and refuses any other damage.
 
 use super::disk::{Disk, File};
 use super::index::{Index, RecordLocation};
@@ -16,9 +16,9 @@ const TEMPORARY_SUFFIX: &str = ".new";
 pub(super) struct Current {
     pub number: u64,
     pub file: Arc<dyn File>,
-    /// Where the next record goes.
+    /// The file offset of the next record.
     pub end: u64,
-    /// Up to where it was synced.
+    /// The offset up to which the file is synced.
     pub durable: u64,
     pub mark: Mark,
     pub chain: Chain,
@@ -38,7 +38,7 @@ pub(super) type Segments = BTreeMap<u64, Option<u64>>;
 pub(super) fn recover(disk: &dyn Disk, may_create: bool) -> Result<Recovered, Error> {
     let names = disk.list().map_err(|error| io_error(".", "list", error))?;
     for name in names.iter().filter(|name| name.ends_with(TEMPORARY_SUFFIX)) {
-        // A segment that was being made; nothing was written to it that anybody was promised.
+        // An unfinished segment, which holds no acknowledged write.
         disk.remove(name).map_err(|error| io_error(name, "remove", error))?;
     }
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::file_number(name)).collect();
@@ -94,7 +94,7 @@ struct Replay {
     index: Index,
     files: BTreeMap<u64, Arc<dyn File>>,
     segments: Segments,
-    /// Chain value at the end of the segment before; the oldest segment is taken at its word.
+    /// The chain value at the end of the previous segment. The oldest segment's starting value is trusted.
     chain: Option<Chain>,
 }
 
@@ -144,7 +144,7 @@ impl Replay {
         let promised = head.mark.end;
         if end < promised {
             return Err(match flaw {
-                // The file is whole as far as it goes: its tail was lost.
+                // The remaining bytes are valid, so the file was truncated.
                 None | Some(Flaw::Short) if size < promised => {
                     Error::BehindMark { file: name, end, mark: promised }
                 }

@@ -15,7 +15,7 @@ pub struct Salvage {
     /// Entries by index; there may be gaps.
     pub entries: BTreeMap<u64, Entry>,
     pub vote: Option<Vote>,
-    /// The greatest position that the log itself, or its state, speaks of.
+    /// The greatest entry id that any entry or state record mentions.
     pub greatest: Option<EntryId>,
     /// A message for each missing or unreadable part.
     pub flaws: Vec<String>,
@@ -23,7 +23,7 @@ pub struct Salvage {
     pub found: bool,
 }
 
-/// Reads every segment as far as it goes.
+/// Reads every segment up to its first flaw.
 pub fn salvage(disk: &dyn Disk) -> std::io::Result<Salvage> {
     let mut salvage = Salvage::default();
     let names = disk.list()?;
@@ -66,7 +66,7 @@ impl Salvage {
         };
         let end = scan.offset();
         match flaw {
-            // A torn tail that was never promised is no damage.
+            // A torn tail beyond the mark was never acknowledged, so it does not count as damage.
             Some(_) if end >= head.mark.end => {}
             Some(flaw) => self.flaws.push(format!("log file `{name}` is damaged at offset {end}: {flaw}")),
             None if end < head.mark.end => {
@@ -82,7 +82,7 @@ impl Salvage {
         match record {
             Record::State(state) => self.take_state(state),
             Record::Entry(entry) => {
-                // A later write of a place takes everything behind it away.
+                // An entry replaces earlier entries at the same or a higher index.
                 self.entries.split_off(&entry.id.index);
                 while self.entries.last_key_value().is_some_and(|(_, last)| last.id.term > entry.id.term) {
                     self.entries.pop_last();

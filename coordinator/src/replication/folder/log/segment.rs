@@ -9,7 +9,7 @@
 //! ```
 //! The **mark** says up to where the file is known to be on stable storage. It is written after each sync and so
 //! becomes durable with the next one: after power loss at most the last batch lies beyond it. Whatever is
-//! unreadable beyond the mark was never promised and is cut; whatever is unreadable before it is damage or loss.
+//! unreadable beyond the mark was never acknowledged and is cut; whatever is unreadable before it is damage or loss.
 
 use super::disk::File;
 use super::record::{self, Chain, Flaw, Record};
@@ -38,7 +38,7 @@ pub fn file_number(name: &str) -> Option<u64> {
 /// How far a segment is known to be on stable storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
-    /// Counts up; the slot with the greater one holds.
+    /// Increases with each write of the mark. The slot with the greater sequence number wins.
     pub sequence: u64,
     /// Offset in the file.
     pub end: u64,
@@ -74,7 +74,7 @@ impl Mark {
     }
 }
 
-/// The bytes of a new segment up to and with its first record, and the chain value after that.
+/// Returns the first bytes of a new segment, including its first record, and the chain value after that record.
 pub fn begin(number: u64, chain: Chain, state: record::State) -> (Vec<u8>, Chain) {
     let mut out = Vec::with_capacity(RECORDS_AT as usize + 256);
     out.extend_from_slice(&MAGIC);

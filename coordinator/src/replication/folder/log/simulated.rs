@@ -48,13 +48,13 @@ impl SimulatedDisk {
         SimulatedDisk::default()
     }
 
-    /// From the `changes`-th change of anything on, every call fails.
+    /// Simulates a power loss: from the `changes`-th change to the disk on, every call fails.
     pub fn turn_off_after(&self, changes: u64) {
         let mut inner = self.inner.lock();
         inner.off_after = Some(inner.changes + changes);
     }
 
-    /// Writes beyond so many bytes in all files together fail with "no space left".
+    /// Makes writes fail with "no space left" once all files together would exceed `bytes`.
     pub fn run_full_at(&self, bytes: usize) {
         self.inner.lock().full_after_bytes = Some(bytes);
     }
@@ -64,7 +64,7 @@ impl SimulatedDisk {
         self.inner.lock().syncs_fail = true;
     }
 
-    /// Changes so far, and syncs of files so far.
+    /// Returns the numbers of changes and of file syncs so far.
     pub fn counts(&self) -> (u64, u64) {
         let inner = self.inner.lock();
         (inner.changes, inner.syncs)
@@ -107,7 +107,7 @@ impl SimulatedDisk {
     }
 }
 
-/// Content after a crash: page by page the old or the new one; the size somewhere between.
+/// Returns a file's content after a crash. Each page is either old or new, and the size lies between the old and the new size.
 fn survivor(content: &Content, rng: &mut impl Rng) -> Content {
     if content.live == content.durable {
         return Content { live: content.live.clone(), durable: content.live.clone() };
@@ -132,7 +132,7 @@ fn order(a: usize, b: usize) -> (usize, usize) {
 fn apply(names: &mut BTreeMap<String, usize>, change: &NameChange) {
     match change {
         NameChange::Link(name, number) => {
-            // A rename is one step: the old name goes as the new one comes.
+            // A rename is atomic: the old name disappears as the new name appears.
             names.retain(|_, linked| linked != number);
             names.insert(name.clone(), *number);
         }

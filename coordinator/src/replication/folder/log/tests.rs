@@ -1,4 +1,4 @@
-//! The log against a model: through power loss, kills, bit flips, cuts and a full disk.
+//! Tests the log against a model under power loss, kills, bit flips, truncation and a full disk.
 
 use super::simulated::SimulatedDisk;
 use super::*;
@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Mutex as StdMutex;
 
-/// Small segments, hardly any cache: every path is taken often.
+/// Options with small segments and a tiny cache, so that every code path runs often.
 fn small() -> Options {
     Options { segment_bytes: 14_000, cache_bytes: 300, inline: true, may_create: true }
 }
@@ -32,7 +32,7 @@ fn wait() -> (Done, Answer) {
     (Box::new(move |result| *answer.lock().unwrap() = Some(result)), place)
 }
 
-/// Does something with an inline log and returns how it ended.
+/// Runs an operation on an inline log and returns its result.
 fn now(call: impl FnOnce(Done) -> Result<(), Error>) -> Result<(), Error> {
     let (done, answer) = wait();
     call(done)?;
@@ -104,7 +104,7 @@ fn a_purge_removes_whole_segments_and_keeps_the_vote() {
     let log = open(&disk).unwrap();
     assert_eq!(indexes(&log), (61..100).collect::<Vec<_>>());
     assert_eq!((log.state().vote, log.state().purged), (Some(vote), Some(id(1, 60))));
-    // Beyond the end, as after an installed snapshot.
+    // Purge beyond the end of the log, as after an installed snapshot.
     now(|done| log.purge(id(3, 500), done)).unwrap();
     assert_eq!(log.state().last, Some(id(3, 500)));
     now(|done| log.append(vec![entry(3, 501, 5)], done)).unwrap();
@@ -184,7 +184,7 @@ impl Model {
         }
     }
 
-    /// Everything that may be found if the step was under way at the crash.
+    /// Returns all valid contents of the log after a crash during `step`.
     fn allowed(&self, step: Option<&Step>) -> Vec<Model> {
         let mut allowed = vec![self.clone()];
         match step {
@@ -216,7 +216,7 @@ fn perform(log: &Log, step: &Step) -> Result<(), Error> {
     }
 }
 
-/// Works until the disk stops or `steps_max` are done; the step that was under way then.
+/// Runs random steps until the disk fails or `steps_max` is reached. Returns the interrupted step, if any.
 fn work(log: &Log, model: &mut Model, term: &mut u64, steps_max: usize, rng: &mut StdRng) -> Option<Step> {
     for _ in 0..steps_max {
         let step = model.random_step(term, rng);
@@ -239,7 +239,7 @@ fn power_loss_at_any_moment_loses_nothing_that_was_acknowledged() {
             disk.turn_off_after(rng.random_range(6..250));
             let log = match open(&disk) {
                 Ok(log) => log,
-                // Off while opening.
+                // The power failed while the log was being opened.
                 Err(Error::Io { .. } | Error::Failed(_)) => {
                     disk = disk.crash(&mut rng);
                     continue;
@@ -260,7 +260,7 @@ fn power_loss_at_any_moment_loses_nothing_that_was_acknowledged() {
     }
 }
 
-/// The file and the place in it that one random damage hits.
+/// Damages a random file, and returns a description of the damage.
 fn damage(disk: &SimulatedDisk, rng: &mut StdRng) -> String {
     let names = disk.list().unwrap();
     let name = &names[rng.random_range(0..names.len())];
@@ -313,7 +313,7 @@ fn damage_after_a_kill_is_an_error_or_harmless() {
             ) => errors += 1,
             Err(error) => panic!("seed {seed}: {what}: {error}"),
             Ok(log) => {
-                // A position of the commit may be lost: it is not promised.
+                // The commit position may be lost, because the log does not guarantee its durability.
                 assert_eq!(Model::of(&log), model, "seed {seed}: {what}");
                 harmless += 1;
             }

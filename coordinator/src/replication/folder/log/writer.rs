@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-/// Bytes written by one batch, about.
+/// The approximate size limit of one batch.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// After so long without work the mark is made durable, so that an idle log leaves nothing ambiguous.
+/// After this idle time the mark is synced, so that damage to an idle log cannot be mistaken for a torn tail.
 const IDLE: Duration = Duration::from_millis(100);
 
 /// Records that belong together.
@@ -52,7 +52,7 @@ impl Writer {
                 Ok(op) => op,
                 Err(RecvTimeoutError::Timeout) => {
                     self.settle();
-                    // Nothing to settle until something arrives.
+                    // Everything is synced, so wait without a timeout.
                     match queue.recv() {
                         Ok(op) => op,
                         Err(_) => return,
@@ -159,7 +159,7 @@ impl Writer {
         }
     }
 
-    /// Goes on in a new segment, which is durable before the old one says that there is one.
+    /// Starts a new segment, and makes it durable before the old segment is sealed.
     fn roll(&mut self) -> Result<(), Error> {
         self.sync()?;
         let next =
