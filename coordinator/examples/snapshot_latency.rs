@@ -124,7 +124,7 @@ async fn measure(tasks: u64, each: u64) -> Result<(), Box<dyn Error>> {
             println!("{:<28} {:>8.0} ms", "  the build took", took.as_secs_f64() * 1_000.0);
         }
     }
-    // For comparison, build a snapshot in one piece: an entry that arrived meanwhile would wait up to this long.
+    // For comparison, build a snapshot in one piece: an entry that arrived during the build would wait up to this long.
     let position = applying.view().applied();
     let store = machine.store();
     let before = monotonic();

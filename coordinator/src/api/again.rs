@@ -23,12 +23,12 @@ use lote_shared::model::{AllTasksAction, JobId, JobKey, Person};
 use lote_shared::spec::JobSpec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The characters of a job's id that the id of its retry keeps; together they may have 64.
+/// A retry's id keeps at most this many characters of the job's id, because an id may have only 64.
 const NAME_KEPT: usize = 50;
-/// How often a request begins again because another request has taken the retry's id.
+/// Maximum number of tries when a concurrent request takes the retry's id.
 const TRIES: u32 = 3;
 const REACTIVATIONS_AT_ONCE: usize = 64;
-/// Most skipped jobs that one request lets wait again.
+/// Maximum number of skipped jobs that one request puts back to waiting.
 const FOLLOWERS_MAX: usize = 1_000;
 
 /// How a later run of a job came about. The coordinator names each run by its kind.
@@ -53,7 +53,7 @@ pub fn name(job: &str, number: usize) -> String {
 }
 
 fn run_id(job: &str, kind: RunKind, number: usize) -> String {
-    // Jobs of schedules have a colon, which others must not have.
+    // The ids of scheduled jobs contain a colon, which other job ids must not have.
     let kept: String = job.replace(':', "-").chars().take(NAME_KEPT).collect();
     format!("{kept}-{}-{number}", kind.word())
 }
@@ -75,7 +75,7 @@ fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = &Job
     cluster.runs(job).filter(move |run| run.key == job || run.spec.is_resumed)
 }
 
-/// Lets the jobs wait again that were skipped because of a job that is now resumed.
+/// Puts jobs back to waiting if they were skipped because of `job`, which is now resumed.
 pub(crate) async fn revive(api: &BatchApi, who: &Who, job: &JobRecord, person: Option<&Person>) -> Retried {
     let (request, mut answer) = (Retry::default(), Retried::default());
     Retrier { api, who, request: &request, person, belongs: true }.revive_followers(job, &mut answer).await;
@@ -89,7 +89,7 @@ pub(crate) async fn retry(
     request: &Retry,
     person: Option<&Person>,
 ) -> Result<Retried, Error> {
-    // The failures and retries of a moment ago must be known here.
+    // Catch up with the leader to see the latest failures and retries.
     api.engine.linearize().await?;
     let (who, job) = api.engine.read(|cluster| {
         let job =
@@ -172,7 +172,7 @@ impl Retrier<'_> {
         let mut tries = 1;
         loop {
             match self.try_run(whole, part, wanted).await {
-                // The other request may run these very tasks, so they are chosen again.
+                // The concurrent request may already retry the same tasks, so choose the tasks again.
                 Err(error) if error.code == Code::JobExists && self.request.id.is_none() && tries < TRIES => {
                     tries += 1
                 }
@@ -261,7 +261,7 @@ impl Retrier<'_> {
         let mut replies = replies.buffer_unordered(REACTIVATIONS_AT_ONCE);
         while let Some(reply) = replies.next().await {
             match reply? {
-                // Another request was faster.
+                // `TaskNotCompleted` is harmless: another request has reactivated the task first.
                 Err(refusal) if Code::from(refusal.code) != Code::TaskNotCompleted => {
                     return Err(refusal.into());
                 }
@@ -292,14 +292,14 @@ impl Retrier<'_> {
         };
         let filled = filled.await;
         if filled.is_err() {
-            // The job is of no use without its tasks, and the first error is what the caller has to hear.
+            // The job is useless without its tasks. Ignore a failed deletion, because the caller needs the first error.
             let _ =
                 steps.propose(Action::JobDelete { job, condition: Condition::default(), force: false }).await;
         }
         filled
     }
 
-    /// Lets the owner's jobs wait again that were skipped because of `job`, and those that were skipped because of them.
+    /// Puts the owner's jobs back to waiting if they were skipped because of `job`, directly or indirectly.
     async fn revive_followers(&self, job: &JobRecord, answer: &mut Retried) {
         let request = Retry { user: self.request.user, ..Retry::default() };
         let retrier = Retrier { request: &request, ..*self };

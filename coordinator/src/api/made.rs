@@ -1,4 +1,4 @@
-//! Bodies of what `lote` and the console make in the same way: pools, and schedules of one command.
+//! Request bodies that both `lote` and the console build: for pools, and for schedules of one command.
 
 use crate::api::blob::people::policy_of;
 use crate::auth::blob::sas::{ContainerSas, sign_container, sign_under_policy};
@@ -10,10 +10,10 @@ use lote_shared::model::Timestamp;
 use lote_shared::typed::shell;
 use serde_json::{Value, json};
 
-/// What a manager task has of a task.
+/// The task properties that are copied to a manager task.
 const OF_TASK: [&str; 5] =
     ["commandLine", "requiredSlots", "constraints", "environmentSettings", "resourceFiles"];
-/// What the jobs of a schedule have of a job. They get their ids from it.
+/// The job properties that are copied to a schedule's jobs. The schedule generates their ids.
 const OF_JOB: [&str; 7] =
     ["displayName", "poolInfo", "priority", "share", "keep", "commonEnvironmentSettings", "metadata"];
 
@@ -33,14 +33,14 @@ pub fn specification(job: &Value, task: &Value) -> Value {
     specification
 }
 
-/// Begins the names of containers in which files travel with a job. They go with the last job that names them.
+/// Name prefix of the containers that hold files sent with a job. Such a container is deleted with the last job that names it.
 pub const FILES_PREFIX: &str = "lote-files-";
-/// How long tasks that wait may store their results.
+/// Lifetime of the signature with which tasks store their results; tasks may wait for a long time.
 const STORE_MS: u64 = 400 * 24 * 60 * 60 * 1_000;
-/// Stands for what tells a task from the others.
+/// Stands for each task's own number or input line.
 const PLACEHOLDER: &str = "{}";
 
-/// The files of a container for a task, or those whose names begin so: `CONTAINER/PREFIX`. They keep their names.
+/// Builds a task's resource file from `CONTAINER` or `CONTAINER/PREFIX`. The files keep their names.
 pub fn input(from: &str) -> Value {
     let (container, prefix) = from.split_once('/').unwrap_or((from, ""));
     let mut files = json!({ "autoStorageContainerName": container, "fileMode": "0755" });
@@ -50,7 +50,7 @@ pub fn input(from: &str) -> Value {
     files
 }
 
-/// What [`input`] made this of, if it did.
+/// The inverse of [`input`]; `None` if `files` has another form.
 pub fn input_of(files: &Value) -> Option<String> {
     let container = files["autoStorageContainerName"].as_str()?;
     let from = match files["blobPrefix"].as_str() {
@@ -75,7 +75,7 @@ pub fn store_query(
     owner.map_or_else(|| sign_container(&sas), |owner| sign_under_policy(&sas, &policy_of(owner)))
 }
 
-/// The files of a task that match these patterns, stored there when it ends, each below its job and task.
+/// Builds the output files that match `patterns`. When a task ends, they are stored at `url`, below the job's and task's ids.
 pub fn stores(url: &str, job: &str, patterns: &[String]) -> Value {
     let store = |pattern: &String| {
         json!({
@@ -96,7 +96,7 @@ pub fn store_of(file: &Value, job: &str, task: &str) -> Option<(String, String)>
     Some((name.to_owned(), file["filePattern"].as_str()?.to_owned()))
 }
 
-/// Any image is what the machines have; the interface asks for one.
+/// The Batch interface requires an image, but any image stands for the hosts' own system.
 pub fn machine() -> Value {
     json!({
         "imageReference": {
@@ -111,14 +111,14 @@ pub fn pool_of_machines(id: &str) -> Value {
     json!({ "id": id, "vmSize": WHOLE_MACHINE, "virtualMachineConfiguration": machine() })
 }
 
-/// Gives the nodes of a pool so many cores, and a slot for each as far as there can be so many.
+/// Gives each node of a pool `cores` cores, and one slot per core up to the slot limit.
 pub fn set_cores(pool: &mut Value, cores: u32) {
     let size = of_cores(cores);
     pool["taskSlotsPerNode"] = json!(cores.min(Catalogue::default().slots_max(&size).into()));
     pool["vmSize"] = json!(size);
 }
 
-/// What each node of a pool runs before it takes tasks.
+/// Builds the start task, which each node of a pool runs before it takes tasks.
 pub fn start_task(command: &str) -> Value {
     json!({ "commandLine": shell::line(command), "waitForSuccess": true })
 }

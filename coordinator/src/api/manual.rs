@@ -1,4 +1,4 @@
-//! Writes `docs/reference/errors.md` and `docs/reference/sizes.md` from the tables and constants that hold: `cargo xtask docs`.
+//! Writes `docs/reference/errors.md` and `docs/reference/sizes.md` from the code's tables and constants: `cargo xtask docs`.
 
 use super::batch::requests::{pool, task};
 use super::{batch, blob};

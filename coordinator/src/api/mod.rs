@@ -13,8 +13,8 @@ pub mod odata;
 pub(crate) mod pages;
 mod versions;
 
-/// Whether the client speaks HTTPS, to us or to the proxy before us. Whoever says so wrongly harms nobody else: it decides about links in
-/// its own answers, and about signatures that are for HTTPS alone.
+/// Whether the client uses HTTPS, directly or through a reverse proxy. A client that lies harms only itself: the result affects only the
+/// links in its own responses, and HTTPS-only signatures.
 pub(crate) fn is_secure(request: &actix_web::HttpRequest) -> bool {
     let forwarded = request.headers().get("x-forwarded-proto").and_then(|value| value.to_str().ok());
     request.app_config().secure() || forwarded.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))

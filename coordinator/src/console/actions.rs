@@ -22,9 +22,9 @@ use maud::html;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How long a task may take to end that is to run again.
+/// How long to wait for a task to end before running it again.
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
-/// How long a resize may take to stop for another one.
+/// How long to wait for a resize to stop before starting a new resize.
 const STOPS_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -32,7 +32,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 pub struct Form(Vec<(String, String)>);
 
 impl Form {
-    /// Empty if it is not there.
+    /// A field's value; empty if the field is missing.
     pub fn get(&self, name: &str) -> &str {
         self.0.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
     }
@@ -47,7 +47,7 @@ impl Form {
     }
 }
 
-/// Pages of others may send forms here, but not from here.
+/// CSRF protection: other sites can post forms here, but not with our origin.
 pub fn is_from_here(request: &HttpRequest) -> bool {
     let origin = request.headers().get(header::ORIGIN).and_then(|origin| origin.to_str().ok());
     origin.is_some_and(|origin| origin.eq_ignore_ascii_case(&batch::base(request)))
@@ -61,7 +61,7 @@ pub async fn act(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> Ht
         }
         false => Err(Code::InsufficientAccountPermissions.into()),
     };
-    // The page's script shows what was said, and stays where it is.
+    // If the page's script sent the form, it shows the message without leaving the page.
     let headers = ask.request.headers();
     let is_script = headers.get(header::ACCEPT).is_some_and(|accept| accept == "application/json");
     match outcome {
@@ -92,7 +92,7 @@ pub async fn act(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> Ht
 pub struct Said {
     text: String,
     to: Option<String>,
-    /// Whether nobody can find it out later.
+    /// Whether the message holds information that the user cannot look up later.
     is_once: bool,
 }
 
@@ -118,7 +118,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     let (job, task, pool, node) = (form.get("job"), form.get("task"), form.get("pool"), form.get("node"));
     let nothing = Value::Null;
     match form.get("what") {
-        // All that failed, or what failed in one way.
+        // Retry all failed tasks, or one failure group.
         "retry" => match form.get("group").parse() {
             Ok(group) => again(ask, job, Which::Group(group)).await,
             Err(_) => again(ask, job, Which::Failed).await,
@@ -131,7 +131,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             let ended = chosen::end(ask, job, &chosen::tasks(ask, form, job).await?).await?;
             Said::here(&format!("{} cancelled.", tasks(ended as u64)))
         }
-        // Ended if it runs, and given out once more.
+        // End the task if it is running, and then run it again.
         "task-again" => {
             match ask.perform(Operation::TaskTerminate, &[job, task], &nothing).await {
                 Err(error) if error.code != Code::TaskCompleted => return Err(error),
@@ -199,7 +199,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             Said::here("The node restarts once its tasks have ended.")
         }
         "node-reimage" => {
-            // As `lote node reimage` does: programs need a leave for it.
+            // Propose directly, as `lote node reimage` does: the Batch operation works only if an operator has enabled it.
             ask.needs_key()?;
             let change = NodeChange::Reimage(DeallocationOption::Requeue);
             let pool = PoolId::new(pool).map_err(|_| Code::PoolNotFound)?;
@@ -264,7 +264,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     }
 }
 
-/// Takes the place of a resize that has not ended, as `lote pool resize` does.
+/// Resizes a pool, replacing any resize in progress, as `lote pool resize` does.
 async fn resize(ask: &PageRequest, pool: &str, body: &Value) -> Result<(), Error> {
     let began = monotonic();
     loop {
@@ -272,7 +272,7 @@ async fn resize(ask: &PageRequest, pool: &str, body: &Value) -> Result<(), Error
             Err(error) if error.code == Code::PoolBeingResized && monotonic() < began + STOPS_WITHIN => {}
             resized => return resized.map(drop),
         }
-        // It may just have ended.
+        // Ignore an error: the resize may have just ended.
         let _ = ask.perform(Operation::PoolStopResize, &[pool], &Value::Null).await;
         tokio::time::sleep(LOOK_EVERY).await;
     }

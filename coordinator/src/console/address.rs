@@ -1,4 +1,4 @@
-//! The address of a page: which one it is, and what of it is shown. Links to other views of a page change one thing of it.
+//! A page's URL: the path selects the page, and the query selects the view. Links to other views change one parameter.
 
 use super::ROOT;
 use crate::auth::{percent_decode, query_pairs};
@@ -10,7 +10,7 @@ const PLAIN: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Address {
-    /// Below the console's root.
+    /// The path segments below the console's root.
     pub parts: Vec<String>,
     query: Vec<(String, String)>,
 }
@@ -26,7 +26,7 @@ impl Address {
         Address { parts: parts.collect(), query: query_pairs(query) }
     }
 
-    /// The page with these names, as it is at first.
+    /// The default view of the page with these path segments.
     pub fn at(parts: &[&str]) -> Address {
         Address { parts: parts.iter().map(|part| (*part).to_owned()).collect(), query: Vec::new() }
     }
@@ -35,7 +35,7 @@ impl Address {
         self.query.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
     }
 
-    /// The same page with other settings; an empty one is left out.
+    /// The URL of the same page with changed parameters. An empty value removes its parameter.
     pub fn with(&self, changes: &[(&str, &str)]) -> String {
         let is_changed = |name: &str| changes.iter().any(|(changed, _)| *changed == name);
         let kept = self.query.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -52,12 +52,12 @@ pub fn encoded(text: &str) -> String {
     utf8_percent_encode(text, &PLAIN).to_string()
 }
 
-/// The name of a file as a part of an address: its slashes stay.
+/// Percent-encodes a file name for a URL, keeping its slashes.
 pub fn path(name: &str) -> String {
     name.split('/').map(encoded).collect::<Vec<_>>().join("/")
 }
 
-/// The address of the page with these names.
+/// The URL of the page with these path segments.
 pub fn link(parts: &[&str]) -> String {
     parts.iter().fold(ROOT.to_owned(), |path, part| format!("{path}/{}", encoded(part)))
 }

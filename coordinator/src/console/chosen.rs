@@ -1,5 +1,5 @@
-//! Tasks that a form names: those that are ticked, and those that people write: `7`, `100-150` by their numbers, or `first..last` as
-//! they lie in the grid.
+//! Parses a form's task selection: ticked checkboxes and typed entries. `7` and `100-150` select tasks by number, and `first..last` by
+//! position in the grid.
 
 use super::actions::Form;
 use super::{PageRequest, runs};
@@ -11,13 +11,13 @@ use lote_shared::model::{JobId, JobKey, TaskId, TaskKey};
 use serde_json::Value;
 use std::ops::{ControlFlow, RangeInclusive};
 
-/// Tasks that are ended at once.
+/// Maximum number of tasks that are terminated concurrently.
 const AT_ONCE: usize = 64;
 
-/// Some tasks of a job.
+/// One entry of a task selection.
 #[derive(Debug, PartialEq, Eq)]
 enum Part {
-    /// In the order of adding.
+    /// A range of tasks in the order in which they were added.
     Keys(RangeInclusive<TaskKey>),
     /// The tasks whose ids are numbers in this range.
     Numbers(RangeInclusive<u64>),
@@ -29,7 +29,7 @@ impl Part {
         let keys = |(first, last)| Some((task(first)?, task(last)?));
         let number = |text: &str| text.trim().parse::<u64>().ok();
         let numbers = |(first, last)| Some((number(first)?, number(last)?));
-        // A name may look like a range.
+        // Try the text as a task id first, because an id may look like a range.
         if let Some((first, last)) = keys((text, text)).or_else(|| keys(text.split_once("..")?)) {
             return Ok(Part::Keys(first.min(last)..=first.max(last)));
         }
@@ -49,7 +49,7 @@ impl Part {
     }
 }
 
-/// The tasks of `job` that this form means.
+/// The tasks of `job` that this form selects.
 pub async fn tasks(ask: &PageRequest, form: &Form, job: &str) -> Result<Vec<TaskId>, Error> {
     let id = JobId::new(job).map_err(|_| Code::JobNotFound)?;
     let engine = &ask.console.api.engine;
@@ -82,7 +82,7 @@ pub async fn tasks(ask: &PageRequest, form: &Form, job: &str) -> Result<Vec<Task
     }
 }
 
-/// Ends these tasks; gives how many had not ended by themselves.
+/// Terminates these tasks, and returns how many had not already ended.
 pub async fn end(ask: &PageRequest, job: &str, tasks: &[TaskId]) -> Result<usize, Error> {
     let nothing = Value::Null;
     let ending = stream::iter(tasks).map(|task| {
@@ -95,7 +95,7 @@ pub async fn end(ask: &PageRequest, job: &str, tasks: &[TaskId]) -> Result<usize
             let job = run.as_ref().map_or(job, |run| run.as_str());
             match ask.perform(Operation::TaskTerminate, &[job, task.as_str()], nothing).await {
                 Ok(_) => Ok(1),
-                // It was faster.
+                // The task ended by itself first.
                 Err(error) if error.code == Code::TaskCompleted => Ok(0),
                 Err(error) => Err(error),
             }

@@ -1,4 +1,4 @@
-//! Deletes files and folders of a container, after a question that counts them.
+//! Deletes files and folders of a container, after a confirmation page that counts them.
 
 use super::PageRequest;
 use super::actions::{Form, Said};
@@ -13,11 +13,11 @@ use futures::{StreamExt, stream};
 use lote_shared::words::size;
 use maud::html;
 
-/// Files that are looked at together.
+/// Number of files listed per batch.
 const PAGE: usize = 1_000;
 const AT_ONCE: usize = 64;
 
-/// Some of the files whose names begin so, the first one's included; and where the others begin.
+/// Lists one batch of the files with `prefix`, starting at `marker` inclusive. Also returns the next batch's marker.
 fn some(
     ask: &PageRequest,
     container: &str,
@@ -37,12 +37,12 @@ fn some(
     })
 }
 
-/// A folder ends in a slash, and everything is the empty one; other names are those of files.
+/// A folder's name ends in a slash, and the empty name means the whole container. All other names are files.
 fn is_folder(name: &str) -> bool {
     name.is_empty() || name.ends_with('/')
 }
 
-/// Asks whether what the address names is to go.
+/// Asks the user to confirm the deletion of the file or folder in the address.
 pub async fn page(ask: &PageRequest, address: &Address, container: &str) -> Page {
     let name = address.get("name");
     let (mut files, mut bytes, mut marker) = (0, 0, String::new());
@@ -114,7 +114,7 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             _ => break,
         }
     }
-    // On to the folder that it was in.
+    // Redirect to the parent folder.
     let parent =
         name.trim_end_matches('/').rsplit_once('/').map_or(String::new(), |(parent, _)| format!("{parent}/"));
     let query = [("container", container), ("below", &*parent)];

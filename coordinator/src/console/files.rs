@@ -21,9 +21,9 @@ use serde_json::Value;
 /// A log starts with this many bytes from the end of its file.
 const TAIL: u64 = 64 * 1024;
 const LENGTH: &str = "x-lote-length";
-/// Why a log could not be read.
+/// The response header that explains why a log could not be read.
 const OBSTACLE: &str = "x-lote-obstacle";
-/// Files of one answer, as the Batch interface has it.
+/// The page size of the Batch interface's file lists.
 const PAGE: usize = 1_000;
 /// How long a link to a blob is good.
 const LINK_MS: u64 = 10 * 60_000;
@@ -49,25 +49,25 @@ pub fn log(job: &str, task: &str, name: &str, is_running: bool) -> Markup {
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Part {
-    /// Where to begin; without it the last part is meant.
+    /// The start offset; by default, only the file's tail is sent.
     from: Option<u64>,
-    /// All of it, as a download.
+    /// If set, the whole file is sent as a download.
     #[serde(default)]
     whole: String,
-    /// For the browser to show.
+    /// If set, the file is sent for display in the browser.
     #[serde(default)]
     show: String,
 }
 
-/// A file as lists have it.
+/// An entry of a file list.
 pub struct Listed {
     pub name: String,
     pub length: u64,
-    /// When it was written, and its mode.
+    /// The file's modification time and mode.
     pub on_disk: Option<(Timestamp, u32)>,
 }
 
-/// Files of a task whose names begin so: `most` of them, or a few more; and whether there are others.
+/// Lists a task's files with a prefix, stopping soon after `most`. Also returns whether more files exist.
 pub async fn list(
     ask: &PageRequest,
     (job, task): (&str, &str),
@@ -92,7 +92,7 @@ pub async fn list(
     }
 }
 
-/// Nothing for a directory.
+/// Parses a list entry; `None` for a directory.
 fn listed(file: &Value) -> Option<Listed> {
     let modified = file["properties"]["lastModified"].as_str().and_then(Timestamp::parse);
     let mode = file["properties"]["fileMode"]
@@ -141,7 +141,7 @@ async fn answer(
                 .content_type("text/plain; charset=utf-8")
                 .body(error.text());
         }
-        // A log that is not there yet is nothing that went wrong with the page.
+        // A log that does not exist yet is not an error, so respond with 200.
         let mut response = guarded(HttpResponse::Ok());
         response.content_type("text/plain; charset=utf-8").insert_header((LENGTH, "0"));
         if error.code != Code::FileNotFound {
@@ -162,7 +162,7 @@ async fn read(
     let Body::File { length, .. } = found.body else { return Ok(HttpResponse::NotFound().finish()) };
     let from = match part.from {
         _ if !part.whole.is_empty() => 0,
-        // One that is shorter than it was has begun anew.
+        // An offset past the end means that the log has restarted, so fall back to its tail.
         Some(from) if from <= length => from,
         _ => length.saturating_sub(TAIL),
     };
@@ -186,7 +186,7 @@ async fn read(
     }
 }
 
-/// A blob. Downloads lead to the Blob interface, which can resume them, with a signature for some minutes.
+/// Serves a blob. Downloads redirect to the Blob interface, which can resume them, with a short-lived signature.
 pub async fn blob(
     ask: PageRequest,
     path: web::Path<(String, String)>,

@@ -23,7 +23,7 @@ fn task_found(ask: &PageRequest, (job, task): (JobId, TaskId)) -> (String, Strin
     (format!("task {} of {job}", inputs::name_by_id(ask, job, task)), link(&["jobs", job, task]))
 }
 
-/// Jobs that have it in their names, and tasks that are called so.
+/// Finds the jobs whose names contain `wanted`, and the tasks with exactly that name.
 async fn jobs(ask: &PageRequest, wanted: &str) -> (SearchHits, SearchHits) {
     let task = TaskId::new(wanted).ok();
     let (mut jobs, mut tasks, mut seen) = (SearchHits::new(), Vec::new(), None);
@@ -47,7 +47,7 @@ async fn jobs(ask: &PageRequest, wanted: &str) -> (SearchHits, SearchHits) {
     (jobs, tasks.into_iter().map(|ids| task_found(ask, ids)).collect())
 }
 
-/// Pools and nodes that have it in their names or those of their machines.
+/// Finds the pools and nodes whose names, or whose machines' names, contain `wanted`.
 async fn nodes(ask: &PageRequest, wanted: &str) -> SearchHits {
     let engine = &ask.console.api.engine;
     let pools: Vec<(PoolKey, String)> = engine.read(|cluster| {
@@ -67,7 +67,7 @@ async fn nodes(ask: &PageRequest, wanted: &str) -> SearchHits {
     found
 }
 
-/// Jobs, tasks and nodes by a part of their names.
+/// Renders the search results.
 pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let wanted = address.get("q").trim().to_lowercase();
     let (mut found, mut has_more) = (SearchHits::new(), false);

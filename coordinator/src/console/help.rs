@@ -1,4 +1,4 @@
-//! The manual in the browser, also for those who have not signed in: clusters are often cut off from the internet.
+//! Serves the manual, even without sign-in, because clusters often have no internet access.
 
 use super::{ROOT, guarded, layout};
 use crate::manual::{Manual, START};
@@ -9,7 +9,7 @@ use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// Registers its pages; before those that need a cookie.
+/// Registers the manual's pages; call this before registering the pages that need a cookie.
 pub fn service(config: &mut web::ServiceConfig) {
     config
         .route("/lote/ui/help", web::get().to(start))
@@ -91,7 +91,7 @@ fn anchor(heading: &str) -> String {
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-/// Markdown as HTML. Its links lead to the right pages by themselves, as the addresses are made like the paths in the repository.
+/// Renders Markdown as HTML. Links need no rewriting, because the URLs mirror the paths in the repository.
 fn drawn(text: &str) -> Markup {
     let mut events: Vec<Event> = Parser::new_ext(text, Options::ENABLE_TABLES).collect();
     let mut used: BTreeMap<String, usize> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! The table of a job's tasks: those that are asked for, a page at a time, with the log of one beside them.
+//! The filtered, paginated table of a job's tasks, with the selected task's log beside it.
 
 use super::address::{Address, link};
 use super::jobs::{is_over, more, sense};
@@ -19,7 +19,7 @@ use std::time::Duration;
 const ROWS: usize = 100;
 /// Sorting reads the spec of every task, so larger jobs cannot be sorted.
 const SORTED_MAX: usize = 10_000;
-/// A search for few tasks among many stops after this, and the page shows what it has found.
+/// Time limit for a filtered search; the page then shows the tasks found so far.
 const WITHIN: Duration = Duration::from_millis(300);
 
 /// Which tasks a table shows.
@@ -45,13 +45,13 @@ pub fn wanted(address: &Address, counts: &TaskCounts) -> TaskFilter {
     }
 }
 
-/// Two numbers, as places in most lists are written.
+/// Parses two numbers joined by a dot, the cursor format of most lists.
 fn pair<A: std::str::FromStr, B: std::str::FromStr>(text: &str) -> Option<(A, B)> {
     let (first, second) = text.split_once('.')?;
     Some((first.parse().ok()?, second.parse().ok()?))
 }
 
-/// Some of these tasks after a place, each by the list that has no others, or hardly any.
+/// Lists matching tasks after the cursor `after`, using the most selective index for the filter.
 fn some(cluster: &Cluster, job: JobKey, wanted: TaskFilter, after: &str, most: usize) -> Slice<TaskKey> {
     let passes = |task: &&TaskRecord| match wanted {
         TaskFilter::Of(kind) => Kind::of(cluster.latest_of(job, task)).counted() == kind,
@@ -87,7 +87,7 @@ fn some(cluster: &Cluster, job: JobKey, wanted: TaskFilter, after: &str, most: u
     }
 }
 
-/// From a task on, which has so many of the job before it.
+/// Lists tasks in the order of adding, starting at `from`. `before` is the number of the job's tasks that precede it.
 fn in_order(
     cluster: &Cluster,
     job: JobKey,
@@ -112,7 +112,7 @@ fn in_order(
     Slice { items, next: None }
 }
 
-/// A page of tasks, and after what the next one begins.
+/// Returns a page of tasks and the next page's cursor.
 async fn found(
     ask: &PageRequest,
     job: JobKey,
@@ -349,7 +349,7 @@ impl Table<'_> {
         }
     }
 
-    /// The log of the picked task, with what people ask first.
+    /// Renders the selected task's log and its key facts.
     fn panel(&self, task: &TaskRecord, name: &str) -> Markup {
         html! {
             p.note data-picked=(task.id) {

@@ -8,7 +8,7 @@ use actix_web::http::header;
 use actix_web::{HttpResponse, HttpResponseBuilder, web};
 use maud::{DOCTYPE, Markup, html};
 
-/// A page: what the browser's tab says, and its parts, each of which is kept up to date by itself.
+/// A page: its title and its sections. Each section gets live updates separately.
 pub struct Page {
     pub title: String,
     pub sections: Vec<Section>,
@@ -26,7 +26,7 @@ impl Page {
     }
 }
 
-/// Files that pages ask for, and their kinds.
+/// The static files and their content types.
 const ASSETS: [(&str, &str, &str); 8] = [
     (
         "console.css",
@@ -52,7 +52,7 @@ pub async fn asset(name: web::Path<String>) -> HttpResponse {
         Some((_, kind, text)) => HttpResponse::Ok()
             .insert_header((header::CONTENT_TYPE, *kind))
             .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
-            // Another build has other ones.
+            // The browser must revalidate, because the files change with the build.
             .insert_header((header::CACHE_CONTROL, "no-cache"))
             .body(*text),
         None => HttpResponse::NotFound().finish(),
@@ -135,7 +135,7 @@ pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> 
     guarded(response).content_type("text/html; charset=utf-8").body(text.into_string())
 }
 
-/// For when this coordinator does not answer any more.
+/// Renders the hidden warning that appears when this coordinator stops answering.
 fn outdated(ask: &PageRequest) -> Markup {
     let others = others(ask);
     html! {
@@ -172,11 +172,11 @@ pub fn still(title: &str, body: &Markup) -> HttpResponse {
     guarded(HttpResponse::Ok()).content_type("text/html; charset=utf-8").body(plain(title, body, &html! {}))
 }
 
-/// For a browser that has not signed in, or not lately. `back`: where it was.
+/// The page for a browser without a valid session. The cookie `back` records the requested page.
 pub fn strangers_page(back: Option<Cookie<'static>>) -> HttpResponse {
     let body = html! {
         h1 { "Sign in" }
-        // Shown if the address names it, as the page's script has it do.
+        // Visible only if the URL's fragment names this element; the page's script sets that fragment.
         p.warning #not-done { "You were signed out, so nothing was done." }
         p { "On a machine that has the cluster's settings, run" }
         pre { "lote console" }
@@ -190,7 +190,7 @@ pub fn strangers_page(back: Option<Cookie<'static>>) -> HttpResponse {
     answer.content_type("text/html; charset=utf-8").body(plain("Sign in", &body, &html! {}))
 }
 
-/// A page that goes on to another one.
+/// A page that forwards the browser to `path`.
 pub fn leads_to(path: &str) -> String {
     let body = html! { p { a href=(path) { "To the console" } } };
     plain("Signed in", &body, &html! { meta http-equiv="refresh" content=(format!("0;url={path}")); })
@@ -204,7 +204,7 @@ pub struct FormAction<'a> {
     pub asks: Option<&'a str>,
 }
 
-/// A button that does something; nothing for visitors who may only look. If it asks first, it cannot be undone, and looks so.
+/// Renders an action button, unless the visitor is read-only. An action that needs confirmation is styled as irreversible.
 pub fn button(ask: &PageRequest, text: &str, deed: &FormAction) -> Markup {
     form(ask, deed, &html! { button.danger[deed.asks.is_some()] { (text) } })
 }
@@ -214,7 +214,7 @@ pub fn main_button(ask: &PageRequest, text: &str, deed: &FormAction) -> Markup {
     form(ask, deed, &html! { button.main { (text) } })
 }
 
-/// A form that does something.
+/// Renders a form that submits an action.
 pub fn form(ask: &PageRequest, deed: &FormAction, inside: &Markup) -> Markup {
     html! {
         @if ask.visitor.may_act {

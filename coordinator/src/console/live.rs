@@ -1,6 +1,6 @@
 //! Keeps open pages up to date: each is an event stream of the sections that have changed, at most two times a second.
 //!
-//! However many look at the same page, it is made once for all of them.
+//! A page is rendered once for all visitors who have it open.
 
 use super::layout::Section;
 use super::sign_in::Visitor;
@@ -19,24 +19,24 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{mpsc, watch};
 
 const BETWEEN: Duration = Duration::from_millis(500);
-/// Some of what pages show changes without an event; and proxies end what is silent for long.
+/// Update even without events: some data changes without an event, and proxies close idle connections.
 const AT_LEAST_EVERY: Duration = Duration::from_secs(5);
-/// Pages that are kept for others who look at them.
+/// Maximum number of rendered pages cached for other visitors.
 const PAGES_MAX: usize = 1_000;
 
 /// A page's sections by their ids, as events of a stream.
 type Sections = Arc<Vec<(&'static str, Arc<str>)>>;
 
-/// The beat that all streams follow, and what was made in it.
+/// The update tick ("beat") that all streams follow, and the pages rendered for it.
 #[derive(Clone)]
 pub struct Live {
     beat: watch::Receiver<u64>,
-    /// With the beat of each.
+    /// The cached pages, each with the number of the tick in which it was rendered.
     made: Arc<Mutex<BTreeMap<String, (u64, Sections)>>>,
 }
 
 impl Live {
-    /// Beats when something has changed, until the engine is gone.
+    /// Ticks whenever the state changes, until the engine is dropped.
     pub fn start(engine: &Engine) -> Live {
         let (tell, beat) = watch::channel(0);
         let mut events = engine.events();
@@ -46,7 +46,7 @@ impl Live {
                 {
                     return;
                 }
-                // One beat for all that came with it; what comes meanwhile is the next one's.
+                // One tick covers all queued events; later events trigger the next tick.
                 while let Ok(_) | Err(TryRecvError::Lagged(_)) = events.try_recv() {}
                 tell.send_modify(|beat| *beat += 1);
                 tokio::time::sleep(BETWEEN).await;
@@ -55,7 +55,7 @@ impl Live {
         Live { beat, made: Arc::default() }
     }
 
-    /// The page as of this beat; `None`: it is gone.
+    /// The page's sections at this tick; `None` if the page no longer exists.
     async fn sections(&self, ask: &PageRequest, beat: u64) -> Option<Sections> {
         let visitor = &ask.visitor;
         let Caller { account, person, .. } = &visitor.caller;
@@ -84,11 +84,11 @@ pub fn follow(ask: PageRequest) -> HttpResponse {
     rt::spawn(async move {
         let mut beat = live.beat.clone();
         let mut known: BTreeMap<&'static str, Arc<str>> = BTreeMap::new();
-        // Whoever loses this coordinator looks for another one soon.
+        // Make a browser that loses this coordinator try again soon.
         let mut news = "retry: 1000\n".to_owned();
         loop {
             let now = *beat.borrow_and_update();
-            // They may have signed out, or their token or its key was taken back.
+            // The visitor may have signed out, or the token or its key may have been revoked.
             if Visitor::of(&ask.request, &ask.console.api).is_none() {
                 return;
             }
@@ -99,9 +99,9 @@ pub fn follow(ask: PageRequest) -> HttpResponse {
                     news.push_str(event);
                 }
             }
-            // Pages that do not hear this for long know that they are old.
+            // A heartbeat: a page that misses it for long marks itself as outdated.
             news.push_str("event: now\ndata: -\n\n");
-            // Nobody reads any more, or the coordinator ends.
+            // Stop if the browser has disconnected or the coordinator shuts down.
             let news = Bytes::from(std::mem::take(&mut news));
             if sender.send(Ok(news)).await.is_err() || beat.changed().await.is_err() {
                 return;

@@ -1,4 +1,4 @@
-//! The cluster itself: whether all is well, its coordinators and its workers.
+//! The cluster page: its health, its coordinators and its workers.
 
 use super::PageRequest;
 use super::layout::{FormAction, Page, button, form};
@@ -84,7 +84,7 @@ pub async fn page(ask: &PageRequest) -> Page {
     Page::new("Cluster", sections)
 }
 
-/// How much of a machine's processors, memory and disk is in use, by all that runs there; nothing if its worker has not said.
+/// Renders a machine's total CPU, memory and disk use; empty if its worker has not reported them.
 fn in_use(load: &Value) -> [Markup; 3] {
     let number = |name: &str| load[name].as_u64();
     let part = |used: &str, all: &str| Some((number(used)?, number(all)?));
@@ -115,7 +115,7 @@ fn remove(ask: &PageRequest, member: &Value) -> Markup {
     button(ask, "Remove …", &FormAction { what: "member-remove", names: &names, asks: Some(&asks) })
 }
 
-/// Who may join.
+/// Renders the join tokens.
 fn tokens(ask: &PageRequest) -> Markup {
     let mut tokens = ask.console.api.engine.read(tokens_of);
     tokens.retain(|token| token["state"] == "valid");

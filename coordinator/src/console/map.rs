@@ -32,7 +32,7 @@ struct Made {
     again_at: Duration,
 }
 
-/// By job and by what it shows.
+/// Cached drawings, keyed by job and kind of drawing.
 #[derive(Default)]
 pub struct DrawingCache(Mutex<BTreeMap<(JobKey, &'static str), Made>>);
 
@@ -77,7 +77,7 @@ impl Walk {
         Walk { job, from, left }
     }
 
-    /// How many tasks are to come.
+    /// The number of tasks not visited yet.
     fn left(&self) -> usize {
         self.left
     }
@@ -117,7 +117,7 @@ pub async fn grid(ask: PageRequest, job: web::Path<String>) -> HttpResponse {
     guarded(HttpResponse::Ok()).content_type("text/plain").body(text.to_string())
 }
 
-/// The page of the task that is so many on the map.
+/// Opens the page of the task at this position in the grid.
 pub async fn task(ask: PageRequest, path: web::Path<(String, usize)>) -> HttpResponse {
     let (job, mut number) = path.into_inner();
     let mut found = None;

@@ -1,4 +1,4 @@
-//! Nodes: all of them as a map and those that need somebody as a table; and one of them.
+//! The node pages: a map of all nodes, a table of the nodes that need attention, and the page of one node.
 
 use super::address::{Address, encoded, link};
 use super::layout::{FormAction, Page, button};
@@ -18,9 +18,9 @@ const ROWS: usize = 100;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shade {
     State,
-    /// Slots that tasks have, of all.
+    /// The share of the node's slots in use.
     Slots,
-    /// Memory that tasks have asked for, of the machine's.
+    /// The share of the machine's memory that tasks have requested.
     Memory,
 }
 
@@ -31,11 +31,11 @@ impl Shade {
         (Shade::Memory, "memory", "reserved memory"),
     ];
 
-    /// A letter for a state, or a digit for how much.
+    /// Encodes a node as one character: a letter for its state, or a digit for its load.
     fn letter(self, cluster: &Cluster, node: &NodeRecord) -> char {
         let digit = |part: u64, whole: u64| char::from(b'0' + (part * 9).div_ceil(whole.max(1)).min(9) as u8);
         match self {
-            // Classes begin with different letters.
+            // Each CSS class has a unique first letter.
             Shade::State => node_class(node.state).chars().next().unwrap_or('u'),
             Shade::Slots => digit(cluster.node_load(node.key).slots().into(), node.slots.into()),
             Shade::Memory => cluster.machine_of(node.host).map_or('0', |(has, free)| {
@@ -45,7 +45,7 @@ impl Shade {
     }
 }
 
-/// A class of nodes by how soon an operator should look at them.
+/// Ranks a class of nodes by how urgently it needs an operator.
 fn rank(class: &str) -> Option<usize> {
     ["failed", "unknown", "waiting", "running", "idle"].iter().position(|one| *one == class)
 }
@@ -69,7 +69,7 @@ pub async fn each(ask: &PageRequest, pools: Vec<PoolKey>, mut look: impl FnMut(&
     looking.await;
 }
 
-/// A letter for each node, with a line between pools; and all of them, those that need an operator first.
+/// Returns the map's data (a letter per node, with separators between pools) and all nodes, the most urgent first.
 async fn all(
     ask: &PageRequest,
     pools: Vec<PoolKey>,
@@ -162,7 +162,7 @@ fn row(cluster: &Cluster, node: &NodeRecord) -> Markup {
     }
 }
 
-/// Links to what comes before and after.
+/// Renders the links to the previous and the next page.
 fn pages(address: &Address, from: usize, found: usize) -> Markup {
     let back = from.saturating_sub(ROWS);
     html! {

@@ -27,7 +27,7 @@ async fn heard(answer: HttpResponse) -> Result<Value, Error> {
 
 pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     let what = form.get("what");
-    // How many copies there are of an account's files is the account's own choice.
+    // Each account chooses its own number of copies, so its key is enough.
     ask.needs_key()?;
     if !ask.is_operator() && what != "storage-copies" {
         return Err(Code::InsufficientAccountPermissions.into());

@@ -32,9 +32,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Where a task's own files are among those of its folder.
+/// The path of a task's working directory inside its folder.
 const WORKING: &str = "wd/";
-/// Files of a container that are looked at.
+/// Maximum number of files examined per container.
 const BLOBS_MAX: usize = 10_000;
 
 /// Where a file is.
@@ -48,10 +48,10 @@ pub enum ResultLocation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Made {
     pub place: ResultLocation,
-    /// In the task's folder, or in the container.
+    /// The path in the task's folder or in the container.
     pub path: String,
     pub length: u64,
-    /// When it was written and its mode, if its task's node has it.
+    /// The file's modification time and mode, if the file is on the task's node.
     pub on_disk: Option<(Timestamp, u32)>,
 }
 
@@ -60,12 +60,12 @@ impl Made {
         Made { place, path, length, on_disk: None }
     }
 
-    /// For people.
+    /// The file's display name.
     pub fn name(&self) -> &str {
         self.path.strip_prefix(WORKING).unwrap_or(&self.path)
     }
 
-    /// Where its bytes are.
+    /// The URL that serves the file's content.
     pub fn url(&self) -> String {
         let path = path(&self.path);
         match &self.place {
@@ -77,10 +77,10 @@ impl Made {
     }
 }
 
-/// Bytes of a file as they come.
+/// A stream of a file's bytes.
 pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
-/// Opens a file: how many bytes come, and these. `most`: no more than so many of its first ones.
+/// Opens a file, and returns a byte count and a stream of these bytes. `most` limits the read to the file's first bytes.
 pub async fn open(
     ask: &PageRequest,
     place: &ResultLocation,
@@ -98,7 +98,7 @@ pub async fn open(
             }
             let with = (Query::default(), &headers);
             match ask.perform_with(Operation::TaskFileGet, &[job, task, path], &Value::Null, with).await {
-                // An empty one has no first byte.
+                // Every range is invalid for an empty file.
                 Err(error) if error.code == Code::InvalidRange => Ok(nothing()),
                 Err(error) => Err(error),
                 Ok(answer) => match answer.body {
@@ -123,7 +123,7 @@ pub async fn open(
     }
 }
 
-/// Files of a container that tasks of a job may have stored together: the container, and how their names begin.
+/// Locations in which several tasks of a job may have stored files, each as a container and a name prefix.
 pub type Shared = BTreeSet<(String, String)>;
 
 /// The result files that were found for a task.
@@ -131,11 +131,11 @@ pub type Shared = BTreeSet<(String, String)>;
 pub struct TaskResults {
     pub files: Vec<Made>,
     pub has_more: bool,
-    /// Places where it and other tasks have stored files. Which task stored which file is not known.
+    /// Places where this task and other tasks have stored files. Which task stored which file is not known.
     pub shared: Shared,
 }
 
-/// When a task, or several, have run.
+/// The time span in which one or more tasks ran.
 #[derive(Debug, Clone, Copy)]
 pub struct Span {
     pub from: Timestamp,
@@ -149,19 +149,19 @@ impl Span {
         task.started.zip(task.ended).map(|(from, ended)| Span { from, until: ended.max(task.state_changed) })
     }
 
-    /// From the first begin to the last end.
+    /// Merges two spans: from the earlier start to the later end.
     fn with(self, other: Span) -> Span {
         Span { from: self.from.min(other.from), until: self.until.max(other.until) }
     }
 }
 
-/// Finds what tasks of a job have made.
+/// Finds the result files of a job's tasks.
 pub struct Finder<'a> {
     ask: &'a PageRequest,
     job: &'a str,
-    /// Two tasks of the job. If a task and one of these store in the same folder, all tasks do.
+    /// Two sample tasks of the job. If a task stores into the same folder as a sample, all tasks share that folder.
     some: Vec<TaskId>,
-    /// Names and lengths of files that tasks were given, by what their `resourceFiles` say.
+    /// Caches the names and lengths of input files, keyed by the tasks' `resourceFiles`.
     given: Mutex<BTreeMap<String, Arc<BTreeMap<String, u64>>>>,
 }
 
@@ -182,7 +182,7 @@ impl<'a> Finder<'a> {
     /// Finds the result files of a task that ran during `ran`. Stops soon after `most` files.
     pub async fn find(&self, task: &str, ran: Span, most: usize) -> Result<TaskResults, Error> {
         let listed = match files::list(self.ask, (self.job, task), WORKING, most).await {
-            // So it is as well if the whole folder is gone.
+            // The list is also empty if the task's whole folder is gone, so check for that.
             Ok((files, _)) if files.is_empty() => {
                 files::list(self.ask, (self.job, task), "", 1).await.map(|_| (Vec::new(), false))
             }
@@ -272,7 +272,7 @@ impl<'a> Finder<'a> {
     }
 }
 
-/// Where a task stores files: one of this name, or several in this folder.
+/// Where a task stores its output: either a single blob, or a folder of blobs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Destination {
     container: String,
@@ -280,7 +280,7 @@ struct Destination {
     is_folder: bool,
 }
 
-/// In the account's own storage.
+/// The output destinations that are in the account's own storage.
 fn destinations(ask: &PageRequest, outputs: &Value) -> BTreeSet<Destination> {
     let destination = |output: &Value| {
         let container = &output["destination"]["container"];
@@ -292,7 +292,7 @@ fn destinations(ask: &PageRequest, outputs: &Value) -> BTreeSet<Destination> {
     outputs.as_array().into_iter().flatten().filter_map(destination).collect()
 }
 
-/// The name of the blob that a file is stored as, or how the names begin; the second is true.
+/// Returns an output file's blob name and `false`, or the name prefix of several blobs and `true`.
 fn blob_path(pattern: &str, path: &str) -> (String, bool) {
     let is_folder = pattern.contains(['*', '?', '[']) || path.ends_with('/');
     match (path.trim_matches('/'), is_folder) {
@@ -308,7 +308,7 @@ fn own_container(ask: &PageRequest, url: &str) -> Option<String> {
     (account == ask.visitor.caller.account).then_some(container)
 }
 
-/// Names and lengths of blobs whose names begin so, and that were written then.
+/// Names and lengths of the blobs with `prefix` that were written during `written`.
 pub fn stored(ask: &PageRequest, container: &str, prefix: &str, written: Option<Span>) -> Vec<(String, u64)> {
     if !ask.has_container(Right::Read, container) {
         return Vec::new();

@@ -119,7 +119,7 @@ async fn blob(ask: &PageRequest, address: &Address, container: &str) -> Markup {
     }
 }
 
-/// Where files can be dropped. The page's script sends them, several at once.
+/// Renders the drop zone for uploads. The page's script sends several files at once.
 fn upload(ask: &PageRequest, container: &str, below: &str) -> Markup {
     let to = format!("{ROOT}/blob/{}/{}", encoded(container), path(below));
     html! {

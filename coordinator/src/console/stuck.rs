@@ -1,4 +1,5 @@
-//! Stuck tasks: those that run and have written nothing for long. Their hosts are asked when their logs last grew, of those that run longest.
+//! Lists stuck tasks: running tasks that have written no output for a long time. For the longest-running tasks, the page asks the hosts
+//! when the logs last grew.
 
 use super::address::{Address, link};
 use super::layout::{FormAction, Page, button};
@@ -11,11 +12,11 @@ use maud::html;
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
-/// Tasks whose hosts are asked.
+/// Maximum number of tasks whose hosts are queried.
 const ASKED: usize = 200;
 const SHOWN: usize = 100;
 const MINUTE_MS: u64 = 60_000;
-/// How long a task has to be silent for the page to show it, in minutes, and in words. The first is for who says nothing.
+/// The choices of how long a task must be silent to be listed: minutes and label. The first choice is the default.
 const LIMITS: [(u64, &str); 3] = [(10, "10 minutes"), (60, "an hour"), (0, "any time")];
 
 struct Running {
@@ -24,11 +25,11 @@ struct Running {
     node: NodeKey,
     directory: String,
     began: Timestamp,
-    /// How long those of its job took that have ended, on average.
+    /// The average run time of the ended tasks of the same job.
     usual_ms: u64,
 }
 
-/// All that run, with those first that have run longest.
+/// All running tasks, the longest-running first.
 async fn running(ask: &PageRequest) -> Vec<(Timestamp, TaskKey)> {
     let engine = &ask.console.api.engine;
     let jobs: Vec<JobKey> = engine.read(|cluster| {
@@ -69,7 +70,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         let one = |(began, task): (Timestamp, TaskKey)| {
             let task = cluster.task(task)?;
             let job = cluster.job(task.job)?;
-            // Attempts that were lost have taken time before any task has ended.
+            // Lost attempts add run time even before any task has ended, so `ended` may be zero.
             let ended = job.counts.succeeded + job.counts.failed;
             let usual_ms = cluster.job_times(job.key).took_ms.checked_div(ended).unwrap_or(0);
             Some(Running {

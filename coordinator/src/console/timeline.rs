@@ -122,7 +122,7 @@ impl Reader<'_> {
         let (cluster, now) = (self.cluster, self.now);
         let mut by_job: BTreeMap<JobKey, Vec<Bar>> = BTreeMap::new();
         for (task, work) in machine.hosts.iter().flat_map(|host| cluster.occupants(*host)) {
-            // Nodes fetch tasks ahead, which hold nothing until they start.
+            // Nodes prefetch tasks, and such tasks hold no resources until they start.
             if matches!(task.place, TaskPlace::Assigned { .. }) {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Files that people bring by their browser, each by a request of its own; large ones in parts.
+//! Uploads from the browser: one request per file, or per part of a large file.
 
 use super::actions::is_from_here;
 use super::{PageRequest, guarded};
@@ -10,18 +10,18 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::json;
 
-/// Parts of one file, as Blob Storage has it.
+/// Maximum number of parts per file, as in Blob Storage.
 const PARTS_MAX: u32 = 50_000;
 
 /// Tells which part of a file an upload request carries.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Piece {
-    /// Tells the parts of this upload from those of others; empty: the request has the whole file.
+    /// An id that all parts of one upload share; empty if the request has the whole file.
     #[serde(default)]
     upload: String,
     /// Which part this is.
     part: Option<u32>,
-    /// In place of a part: the file consists of so many.
+    /// The total number of parts. The request that completes the upload sends it instead of `part`.
     parts: Option<u32>,
 }
 

@@ -1,4 +1,4 @@
-//! Who uses the cluster: processors in use by person over time, and what waits.
+//! The usage page: each person's processor use over time, and the waiting jobs.
 
 pub mod chart;
 mod past;
@@ -32,7 +32,7 @@ impl Span {
     ];
 }
 
-/// Slots that tasks have, and all slots of nodes that take tasks.
+/// Counts the busy slots, and all slots of the nodes that accept tasks.
 async fn slots(ask: &PageRequest, account: AccountId) -> (u64, u64) {
     let engine = &ask.console.api.engine;
     let pools: Vec<_> = engine.read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect());

@@ -40,7 +40,7 @@ pub fn natural_key(name: &str) -> String {
     runs.map(padded).collect()
 }
 
-/// A moment; the page's script writes it in the reader's own time.
+/// Renders a timestamp, which the page's script converts to the reader's time zone.
 pub fn moment(at: Timestamp) -> Markup {
     let text = at.to_string();
     let short = text.get(..16).unwrap_or(&text).replace('T', " ");
@@ -63,7 +63,7 @@ pub enum Kind {
     Running,
     Failed,
     Waiting,
-    /// A person or a program ended it. Such tasks are counted with those that failed.
+    /// A user or a program terminated the task. It counts as failed.
     Cancelled,
 }
 
@@ -71,7 +71,7 @@ impl Kind {
     /// The kinds that have a counter of their own.
     pub const ALL: [Kind; 4] = [Kind::Done, Kind::Running, Kind::Failed, Kind::Waiting];
 
-    /// In addresses, classes and maps.
+    /// The name used in URLs, CSS classes and maps.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Done => "done",
@@ -82,12 +82,12 @@ impl Kind {
         }
     }
 
-    /// For people. Tasks that wait in a job that is over never ran.
+    /// The label shown to users. Waiting tasks of an ended job are labelled as never run.
     pub fn word(self, is_over: bool) -> &'static str {
         if self == Kind::Waiting && is_over { "never ran" } else { self.name() }
     }
 
-    /// The one that it is counted with.
+    /// The kind whose counter includes this kind.
     pub fn counted(self) -> Kind {
         if self == Kind::Cancelled { Kind::Failed } else { self }
     }
@@ -107,7 +107,7 @@ impl Kind {
     }
 
     pub fn of(task: &TaskRecord) -> Kind {
-        // Time limits have the same code.
+        // A task that hit its time limit has the same failure code, so compare the whole failure.
         let is_ended = task
             .failure
             .as_deref()
@@ -149,12 +149,12 @@ impl Sense {
     }
 }
 
-/// A word with the shape and colour of its state.
+/// Renders a label with the symbol and colour of its state.
 pub fn state(class: &str, text: &str) -> Markup {
     html! { span.state.(class) { (text) } }
 }
 
-/// How a job stands. `is_blocked`: none of its tasks starts before a person has changed something.
+/// Renders a job's status. `is_blocked` means that no task can start until a user intervenes.
 pub fn job(standing: JobStatus, failed: u64, is_blocked: bool) -> Markup {
     let word = match standing {
         JobStatus::Failed => return state("failed", &format!("{} failed", count(failed))),
@@ -164,7 +164,7 @@ pub fn job(standing: JobStatus, failed: u64, is_blocked: bool) -> Markup {
     state(Kind::of_job(standing).name(), word)
 }
 
-/// The class of a node's state.
+/// The CSS class of a node's state.
 pub fn node_class(state: NodeState) -> &'static str {
     match state {
         NodeState::Running => "running",
@@ -185,12 +185,12 @@ pub fn node(state: NodeState) -> Markup {
     self::state(node_class(state), word)
 }
 
-/// The state with this name in answers of the interfaces.
+/// Parses a node state as API responses spell it.
 pub fn node_state(name: &str) -> NodeState {
     NodeState::ALL.into_iter().find(|state| state.as_str() == name).unwrap_or(NodeState::Unknown)
 }
 
-/// How a job's tasks stand, in a sentence.
+/// Summarises a job's task counts in a sentence.
 pub fn said(counts: &TaskCounts, sense: Sense) -> String {
     let kinds = Kind::ALL.into_iter().filter(|kind| kind.count(counts) > 0);
     let said = kinds.map(|kind| format!("{} {}", count(kind.count(counts)), sense.word(kind)));

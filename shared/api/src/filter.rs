@@ -14,12 +14,12 @@ pub const CANCEL_PATH: &str = "/lote/queue/cancel";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct JobFilter {
-    /// `numbers` and `ids` are one list. Entries that name no job are passed over. The number of a task names its array.
+    /// A job may match either `numbers` or `ids`. Entries that name no job are ignored. A task's number selects its array.
     pub numbers: Vec<u64>,
     pub ids: Vec<String>,
     /// The job's owner or, for a job of the account itself, the user who called `sbatch`.
     pub users: Vec<String>,
-    /// Lets every job of the account itself meet `users`.
+    /// If set, every job that the account itself owns also matches `users`.
     pub with_unowned: bool,
     pub names: Vec<String>,
     pub pools: Vec<String>,
@@ -51,7 +51,7 @@ impl JobFilter {
     }
 }
 
-/// How much a page tells of a job's tasks.
+/// How much detail a page has about a job's tasks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum TaskDetail {
@@ -65,7 +65,7 @@ pub enum TaskDetail {
     Usage,
 }
 
-/// The place behind the last job of a page. It is valid at every coordinator, for the filter that it came from.
+/// The position after the last job of a page. It is valid at every coordinator, for the filter that it came from.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cursor {
@@ -92,8 +92,8 @@ pub struct Cancelled {
     pub cancelled: u64,
     /// The number of selected jobs that were not cancelled.
     pub refused: u64,
-    /// The reasons for the first of those.
+    /// The reasons for the first few refusals.
     pub reasons: Vec<String>,
-    /// If this is set, more jobs are selected: the same request with this cursor goes on.
+    /// Set if more jobs match; repeat the request with this cursor to continue.
     pub next: Option<Cursor>,
 }

@@ -24,7 +24,7 @@ pub fn result_path(job: &str) -> String {
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Look {
     pub folder: String,
-    /// `None`: no host is asked.
+    /// Identifies the marker file; if `None`, no host is asked.
     pub marker: Option<u64>,
     /// The ids under which workers may know the submitting machine.
     pub machine: Vec<String>,

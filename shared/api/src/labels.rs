@@ -22,7 +22,7 @@ pub enum Label {
     Name(String),
     /// Also sets the job's priority.
     Nice(i32),
-    /// These change what a job asks for, as long as it has not started.
+    /// This and the following variants change the resource request of a job that has not started.
     MemoryPerNode(u64),
     MemoryPerCpu(u64),
     CpusPerNode(u32),

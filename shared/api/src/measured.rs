@@ -1,11 +1,11 @@
-//! What tasks use of what they have asked for: while they run, and in all.
+//! The measured resource use of tasks compared with their requests: live, and in total.
 
 use lote_types::model::{GpuUse, LiveUse, Mib, Resources};
 use lote_types::words::duration;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What a running task uses on one of its machines.
+/// The current resource use of a running task on one of its machines.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MachineUse {
@@ -42,19 +42,19 @@ fn cores(percent: u64) -> String {
     format!("{:.1}", percent as f64 / 100.0)
 }
 
-/// What the ended tasks of a job have used. Tasks shorter than a second, or in containers, are left out.
+/// The resource use of a job's ended tasks. Tasks shorter than a second, or in containers, are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobUse {
     pub asked: Resources,
-    /// The job's ended tasks; those that the figures cover; and those whose figures are still on their way.
+    /// Task counts: ended, included in the figures, and with figures still to arrive.
     pub ended: u64,
     pub measured: u64,
     pub awaited: u64,
     /// Summed over the measured tasks. A multi-node task counts with its first machine.
     pub run_ms: u64,
     pub cpu_ms: u64,
-    /// The memory of the largest process; `None` if all were too small to tell.
+    /// The memory of the largest process; `None` if all processes were too small to measure.
     #[serde(rename = "peakMiB")]
     pub peak_mib: Option<u64>,
     pub gpu_percent: Option<u64>,

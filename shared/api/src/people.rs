@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 pub const PATH: &str = "/lote/people";
 
-/// A person with what counts against that person's limits, summed over all accounts.
+/// A person with the usage that counts against that person's limits, summed over all accounts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PersonView {
@@ -17,7 +17,7 @@ pub struct PersonView {
     pub stored_bytes: u64,
 }
 
-/// What the removal of a person has ended.
+/// A summary of the work and the access that a person's removal has ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Removal {

@@ -14,7 +14,7 @@ pub struct Retry {
     /// Only the tasks that this run submitted: one of [`Retried::parts`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part: Option<String>,
-    /// Makes a job of its own with this id, which the first job does not count.
+    /// Runs the tasks in a separate job with this id, whose results do not count for the original job.
     pub id: Option<String>,
     /// Files that have changed since the first run.
     pub files: Option<NewFiles>,
@@ -44,7 +44,7 @@ pub enum Which {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewFiles {
-    /// Takes the place of the container with the files that were sent for the job.
+    /// Replaces the container with the files that were sent for the job.
     pub container: String,
     /// The new hashes, for tasks that check their files.
     pub sums: Option<FileSums>,
@@ -61,11 +61,11 @@ pub struct Retried {
     pub parts: Vec<String>,
     /// Some of the tasks ran as a person, so the retry needs the caller's voucher.
     pub runs_as_person: bool,
-    /// Some of the tasks hold their script or input themselves, so it runs as it was.
+    /// Some tasks store their script or input in their spec, so the retry uses the original text.
     pub has_text: bool,
     /// The jobs that were skipped because this job failed, and that wait for it again.
     pub waiting_again: Vec<String>,
-    /// Such jobs that stay skipped, each with the reason.
+    /// The dependent jobs that stay skipped, each with the reason.
     pub still_skipped: Vec<(String, String)>,
 }
 

@@ -26,7 +26,7 @@ pub struct Submission {
     /// Checks the job and gives the same refusals, but creates nothing.
     pub dry_run: bool,
     pub id: String,
-    /// A name for people, which need not be unique.
+    /// A display name, which need not be unique.
     pub name: Option<String>,
     pub pool: String,
 
@@ -45,7 +45,7 @@ pub struct Submission {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     pub process: Process,
-    /// Set if the process's folder comes along.
+    /// Set if the job runs in a snapshot of the submitter's folder.
     pub snapshot: Option<Snapshot>,
     pub environment: Vec<EnvironmentSetting>,
     /// The container with the files that were sent for this job. It is deleted with the last job that names it.
@@ -55,7 +55,7 @@ pub struct Submission {
     pub store: Option<Store>,
     pub terminal: Option<Terminal>,
 
-    /// The slots that each task takes; `None` is one.
+    /// The slots that each task takes; `None` means one slot.
     pub slots: Option<u16>,
     pub request: Option<Demand>,
     pub hosts: Option<HostChoice>,
@@ -69,7 +69,7 @@ pub struct Submission {
     pub warning: Option<WarnBefore>,
     /// −1 retries a task until it succeeds.
     pub retries: i32,
-    /// `None` leaves it to the pool's rule, and to how and by whom the job is submitted.
+    /// If `None`, the default depends on the pool's rule, and on how and by whom the job is submitted.
     pub if_cut_off: Option<IfCutOff>,
     /// A task that may have started fails instead of starting again.
     pub no_requeue: bool,

@@ -1,6 +1,6 @@
 //! Jobs and tasks as coordinators show them. Times are in milliseconds since 1970.
 //!
-//! Members may be added. A reader ignores those that it does not know, and takes the default for those that are missing.
+//! Later builds may add fields. A reader ignores unknown fields, and uses defaults for missing fields.
 
 use crate::filter::Cursor;
 use lote_types::model::{HostChoice, JobState, RestartCause, TaskState};
@@ -118,10 +118,10 @@ pub struct JobView {
     pub running: u64,
     pub succeeded: u64,
     pub failed: u64,
-    /// The tasks that have started, were ended, or have an id that is no number.
+    /// The tasks that have started, were ended, or have an id that is not a number.
     pub tasks: Vec<TaskView>,
     pub waiting: Vec<WaitingTasks>,
-    /// The tasks that a node has got, and whose command may or may not have started.
+    /// The tasks that a node has received, and whose command may or may not have started.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub starting: Vec<u64>,
     /// The number of ended tasks that the query asked to leave out.
@@ -193,7 +193,7 @@ pub enum WaitCause {
     Parallel,
     Limit,
     Pool,
-    /// Also stands for a word of a later build.
+    /// Also the fallback for an unknown value from a later build.
     #[serde(other)]
     Resources,
 }
@@ -210,7 +210,7 @@ pub enum FailureCause {
     Host,
     /// The task's process did not start.
     Start,
-    /// Also stands for a word of a later build.
+    /// Also the fallback for an unknown value from a later build.
     #[serde(other)]
     ExitCode,
 }

@@ -1,4 +1,4 @@
-//! Finds the tasks of a job that run again, and as whom they ran. There may be a million, so the state is read a turn at a time.
+//! Finds the tasks to retry, and the users they ran as. A job may have a million tasks, so the state is read in short batches.
 
 use crate::api::batch::errors::{Code, Error};
 use crate::engine::Engine;
@@ -14,11 +14,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::ControlFlow;
 
-/// More neighbours of an array than this stay an array, which is stored once.
+/// More consecutive tasks of an array than this are retried as an array, whose spec is stored once.
 const FEW_MAX: usize = 100;
-/// The commands of one person that are shown.
+/// Maximum number of commands shown per person.
 const SHOWN_MAX: usize = 10;
-/// The specs that are read before other requests get their turn.
+/// Number of specs to read before yielding to other requests.
 const READ_AT_ONCE: usize = 200;
 
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +44,7 @@ pub(super) struct Chosen {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Piece {
     One(TaskKey),
-    /// Neighbours in an array: the first task, and the numbers of all.
+    /// Consecutive tasks of an array: the first task's key, and the range of task numbers.
     Array(TaskKey, SteppedRange),
 }
 
@@ -67,7 +67,7 @@ pub(super) struct Choice {
     /// In the order in which they were added.
     pub tasks: Vec<Chosen>,
     pub pieces: Vec<Piece>,
-    /// All of them have failed in the named job, and that job is open.
+    /// Whether all chosen tasks have failed in the named job, and that job is still open.
     pub can_be_reactivated: bool,
     pub people: Vec<(Person, Commands)>,
     pub has_text: bool,
@@ -99,7 +99,7 @@ impl Choice {
     }
 
     fn note(&mut self, spec: &TaskSpec) {
-        // The releases kept a script in a variable.
+        // Earlier releases stored a task's script in an environment variable.
         let in_variable =
             || spec.environment.iter().find(|setting| setting.name == TEXT_VARIABLE).map(|text| &text.value);
         let text = spec.process.as_ref().and_then(|process| process.text.as_ref()).or_else(in_variable);
@@ -113,7 +113,7 @@ impl Choice {
         let Some((_, commands)) = self.people.iter_mut().find(|(known, _)| known.user == person.user) else {
             return;
         };
-        // With its lines as they are: people are to judge what it does.
+        // Keep the command's lines unchanged, because the user has to review them.
         let command =
             text.map_or_else(|| spec.command_line.clone(), |text| format!("{}\n{text}", spec.command_line));
         if commands.shown.len() < SHOWN_MAX {
@@ -184,7 +184,7 @@ async fn matching(engine: &Engine, job: &JobRecord, part: JobKey, wanted: Wanted
             Wanted::Asked(_) => has_failed(task) || never_ran,
             Wanted::Skipped(run) if never_ran => run.is_skipped() && task.job == run.key,
             Wanted::Skipped(run) => {
-                // A task whose counterpart is still failed would be skipped again at once.
+                // A task would be skipped again at once if the matching task of the job it depends on is still failed.
                 let mut each = run
                     .spec
                     .start

@@ -1,4 +1,4 @@
-//! The specs of a retry. They are clones of the stored ones, so this file names only what a retry does differently.
+//! Builds the specs of a retry by cloning the stored specs, so this file names only the fields that differ.
 
 use super::Retrier;
 use super::choice::{Choice, Piece, Wanted};
@@ -30,7 +30,7 @@ impl<'a> Copier<'a> {
         Copier { retrier, old, choice, ids: tasks.map(|task| task.id.clone()).collect() }
     }
 
-    /// The new job. It does not end with its tasks yet.
+    /// Builds the new job's spec, which is not yet set to end when all tasks are complete.
     pub fn job(&self, id: JobId, wanted: Wanted<'_>) -> Result<JobSpec, Error> {
         let Retrier { api, who, request, person, belongs } = self.retrier;
         let is_part = *belongs && api.engine.version() >= ClusterVersion::V11;
@@ -82,7 +82,7 @@ impl<'a> Copier<'a> {
         Ok(Snapshot { person: old.person.and(person.cloned()), ..wanted })
     }
 
-    /// A skipped job gets the conditions that it had left. Any other retry starts now, but a task still needs its counterpart.
+    /// A skipped job keeps its unmet start conditions. Any other retry starts now, and keeps only its task-by-task dependencies.
     fn conditions(&self, wanted: Wanted<'_>) -> Option<Box<StartConditions>> {
         let by_number = |on: &JobDependency| match on.found.filter(|_| on.on != OtherJob::Singleton) {
             Some(job) => JobDependency { on: OtherJob::Number(job), ..on.clone() },
@@ -118,7 +118,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Removes the outcomes of the jobs that the new job waits for again from the variable that tells its tasks of them.
+    /// A variable tells tasks how the job's dependencies ended. Removes the entries of the jobs that the new job waits for again.
     fn forget_outcomes(&self, spec: &mut JobSpec) {
         let unmet = self.old.spec.start.iter().flat_map(|start| start.unmet());
         let ids: Vec<&str> = unmet
@@ -182,7 +182,7 @@ impl<'a> Copier<'a> {
         // No terminal is connected to a retry.
         task.spec.others.set(Terminal::MEMBER, Value::Null);
         if let UserIdentity::Person(stored) = &task.spec.user_identity {
-            // Such a task has not passed `check_authors`, so it runs as no other person than its author.
+            // `check_authors` does not cover a task whose person is optional, so that task must not run as anyone but its author.
             let person = person.filter(|person| !task.spec.is_person_optional || person.user == stored.user);
             task.spec.user_identity = UserIdentity::default();
             person.map_or(Ok(()), |person| people::run_as(&mut task, person, who))?;

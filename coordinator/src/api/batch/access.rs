@@ -119,8 +119,8 @@ pub async fn judge_job(
     check_found(who, right, Thing::Job(id), found(api, look).await?)
 }
 
-/// As [`check`], for a job or schedule that may be missing. A missing one counts as the account's: a caller who would have the right
-/// continues to the handler, and any other hears that it does not exist.
+/// As [`check`], for a job or schedule that may be missing. If it is missing, the account counts as its owner: a caller who would have the
+/// right continues to the handler, and any other caller gets "not found".
 pub fn check_found(
     who: &Who,
     right: Right,

@@ -13,10 +13,9 @@ macro_rules! codes {
         pub enum Code { $($code,)* }
 
         impl Code {
-            /// Every code.
             pub const ALL: &[Code] = &[$(Code::$code,)*];
 
-            /// As on the wire.
+            /// The code's name on the wire.
             pub fn as_str(self) -> &'static str {
                 match self { $(Code::$code => stringify!($code),)* }
             }
@@ -26,7 +25,7 @@ macro_rules! codes {
                 match self { $(Code::$code => $status,)* }
             }
 
-            /// What the message begins with.
+            /// The first sentence of the error message.
             pub fn sentence(self) -> &'static str {
                 match self { $(Code::$code => $sentence,)* }
             }
@@ -120,13 +119,13 @@ codes! {
     ServerBusy 503 "Server is currently unable to receive requests. Please retry your request."
 }
 
-/// A refusal on its way to the client.
+/// An error to send to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
     pub code: Code,
-    /// Differs from the code's own only for an unmet condition of a read (304).
+    /// The HTTP status. It differs from the code's default only when a read's condition is not met (304).
     pub status: u16,
-    /// More than the code's sentence says; may be empty.
+    /// Details that follow the code's standard sentence; may be empty.
     pub detail: String,
     pub values: Vec<(String, String)>,
 }
@@ -149,7 +148,7 @@ impl Error {
         self
     }
 
-    /// A member of the request body that cannot have this value.
+    /// The error for an invalid value of a property in the request body.
     pub fn property(name: &str, value: &str, reason: impl Into<String>) -> Error {
         Error::of_property(Code::InvalidPropertyValue, name, value, reason)
     }
@@ -162,19 +161,19 @@ impl Error {
             .with("Reason", reason)
     }
 
-    /// A member of the request body that must be there.
+    /// The error for a required property that the request body lacks.
     pub fn missing(name: &str) -> Error {
         Error::new(Code::MissingRequiredProperty).with("PropertyName", name)
     }
 
-    /// A member that would change what runs and is not built: refused, never ignored.
+    /// The error for an unimplemented property that would change how tasks run. Such a property is never silently ignored.
     pub fn not_built(name: &str) -> Error {
         Error::new(Code::NotImplemented)
             .because(format!("The property `{name}` is not implemented by this service."))
             .with("PropertyName", name)
     }
 
-    /// A query parameter that cannot have this value.
+    /// The error for an invalid value of a query parameter.
     pub fn query(code: Code, name: &str, value: &str, reason: impl Into<String>) -> Error {
         Error::new(code)
             .with("QueryParameterName", name)
@@ -187,7 +186,7 @@ impl Error {
         Error { status: 304, ..Error::new(Code::ConditionNotMet) }
     }
 
-    /// Seconds for `Retry-After`; only where a retry is wanted, for some clients retry whatever carries it.
+    /// Seconds for `Retry-After`. Set only where a retry is wanted, because some clients retry every response with this header.
     pub fn retry_after_s(&self) -> Option<u32> {
         match self.code {
             Code::ServerBusy => Some(1),
@@ -196,7 +195,7 @@ impl Error {
         }
     }
 
-    /// What the values say, as a sentence: many clients print the message alone.
+    /// Formats the error's values as a sentence, because many clients print only the message.
     fn of_values(&self) -> String {
         let value = |wanted: &[&str]| {
             let found = self.values.iter().find(|(name, _)| wanted.contains(&name.as_str()));
@@ -209,17 +208,17 @@ impl Error {
         }
     }
 
-    /// Its sentence, and what it is about.
+    /// Returns the code's sentence followed by the details.
     pub fn text(&self) -> String {
         let detail = if self.detail.is_empty() { self.of_values() } else { self.detail.clone() };
         match detail.is_empty() {
             true => self.code.sentence().to_owned(),
-            // On a line of its own: callers compare the first.
+            // The detail gets its own line, because clients compare the message's first line.
             false => format!("{}\n{detail}", self.code.sentence()),
         }
     }
 
-    /// The members of the error body, into `object`.
+    /// Writes the properties of the error body into `object`.
     pub fn write(&self, object: &mut Object, request_id: &str, now: Timestamp) {
         let text = format!("{}\nRequestId:{request_id}\nTime:{now}", self.text());
         object.text("code", self.code.as_str());
@@ -243,7 +242,7 @@ impl Error {
     }
 }
 
-/// Values in errors are for people: enough to recognise, never a megabyte.
+/// Truncates a value for an error message: the reader only needs to recognise it, and it could be a megabyte long.
 fn shortened(value: &str) -> String {
     const SHOWN_MAX: usize = 256;
     if value.chars().count() <= SHOWN_MAX {
@@ -271,7 +270,7 @@ impl From<Unavailable> for Error {
 
 impl From<crate::store::Error> for Error {
     fn from(error: crate::store::Error) -> Error {
-        // Handled here: the client learns nothing of our disk, the log does.
+        // Log the cause here, because the client must learn nothing about our disk.
         tracing::error!(%error, "could not read a stored row; the request fails");
         match error {
             crate::store::Error::Full(_) => Error::new(Code::ServerBusy),
@@ -340,7 +339,7 @@ impl From<RefusalCode> for Code {
             RefusalCode::PersonalLimitReached => Code::InsufficientAccountPermissions,
             RefusalCode::PoolQuotaReached => Code::PoolQuotaReached,
             RefusalCode::ActiveJobAndScheduleQuotaReached => Code::ActiveJobAndScheduleQuotaReached,
-            // These belong to blobs, hosts and members; on this interface they could only be our own mistake.
+            // These refusals concern blobs, hosts and members, so on this interface they indicate a bug in Lote.
             RefusalCode::Fenced
             | RefusalCode::ContainerNotFound
             | RefusalCode::ContainerAlreadyExists
@@ -360,7 +359,7 @@ impl From<RefusalCode> for Code {
 mod tests {
     use super::*;
 
-    /// `JobSchedule` as people write it.
+    /// Splits a camel-case name such as `JobSchedule` into words.
     fn words(name: &str) -> String {
         let spaced = name.chars().enumerate().flat_map(|(at, c)| {
             let gap = (at > 0 && c.is_ascii_uppercase()).then_some(' ');

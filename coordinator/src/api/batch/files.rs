@@ -1,5 +1,5 @@
-//! Where the files of nodes come from, and who else a host is asked for. This trait is the way there, so that the routes can be tested
-//! without a network.
+//! Requests to hosts: for the files of nodes, for logs and for logins. They go through a trait, so that the routes can be tested without a
+//! network.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -38,24 +38,24 @@ pub trait NodeFiles: Send + Sync + 'static {
 
     async fn delete(&self, node: NodeKey, path: &str, recursive: bool) -> Result<(), Error>;
 
-    /// Begins to upload the logs of a node and of its tasks; how many there are.
+    /// Starts uploading the logs of a node and its tasks. Returns the number of log files.
     async fn upload_logs(&self, node: NodeKey, logs: Logs) -> Result<u32, Error>;
 
     /// Changes who may log in to a node.
     async fn login(&self, node: NodeKey, login: Login) -> Result<(), Error>;
 }
 
-/// Logs that are wanted somewhere.
+/// A request to upload logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Logs {
-    /// A URL, as [`super::identity`] keeps it.
+    /// The container's URL, in the stored form of [`super::identity`].
     pub container: String,
     pub directory: String,
     pub from: Timestamp,
     pub until: Timestamp,
 }
 
-/// What to list; the members of [`lote_shared::protocol::files::Operation::List`].
+/// A request for a file list, with the fields of [`lote_shared::protocol::files::Operation::List`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listing {
     /// Directory, relative to the node's root; empty = the root.

@@ -1,13 +1,13 @@
 //! `identityReference` of files: the URL is read or written by the pool's identity and needs no signature.
 //!
-//! It is kept as the URL's fragment, which no program sends anywhere; whoever makes messages for hosts puts a signature in its place.
+//! The reference is stored as the URL's fragment, which HTTP clients never send. In messages to hosts, a signature replaces it.
 
 use super::requests::Members;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 const MARK: &str = "#identity=";
 
-/// The URL as it is kept, with the member that stands beside it.
+/// Returns the stored form of a URL, which includes the `identityReference` from the same object.
 pub fn keep(url: String, beside: &mut Members) -> String {
     let resource = beside.object("identityReference").and_then(|mut reference| reference.text("resourceId"));
     match resource {
@@ -19,7 +19,7 @@ pub fn keep(url: String, beside: &mut Members) -> String {
     }
 }
 
-/// The URL as it was given, and the identity's resource id.
+/// Splits a stored URL into the original URL and the identity's resource id.
 pub fn split(url: &str) -> (&str, Option<String>) {
     match url.split_once(MARK) {
         None => (url, None),

@@ -1,9 +1,9 @@
-//! Answers are written straight into a buffer, member by member: no tree in between, absent values and empty lists
-//! left out, `$select` honoured where the object is written.
+//! Writes response JSON directly into a buffer, without an intermediate tree. Omits absent values and empty lists, and applies `$select`
+//! while it writes.
 
 use lote_shared::model::{Span, Timestamp};
 
-/// Names of the top-level members a client wants; `None` at the callers means all of them.
+/// The top-level properties that a client selected. An `Option<Select>` of `None` selects all properties.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Select(Vec<String>);
 
@@ -16,7 +16,7 @@ impl Select {
         (!wants_all).then_some(Select(names))
     }
 
-    /// What a client asked for, of these members alone.
+    /// Restricts the client's selection to the properties `names`.
     pub fn among(wanted: Option<&Select>, names: &[&str]) -> Select {
         let names = names.iter().filter(|name| wanted.is_none_or(|wanted| wanted.wants(name)));
         Select(names.map(|name| (*name).to_owned()).collect())
@@ -36,7 +36,7 @@ pub struct Object<'a> {
     select: Option<&'a Select>,
 }
 
-/// One object as bytes.
+/// Serialises one JSON object.
 pub fn object(select: Option<&Select>, fill: impl FnOnce(&mut Object)) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     write_object(&mut out, select, fill);
@@ -76,14 +76,14 @@ impl Object<'_> {
         }
     }
 
-    /// Left out if absent.
+    /// Writes a string, unless it is absent.
     pub fn maybe_text(&mut self, name: &str, value: Option<&str>) {
         if let Some(value) = value {
             self.text(name, value);
         }
     }
 
-    /// Left out if empty.
+    /// Writes a string, unless it is empty.
     pub fn filled_text(&mut self, name: &str, value: &str) {
         if !value.is_empty() {
             self.text(name, value);
@@ -138,7 +138,7 @@ impl Object<'_> {
         }
     }
 
-    /// A list of texts; left out if there are none.
+    /// Writes a list of strings, unless the list is empty.
     pub fn texts<'a>(&mut self, name: &str, items: impl IntoIterator<Item = &'a str>) {
         let mut items = items.into_iter().peekable();
         if items.peek().is_some() && self.member(name) {
@@ -153,7 +153,7 @@ impl Object<'_> {
         }
     }
 
-    /// A list of objects; left out if there are none.
+    /// Writes a list of objects, unless the list is empty.
     pub fn list<T>(
         &mut self,
         name: &str,
@@ -174,7 +174,7 @@ impl Object<'_> {
         }
     }
 
-    /// A list of objects written before, present even when empty.
+    /// Writes a list of already serialised objects, even if the list is empty.
     pub fn rows(&mut self, name: &str, rows: &[Vec<u8>]) {
         if self.member(name) {
             self.out.push(b'[');
@@ -188,7 +188,7 @@ impl Object<'_> {
         }
     }
 
-    /// Every member of a JSON object that was stored as text; text that is none adds nothing.
+    /// Copies all properties of a JSON object that was stored as text. Writes nothing if the text is not a JSON object.
     pub fn echo(&mut self, text: &str) {
         if text.is_empty() {
             return;

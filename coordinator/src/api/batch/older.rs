@@ -1,4 +1,4 @@
-//! What versions before 2018-12-01.8.0 call by another name: the `httpUrl` of a resource file was its `blobSource`.
+//! Supports API versions before 2018-12-01.8.0, which call a resource file's `httpUrl` its `blobSource`.
 
 use super::response::{Answer, Body};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ const RENAMED: &str = "2018-12-01";
 const OLD: &str = "blobSource";
 const NEW: &str = "httpUrl";
 
-/// The body of a request in today's words.
+/// Converts a request body to the current property names.
 pub fn read(version: &str, body: Bytes) -> Bytes {
     if version >= RENAMED {
         return body;
@@ -16,7 +16,7 @@ pub fn read(version: &str, body: Bytes) -> Bytes {
     renamed(&body, OLD, NEW).map_or(body, Bytes::from)
 }
 
-/// An answer in the words of that version.
+/// Converts a response to the property names of `version`.
 pub fn write(version: &str, mut answer: Answer) -> Answer {
     if version < RENAMED
         && let Body::Json(body) = &mut answer.body
@@ -27,7 +27,7 @@ pub fn write(version: &str, mut answer: Answer) -> Answer {
     answer
 }
 
-/// `None`: it is no JSON.
+/// Renames a property; `None` if the body is not JSON.
 fn renamed(body: &[u8], from: &str, to: &str) -> Option<Vec<u8>> {
     let mut body: Value = serde_json::from_slice(body).ok()?;
     rename(&mut body, from, to);

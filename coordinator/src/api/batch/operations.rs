@@ -1,4 +1,4 @@
-//! Which operation a request means, and what its caller needs. The table of all of them is `operations.txt`.
+//! Maps a request to its operation and to the right that the caller needs. `operations.txt` lists all operations.
 
 use crate::auth::percent_decode;
 use crate::auth::rights::Right;
@@ -14,12 +14,12 @@ macro_rules! operations {
         impl Operation {
             pub const ALL: &[Operation] = &[$(Operation::$operation,)*];
 
-            /// As in the table.
+            /// The operation's name in `operations.txt`.
             pub fn name(self) -> &'static str {
                 match self { $(Operation::$operation => $name,)* }
             }
 
-            /// What its caller needs. Lists and reads that need [`Right::See`] alone leave out what the caller may not read.
+            /// The right that the caller needs. Operations that need only [`Right::See`] omit the data that the caller may not read.
             pub fn right(self) -> Right {
                 match self { $(Operation::$operation => Right::$right,)* }
             }
@@ -119,7 +119,7 @@ pub struct Route {
     segments: Vec<Segment>,
     /// Name in the table.
     pub name: &'static str,
-    /// Status of success.
+    /// The HTTP status of a successful response.
     pub success: u16,
     pub operation: Operation,
 }
@@ -128,13 +128,13 @@ pub struct Route {
 enum Segment {
     Fixed(&'static str),
     Parameter,
-    /// A fixed beginning and parameters in parentheses, as certificates have them.
+    /// A fixed prefix followed by parameters in parentheses, as in the paths of certificates.
     Parenthesised(&'static str),
-    /// The path of a file: the rest, slashes encoded or not.
+    /// A file path, which takes the rest of the URL path. Its slashes may be percent-encoded.
     Rest,
 }
 
-/// What an operation can be about that has an owner; its first parameter names it.
+/// The kinds of resources that have an owner. An operation's first path parameter names the resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owned {
     Job,
@@ -151,12 +151,12 @@ impl Operation {
     }
 }
 
-/// What a request line means.
+/// The result of routing a method and a path.
 #[derive(Debug)]
 pub enum Match {
-    /// The row, and the parameters, decoded.
+    /// The matching route and its decoded path parameters.
     Found(&'static Route, Vec<String>),
-    /// There is something at this path, but not for this method.
+    /// The path exists, but does not support this method.
     WrongMethod,
     Nothing,
 }

@@ -1,5 +1,4 @@
-//! Answers of handlers, and how they become responses: the headers that are always there, bodies of every kind, and
-//! errors (`batch-wire.md` §5, §6, §11).
+//! Turns the results of handlers into HTTP responses: common headers, bodies of every kind, and errors (`batch-wire.md` §5, §6, §11).
 
 use super::errors::Error;
 use super::json::Select;
@@ -14,7 +13,7 @@ use lote_shared::model::Timestamp;
 
 const JSON: &str = "application/json; odata=minimalmetadata";
 
-/// What a handler answers.
+/// A handler's result.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -26,7 +25,7 @@ pub struct Answer {
 pub enum Body {
     Empty,
     Json(Vec<u8>),
-    /// Exactly so many bytes of a file; for HEAD the length alone.
+    /// File content of an exact length. A HEAD response has only the length.
     File {
         length: u64,
         bytes: BoxStream<'static, Result<Bytes, std::io::Error>>,
@@ -58,19 +57,19 @@ impl Answer {
         self
     }
 
-    /// `ETag` and `Last-Modified`.
+    /// Adds the `ETag` and `Last-Modified` headers.
     #[must_use]
     pub fn version(self, version: Version) -> Answer {
         self.header("etag", version.etag_text()).header("last-modified", version.modified.to_http_date())
     }
 }
 
-/// One member of a list, trimmed to what was selected.
+/// Serialises one list item with only the selected properties.
 pub fn row(select: Option<&Select>, fill: impl FnOnce(&mut super::json::Object)) -> Vec<u8> {
     super::json::object(select, fill)
 }
 
-/// What every response of one request carries.
+/// The per-request data that every response carries.
 #[derive(Debug)]
 pub struct Stamp<'a> {
     pub base: &'a str,
@@ -93,12 +92,12 @@ impl Stamp<'_> {
         }
     }
 
-    /// The error's body; HEAD and 304 have none.
+    /// Builds an error response. HEAD and 304 responses have no body.
     pub fn refuse(&self, error: &Error) -> HttpResponse {
         let id = request_id();
         let mut builder = self.begin(error.status, &id);
         if matches!(error.status, 401 | 403) {
-            // Strangers are not to hold connections.
+            // Unauthenticated clients must not keep connections open.
             builder.force_close();
         }
         if let Some(seconds) = error.retry_after_s() {

@@ -1,9 +1,8 @@
-//! What may stand in a request body, over every api-version, and the one walk that checks it.
+//! The schema of request bodies for all API versions, and the traversal that validates a body against it.
 //!
-//! [`Schema::normalise`] does the syntax part of validation for every operation: unknown members, JSON types,
-//! required members, enum values, forms of durations and dates. It also irons out what clients send (numbers and
-//! booleans as strings, enums in any case, nulls), so that the builders of requests see clean values only. The
-//! tables are in `schema.txt`; the tests hold our answers against the same tables.
+//! [`Schema::normalise`] checks the syntax for every operation: unknown members, JSON types, required members, enum values, and formats of
+//! durations and dates. It also normalises client quirks (numbers and booleans as strings, enums in any case, nulls), so that request
+//! builders see only clean values. The tables are in `schema.txt`; the tests check our responses against them too.
 
 use super::errors::{Code, Error};
 use lote_shared::model::{Span, Timestamp};
@@ -26,7 +25,7 @@ pub enum Type {
     Date,
     Duration,
     Any,
-    /// Names and texts.
+    /// A map from names to strings.
     Map,
     List(Box<Type>),
     Model(&'static str),
@@ -38,7 +37,7 @@ pub enum Type {
 pub enum Presence {
     Optional,
     Required,
-    /// Always present in answers, by the newest version.
+    /// Always present in responses of the newest API version.
     InAnswers,
 }
 
@@ -48,7 +47,7 @@ pub struct Field {
     pub presence: Presence,
 }
 
-/// All tables.
+/// All tables of `schema.txt`.
 #[derive(Debug, Default)]
 pub struct Schema {
     models: BTreeMap<&'static str, BTreeMap<&'static str, Field>>,
@@ -121,7 +120,7 @@ impl Schema {
         self.enums.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// Checks a request body against `model` and irons it out.
+    /// Checks a request body against `model` and normalises its values.
     pub fn normalise(&self, model: &'static str, body: Value) -> Result<Map<String, Value>, Error> {
         let Value::Object(mut members) = body else {
             return Err(wrong_type("", "an object"));
@@ -257,7 +256,7 @@ fn wrong_type(path: &str, expected: &str) -> Error {
         .with("Reason", format!("it must be {expected}"))
 }
 
-/// Where in a body; only written out when something is wrong there.
+/// A position in a body. It is formatted only for an error message.
 enum Path<'a> {
     Root,
     Member(&'a Path<'a>, &'a str),

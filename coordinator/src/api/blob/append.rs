@@ -1,7 +1,7 @@
 //! Append blobs: made empty, then grown at the end, block by block.
 //!
-//! A block is composed with what is there, as the blocks of a list are. Appends to one blob take turns here; one that
-//! another coordinator was quicker with is refused by the state, and composed again.
+//! A new block is joined to the existing content, like the blocks of a block list. Each coordinator serialises its appends to one blob. If
+//! another coordinator appends first, the state refuses this append, and the content is composed again.
 
 use super::blobs::{check_target, version_of};
 use super::body::{Body, Stored};
@@ -19,7 +19,7 @@ use lote_shared::chunks::compose::{Part, compose};
 /// Largest block: 100 MiB.
 const BLOCK_MAX: u64 = 100 * 1024 * 1024;
 const BLOCKS_MAX: u32 = 50_000;
-/// How often a block is composed before the client is told to come back.
+/// Maximum number of tries to append a block; after that, the client has to retry.
 const ATTEMPTS_MAX: usize = 5;
 
 pub async fn create(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
@@ -59,7 +59,7 @@ pub async fn append_from_url(call: &Call<'_>) -> Result<HttpResponse, Error> {
     grow(call, source.stored).await
 }
 
-/// The blob as it is.
+/// The current state of the blob to append to.
 struct AppendTarget {
     etag: u64,
     content: Manifest,
@@ -119,7 +119,7 @@ async fn grow(call: &Call<'_>, block: Stored) -> Result<HttpResponse, Error> {
             respond::set(headers, "x-ms-blob-committed-block-count", &blocks.to_string());
             return Ok(response);
         }
-        // Somebody else was quicker; what they wrote has to be seen.
+        // Another request wrote first, so catch up with the leader to see that write.
         call.api.storage.backend.linearize().await?;
     }
     Err(Error::new(Code::ServerBusy).because("The blob grew during every attempt to append to it."))

@@ -13,7 +13,7 @@ use futures::StreamExt;
 use std::fmt::Write as _;
 
 const BODY_MAX: usize = 4 * 1024 * 1024;
-/// Parts that are done at once.
+/// Maximum number of parts that run concurrently.
 const TOGETHER: usize = 32;
 
 pub async fn run(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {

@@ -27,8 +27,7 @@ pub const PUT_MAX: u64 = 5_000 * 1024 * 1024;
 /// Longest range that is sent with its checksum.
 const SUMMED_MAX: u64 = 4 * 1024 * 1024;
 
-/// Refuses early what the state would refuse after the whole body has come: a container that is missing, and a
-/// condition that does not hold. The state has the last word.
+/// Refuses a missing container or an unmet condition early, before the body is uploaded. The state machine makes the final check.
 pub async fn check_target(call: &Call<'_>, condition: Option<&Condition>) -> Result<(), Error> {
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
@@ -47,7 +46,7 @@ pub async fn put(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
     let mut headers = call.stored_headers(true)?;
     let metadata = call.stored_metadata()?;
     let mut expected = Sums::of_body(call)?;
-    // What is said of the blob counts before what is said of the way here.
+    // The blob's MD5 takes precedence over the transfer's MD5.
     expected.md5 = headers.content_md5.or(expected.md5);
     check_target(call, Some(&condition)).await?;
     let wanted = SumKinds { md5: true, ..expected.wanted() };
@@ -61,7 +60,7 @@ pub async fn put(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
     Ok(response)
 }
 
-/// A whole blob for whoever is known to be allowed to write it; with no request of this interface.
+/// Writes a whole blob outside a Blob request. The caller must have checked the right to write it.
 pub async fn put_file(
     api: &BlobApi,
     (account, container, name): (AccountId, &str, &str),
@@ -89,7 +88,7 @@ pub async fn put_file(
     Ok(())
 }
 
-/// The write of a whole block blob.
+/// Builds the action that writes a whole block blob.
 pub fn whole(
     call: &Call,
     condition: Condition,
@@ -115,7 +114,7 @@ pub fn version_of(outcome: &Outcome) -> Option<Version> {
     }
 }
 
-/// The record, once the condition of a read holds.
+/// Looks up the blob and checks the read's conditions.
 pub async fn find(call: &Call<'_>) -> Result<(BlobFacts, Manifest), Error> {
     let condition = call.condition()?;
     call.api.storage.backend.linearize().await?;
@@ -153,7 +152,7 @@ pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let status = if part { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     let length = bytes.end - bytes.start;
     let stream = read::stream(call.api.storage.chunks.clone(), content, bytes.clone());
-    // A damaged or missing chunk breaks the connection off: the length was promised already.
+    // A damaged or missing chunk aborts the connection, because the content length has already been sent.
     let stream =
         stream.inspect_err(|error| tracing::error!(%error, "could not read a blob; the download breaks off"));
     let stream = stream.map_err(std::io::Error::other);
@@ -184,7 +183,7 @@ fn content_range(bytes: &Range<u64>, size: u64) -> String {
     format!("bytes {}-{}/{size}", bytes.start, bytes.end - 1)
 }
 
-/// What `x-ms-range-get-content-…` asks for.
+/// The checksums that the `x-ms-range-get-content-…` headers request.
 fn sums_of_range(call: &Call) -> Option<SumKinds> {
     let asks = |name: &str| call.header(name).is_some_and(|value| value.eq_ignore_ascii_case("true"));
     let wanted =
@@ -192,7 +191,7 @@ fn sums_of_range(call: &Call) -> Option<SumKinds> {
     (wanted != SumKinds::default()).then_some(wanted)
 }
 
-/// A short range with its sums, which come before it.
+/// Serves a short range with its checksums, which go into the headers and so must be computed first.
 async fn summed_range(
     call: &Call<'_>,
     facts: &BlobFacts,
@@ -221,7 +220,7 @@ async fn summed_range(
 
 pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let (facts, _) = find(call).await?;
-    // The length of a body that is not sent.
+    // Report the blob's length without sending a body.
     let nothing = futures::stream::empty::<Result<Bytes, std::io::Error>>();
     let is_head = call.head.method == "HEAD";
     let length = if is_head { facts.length } else { 0 };
@@ -242,7 +241,7 @@ pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
 pub async fn delete(call: &Call<'_>) -> Result<HttpResponse, Error> {
     match call.header("x-ms-delete-snapshots") {
         None | Some("include") => {}
-        // There never are any.
+        // Blobs never have snapshots in Lote.
         Some("only") => {
             find(call).await?;
             return Ok(respond::written(StatusCode::ACCEPTED, None));

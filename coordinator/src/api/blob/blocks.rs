@@ -1,7 +1,7 @@
 //! Staging blocks and committing block lists.
 //!
-//! A commit is composed here and judged by the state: if a block was staged or the blob was written meanwhile, the
-//! state refuses and the list is composed again (`docs/development/decisions/0003-blob-extents.md`).
+//! A commit is composed here and judged by the state: if a block was staged or the blob was written in between, the state refuses and the
+//! list is composed again (`docs/development/decisions/0003-blob-extents.md`).
 
 use super::BlobApi;
 use super::blobs::{check_target, version_of};
@@ -36,7 +36,7 @@ const LIST_MAX: u64 = 16 * 1024 * 1024;
 const LIST_VERSION: u8 = 1;
 /// Block ids have at most 64 bytes before base64.
 const ID_MAX: usize = 64;
-/// How often a commit is composed before the client is told to come back.
+/// Maximum number of tries to compose a commit; after that, the client has to retry.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Ids and lengths in content order.
@@ -75,7 +75,7 @@ async fn stage(call: &Call<'_>, id: String, stored: Stored) -> Result<HttpRespon
     Ok(response)
 }
 
-/// What a commit is composed from, as the state had it at one moment.
+/// The inputs of a commit, read from the state at one moment.
 struct CommitSources {
     generation: u64,
     /// Staged blocks that the list names.
@@ -83,7 +83,7 @@ struct CommitSources {
     committed: Option<Committed>,
 }
 
-/// The blob as it is.
+/// The blob's currently committed version.
 struct Committed {
     version: Version,
     content: Manifest,
@@ -123,7 +123,7 @@ fn changed() -> Error {
     Error::new(Code::ServerBusy).because("The blob's blocks changed during every attempt to commit them.")
 }
 
-/// A block for a caller who may write the blob, outside any request of this interface.
+/// Stages a block outside a Blob request. The caller must have checked the right to write the blob.
 pub async fn put_for(
     api: &BlobApi,
     (account, container, blob): (AccountId, &str, &str),
@@ -136,7 +136,7 @@ pub async fn put_for(
     Ok(())
 }
 
-/// Makes a blob of such blocks, in the same way.
+/// Commits the blocks from [`put_for`] as a blob, also without checking rights.
 pub async fn commit_for(
     api: &BlobApi,
     to: (AccountId, &str, &str),
@@ -240,7 +240,7 @@ fn unknown_block(id: &str) -> Error {
     Error::new(Code::InvalidBlockList).because(format!("There is no block `{id}`."))
 }
 
-/// Where each committed block lies in the blob. An id that was used twice names its last place.
+/// The byte range of each committed block. A repeated id maps to its last range.
 fn committed_ranges(
     chunks: &ChunkStore,
     committed: &Committed,

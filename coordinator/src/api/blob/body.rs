@@ -1,4 +1,4 @@
-//! The body of a request as it comes in, or that of a source from which a blob is copied.
+//! A streamed body: either of a request, or of the source of a blob copy.
 
 use super::BlobApi;
 use super::call::Call;
@@ -16,33 +16,33 @@ use std::fmt::Display;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Most of an unwanted body that is read, so that its sender gets to see the answer.
+/// Maximum number of bytes read from a refused body, so that the client still receives the response.
 const DRAIN_MAX: u64 = 64 * 1024 * 1024;
-/// How long an unwanted body may pause, and take in all.
+/// Idle timeout and total timeout for draining a refused body.
 const DRAIN_PAUSE: Duration = Duration::from_secs(2);
 const DRAIN_TIME: Duration = Duration::from_secs(20);
-/// How long a wanted body may pause.
+/// Idle timeout for receiving an accepted body.
 const PAUSE: Duration = Duration::from_secs(120);
 
-/// The same while others wait for the memory that it holds, and what it has to bring a second then.
+/// Idle timeout, and minimum bytes per second, while other uploads wait for the memory that this body holds.
 const CROWDED_PAUSE: Duration = Duration::from_secs(5);
 const SLOW_AFTER_S: u64 = 10;
 const SLOW_BYTES: u64 = 16 * 1024;
 
 /// How long a body waits for memory.
 const ROOM_WAIT: Duration = Duration::from_secs(20);
-/// Chunks that a long upload holds in memory: the one that fills, the one being written, and what is on the way.
+/// Chunks that a long upload holds in memory: one being filled, one being written, and one in transit.
 const CHUNKS_HELD: u64 = 3;
 
 pub struct Body {
     bytes: LocalBoxStream<'static, Result<Bytes, String>>,
     ended: bool,
-    /// Of a structured body, with content that it has given.
+    /// The decoder of a structured body; `decoded` buffers its output.
     decoder: Option<Decoder>,
     decoded: VecDeque<Bytes>,
 }
 
-/// A body that was stored, and what it adds up to.
+/// A stored body and its checksums.
 pub struct Stored {
     pub content: Manifest,
     pub sums: Sums,
@@ -53,18 +53,18 @@ impl Body {
         Body::of(payload)
     }
 
-    /// Of any stream of bytes.
+    /// Wraps any stream of bytes.
     pub fn of<E: Display>(stream: impl Stream<Item = Result<Bytes, E>> + 'static) -> Body {
         let bytes = stream.map(|item| item.map_err(|error| error.to_string())).boxed_local();
         Body { bytes, ended: false, decoder: None, decoded: VecDeque::new() }
     }
 
-    /// From now on the content of the body is meant, which is structured.
+    /// Marks the body as structured, so that later reads return its decoded content.
     pub fn decode(&mut self) {
         self.decoder = Some(Decoder::default());
     }
 
-    /// The next bytes of the content, from whoever may hold the memory that others wait for only as long as something comes.
+    /// Returns the next bytes of the content. Fails if the sender is too slow while other uploads wait for memory.
     async fn next_in(&mut self, room: &Room<'_>, length: u64) -> Result<Option<Bytes>, Error> {
         let slow =
             || Error::new(Code::ServerBusy).because("It came too slowly while others waited for memory.");
@@ -114,7 +114,7 @@ impl Body {
         }
     }
 
-    /// As [`Body::store_for`], of the caller's.
+    /// As [`Body::store_for`], for a Blob request.
     pub async fn store(
         &mut self,
         call: &Call<'_>,
@@ -155,7 +155,7 @@ impl Body {
         Ok(Stored { content, sums: running.end() })
     }
 
-    /// The whole of a short body.
+    /// Reads a short body into memory.
     pub async fn read(&mut self, length_max: usize) -> Result<Vec<u8>, Error> {
         let mut all = Vec::new();
         while let Some(bytes) = self.next().await? {
@@ -167,7 +167,7 @@ impl Body {
         Ok(all)
     }
 
-    /// Reads on for a while without keeping anything.
+    /// Reads and discards the rest of the body, for a limited time.
     pub async fn drain(&mut self) {
         let _ = tokio::time::timeout(DRAIN_TIME, self.drain_slowly()).await;
     }
@@ -191,7 +191,7 @@ struct Room<'a> {
 }
 
 impl Room<'_> {
-    /// Waits for it.
+    /// Waits until enough memory is free.
     async fn of(api: &BlobApi, announced: Option<u64>) -> Result<Room<'_>, Error> {
         let length = announced.unwrap_or(u64::MAX);
         let mib = length.div_ceil(CHUNK as u64).clamp(1, CHUNKS_HELD) as u32;
@@ -202,7 +202,7 @@ impl Room<'_> {
         }
     }
 
-    /// Whether others may be waiting.
+    /// Whether other uploads may be waiting for memory.
     fn is_wanted(&self) -> bool {
         (self.api.room.available_permits() as u64) < CHUNKS_HELD
     }

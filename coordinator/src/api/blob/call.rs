@@ -1,4 +1,4 @@
-//! [`Call`]: a request that was understood and allowed.
+//! [`Call`]: a parsed and authorized request.
 
 use super::conditions::Expression;
 use super::error::{Code, Error};
@@ -26,12 +26,12 @@ use lote_shared::model::Owner;
 use lote_shared::model::Timestamp;
 use std::net::IpAddr;
 
-/// Longest sum of metadata names and values.
+/// Maximum total length of metadata names and values.
 pub const METADATA_MAX: usize = 8 * 1024;
 /// Longest stored header.
 pub const HEADER_MAX: usize = 1024;
 
-/// What stands before the body of a request, or of a part of a batch.
+/// The request line and headers of a request, or of one part of a batch.
 #[derive(Clone, Copy)]
 pub struct Head<'a> {
     pub method: &'a str,
@@ -63,24 +63,24 @@ pub struct Call<'a> {
     pub api: &'a BlobApi,
     pub head: Head<'a>,
     pub account: AccountAccess,
-    /// Empty at service level.
+    /// Empty if the request addresses the service itself.
     pub container: String,
-    /// Empty above blob level.
+    /// Empty if the request addresses a container or the service.
     pub blob: String,
     verdict: Verdict,
     access: Access,
-    /// The number of the caller's access token; 0: there is none.
+    /// The number of the caller's access token; 0 without a token.
     pub token: u64,
-    /// As the audit log has the caller.
+    /// The caller's identity in the audit log.
     pub agent: Agent,
     person: Option<Owner>,
     query: Vec<(String, String)>,
-    /// ETag of the blob whose tags meet the request's condition on them.
+    /// The blob's ETag at the time when its tags met the request's tag condition.
     judged: Option<String>,
 }
 
 impl<'a> Call<'a> {
-    /// Finds out what is asked for and whether the caller may.
+    /// Identifies the requested operation and authorizes the caller.
     pub async fn open(head: Head<'a>, api: &'a BlobApi) -> Result<(Operation, Call<'a>), Error> {
         let headers = head.headers;
         let named = Named::of(head, api).await?;
@@ -131,12 +131,12 @@ impl<'a> Call<'a> {
         text(self.head.headers, name)
     }
 
-    /// A query value, decoded; a plus is a plus.
+    /// A percent-decoded query value. `+` is not decoded as a space.
     pub fn query(&self, name: &str) -> Option<&str> {
         self.query.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
     }
 
-    /// A query value that is text for people, in which some clients write a space as a plus.
+    /// A free-text query value. Some clients encode its spaces as `+`.
     pub fn query_text(&self, name: &str) -> Option<String> {
         let pairs = query_pairs(self.head.query);
         pairs.into_iter().find(|(found, value)| found == name && !value.is_empty()).map(|(_, value)| value)
@@ -147,7 +147,7 @@ impl<'a> Call<'a> {
         self.access == Access::Owner
     }
 
-    /// The user of the machines who calls, if it is one.
+    /// The operating-system user who sent the request, if the caller is a person.
     pub fn person(&self) -> Option<&Owner> {
         self.person.as_ref()
     }
@@ -185,9 +185,9 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// The conditional headers. Tags were judged before, so the blob has to be the same still.
+    /// Parses the conditional headers. A tag condition was checked earlier, so the blob must not have changed since.
     pub fn condition(&self) -> Result<Condition, Error> {
-        // Requests for tags name their conditions on the blob with a prefix.
+        // Tag operations put the prefix `x-ms-blob-` on their conditional headers.
         let (plain, prefixed) = (self.condition_of("")?, self.condition_of("x-ms-blob-")?);
         let mut condition = Condition {
             if_match: plain.if_match.or(prefixed.if_match),
@@ -250,7 +250,7 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// As [`Call::condition`], for a write of a whole blob: a signature that may only create adds its own.
+    /// As [`Call::condition`], for a write of a whole blob. A create-only signature adds the condition that the blob is new.
     pub fn write_condition(&self) -> Result<Condition, Error> {
         let mut condition = self.condition()?;
         if self.verdict == Verdict::OnlyIfNew {
@@ -258,7 +258,7 @@ impl<'a> Call<'a> {
         } else if self.header("x-ms-lease-id").is_some()
             && condition.if_none_match.as_ref().is_some_and(|tags| *tags == ["*"])
         {
-            // Clients send this with every upload that is not to replace a blob, and the holder of its lease may.
+            // Clients send `If-None-Match` with every upload that should not overwrite, but the lease holder may overwrite the blob.
             condition.if_none_match = None;
         }
         Ok(condition)
@@ -333,7 +333,7 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Whether the body, or that of the answer to a read, is structured.
+    /// Whether the request body, or the response body of a read, is structured.
     pub fn is_structured(&self, operation: Operation) -> Result<bool, Error> {
         let Some(value) = self.header(structured::HEADER) else { return Ok(false) };
         if !matches!(
@@ -351,7 +351,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Length announced for the content of the body; `None` if it is sent in pieces.
+    /// The announced length of the body's content; `None` with chunked encoding.
     pub fn content_length(&self) -> Option<u64> {
         let name = match self.header(structured::HEADER) {
             Some(_) => structured::LENGTH_HEADER,
@@ -360,20 +360,20 @@ impl<'a> Call<'a> {
         self.header(name)?.parse().ok()
     }
 
-    /// Proposes; a signature that may only create is told about permission, not about existence.
+    /// Proposes an action. If the blob exists, a create-only signature gets a permission error instead of "already exists".
     pub async fn propose(&self, action: BlobAction) -> Result<Outcome, Error> {
         self.propose_plain(self.holding(action)?).await
     }
 
-    /// As [`Call::propose`], whatever lease the request names.
+    /// As [`Call::propose`], but ignores the request's lease id.
     pub async fn propose_plain(&self, action: BlobAction) -> Result<Outcome, Error> {
         let propose = self.api.storage.propose(self.account.id, action, None);
         let reply = audit::on_behalf(self.agent.clone(), propose).await?;
         self.outcome(reply)
     }
 
-    /// As [`Call::propose`], of what was composed from the state as it was; `None` if that has changed. Then, and only
-    /// then, nothing was applied and it may be composed again.
+    /// As [`Call::propose`], for an action built from an earlier read of the state. Returns `None` if that state has changed. Only then is
+    /// it certain that nothing was applied, so that the action may be built again.
     pub async fn propose_composed(&self, action: BlobAction) -> Result<Option<Outcome>, Error> {
         let action = self.holding(action)?;
         match self.api.storage.propose(self.account.id, action, None).await? {
@@ -382,7 +382,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Refuses a write that the state would refuse for its condition if the blob stayed as it is.
+    /// Refuses a write early if the blob's current version does not meet its condition.
     pub fn check_write(&self, condition: &Condition, version: Option<Version>) -> Result<(), Error> {
         condition.check_blob(version).map_err(|code| self.refused(code.into()))
     }

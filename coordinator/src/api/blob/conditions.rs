@@ -1,4 +1,4 @@
-//! Expressions over a blob's tags: what a search is for, and conditions of requests. Pure.
+//! Expressions over a blob's tags, used in searches and in conditional requests. Pure.
 //!
 //! `"project" = 'x' AND ("size" > '5' OR size < '2')`; values are compared as text.
 
@@ -28,7 +28,7 @@ pub enum Operator {
     GreaterOrEqual,
 }
 
-/// Longer ones first, as they begin like others.
+/// Longer operators come first, because shorter operators are their prefixes.
 const OPERATORS: [(&str, Operator); 6] = [
     ("<>", Operator::NotEqual),
     ("<=", Operator::LessOrEqual),
@@ -39,7 +39,7 @@ const OPERATORS: [(&str, Operator); 6] = [
 ];
 
 impl Operator {
-    /// How the tag's value compares with the one that is asked for; `None`: there is no such tag.
+    /// `found` is the order of the tag's value relative to the expression's value; `None` if the tag is missing.
     fn holds(self, found: Option<Ordering>) -> bool {
         match self {
             Operator::Equal => found == Some(Ordering::Equal),
@@ -82,7 +82,7 @@ impl Expression {
         }
     }
 
-    /// Whether it asks for the tag of this name.
+    /// Whether the expression refers to this tag.
     pub fn names(&self, tag: &str) -> bool {
         match self {
             Expression::Is { key, .. } => key == tag,
@@ -107,7 +107,7 @@ impl<'a> Reader<'a> {
         rest.is_some()
     }
 
-    /// `AND` or `OR`, however it is written.
+    /// Consumes the keyword `AND` or `OR`, ignoring case.
     fn take_word(&mut self, word: &str) -> bool {
         let Some((found, rest)) = self.peek().split_at_checked(word.len()) else { return false };
         let is_whole = !rest.starts_with(|c: char| c.is_alphanumeric() || c == '_');
@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
         if key.is_empty() { Err("the name of a tag is missing".to_owned()) } else { Ok(key.to_owned()) }
     }
 
-    /// A quote is written twice inside.
+    /// Reads a quoted string, in which a quote is escaped by doubling it.
     fn quoted(&mut self, quote: char) -> Result<String, String> {
         let mut text = String::new();
         let mut letters = self.rest.char_indices().skip(1).peekable();
@@ -209,7 +209,7 @@ mod tests {
             ("run = '17'", true),
             ("\"run\"='17' and \"who's\" = 'ann''s'", true),
             ("run > '16' AND run <= '17'", true),
-            // As text.
+            // Values are compared as text.
             ("run < '2'", true),
             ("run <> '17'", false),
             ("other <> '17'", true),

@@ -110,7 +110,7 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
 pub async fn list_blobs(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let query = list_query(call)?;
     let (prefix, marker, max) = page_of(&query)?;
-    // It comes with the marker of a later page as well.
+    // Clients also send `startFrom` with the marker of a later page, so take the later position.
     let marker = marker.max(call.query_text("startFrom").unwrap_or_default());
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
@@ -143,12 +143,12 @@ pub fn list_query(call: &Call) -> Result<ListQuery, Error> {
     if include.iter().any(|what| what == "uncommittedblobs") {
         return Err(Error::not_implemented("a listing of uncommitted blobs"));
     }
-    // Clients find out by this whether the account has directories.
+    // Clients use this option to detect whether the account has directories.
     if include.iter().any(|what| what == "permissions") {
         let why = "include=permissions is for accounts with a hierarchical namespace.";
         return Err(Error::new(Code::InvalidQueryParameterValue).because(why));
     }
-    // Whatever else can be included (snapshots, versions …), no blob has any of it.
+    // Other `include` values (snapshots, versions …) add nothing, because no blob has such data.
     let includes = |what: &str| include.iter().any(|included| included == what);
     Ok(ListQuery {
         prefix: call.query_text("prefix"),

@@ -30,26 +30,26 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// For the source, if its URL has no signature.
+/// The header with the token for a source whose URL has no signature.
 const SOURCE_TOKEN: &str = "x-ms-copy-source-authorization";
-/// Of the interface; tokens are taken from the first of them on only if a request names one.
+/// The API version sent to the source, which accepts a token only if the request names a version that supports tokens.
 const VERSION: &str = "2020-10-02";
 /// Longest URL of a source.
 const URL_MAX: usize = 2_048;
 
-/// What was copied, durable here and on a second coordinator.
+/// The copied content, durable on this coordinator and on a second one.
 pub struct Source {
     pub stored: Stored,
     headers: Headers,
     metadata: Metadata,
     tags: Tags,
-    /// Blocks of an append blob.
+    /// The number of blocks, if this is an append blob.
     appended: Option<u32>,
 }
 
 /// Copy Blob, and Copy Blob From URL.
 pub async fn copy(call: &Call<'_>) -> Result<HttpResponse, Error> {
-    // These two operations tell the conditions apart by their codes.
+    // Both operations have separate error codes for conditions on the source and on the target.
     let on_target = |error: Error| match error.code {
         Code::ConditionNotMet => Error { code: Code::TargetConditionNotMet, ..error },
         _ => error,
@@ -87,7 +87,7 @@ pub async fn copy(call: &Call<'_>) -> Result<HttpResponse, Error> {
     Ok(response)
 }
 
-/// Put Blob From URL: a block blob that does not know where it came from.
+/// Put Blob From URL: creates a block blob without recording its source.
 pub async fn put(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let condition = call.write_condition()?;
     let (given, metadata) = (call.stored_headers(false)?, call.stored_metadata()?);
@@ -125,7 +125,7 @@ fn source_url<'a>(call: &'a Call<'_>) -> Result<&'a str, Error> {
     }
 }
 
-/// Brings the source of a request, or a range of it, here.
+/// Gets the request's source, or a range of it, into this coordinator's store.
 pub async fn bring(call: &Call<'_>, range: Option<&str>, length_max: u64) -> Result<Source, Error> {
     let url = source_url(call)?;
     let parts = address::split(url).filter(|parts| matches!(parts.scheme, "http" | "https"));
@@ -141,8 +141,8 @@ pub async fn bring(call: &Call<'_>, range: Option<&str>, length_max: u64) -> Res
     Ok(source)
 }
 
-/// Whether the source is a blob of this cluster: at the host of the request, or, without a signature and therefore of the
-/// caller's own account, where the public cloud would have it (which is where `az storage blob copy start` has it).
+/// Whether the source is a blob of this cluster. Its URL must either have the request's host, or be an unsigned Azure URL of the caller's
+/// own account, as `az storage blob copy start` sends it.
 fn is_here(call: &Call, parts: Parts) -> bool {
     let same_host = call.head.host.is_some_and(|host| host.eq_ignore_ascii_case(parts.host));
     let own = parts.host.strip_prefix(call.account.name.as_str());
@@ -153,7 +153,7 @@ fn unverified(why: impl Into<String>) -> Error {
     Error::new(Code::CannotVerifyCopySource).because(why)
 }
 
-/// The source is there, perhaps, and not for the caller: its server's answer is told, as the caller does not see it.
+/// The error for a source that the caller may not read. It quotes the source server's response, which the caller cannot see.
 fn denied(status: StatusCode, code: Option<&str>, why: impl Into<String>) -> Error {
     let error =
         unverified(why).with_status(status).with_header("x-ms-copy-source-status-code", status.as_str());
@@ -176,7 +176,7 @@ async fn bring_own(
         .map_err(|_| Error::new(Code::InvalidRange).because(format!("The source has {size} bytes.")))?;
     let is_whole = part.is_none();
     let part = Part { manifest: content, range: part.unwrap_or(0..size) };
-    // The whole only gets another name; of a part, bytes may have to be written anew.
+    // A whole blob only gets another name, but a range may need its bytes written again, so only ranges are limited.
     if !is_whole && part.range.end - part.range.start > length_max {
         return Err(Code::RequestBodyTooLarge.into());
     }
@@ -224,7 +224,7 @@ async fn find(call: &Call<'_>, parts: Parts<'_>) -> Result<(BlobFacts, Manifest)
     let needs = Operation::GetBlob.needs(Level::Blob);
     let sees_tags = match access.and_then(|access| access.check(needs).map(|_| access.sees_tags())) {
         Ok(sees_tags) => sees_tags,
-        // Who has the account's key needs no signature for its blobs, and a person none for those of containers that they may read.
+        // A key holder needs no signature for the account's blobs, nor does a person for containers that they may read.
         Err(auth::Denied::Missing) if account.id == call.account.id && call.may_read(&container) => true,
         Err(why) => {
             let (text, answer) = (why.to_string(), Error::from(why));
@@ -253,7 +253,7 @@ async fn find(call: &Call<'_>, parts: Parts<'_>) -> Result<(BlobFacts, Manifest)
     found.unwrap_or_else(|| Err(Code::InternalError.into()))
 }
 
-/// Sums up a content that is here.
+/// Computes the checksums of stored content.
 async fn sum(chunks: &ChunkStore, content: Manifest, wanted: SumKinds) -> Result<Sums, Error> {
     let running = wanted.begin();
     let stream = read::stream(chunks.clone(), content, 0..content.length);
@@ -264,8 +264,8 @@ async fn sum(chunks: &ChunkStore, content: Manifest, wanted: SumKinds) -> Result
     Ok(running.await?.end())
 }
 
-/// Has chunks lie here as if they had just been written, so that no collector takes them under their new name; those that
-/// are not here are brought.
+/// Adopts chunks as if they had just been written, so that garbage collection keeps them for the new blob. Fetches the chunks that this
+/// coordinator lacks.
 struct Keeping<'a>(&'a ChunkStore);
 
 impl Get for Keeping<'_> {
@@ -291,12 +291,12 @@ impl Get for Keeping<'_> {
 
 type Client = LazyLock<Result<reqwest::Client, reqwest::Error>>;
 
-/// For whoever has the account's key.
+/// The HTTP client for callers with the account's key.
 static OF_OWNERS: Client = LazyLock::new(|| client().build());
-/// For whoever has a signature only. A proxy would find the address itself, and might be where the coordinator is.
+/// The HTTP client for callers with only a signature. It uses no proxy, which would resolve names itself and might run on this host.
 static OF_GUESTS: Client = LazyLock::new(|| client().no_proxy().dns_resolver(Arc::new(Outside)).build());
 
-/// Connections are not kept, and redirects are not followed: a source is what its URL says.
+/// Builds a client that reuses no connections and follows no redirects, so that the source is exactly the given URL.
 fn client() -> reqwest::ClientBuilder {
     let _ = rustls::crypto::ring::default_provider().install_default();
     reqwest::Client::builder()
@@ -306,7 +306,7 @@ fn client() -> reqwest::ClientBuilder {
         .user_agent(concat!("lote/", env!("CARGO_PKG_VERSION")))
 }
 
-/// Finds the addresses of names, but for those that are this machine to itself.
+/// A DNS resolver that drops the addresses that [`is_outside`] rejects.
 struct Outside;
 
 impl Resolve for Outside {
@@ -322,10 +322,10 @@ impl Resolve for Outside {
     }
 }
 
-/// The one such address that is not link-local.
+/// The IPv6 address of AWS's metadata service: the only metadata address that is not link-local.
 const SECRETS_OF_AWS: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 
-/// Services of a machine for itself trust whoever reaches them there, and clouds tell a machine's secrets at a link-local address.
+/// Loopback services trust every client that reaches them, and clouds serve a machine's secrets at a link-local address.
 fn is_outside(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local() || ip.is_unspecified()),
@@ -336,7 +336,7 @@ fn is_outside(address: IpAddr) -> bool {
     }
 }
 
-/// Fetches a source that is not here.
+/// Fetches a source from outside the cluster.
 async fn fetch(
     call: &Call<'_>,
     url: &str,
@@ -410,7 +410,7 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     format!("The source cannot be reached: {cause}.")
 }
 
-/// What an answer says of its body.
+/// Extracts a blob's headers and metadata from the source's response.
 fn described(response: &reqwest::Response) -> (Headers, Metadata) {
     let value = |name: &str| {
         let value = response.headers().get(name)?.to_str().ok()?;

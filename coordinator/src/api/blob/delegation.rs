@@ -1,4 +1,4 @@
-//! `Get User Delegation Key`: with it, whoever signed in by a token signs URLs of blobs.
+//! `Get User Delegation Key`: gives a caller with a token a key for signing blob URLs.
 
 use super::body::Body;
 use super::call::Call;
@@ -10,7 +10,7 @@ use crate::auth::encode_signature;
 use actix_web::HttpResponse;
 
 const BODY_MAX: usize = 64 * 1024;
-/// As in the cloud.
+/// Maximum lifetime of a key, as on Azure.
 const DAYS_MAX: u64 = 7;
 
 pub async fn make(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {

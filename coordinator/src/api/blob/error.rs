@@ -14,7 +14,7 @@ use lote_shared::chunks;
 pub struct Error {
     pub code: Code,
     pub status: StatusCode,
-    /// More than the code's own sentence; may be empty.
+    /// Details that follow the code's standard sentence; may be empty.
     pub detail: String,
     /// Headers of this answer beside the common ones.
     pub headers: Vec<(&'static str, String)>,
@@ -114,7 +114,7 @@ impl Error {
         Error { code, status: code.status(), detail: String::new(), headers: Vec::new() }
     }
 
-    /// Another status than the code mostly comes with.
+    /// Overrides the code's default HTTP status.
     #[must_use]
     pub fn with_status(self, status: StatusCode) -> Error {
         Error { status, ..self }

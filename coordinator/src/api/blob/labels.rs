@@ -1,7 +1,7 @@
-//! Tiers and tags of blobs: kept and given back, and without any effect.
+//! Tiers and tags of blobs. They are stored and returned, but do not affect how a blob is kept.
 //!
-//! Stored forms never change, so both stand in a blob's metadata, under names with capitals. Names of users come from headers and have
-//! none, so they never meet, and coordinators of older builds show a tier as one more of them.
+//! Stored formats never change, so both are kept in a blob's metadata, under names with capital letters. Users' metadata names come from
+//! headers and are lower case, so they never collide. Older coordinators show a tier as one more metadata entry.
 
 use super::body::Body;
 use super::call::Call;
@@ -22,11 +22,11 @@ const TIER_CHANGED: &str = "TierChanged";
 const TAGS: &str = "Tags";
 const TIERS: [&str; 5] = ["Hot", "Cool", "Cold", "Archive", "Smart"];
 const TAGS_MAX: usize = 10;
-/// Characters of a tag's name, and of its value.
+/// Maximum length of a tag's name, and of its value, in characters.
 const KEY_MAX: usize = 128;
 const VALUE_MAX: usize = 256;
 const BODY_MAX: usize = 64 * 1024;
-/// How often a blob may change before its metadata does.
+/// Maximum number of tries to update the metadata of a blob that keeps changing.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Names and values, in the order of the names.
@@ -34,15 +34,15 @@ pub type Tags = Vec<(String, String)>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Labels {
-    /// `None`: no request has set one.
+    /// `None` if no request has set a tier.
     pub tier: Option<String>,
-    /// When it was set, unless the blob came with it.
+    /// When the tier was set; `None` if the blob was created with it.
     pub tier_changed: Option<Timestamp>,
     pub tags: Tags,
 }
 
 impl Labels {
-    /// Those that an upload or a copy sets. Words that are no tier of block blobs were always ignored there.
+    /// Reads the labels that an upload or a copy sets. A tier that block blobs cannot have is ignored, as in earlier releases.
     pub fn of(call: &Call) -> Result<Labels, Error> {
         let tags = match call.header("x-ms-tags") {
             None => Tags::new(),
@@ -52,7 +52,7 @@ impl Labels {
         Ok(Labels { tier, tier_changed: None, tags })
     }
 
-    /// A blob's metadata as users know it, and what else stands there.
+    /// Splits stored metadata into the user's metadata and the labels.
     pub fn split(stored: &[(String, String)]) -> (Metadata, Labels) {
         let (mut metadata, mut labels) = (Metadata::new(), Labels::default());
         for (name, value) in stored {
@@ -66,12 +66,12 @@ impl Labels {
         (metadata, labels)
     }
 
-    /// The tags alone.
+    /// Extracts only the tags from stored metadata.
     pub fn tags(stored: &[(String, String)]) -> Tags {
         stored.iter().find(|(name, _)| name == TAGS).map(|(_, value)| read(value)).unwrap_or_default()
     }
 
-    /// What is stored as a blob's metadata.
+    /// Merges the labels into the user's metadata for storage.
     pub fn join(&self, mut metadata: Metadata) -> Metadata {
         metadata.extend(self.tier.iter().map(|tier| (TIER.to_owned(), tier.clone())));
         metadata.extend(self.tier_changed.iter().map(|time| (TIER_CHANGED.to_owned(), time.to_string())));
@@ -89,7 +89,7 @@ fn known(tier: &str) -> Option<&'static str> {
     TIERS.into_iter().find(|known| known.eq_ignore_ascii_case(tier))
 }
 
-/// Tags as `x-ms-tags` has them. The SDKs for .NET and Go send a blank as `+`.
+/// Parses `x-ms-tags`. The SDKs for .NET and Go send a space as `+`.
 fn read(text: &str) -> Tags {
     let pairs = text.split('&').filter(|pair| !pair.is_empty());
     let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
@@ -150,7 +150,7 @@ pub async fn tags(call: &Call<'_>) -> Result<HttpResponse, Error> {
     Ok(xml_body(xml::tags(&facts.labels.tags)))
 }
 
-/// Stores what is made of a blob's metadata and labels as they are.
+/// Reads a blob's current metadata and labels, changes them, and stores the result.
 async fn change(
     call: &Call<'_>,
     keeps_etag: bool,

@@ -12,7 +12,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use uuid::Uuid;
 
-/// How long a lease may last, if it ends.
+/// The allowed durations of a finite lease.
 const SECONDS: std::ops::RangeInclusive<i64> = 15..=60;
 const BREAK_MAX: u32 = 60;
 const NAMED: &str = "x-ms-lease-id";
@@ -69,7 +69,7 @@ fn id(call: &Call, name: &str) -> Result<Option<u128>, Error> {
     Ok(Some(id.as_u128()))
 }
 
-/// `None`: it does not end by itself.
+/// The requested lease duration; `None` for an infinite lease.
 fn seconds(call: &Call) -> Result<Option<u32>, Error> {
     const NAME: &str = "x-ms-lease-duration";
     let text = call.header(NAME).unwrap_or("-1");
@@ -90,7 +90,7 @@ fn break_period(call: &Call) -> Result<Option<u32>, Error> {
 }
 
 impl Call<'_> {
-    /// A change as it is made by this request, which may name a lease.
+    /// Attaches the request's lease id, if any, to an action.
     pub fn holding(&self, action: BlobAction) -> Result<BlobAction, Error> {
         Ok(match id(self, NAMED)? {
             Some(lease) => BlobAction::Holding { lease, action: Box::new(action) },
@@ -105,7 +105,7 @@ impl Call<'_> {
         checked.map_err(|code| Refusal::new(RefusalCode::Lease(code)).into())
     }
 
-    /// A read may name a lease as well, to fail once that is lost.
+    /// A read may also name a lease; it then fails if that lease is lost.
     pub async fn check_lease_of_read(&self) -> Result<(), Error> {
         let Some(named) = id(self, NAMED)? else { return Ok(()) };
         self.api.storage.backend.linearize().await?;
@@ -125,7 +125,7 @@ impl Call<'_> {
     }
 }
 
-/// Status, state and duration as answers have them.
+/// A lease's status, state and duration as responses spell them.
 pub fn words(lease: Option<&Lease>) -> (&'static str, &'static str, Option<&'static str>) {
     let Some(lease) = lease else { return ("unlocked", "available", None) };
     let duration = if lease.seconds.is_some() { "fixed" } else { "infinite" };

@@ -6,10 +6,10 @@
 //!                                                                                 └─ records: engine
 //! ```
 //!
-//! Nothing is owned here. A write is acknowledged when its chunks are on stable storage, on two coordinators if there
-//! are so many, and its action is committed; a request that breaks off before leaves chunks that nothing refers to,
-//! for the collector. Bodies are streamed both ways: an upload holds about three chunks in memory, a download one. All
-//! uploads together hold at most [`ROOM_MIB`]; one more waits, and is told to come back if that takes too long.
+//! This module owns no state. A write is acknowledged when its chunks are on stable storage (on two coordinators, if the cluster has two)
+//! and its action is committed. An aborted request leaves unreferenced chunks for garbage collection. Bodies are streamed both ways: an
+//! upload holds about three chunks in memory, a download one. All uploads together hold at most [`ROOM_MIB`]; a further upload waits, and
+//! has to be retried if the wait times out.
 //!
 //! Not implemented, answered with 501 `NotImplemented`: page blobs, snapshots and versions, queries, statistics, keys of customers.
 //! Ignored: encryption scopes of writes. Kept without effect: tiers, and properties of the service.
@@ -59,15 +59,15 @@ use operation::Operation;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// What the interface works with; clone freely.
+/// Shared state of the Blob interface; cheap to clone.
 #[derive(Clone)]
 pub struct BlobApi {
     pub storage: Storage,
-    /// The account of requests that name none.
+    /// The account to use when a request names no account.
     pub default_account: String,
-    /// Memory of bodies that are being stored, in MiB; who finds none waits.
+    /// The memory budget for uploads, in MiB. An upload waits while the budget is used up.
     room: Arc<Semaphore>,
-    /// Whose turn it is to append to a blob.
+    /// Serialises the appends to each blob.
     appending: Arc<Turns<(AccountId, String, String)>>,
 }
 
@@ -92,7 +92,7 @@ impl BlobApi {
         name: Option<String>,
     ) -> Result<Option<AccessPolicy>, Unavailable> {
         let (Some(container), Some(name)) = (container, name) else { return Ok(None) };
-        // One that was taken away is good nowhere any more.
+        // Catch up with the leader, so that a removed policy is invalid at every coordinator.
         self.storage.backend.linearize().await?;
         let find = |blobs: &Blobs| {
             let container = blobs.container(account, container).ok()?;
@@ -104,7 +104,7 @@ impl BlobApi {
         Ok(self.storage.backend.read(find).flatten())
     }
 
-    /// Makes or replaces a blob for whoever is known to be allowed to; the error is for people.
+    /// Creates or replaces a blob. The caller must have checked the right to do so. The error is a message for the user.
     pub async fn put_file(
         &self,
         to: (AccountId, &str, &str),
@@ -120,7 +120,7 @@ impl BlobApi {
         put.map_err(in_words)
     }
 
-    /// Takes a part of a blob, in the same way; [`BlobApi::commit_parts`] makes the blob of them.
+    /// Stages a part of a blob, also without checking rights. [`BlobApi::commit_parts`] joins the parts.
     pub async fn put_part(
         &self,
         to: (AccountId, &str, &str),
@@ -146,7 +146,7 @@ impl BlobApi {
         blocks::commit_for(self, to, ids, content_type).await.map_err(in_words)
     }
 
-    /// An empty container of a person, or of the account itself, in the same way.
+    /// Creates an empty container for a person or for the account itself, also without checking rights.
     pub async fn make_container(
         &self,
         account: AccountId,
@@ -201,7 +201,7 @@ async fn respond_to(
     if is_structured && operation != Operation::GetBlob {
         body.decode();
     }
-    // What a write stores or finds here already stays until the state knows of it, or never will.
+    // Protect a write's chunks, new or existing, from garbage collection until the write has committed or failed.
     let _hold = (!request.method().is_safe()).then(|| api.storage.chunks.hold());
     if request.method().is_safe() {
         call.check_lease_of_read().await?;

@@ -3,7 +3,7 @@
 use super::error::{Code, Error};
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 
-/// Parts of one request.
+/// Maximum number of parts in one request.
 const PARTS_MAX: usize = 256;
 /// A part has the limits that the HTTP server sets on the head of any other request.
 const PART_BYTES_MAX: usize = 128 * 1024;
@@ -19,7 +19,7 @@ pub struct Part {
     pub headers: HeaderMap,
 }
 
-/// The boundary that a content type names; of letters that need no care in an answer.
+/// Extracts the boundary from a content type. Accepts only characters that need no escaping in a response.
 pub fn boundary(content_type: &str) -> Option<String> {
     let (kind, parameters) = content_type.split_once(';')?;
     if !kind.trim().eq_ignore_ascii_case("multipart/mixed") {
@@ -39,7 +39,7 @@ enum Delimiter {
     Last,
 }
 
-/// A delimiter is a line of its own; the same letters may stand in the name of a blob.
+/// A delimiter must be a whole line, because a blob's name may contain the same characters.
 fn delimiter(line: &str, boundary: &str) -> Option<Delimiter> {
     match line.strip_prefix("--")?.strip_prefix(boundary)?.trim_end() {
         "" => Some(Delimiter::Next),
@@ -52,7 +52,7 @@ pub fn parse(boundary: &str, body: &[u8]) -> Result<Vec<Part>, Error> {
     let bad = |why: &str| Error::new(Code::InvalidInput).because(why);
     let text = std::str::from_utf8(body).map_err(|_| bad("The body is not UTF-8."))?;
     let mut lines = text.lines();
-    // Before the first delimiter is nothing that counts.
+    // Ignore the text before the first delimiter.
     let mut found = lines.find_map(|line| delimiter(line, boundary));
     let mut parts = Vec::new();
     while found == Some(Delimiter::Next) {
@@ -100,7 +100,7 @@ fn parse_part<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<Part> {
     })
 }
 
-/// Up to the empty line, or the end.
+/// Parses headers up to an empty line or the end of the input.
 fn headers<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (count, line) in lines.take_while(|line| !line.is_empty()).enumerate() {

@@ -1,5 +1,5 @@
-//! What a request or a URL names, and what its credentials allow: for requests, for sources of copies, and for URLs that
-//! come from members of the cluster.
+//! Resolves the target of a request or URL, and the rights of its credentials. Used for requests, for the sources of copies, and for URLs
+//! from cluster members.
 
 use super::{BlobApi, Head, people};
 use crate::auth::blob::{self as auth, Access, Denied, Level};
@@ -10,20 +10,20 @@ use crate::state::access::Rights;
 use crate::state::audit::Agent;
 use lote_shared::model::Owner;
 
-/// The account, and what of it is named.
+/// The account and the resource in it that a request addresses.
 pub struct Named {
     pub account: AccountAccess,
     pub container: Option<String>,
     pub blob: Option<String>,
     pub access: Result<Access, Denied>,
-    /// The number of the caller's access token; 0: there is none.
+    /// The number of the caller's access token; 0 without a token.
     pub token: u64,
-    /// As the audit log has the caller.
+    /// The caller's identity in the audit log.
     pub agent: Agent,
     pub person: Option<Owner>,
 }
 
-/// Why nothing is named.
+/// Why a target could not be resolved.
 #[derive(Debug, thiserror::Error)]
 pub enum Unnamed {
     #[error("the path is not UTF-8")]

@@ -1,4 +1,4 @@
-//! Which operation a request asks for, and what it needs of a signature (`blob-wire.md` §6, §7). Pure.
+//! Maps a request to its operation and to the permissions that a signature needs (`blob-wire.md` §6, §7). Pure.
 
 use super::error::{Code, Error};
 use crate::auth::blob::{Level, Needs};
@@ -43,10 +43,10 @@ pub enum Operation {
     LeaseBlob,
 }
 
-/// Letters of which any good signature has one.
+/// All permission letters; every valid signature has at least one of them.
 const ANY: &str = "racwdxyltfmeopi";
 
-/// The parts of a request that decide.
+/// The parts of a request that determine its operation.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape<'a> {
     pub method: &'a str,
@@ -55,16 +55,16 @@ pub struct Shape<'a> {
     pub comp: Option<&'a str>,
     pub blob_type: Option<&'a str>,
     pub copy_source: bool,
-    /// `x-ms-requires-sync`: what tells the two ways to copy a whole blob apart.
+    /// `x-ms-requires-sync`, which distinguishes the two operations that copy a whole blob.
     pub is_synchronous: bool,
     /// A snapshot or version is named.
     pub past: bool,
-    /// `action` or `resource`: of the interface for accounts with directories.
+    /// The request has `action` or `resource`, which belong to the API for accounts with directories.
     pub has_directories: bool,
 }
 
 impl Operation {
-    /// Whether it makes a whole blob, which may be given tags.
+    /// Whether the operation creates a whole blob, and so may set tags.
     pub fn makes_blob(self) -> bool {
         self.needs(Level::Blob).create_if_new
     }
@@ -89,7 +89,7 @@ impl Operation {
                 ("PUT", "service", "properties") => Ok(Operation::SetServiceProperties),
                 ("GET", "", "blobs") => Ok(Operation::FindBlobs),
                 ("POST", "service", "userdelegationkey") => Ok(Operation::UserDelegationKey),
-                // The JavaScript package takes the account in a path for a container.
+                // The JavaScript SDK mistakes the account in a path for a container.
                 ("POST", "" | "container", "batch") => Ok(Operation::Batch),
                 (_, _, "") => Err(Code::InvalidQueryParameterValue.into()),
                 _ => Err(Error::not_implemented(&format!("service operation `{restype}` `{comp}`"))),
@@ -153,29 +153,29 @@ impl Operation {
         }
     }
 
-    /// `level` is that of the request.
+    /// The permissions that the operation needs. `level` is the level that the request addresses.
     pub fn needs(self, level: Level) -> Needs {
         let needs = |level, letters| Needs { level, letters, create_if_new: false, account_only: false };
         let account = |needs| Needs { account_only: true, ..needs };
         match self {
             Operation::ListContainers => account(needs(Level::Service, "l")),
-            // Whoever may do anything there may ask.
+            // Any permission is enough.
             Operation::AccountInfo => Needs { account_only: level == Level::Service, ..needs(level, ANY) },
             Operation::ServiceProperties => account(needs(Level::Service, "r")),
             Operation::SetServiceProperties => account(needs(Level::Service, "w")),
             Operation::FindBlobs => Needs { account_only: level == Level::Service, ..needs(level, "f") },
-            // No signature makes others.
+            // A signature must not be able to create further signatures.
             Operation::UserDelegationKey => account(needs(Level::Service, "")),
-            // What is in it needs permissions of its own.
+            // Each part of the batch is authorized separately.
             Operation::Batch => needs(level, ANY),
             Operation::CreateContainer => account(needs(Level::Container, "cw")),
             Operation::DeleteContainer => account(needs(Level::Container, "d")),
             Operation::ContainerProperties => account(needs(Level::Container, "r")),
             Operation::SetContainerMetadata => account(needs(Level::Container, "w")),
-            // Breaking one prepares a deletion.
+            // The delete permission also counts, because a client breaks a lease before a deletion.
             Operation::LeaseContainer => account(needs(Level::Container, "wd")),
             Operation::LeaseBlob => needs(Level::Blob, "wd"),
-            // The key alone.
+            // Only the account's key allows these operations.
             Operation::GetContainerAcl | Operation::SetContainerAcl => account(needs(Level::Container, "")),
             Operation::ListBlobs => needs(Level::Container, "l"),
             Operation::PutBlob

@@ -22,7 +22,7 @@ pub fn allows(container: &Container, right: Right, person: &Owner) -> bool {
     may(&Who::Person(person.clone()), right, container.owner().as_ref(), is_shared)
 }
 
-/// The same by name; no one has a right to what is not there.
+/// As [`allows`], by the container's name; false if the container does not exist.
 pub fn has_right(
     backend: &dyn Backend,
     account: AccountId,
@@ -36,7 +36,7 @@ pub fn has_right(
     backend.read(look).unwrap_or(false)
 }
 
-/// What a person may do in a container, or with the list of all.
+/// A person's permissions on a container, or on the list of containers.
 pub async fn access(
     api: &BlobApi,
     account: AccountId,
@@ -45,7 +45,7 @@ pub async fn access(
 ) -> Result<Result<Access, Denied>, Unavailable> {
     let Some(name) = name else { return Ok(Ok(Access::limited("lf", "s"))) };
     let backend = &api.storage.backend;
-    // One that is unknown here may have been made at another coordinator a moment ago.
+    // An unknown container may have just been created at another coordinator.
     if backend.read(|blobs| blobs.container(account, name).is_ok()) != Some(true) {
         backend.linearize().await?;
     }

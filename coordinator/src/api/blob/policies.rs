@@ -1,4 +1,4 @@
-//! Stored access policies of a container, which signatures can go by.
+//! Stored access policies of a container, to which signatures can refer.
 
 use super::body::Body;
 use super::call::Call;
@@ -10,12 +10,12 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use std::collections::BTreeSet;
 
-/// Policies of one container.
+/// Maximum number of policies per container.
 const POLICIES_MAX: usize = 5;
-/// Characters of a policy's name.
+/// Maximum length of a policy's name, in characters.
 const ID_MAX: usize = 64;
 const BODY_MAX: usize = 64 * 1024;
-/// Letters that a signature for a container can have.
+/// The permission letters that a container signature can have.
 const PERMISSIONS: &str = "racwdxyltfmeopi";
 
 pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {

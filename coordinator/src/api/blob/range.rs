@@ -6,8 +6,8 @@ use std::ops::Range;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unsatisfiable;
 
-/// The bytes that a range header asks for of a blob of this size; `None` for all of it, also where the header has
-/// another form than `bytes=a-b` or `bytes=a-`, which the service ignores.
+/// Resolves a range header for a blob of `size` bytes; `None` means the whole blob. As on Azure, a header that is neither `bytes=a-b` nor
+/// `bytes=a-` is ignored.
 pub fn resolve(header: Option<&str>, size: u64) -> Result<Option<Range<u64>>, Unsatisfiable> {
     let Some((start, end)) = header.and_then(parse) else { return Ok(None) };
     if start >= size {

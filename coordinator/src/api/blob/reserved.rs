@@ -1,6 +1,6 @@
 //! The names of containers that Lote itself uses, and who may have them. Pure.
 //!
-//! Lote writes to these containers without being told their names, so a person who owned one would get other users' files.
+//! Lote writes to these containers by default, so a person who owned one would get other users' files.
 
 use crate::api::made::{FILES_PREFIX, RESULTS};
 

@@ -15,14 +15,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lote_shared::model::Timestamp;
 
-/// Content type of blobs that were given none.
 pub const DEFAULT_TYPE: &str = "application/octet-stream";
-/// Tier of blobs that were given none.
 pub const DEFAULT_TIER: &str = "Hot";
-/// Answered to clients that name no version.
+/// The API version reported to clients that name no version.
 const DEFAULT_VERSION: &str = "2021-12-02";
 
-/// What goes into every response.
+/// The header values that every response carries.
 pub struct Common {
     request_id: String,
     version: HeaderValue,
@@ -44,7 +42,7 @@ impl Common {
         }
     }
 
-    /// Completes a response.
+    /// Adds the common headers to a response.
     pub fn finish(self, mut response: HttpResponse) -> HttpResponse {
         let headers = response.headers_mut();
         set(headers, "x-ms-request-id", &self.request_id);
@@ -55,7 +53,7 @@ impl Common {
         response
     }
 
-    /// The response of an error; without body where there must be none.
+    /// Builds an error response. Omits the body where HTTP forbids it.
     pub fn refuse(self, request: &HttpRequest, error: &Error, now: Timestamp) -> HttpResponse {
         let status = error.status;
         let mut builder = HttpResponse::build(status);
@@ -64,7 +62,7 @@ impl Common {
             builder.insert_header((*name, value.as_str()));
         }
         if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-            // Strangers are not to hold connections.
+            // Unauthenticated clients must not keep connections open.
             builder.force_close();
         }
         let empty = request.method() == Method::HEAD || status == StatusCode::NOT_MODIFIED;
@@ -79,7 +77,7 @@ impl Common {
     }
 }
 
-/// What the body of an answer says of an error.
+/// Builds the XML body of an error response.
 pub fn error_body(error: &Error, request_id: &str, now: Timestamp) -> Vec<u8> {
     let mut message = error.code.sentence().to_owned();
     if !error.detail.is_empty() {
@@ -97,13 +95,13 @@ pub fn set(headers: &mut HeaderMap, name: &str, value: &str) {
     }
 }
 
-/// `ETag` and `Last-Modified`.
+/// Sets `ETag` and `Last-Modified`.
 pub fn version_headers(headers: &mut HeaderMap, version: Version) {
     set(headers, "etag", &format!("\"{}\"", version.etag_text()));
     set(headers, "last-modified", &version.modified.to_http_date());
 }
 
-/// A builder for the answer to a write.
+/// Builds the response to a write.
 pub fn written(status: StatusCode, version: Option<Version>) -> HttpResponse {
     let mut response = HttpResponseBuilder::new(status).finish();
     let headers = response.headers_mut();
@@ -124,12 +122,12 @@ pub fn metadata_headers(headers: &mut HeaderMap, metadata: &[(String, String)]) 
     }
 }
 
-/// Of a copy that is complete: its bytes of all of them.
+/// Formats the progress of a completed copy: copied bytes out of total bytes.
 pub fn progress(copied: &Copied) -> String {
     format!("{0}/{0}", copied.bytes)
 }
 
-/// What a response says of a blob; a copy of its record without the name.
+/// The blob data for responses: a copy of the blob's record without its name.
 #[derive(Debug, Clone)]
 pub struct BlobFacts {
     pub created: Timestamp,
@@ -138,7 +136,7 @@ pub struct BlobFacts {
     pub headers: crate::state::blobs::Headers,
     pub metadata: Metadata,
     pub labels: Labels,
-    /// Blocks of an append blob.
+    /// The number of blocks, if this is an append blob.
     pub appended: Option<u32>,
     pub copied: Option<Copied>,
     pub lease: Option<Lease>,
@@ -168,7 +166,7 @@ impl BlobFacts {
         }
     }
 
-    /// Headers of GET and HEAD. `part`: only a range is sent, so the MD5 of the whole has a name of its own.
+    /// Writes the headers of GET and HEAD. With `part`, only a range is sent, so the whole blob's MD5 goes into a different header.
     pub fn write(&self, headers: &mut HeaderMap, overrides: Option<&Overrides>, part: bool) {
         version_headers(headers, self.version);
         set(headers, "accept-ranges", "bytes");

@@ -27,7 +27,7 @@ pub async fn run(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let expression = Expression::parse(&text, Code::InvalidQueryParameterValue)?;
     let query = list_query(call)?;
     let (_, marker, max) = page_of(&query)?;
-    // No name of a container has a slash.
+    // Container names never contain a slash.
     let from = marker.split_once('/').unwrap_or_default();
     let only = Some(call.container.as_str()).filter(|name| !name.is_empty());
     let is_seen = |container: &Container| {

@@ -1,5 +1,4 @@
-//! Properties of an account's service: kept and given back, and without any effect. Those that promise something are refused when they
-//! are enabled.
+//! An account's service properties. They are stored and returned, but have no effect, so a request that enables a guarantee is refused.
 
 use super::body::Body;
 use super::call::Call;
@@ -17,7 +16,7 @@ const RULES_MAX: usize = 5;
 const DAYS_MAX: u32 = 365;
 const ROOT: &str = "StorageServiceProperties";
 
-/// What a request sets, and what is read back. A part that is absent stays as it was.
+/// The service properties in requests and responses. A part that a request omits stays unchanged.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Properties {
@@ -140,7 +139,7 @@ impl Properties {
         parts.into_iter().flatten().collect()
     }
 
-    /// Of an account that has set nothing.
+    /// The default properties of an account.
     fn initial() -> Properties {
         Properties {
             logging: Some(Logging::default()),

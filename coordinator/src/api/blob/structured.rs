@@ -1,4 +1,4 @@
-//! Structured bodies: content in segments, each with its CRC-64, and one of all of it at the end. Pure.
+//! Structured bodies: content in segments, each with its CRC-64, followed by a CRC-64 of the whole content. Pure.
 //!
 //! ```text
 //!   1 version · 8 length of the message · 2 properties · 2 number of segments
@@ -11,7 +11,7 @@ use super::error::{Code, Error};
 use bytes::{Buf, Bytes};
 use crc64fast_nvme::Digest;
 
-/// The header of whoever sends or wants one, and the only value of it.
+/// The header with which a client sends or requests a structured body, and its only valid value.
 pub const HEADER: &str = "x-ms-structured-body";
 pub const VALUE: &str = "XSM/1.0; properties=crc64";
 /// Length of the content in a structured body.
@@ -22,15 +22,15 @@ const CRC64: u16 = 1;
 const MESSAGE_HEAD: usize = 13;
 const SEGMENT_HEAD: usize = 10;
 const SUM: usize = 8;
-/// Content of a segment that we write.
+/// Content bytes per segment when encoding.
 const SEGMENT: u64 = 4 * 1024 * 1024;
 
-/// What comes next in a body that is read.
+/// The element that the decoder expects next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     MessageHead,
     SegmentHead,
-    /// So many bytes are left of the segment.
+    /// Segment content, with the number of remaining bytes.
     Content(u64),
     SegmentSum,
     MessageSum,
@@ -40,9 +40,9 @@ enum Next {
 /// Takes the content out of a structured body, and checks it.
 pub struct Decoder {
     next: Next,
-    /// Of a head or sum that has not come in whole.
+    /// The bytes of a header or checksum that has arrived only in part.
     held: Vec<u8>,
-    /// Length of the message by its head, and of what came.
+    /// The message's length according to its header, and the number of bytes received.
     length: u64,
     seen: u64,
     segments: u16,
@@ -67,7 +67,7 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// The content in the next bytes of the body. That of a segment comes before its sum was checked.
+    /// Decodes the next bytes of the body. A segment's content is returned before its checksum is verified.
     pub fn push(&mut self, mut bytes: Bytes) -> Result<Vec<Bytes>, Error> {
         self.seen = self.seen.saturating_add(bytes.len() as u64);
         let mut content = Vec::new();
@@ -134,7 +134,7 @@ impl Decoder {
         self.next = if left == 0 { Next::SegmentSum } else { Next::Content(left) };
     }
 
-    /// Whether all of it came.
+    /// Fails unless the whole body has arrived.
     pub fn end(&self) -> Result<(), Error> {
         match self.next == Next::Nothing && self.length == self.seen {
             true => Ok(()),
@@ -157,7 +157,7 @@ pub struct Encoder {
     segment_length: u64,
     segments: u16,
     number: u16,
-    /// Content that is still to come: of the segment, and of all.
+    /// The remaining content bytes: in this segment, and in total.
     left_of_segment: u64,
     left: u64,
     segment: Digest,
@@ -166,7 +166,7 @@ pub struct Encoder {
 
 impl Encoder {
     pub fn new(length: u64) -> Encoder {
-        // So long ones that there would be too many segments have longer ones.
+        // Very long content gets longer segments, because the segment count must fit into 16 bits.
         let segment_length = SEGMENT.max(length.div_ceil(u64::from(u16::MAX)));
         let segments = length.div_ceil(segment_length).max(1) as u16;
         Encoder {
@@ -186,7 +186,7 @@ impl Encoder {
         (MESSAGE_HEAD + SUM) as u64 + u64::from(self.segments) * (SEGMENT_HEAD + SUM) as u64 + self.length
     }
 
-    /// What comes before the content; all there is, if there is no content.
+    /// Returns the bytes that precede the content, or the whole body if the content is empty.
     pub fn begin(&mut self) -> Vec<Bytes> {
         let mut head = vec![VERSION];
         head.extend(self.encoded_length().to_le_bytes());
@@ -199,7 +199,7 @@ impl Encoder {
         vec![head.into()]
     }
 
-    /// The body of the next bytes of the content.
+    /// Encodes the next bytes of the content.
     pub fn push(&mut self, mut bytes: Bytes) -> Vec<Bytes> {
         let mut body = Vec::new();
         while !bytes.is_empty() && self.left_of_segment > 0 {

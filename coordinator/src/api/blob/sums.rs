@@ -1,5 +1,4 @@
-//! Checksums of what comes in and goes out: MD5, and the CRC-64 of NVMe, which the service uses (eight bytes, the lowest
-//! first).
+//! Checksums of uploads and downloads: MD5, and the CRC-64/NVME that Azure uses (eight bytes, little-endian).
 
 use super::call::Call;
 use super::error::{Code, Error};
@@ -10,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use lote_shared::chunks::Tap;
 use md5::{Digest, Md5};
 
-/// Which sums are to be made.
+/// Selects the checksums to compute.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SumKinds {
     pub md5: bool,
@@ -23,7 +22,7 @@ impl SumKinds {
     }
 }
 
-/// Sums of what went by so far.
+/// Running checksums of the bytes seen so far.
 pub struct Running {
     md5: Option<Md5>,
     crc64: Option<crc64fast_nvme::Digest>,
@@ -49,7 +48,7 @@ impl Tap for Running {
     }
 }
 
-/// Sums of all of something, as far as they were wanted, or as a client gave them.
+/// The checksums of complete content, either computed on request or given by a client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sums {
     pub md5: Option<[u8; 16]>,
@@ -57,12 +56,12 @@ pub struct Sums {
 }
 
 impl Sums {
-    /// Those of the body that comes with a request.
+    /// The checksums that a request gives for its body.
     pub fn of_body(call: &Call) -> Result<Sums, Error> {
         Sums::given(call, "content-md5", "x-ms-content-crc64")
     }
 
-    /// Those of the source of a copy.
+    /// The checksums that a request gives for the source of a copy.
     pub fn of_source(call: &Call) -> Result<Sums, Error> {
         Sums::given(call, "x-ms-source-content-md5", "x-ms-source-content-crc64")
     }
@@ -82,12 +81,12 @@ impl Sums {
         running.end()
     }
 
-    /// What has to be summed up to check these. Answers to requests with an MD5 have both.
+    /// The checksums to compute for verification. The response to a request with an MD5 has both kinds.
     pub fn wanted(&self) -> SumKinds {
         SumKinds { md5: self.md5.is_some(), crc64: self.crc64.is_some() || self.md5.is_some() }
     }
 
-    /// Whether what came is what was to come.
+    /// Checks that the computed checksums match the expected checksums.
     pub fn check(&self, found: &Sums) -> Result<(), Error> {
         if self.md5.is_some() && self.md5 != found.md5 {
             return Err(Code::Md5Mismatch.into());

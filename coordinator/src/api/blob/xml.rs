@@ -19,10 +19,10 @@ use super::search::TaggedBlob;
 /// Most blocks of a blob.
 pub const BLOCKS_MAX: usize = 50_000;
 
-/// What stays as it is in a percent-encoded name.
+/// The characters that are percent-encoded in a name.
 const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
-/// What no XML can hold, however it is written; a header can.
+/// Characters that a header can contain but XML cannot, even when escaped.
 pub const IMPOSSIBLE: [char; 2] = ['\u{FFFE}', '\u{FFFF}'];
 
 /// Writes elements into memory, which cannot fail.
@@ -199,7 +199,7 @@ pub fn tags(tags: &[(String, String)]) -> Vec<u8> {
     document.finish()
 }
 
-/// What a user delegation key is wanted for.
+/// The body of Get User Delegation Key.
 #[derive(Debug, serde::Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct KeyInfo {
@@ -207,7 +207,7 @@ struct KeyInfo {
     expiry: String,
 }
 
-/// From when, and until when.
+/// Parses the key's start and expiry times.
 pub fn parse_key_info(body: &[u8]) -> Result<(Option<Timestamp>, Timestamp), Error> {
     let bad = |why: String| Error::new(Code::InvalidXmlDocument).because(why);
     let text = std::str::from_utf8(body).map_err(|error| bad(error.to_string()))?;
@@ -283,7 +283,7 @@ pub struct ContainerEntry {
     pub metadata: Vec<(String, String)>,
 }
 
-/// What a listing was asked for; echoed in it.
+/// The parameters of a list request, which the response echoes.
 #[derive(Debug, Clone, Default)]
 pub struct ListQuery {
     pub prefix: Option<String>,
@@ -406,7 +406,7 @@ fn blob(document: &mut Document, name: &str, facts: &BlobFacts, query: &ListQuer
     document.close("Blob");
 }
 
-/// Of a search, which is repeated in it.
+/// Writes the results of a tag search, and echoes its expression.
 pub fn found(url: &str, expression: &str, found: &[TaggedBlob], next: &str) -> Vec<u8> {
     let mut document = Document::new();
     document.open("EnumerationResults", &[("ServiceEndpoint", url)]);
@@ -448,7 +448,7 @@ pub fn block_list(committed: Option<&[(String, u64)]>, uncommitted: Option<&[(St
 pub enum Source {
     Committed,
     Uncommitted,
-    /// Uncommitted first.
+    /// Looks among the uncommitted blocks first.
     Latest,
 }
 

@@ -1,4 +1,4 @@
-//! Judging a URL of our own storage that came by another way than HTTP.
+//! Authorizes a URL of Lote's own storage that did not arrive over HTTP.
 
 use crate::api::blob::named::{Named, Unnamed};
 use crate::api::blob::operation::Operation;
@@ -10,7 +10,7 @@ use lote_shared::model::AccountId;
 use lote_shared::protocol::data::Error;
 use std::net::IpAddr;
 
-/// What a URL names, for a caller who may.
+/// The container or blob that an authorized URL names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub account: AccountId,
@@ -21,8 +21,8 @@ pub struct Target {
     pub only_if_new: bool,
 }
 
-/// Checks the signature in the URL's query for one operation. `peer` is where the caller connects from, for
-/// signatures that are bound to addresses. The way between members is encrypted and counts as https.
+/// Checks the signature in the URL's query for one operation. `peer` is where the caller connects from, for signatures that are bound to
+/// addresses. The connection between members is encrypted and counts as https.
 pub async fn open(
     api: &BlobApi,
     url: &str,

@@ -1,4 +1,4 @@
-//! The answering side of `/lote/data/1` (`lote_shared::protocol::data`).
+//! The server side of `/lote/data/1` (`lote_shared::protocol::data`).
 //!
 //! One call of [`conversation`] per stream. It holds at most one chunk in memory, and the chunks given but not yet
 //! committed as files on the disk; a conversation that breaks off leaves those for the collector. Requests are
@@ -26,19 +26,19 @@ use lote_shared::protocol::data::{
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-/// Longest sum of metadata names and values, as over HTTP.
+/// Maximum total length of metadata names and values, as over HTTP.
 const METADATA_MAX: usize = 8 * 1024;
 /// Longest stored header, as over HTTP.
 const HEADER_MAX: usize = 1024;
 
-/// Who is at the other end.
+/// The peer at the other end of the stream.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Caller {
-    /// Who it is; outputs are taken only from the host that ran the attempt.
+    /// The peer's id. Outputs are accepted only from the host that ran the attempt.
     pub peer: Option<PeerId>,
-    /// Its address, for signatures bound to one.
+    /// The peer's address, for signatures that are bound to an address.
     pub address: Option<IpAddr>,
-    /// Another coordinator: it may have chunks kept, and is not sent on to itself for those that are not here.
+    /// Whether the peer is a coordinator. It may then ask us to keep chunks, and its requests for missing chunks are not forwarded.
     pub is_coordinator: bool,
 }
 
@@ -64,7 +64,7 @@ struct Server<'a> {
     caller: Caller,
     /// Chunks given since the last commit.
     group: Option<Group>,
-    /// From the first chunk that was given or asked about to the end of the conversation.
+    /// Protects chunks from garbage collection, from the first chunk sent or queried until the conversation ends.
     hold: Option<Hold>,
 }
 
@@ -129,7 +129,7 @@ impl Server<'_> {
         if ids.len() > HAVE_MAX {
             return Err(Error::Invalid(format!("at most {HAVE_MAX} names at a time")));
         }
-        // Those that are here are taken into the group, so that nothing collects them before the commit.
+        // Adopt the existing chunks into the group, so that they are not collected before the commit.
         let adopt = move |group: &mut Group| Ok(ids.into_iter().map(|id| group.adopt(id).is_ok()).collect());
         self.with_group(adopt).await.map(Response::Have)
     }
@@ -171,10 +171,10 @@ impl Server<'_> {
         found.unwrap_or_else(|| Err(Error::Failed("the state was not read".into())))
     }
 
-    /// Makes a content durable here.
+    /// Makes the manifest's content durable on this coordinator.
     async fn secure(&mut self, manifest: Manifest) -> Result<(), Error> {
         let store = self.api.storage.chunks.clone();
-        // The chunks of this conversation get their names first, then all of the manifest's are looked at.
+        // First give this conversation's chunks their final names, then check all chunks of the manifest.
         self.with_group(move |group| {
             group.commit()?;
             check(&store, group, &manifest)?;

@@ -1,4 +1,4 @@
-//! Both sides over a pipe in memory.
+//! Tests client and server over an in-memory pipe.
 
 use super::*;
 use crate::api::blob::test_rig::{KEY, Rig};
@@ -53,7 +53,7 @@ async fn what_was_put_over_http_is_fetched_chunk_by_chunk() {
         assert_eq!(blob.manifest.length, size as u64);
         client.fetch(&store, &blob.manifest).await.unwrap();
         assert!(read::read_all(&store, &blob.manifest, u64::MAX).unwrap() == data, "size {size}");
-        // Everything is here: nothing is asked for, even of a peer that is gone.
+        // All chunks are local, so the client sends no request and succeeds although the peer is gone.
         let mut gone = Client::new(tokio::io::duplex(10).0);
         gone.fetch(&store, &blob.manifest).await.unwrap();
     }
@@ -97,7 +97,7 @@ async fn credentials_are_checked_as_over_http() {
     let container = client.resolve(&url(&rig, "cont", "r")).await;
     assert!(matches!(container, Err(fetch::Error::Refused(Error::Invalid(_)))));
     assert!(matches!(client.resolve("nonsense").await, Err(fetch::Error::Refused(Error::NotOurs))));
-    // `c` makes new blobs only.
+    // The permission `c` allows only new blobs.
     let empty = Manifest::empty();
     let mut commit = async |name: &str, letters: &str| {
         let target = url(&rig, name, letters);
@@ -159,7 +159,7 @@ async fn wrong_bytes_are_never_kept() {
     let (manifest, ()) = FileWriter::new(&store, ()).copy_from(bytes(200_000, 7).as_slice()).unwrap();
     let (mut good, seal) = store.read(manifest.root).unwrap();
     good[150_000] ^= 1;
-    // To the server.
+    // The server refuses a wrong chunk from a client.
     let (mut near, mut far) = tokio::io::duplex(1 << 20);
     let trailer = seal.encode();
     let put = Request::Put { id: manifest.root, length: good.len() as u32, trailer: trailer.clone() };
@@ -168,7 +168,7 @@ async fn wrong_bytes_are_never_kept() {
     let ended = conversation(&mut far, &rig.api, Caller::default()).await;
     assert!(matches!(ended, Err(fetch::Error::WrongChunk { .. })));
     assert!(!rig.api.storage.chunks.contains(manifest.root));
-    // From a server.
+    // The client refuses a wrong chunk from a server.
     let (near, mut far) = tokio::io::duplex(1 << 20);
     tokio::spawn(async move {
         data::receive::<Request>(&mut far).await.unwrap();

@@ -9,9 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-/// Clients need some place.
+/// A placeholder, because clients require a location.
 pub const LOCATION: &str = "local";
-/// Of subscriptions, which are all one here.
+/// A placeholder id, because Lote treats all subscriptions as the same.
 const NONE: &str = "00000000-0000-0000-0000-000000000000";
 
 /// The only subscription, or the one that is asked for.
@@ -68,7 +68,7 @@ pub fn shown(ask: &Ask<'_>) -> Value {
     })
 }
 
-/// For whoever has them already: no token becomes a key.
+/// Returns the keys only to a key holder, so that a token cannot be exchanged for a key.
 pub fn keys(ask: &Ask<'_>) -> Result<Said, Error> {
     if !ask.caller.holds_key {
         return Err(Code::InsufficientAccountPermissions.into());
@@ -80,7 +80,7 @@ pub fn keys(ask: &Ask<'_>) -> Result<Said, Error> {
     Ok(Said::ok(json!({ "accountName": ask.caller.name, "primary": shown(0), "secondary": shown(1) })))
 }
 
-/// Any name is a size; these have the room that the cloud gives them.
+/// Lists the VM sizes that have the same cores and memory as on Azure. Any other size name is accepted too.
 pub fn sizes() -> Value {
     let catalogue = Catalogue::default();
     let size = |name: &str| {

@@ -1,4 +1,4 @@
-//! Applications and their packages: the zip goes to the URL that an added version answers, and then it is activated.
+//! Applications and their packages. Adding a version returns a URL; the client uploads the zip there and then activates the version.
 
 use super::{Ask, Said};
 use crate::api::batch::errors::{Code, Error};
@@ -33,7 +33,7 @@ pub async fn answer(ask: &Ask<'_>, method: &str, names: &[&str], given: &[&str])
         ("PUT", [_], _) => {
             let (settings, default_version) = settings(ask)?;
             if found(ask, &id).is_err() {
-                // Refused before anything is made.
+                // Check the default version before anything is created.
                 if let Some(version) = default_version {
                     let why = "the application has no such package yet; add it first";
                     return Err(Error::property("defaultVersion", version.as_str(), why));
@@ -101,7 +101,7 @@ async fn delete(ask: &Ask<'_>, id: &ApplicationId, change: PackageChange) -> Res
     }
 }
 
-/// What the body asks for, and the version that is to be the default one. An empty text is none, as Terraform sends it.
+/// Parses the requested change and the new default version. An empty string, as Terraform sends it, means no default version.
 fn settings(ask: &Ask<'_>) -> Result<(PackageChange, Option<PackageVersion>), Error> {
     let wanted = &ask.body["properties"];
     let default_version = match wanted["defaultVersion"].as_str() {
@@ -162,7 +162,7 @@ fn package_shown(ask: &Ask<'_>, record: &ApplicationRecord, version: &PackageVer
     })
 }
 
-/// Where the zip goes, without a key; whoever only looks may only read it.
+/// The signed URL of a package's zip, usable without a key. A read-only caller gets a read-only URL.
 fn storage_url(ask: &Ask<'_>, blob: &str, expiry: Timestamp) -> Option<String> {
     let account = ask.caller.account;
     let key = ask.api.engine.read(|cluster| cluster.account(account)?.keys.first().cloned())?;

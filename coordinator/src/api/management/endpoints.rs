@@ -1,4 +1,4 @@
-//! What clients of a cloud ask first: where its services are. Nobody is signed in yet.
+//! Endpoint discovery, which Azure clients request before they sign in.
 
 use crate::api::batch::{self, BatchApi};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -37,7 +37,7 @@ pub async fn get(
     HttpResponse::Ok().json(body)
 }
 
-/// What follows `ACCOUNT.blob.` in the names of accounts.
+/// The domain that follows `ACCOUNT.blob.` in an account's host name.
 fn storage_suffix(endpoint: &str, domain: Option<&str>) -> String {
     let place = endpoint.split_once("://").map_or(endpoint, |(_, place)| place);
     let port = place.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());

@@ -1,11 +1,11 @@
-//! A pool in the words of the management interface, and in those of the Batch interface. Pure.
+//! Converts a pool between the JSON of the management interface and that of the Batch interface. Pure.
 
 use crate::api::batch::errors::Error;
 use crate::api::batch::requests::remove_secrets;
 use crate::api::batch::schema::{Type, schema};
 use serde_json::{Map, Value, json};
 
-/// What stands at the same place in both.
+/// Properties that have the same position in both interfaces.
 const SAME: [&str; 13] = [
     "applicationLicenses",
     "displayName",
@@ -21,7 +21,7 @@ const SAME: [&str; 13] = [
     "userAccounts",
     "vmSize",
 ];
-/// What only the service says, and clients send back.
+/// Read-only properties, which clients may send back.
 const SAID: [&str; 10] = [
     "allocationState",
     "allocationStateTransitionTime",
@@ -34,7 +34,7 @@ const SAID: [&str; 10] = [
     "provisioningState",
     "provisioningStateTransitionTime",
 ];
-/// Members that are spelled differently: the model they belong to, their name in the Batch interface, and the one here.
+/// Properties that are spelled differently: their model, their Batch name, and their management name.
 const NAMES: [(&str, &str, &str); 6] = [
     ("BatchPoolEndpointConfiguration", "inboundNATPools", "inboundNatPools"),
     ("BatchVmImageReference", "virtualMachineImageId", "id"),
@@ -43,7 +43,7 @@ const NAMES: [(&str, &str, &str); 6] = [
     ("UserIdentity", "username", "userName"),
     ("VirtualMachineConfiguration", "nodeAgentSKUId", "nodeAgentSkuId"),
 ];
-/// Values of enums that have capitals here and none, or others, in the Batch interface.
+/// Enum values that are capitalised differently in the Batch interface.
 const WORDS: [&str; 41] = [
     "Admin",
     "Allow",
@@ -87,7 +87,7 @@ const WORDS: [&str; 41] = [
     "UserManaged",
     "Zonal",
 ];
-/// The enum whose values have no capitals here either.
+/// The only enum whose values are lower case in the management interface too.
 const SMALL: &str = "DynamicVNetAssignmentScope";
 /// Names that Azure compares without case.
 const ANY_CASE: [&str; 5] = ["nodeAgentSKUId", "offer", "publisher", "sku", "vmSize"];
@@ -139,7 +139,7 @@ fn rename(members: &mut Map<String, Value>, from: &str, to: &str) {
     }
 }
 
-/// The body that the Batch interface takes, from one of this interface. What neither knows is left to that one, which refuses it by name.
+/// Converts a management body into a Batch body. Unknown properties are passed on, so that the Batch interface refuses them by name.
 pub fn to_batch(body: &Value) -> Result<Value, Error> {
     let mut given = match &body["properties"] {
         Value::Object(given) => given.clone(),
@@ -150,7 +150,7 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
     given.retain(|name, value| {
         !value.is_null() && !SAID.contains(&name.as_str()) && name != "resizeOperationStatus"
     });
-    // Newer clients have the tags of a pool where every resource has them.
+    // Newer clients put a pool's tags at the top level, as for every other resource.
     if body["tags"].is_object() {
         out.insert("resourceTags".to_owned(), body["tags"].clone());
     }
@@ -300,7 +300,7 @@ fn error_shown(error: &Value) -> Value {
     json!({ "code": error["code"], "message": error["message"], "details": [] })
 }
 
-/// Whether a member of a pool is to be changed. Both values are in the words of the Batch interface.
+/// Whether a pool property needs an update. Both values are in the Batch interface's format.
 pub fn differs(name: &str, wanted: &Value, known: &Value) -> bool {
     match name {
         // Their passwords are not kept, so they cannot be compared.
@@ -314,7 +314,7 @@ pub fn differs(name: &str, wanted: &Value, known: &Value) -> bool {
     }
 }
 
-/// Whether a wanted value is there already: what is not said may be anything.
+/// Whether `known` already matches `wanted`. A property that `wanted` omits may have any value.
 fn says_the_same(name: &str, wanted: &Value, known: &Value) -> bool {
     match (wanted, known) {
         (Value::Object(wanted), _) => {
@@ -352,7 +352,7 @@ mod tests {
         let properties = &shown["properties"];
         assert_eq!(properties["allocationState"], "Steady");
         assert_eq!(properties["taskSchedulingPolicy"]["nodeFillType"], "Spread");
-        // Only words of the interface have capitals, not what users have named.
+        // Only the interface's own values are capitalised, not names chosen by users.
         assert_eq!(
             properties["deploymentConfiguration"]["virtualMachineConfiguration"]["imageReference"]["offer"],
             "pool"

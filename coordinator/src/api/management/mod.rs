@@ -5,7 +5,7 @@
 //! /subscriptions/{any}/resourceGroups/{any}/providers/Microsoft.Batch/batchAccounts/{account}/pools/{pool}
 //!                                                                     └─ accounts ──────────┘└─ pools ──┘
 //! ```
-//! It is the Batch interface in other words and has no state of its own: [`mapping`] translates bodies, and what is to be done is an
+//! This interface is a stateless adapter on the Batch interface: [`mapping`] translates bodies, and each action is an
 //! operation of that interface. Any subscription and resource group will do. Accounts are made by the operator, never here.
 
 mod accounts;
@@ -25,7 +25,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use serde_json::{Value, json};
 
-/// Registers the pages; before anything that takes every path.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
         .route("/metadata/endpoints", web::get().to(endpoints::get))
@@ -34,7 +34,7 @@ pub fn service(config: &mut web::ServiceConfig) {
         .route("/subscriptions/{rest:.*}", web::to(handle));
 }
 
-/// One request on its way.
+/// The context of one management request.
 struct Ask<'a> {
     request: &'a HttpRequest,
     api: &'a BatchApi,
@@ -44,7 +44,7 @@ struct Ask<'a> {
     body: Value,
 }
 
-/// What is answered: a status, a body if there is one, and headers.
+/// A response: status, optional body, and headers.
 struct Said {
     status: u16,
     body: Option<Value>,
@@ -121,7 +121,7 @@ async fn handle(request: HttpRequest, payload: web::Payload, api: web::Data<Batc
     }
 }
 
-/// As this interface has errors.
+/// Builds an error response in the management interface's format.
 fn refuse(error: &Error) -> HttpResponse {
     // A missing or wrong token is 401 here.
     let status = if error.code == Code::AuthenticationFailed { 401 } else { error.status };
@@ -145,7 +145,7 @@ async fn answer(
     let path = request.uri().path();
     let given: Vec<String> =
         path.trim_matches('/').split('/').map(|part| crate::auth::percent_decode(part, false)).collect();
-    // Names are compared without case; what they name is passed on as written.
+    // Path keywords are compared ignoring case; resource names are passed on as written.
     let lower: Vec<String> = given.iter().map(|part| part.to_ascii_lowercase()).collect();
     let at = lower.iter().position(|part| part == "microsoft.batch");
     let rest = at.map_or(&given[given.len()..], |at| &given[at + 1..]);

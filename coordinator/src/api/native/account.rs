@@ -1,5 +1,4 @@
-//! `/lote/account/keys`: the keys of the caller's account. `/lote/accounts`: all accounts, for whoever runs the cluster. Signed like a
-//! Batch request.
+//! `/lote/account/keys`: the keys of the caller's account. `/lote/accounts`: all accounts, for operators. Signed like a Batch request.
 
 use super::refuse;
 use crate::api::batch::errors::Error;
@@ -15,10 +14,10 @@ use lote_shared::model::AccountId;
 use rand::RngCore;
 use serde_json::{Value, json};
 
-/// As the cloud's keys have.
+/// The same length as Azure's keys.
 const KEY_BYTES: usize = 64;
 
-/// Registers the pages; before anything that takes every path.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
         .page(For::KeyHolders, Method::GET, "/lote/account/keys", list)
@@ -31,7 +30,7 @@ pub fn service(config: &mut web::ServiceConfig) {
         .page(For::Operator, Method::DELETE, "/lote/accounts/{name}/users/{user}", disallow);
 }
 
-/// By which people tell keys apart without showing them.
+/// An id by which users tell keys apart without revealing them.
 fn id_of(key: &[u8]) -> String {
     blake3::hash(key).to_hex()[..8].to_owned()
 }
@@ -59,7 +58,7 @@ async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpR
     HttpResponse::Ok().json(shown(&api, account))
 }
 
-/// Makes a key, which is good beside the one that there is.
+/// Creates a further key; the existing key stays valid.
 async fn add(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let key = new_key();
     let made = json!({ "id": id_of(&key), "key": STANDARD.encode(&key) });
@@ -105,7 +104,7 @@ async fn accounts(api: web::Data<BatchApi>) -> HttpResponse {
     HttpResponse::Ok().json(json!({ "accounts": all }))
 }
 
-/// As the cloud's accounts are called, whose names are parts of host names.
+/// Applies Azure's rules for account names, which become parts of host names.
 fn check_account_name(name: &str) -> Result<(), Error> {
     let is_good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     match (3..=24).contains(&name.len()) && name.bytes().all(is_good) {
@@ -125,7 +124,7 @@ async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpR
         Ok(Err(refusal)) => return refuse(&refusal.into()),
         Err(error) => return refuse(&error.into()),
     }
-    // One that was there keeps its key.
+    // An existing account keeps its key, so the key shows whether the account is new.
     let is_new = api.engine.read(|cluster| {
         cluster.account_by_name(&name).is_some_and(|(_, account)| account.keys.first() == Some(&key))
     });

@@ -14,11 +14,11 @@ use lote_shared::protocol::codec;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Entries of an answer, unless it is to have fewer.
+/// Maximum number of entries in a response.
 const SHOWN_MAX: usize = 10_000;
 const ROW_BYTES_MAX: u64 = 64 * 1024;
 
-/// Registers the page; before anything that takes every path.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::See), Method::GET, "/lote/audit", list);
 }
@@ -26,7 +26,7 @@ pub fn service(config: &mut web::ServiceConfig) {
 #[derive(Debug, Deserialize)]
 struct AuditQuery {
     most: Option<usize>,
-    /// Only what was done to this job.
+    /// Selects only the entries about this job.
     job: Option<String>,
 }
 

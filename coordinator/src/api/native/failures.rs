@@ -1,4 +1,4 @@
-//! `/lote/jobs/{job}/failures`: how tasks of a job failed, equal ones together, and which they are. Signed like a Batch request.
+//! `/lote/jobs/{job}/failures`: a job's failed tasks, grouped by cause. Signed like a Batch request.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -11,11 +11,11 @@ use lote_shared::model::{AccountId, JobId, JobKey, TaskKey};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Tasks of one answer, and of a group that are named beside it.
+/// Maximum number of tasks on a page, and of example tasks named for each group.
 const PAGE: usize = 1_000;
 const NAMED: usize = 5;
 
-/// Registers the pages; before anything that takes every path.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::Read), Method::GET, "/lote/jobs/{job}/failures", groups);
     config.page(For::May(Right::Read), Method::GET, "/lote/jobs/{job}/failures/{group}", tasks);

@@ -11,7 +11,7 @@ use lote_shared::model::{AccountId, JobEnd, JobId};
 use serde::Deserialize;
 use serde_json::json;
 
-/// Registers the page; before anything that takes every path.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::Change), Method::POST, "/lote/jobs/{job}/after", follow);
 }

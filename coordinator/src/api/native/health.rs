@@ -18,9 +18,9 @@ use std::time::Duration;
 
 /// Timeout for confirming with the leader that the local state is current.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
-/// A shorter silence of a worker comes with every change of the leader.
+/// Shorter silences are not reported, because every change of leader causes them.
 const SILENT_AFTER_MS: u64 = 10_000;
-/// The cluster's time makes up for less than this within minutes.
+/// If the cluster's time is ahead by less than this, it corrects itself within minutes.
 const AHEAD_MAX_MS: u64 = 60_000;
 
 /// Kinds of problems. `/metrics` uses them as labels, and `docs/monitoring.md` explains them.
@@ -118,7 +118,7 @@ struct Facts {
     copies: Copies,
     /// Number of coordinators that should store each file: the highest among the accounts that the viewer may see.
     copies_wanted: u8,
-    /// Those of these accounts that have containers and keep only one copy of each file.
+    /// The accounts visible to the viewer that have containers and keep only one copy of each file.
     with_one_copy: Vec<String>,
     /// Names of the member workers whose lease has expired.
     lost: Vec<String>,
@@ -133,7 +133,7 @@ struct Facts {
     awaited: Vec<String>,
     /// Names of the workers that were drained because they failed, with the reasons.
     failed: Vec<(String, String)>,
-    /// Names of the workers on which tasks cannot start that start elsewhere, each with one such job and, for operators, the reason.
+    /// Names of the workers that fail to start tasks which other workers can start, each with one such job and, for operators, the reason.
     unfit: BTreeMap<String, (u32, Option<String>)>,
     /// Whether the viewer is an operator and so may see file system paths.
     is_operator: bool,
@@ -362,7 +362,7 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
             .all_pools()
             .filter(|pool| failed(pool) > 0)
             .partition(|pool| Some(pool.account) == viewer.account);
-        // The metrics have no account and count for all, as the operator's status does.
+        // `/metrics` has no account, and covers all accounts like the operator's status.
         let sees = |id| viewer.is_operator || viewer.account.is_none_or(|own| own == id);
         let (blobs, accounts) = (cluster.blobs(), || cluster.accounts().filter(|(id, _)| sees(*id)));
         let with_one_copy = accounts().filter(|(id, _)| blobs.copies(*id) == 1 && blobs.has_containers(*id));

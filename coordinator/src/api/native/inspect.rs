@@ -96,7 +96,7 @@ pub(crate) async fn whole_task(
         let result =
             row.and_then(|row| codec::decode::<(Attempt, Others)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok());
         if let Some((_, mut others)) = result.filter(|(of, _)| of.0 == number) {
-            // Everyone sees this page, and the names of steps are those of the job's programs.
+            // Hide the steps: everyone sees this page, and step names reveal the job's programs.
             others.set(lote_shared::spec::slurm::steps::ReportedSteps::MEMBER, Value::Null);
             add_result(told, &others);
         }

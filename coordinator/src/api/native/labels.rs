@@ -85,7 +85,7 @@ fn patch(spec: &JobSpec, label: Label) -> Result<JobPatch, Error> {
     Ok(JobPatch { display_name, priority, request, ..spec.patch_of_order(order) })
 }
 
-/// The job's demand for the new size of its order.
+/// Recomputes the job's resource demand from its changed Slurm options.
 fn resize(spec: &JobSpec, order: &mut Order) -> Result<Box<Demand>, Error> {
     let mut demand = spec.request.clone().filter(|_| spec.slurm.is_some()).ok_or_else(|| {
         Error::new(Code::OperationInvalidForCurrentState)

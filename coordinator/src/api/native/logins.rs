@@ -1,4 +1,4 @@
-//! `/lote/whoami`: who a request is from. `/lote/logins`: operators let somebody in who has no machine of the cluster at hand.
+//! `/lote/whoami` identifies the caller. `/lote/logins` lets operators sign in a user who has no access to a cluster machine.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -11,7 +11,7 @@ use actix_web::{HttpResponse, web};
 use serde::Deserialize;
 use serde_json::json;
 
-/// Registers the pages; before anything that takes every path.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig, passes: Passes) {
     config.app_data(web::Data::new(passes)).page(For::Everyone, Method::GET, "/lote/whoami", whoami).page(
         For::Operator,
@@ -37,7 +37,7 @@ async fn whoami(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct LoginRequest {
-    /// The user's name and id, as the machines have them.
+    /// The user's name and id on the cluster's machines.
     person: String,
     user: u32,
     account: Option<String>,

@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A job's figures come from its first so many tasks.
+/// Maximum number of tasks, counted from the first, that a job's usage figures cover.
 const TASKS_MAX: usize = 1_000;
 /// Usage that has not arrived this long after a task's end is lost.
 const ARRIVES_WITHIN_MS: u64 = 3_000;
@@ -100,7 +100,7 @@ fn run_ms(task: &TaskRecord) -> u64 {
     task.ended.zip(task.started).map_or(0, |(ended, started)| ended.since_ms(started))
 }
 
-/// Reads the store.
+/// Sums the usage of a job's ended tasks. Reads from disk.
 fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error> {
     let (mut used, tasks) = engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, account, id)?).ok_or(Code::JobNotFound)?;
@@ -113,7 +113,7 @@ fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error
     })?;
     let mut gpu_loads = Vec::new();
     for task in tasks {
-        // The figures of such a task are those of the container's runtime.
+        // For a container task, the figures measure only the container runtime.
         if engine.task_spec(account, task.key)?.is_none_or(|spec| spec.container.is_some()) {
             continue;
         }
@@ -150,7 +150,7 @@ pub(super) fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T>
     codec::decode(ROW_VERSION, &engine.cold(key).ok()??, codec::LIMIT_DEFAULT).ok()
 }
 
-/// What the workers report about their GPUs and keepers. Operators get all of it, and others the idle GPUs of their own jobs.
+/// The workers' notes about their GPUs and keepers. Operators get all notes; other users get only the idle GPUs of their own jobs.
 pub(crate) fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let (is_operator, mut notes) = (caller.who(cluster) == Who::Operator, Vec::new());
     if cluster.hosts_after(HostKey::default()).next().is_none() {

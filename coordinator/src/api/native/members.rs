@@ -178,7 +178,7 @@ async fn list_members(admin: web::Data<Admin>) -> HttpResponse {
     list(&admin, |cluster| json!({ "members": members_of(cluster, &admin.farewells) })).await
 }
 
-/// The members as everyone may see them: what they have and how busy they are, without addresses, ids and tokens.
+/// Lists the members for any caller: their resources and load, without addresses, ids and tokens.
 async fn list_machines(admin: web::Data<Admin>) -> HttpResponse {
     const PUBLIC: [&str; 15] = [
         "noSnapshots",

@@ -1,5 +1,5 @@
-//! `/lote/nodes/…`: what operators ask of single nodes. Signed like a Batch request. What users may ask on the Batch
-//! interface goes the same way from there on; only for leave to reimage nobody is asked here.
+//! `/lote/nodes/…`: operators' actions on single nodes. Signed like a Batch request. They work like the node operations of the Batch
+//! interface, except that reimaging need not be enabled first.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -12,13 +12,13 @@ use lote_shared::model::{AccountId, DeallocationOption, PoolId};
 use serde::Deserialize;
 use serde_json::json;
 
-/// Registers the pages; before anything that takes every path.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::Operator, Method::POST, "/lote/nodes/reimage", allow);
     config.page(For::KeyHolders, Method::POST, "/lote/nodes/{pool}/{node}", change);
 }
 
-/// What becomes of a node's tasks.
+/// How a node's running tasks are treated.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Tasks {
@@ -98,7 +98,7 @@ async fn change(
     propose(account, &api, pool.map(|pool| Action::NodeChange { pool, node, change })).await
 }
 
-/// Whether users may reimage nodes.
+/// Sets whether users may reimage nodes.
 async fn allow(
     Caller { account, .. }: Caller,
     batch::SignedJson(body): batch::SignedJson<Allowance>,

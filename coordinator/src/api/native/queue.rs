@@ -33,7 +33,7 @@ use std::sync::OnceLock;
 const JOBS_MAX: usize = 1_000;
 /// Maximum number of tasks and ranges on a page.
 const ROWS_MAX: usize = 10_000;
-/// The same if each task's usage is read from the disk.
+/// The lower row limit that applies when each task's usage is read from disk.
 const USAGE_ROWS_MAX: usize = 2_000;
 /// Maximum number of steps of one job on a page. The caller reads further ones from their machines.
 const STEP_ROWS_MAX: usize = 50_000;
@@ -79,7 +79,7 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
         let key = JobKey(place.job);
         let look = |cluster: &Cluster| {
             let job = cluster.job(key).filter(|job| job.account == caller.account)?;
-            // A search finds a retry by its own end, and shows the job that it is a part of.
+            // A search finds a retry by the retry's own end time, but shows the original job.
             let is_named = !query.filter.numbers.is_empty() || !query.filter.ids.is_empty();
             let job = if !is_named && cluster.is_part_of_another(job) {
                 cluster.job(job.first_run())?
@@ -163,7 +163,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
     }
 }
 
-/// Everyone sees the name of a job from Slurm's commands, which its id contains anyway. Other jobs show others only their id.
+/// Everyone sees the name of a Slurm job, because its id contains the name anyway. For other jobs, other users see only the id.
 fn name_for<'a>(cluster: &'a Cluster, caller: &Caller, job: &'a JobRecord) -> &'a str {
     let is_shown = job.spec.slurm_order().is_some() || caller.may_read(cluster, job.id.as_str());
     cluster.job_name(job.key).filter(|_| is_shown).unwrap_or(job.id.as_str())
@@ -173,7 +173,7 @@ fn number_of(task: &TaskRecord) -> Option<u32> {
     task.id.as_str().parse().ok()
 }
 
-/// Adds the tasks behind `seen` to a view, in up to `room` rows and ranges. Returns the last task that was looked at if more follow.
+/// Adds the tasks after `seen` to a view, in up to `room` rows and ranges. If more follow, returns the last task examined.
 async fn add_tasks(
     engine: &Engine,
     (account, job): (AccountId, JobKey),
@@ -274,7 +274,7 @@ impl Ranges {
     }
 }
 
-/// Workflow tools look for a task's files as soon as it has ended, so it is ending until they are back.
+/// Workflow tools read a task's files as soon as it has ended, so a task counts as ending until its files are written back.
 fn is_ending(cluster: &Cluster, task: &TaskRecord) -> bool {
     task.ending == Some(Ending::Closed)
         || (task.state() == TaskState::Completed && cluster.is_delivering(task.job, Some(task)))

@@ -1,5 +1,5 @@
-//! `/lote/jobs/{job}/resources`: what each task of a job asks for beyond slots. `/lote/limits`: what all jobs share. Signed like a
-//! Batch request.
+//! `/lote/jobs/{job}/resources`: the resources that each task requests besides slots. `/lote/limits`: the limits that all jobs share.
+//! Signed like a Batch request.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Registers the pages; before anything that takes every path.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
         .page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/resources", asked)
@@ -54,7 +54,7 @@ impl From<&Demand> for ResourcesBody {
     }
 }
 
-/// How many tasks may have one of a limit: all together, those of each person, or both.
+/// How many tasks may use a limited resource at once: in total, per person, or both.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Most {
@@ -72,7 +72,7 @@ enum Each {
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum All {
-    /// As many as there are.
+    /// No per-person limit.
     All,
 }
 
@@ -127,7 +127,7 @@ async fn list(api: web::Data<BatchApi>) -> HttpResponse {
             }
             limit
         });
-        // Shares of machines have a number for each person alone.
+        // Limits on machine resources have only a per-person value, and no total.
         let is_alone = |(name, _): &(&&str, &u32)| cluster.limits().all(|(known, ..)| known != **name);
         let of_machines = each
             .iter()

@@ -59,7 +59,7 @@ pub(crate) async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) 
         check_use(cluster, caller, &container)?;
         let record = cluster.account(account).ok_or(Code::InternalError)?;
         let key = record.keys.first().ok_or(Code::InternalError)?;
-        // A coordinator of a release does not know the owner's policy.
+        // A coordinator of an earlier release does not know the owner's access policy.
         let owner = caller.person.as_ref().filter(|_| cluster.version() >= ClusterVersion::V11);
         let query = made::store_query((&record.name, key), &container, owner, (api.clock)());
         Ok(StoreGrant { container: container.clone(), query })

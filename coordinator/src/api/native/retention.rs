@@ -9,10 +9,10 @@ use actix_web::{HttpResponse, web};
 use serde::Deserialize;
 use serde_json::json;
 
-/// Jobs that are named of those that would go.
+/// Maximum number of example jobs named in a preview of deletions.
 const NAMED_MAX: usize = 5;
 
-/// Registers the pages; before anything that takes every path.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::Operate), Method::GET, "/lote/retention", look).page(
         For::May(Right::Operate),
@@ -25,14 +25,14 @@ pub fn service(config: &mut web::ServiceConfig) {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct RetentionQuery {
-    /// What this time would mean.
+    /// A retention time whose effect to preview.
     keep_ms: Option<u64>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct RetentionBody {
-    /// `null`: for ever.
+    /// `null` keeps jobs forever.
     keep_ms: Option<u64>,
 }
 
@@ -46,7 +46,7 @@ async fn look(
     let mut answer = json!({ "keepMs": now });
     if let Some(keep_ms) = asked.keep_ms {
         let gone = outdated(&api.engine, account, keep_ms, usize::MAX).await;
-        // The oldest are the last.
+        // The oldest jobs are at the end of the list.
         let named: Vec<&str> = gone.iter().rev().take(NAMED_MAX).map(|id| id.as_str()).collect();
         answer["wouldGo"] = json!({ "jobs": gone.len(), "oldest": named });
     }

@@ -27,7 +27,7 @@ async fn post(
 ) -> HttpResponse {
     let agent = caller.agent.clone();
     let work = async move { retry(&api, &caller, &job, body).await };
-    // A task of its own goes on when the connection closes.
+    // Spawn the work, so that it continues if the connection closes.
     match actix_web::rt::spawn(audit::on_behalf(agent, work)).await {
         Ok(Ok(retried)) => HttpResponse::Ok().json(retried),
         Ok(Err(error)) => refuse(&error),

@@ -18,7 +18,7 @@ use serde_json::Value;
 use std::time::Duration;
 
 const COMMANDS_AT_ONCE: usize = 64;
-/// A job cannot be ended while it is being held or released, so the removal looks again.
+/// A job cannot be ended while it is being held or released, so the removal tries several times.
 const ROUNDS: usize = 20;
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 
@@ -66,7 +66,7 @@ async fn remove(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpRespon
     }
 }
 
-/// The first command refuses all of the person's requests, so nothing new appears while the others end what is there.
+/// The first command blocks the person's requests, so that no new work appears while the later commands end the existing work.
 async fn shut_out(api: &BatchApi, name: &str) -> Result<Removal, Error> {
     let action = Action::PersonChange { name: name.to_owned(), change: PersonChange::Remove };
     api.engine.propose(keys::CLUSTER, action).await??;
@@ -103,7 +103,7 @@ async fn shut_out(api: &BatchApi, name: &str) -> Result<Removal, Error> {
     Err(Error::new(Code::OperationInvalidForCurrentState).because(why))
 }
 
-/// The commands that end what still acts for a person in an account.
+/// The commands that end everything that still runs on a person's behalf in an account.
 fn endings(cluster: &Cluster, account: AccountId, name: &str) -> impl Iterator<Item = Action> {
     let logins = (cluster.access_tokens(account).filter(move |token| token.rights.person() == Some(name)))
         .map(|token| Action::AccessChange { change: AccessChange::Revoke(token.name.clone()) });

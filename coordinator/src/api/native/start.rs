@@ -63,7 +63,7 @@ pub(crate) async fn change(
     Ok(before)
 }
 
-/// The commands that make a change below cluster version 11, where a job has one condition at a time. `None` if none do.
+/// Expresses a change in the commands below cluster version 11, where a job has one condition at a time; `None` if impossible.
 fn in_released_form(
     api: &BatchApi,
     account: AccountId,

@@ -1,5 +1,5 @@
-//! `/lote/storage`: how the chunks of all coordinators are kept, `/lote/storage/verify` and `/repair`, which have every
-//! one of them begin such a pass, and `/copies`, which sets on how many of them the account's content is to lie. Signed like a Batch request.
+//! `/lote/storage` reports the state of the chunks on all coordinators. `/lote/storage/verify` and `/repair` start such a pass on every
+//! coordinator, and `/copies` sets how many coordinators store the account's content. Signed like a Batch request.
 
 use super::members::{Admin, change_of};
 use crate::api::batch::{self, Caller, For, Pages};
@@ -23,7 +23,7 @@ use std::time::Duration;
 /// A coordinator that takes longer is shown as silent.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Whom the pages ask.
+/// Gives the handlers access to the stores of all coordinators.
 #[derive(Clone)]
 pub struct Stores {
     pub engine: Engine,
@@ -40,7 +40,7 @@ impl std::fmt::Debug for Stores {
     }
 }
 
-/// Registers the pages; before anything that takes every path.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig, stores: Stores) {
     config
         .app_data(web::Data::new(stores))
@@ -57,7 +57,7 @@ struct Copies {
     copies: u8,
 }
 
-/// Sets on how many coordinators the content of the caller's account is to lie.
+/// Sets how many coordinators store the content of the caller's account.
 async fn copies(
     Caller { account, .. }: Caller,
     stores: web::Data<Stores>,
@@ -68,7 +68,7 @@ async fn copies(
     let action = Action::Blob(Box::new(BlobAction::Copies { copies }));
     let answer = change_of(&admin, account, action, || json!({ "copies": copies })).await;
     if answer.status().is_success() {
-        // What lies on too few is not to wait for the next turn.
+        // Repair now, so that under-replicated content does not wait for the next scheduled pass.
         begin_everywhere(&stores, Work::Repair).await;
     }
     answer
@@ -90,7 +90,7 @@ async fn free(Caller { account, .. }: Caller, stores: web::Data<Stores>) -> Http
     begin(account, &stores, Work::Free).await
 }
 
-/// Answers with the state of things from before it began, and on which coordinators it did.
+/// Starts `work`. Responds with the status from before the start, and with the coordinators that started it.
 async fn begin(account: AccountId, stores: &Stores, work: Work) -> HttpResponse {
     let mut before = shown(stores, account).await;
     let begun = begin_everywhere(stores, work).await;
@@ -101,7 +101,7 @@ async fn begin(account: AccountId, stores: &Stores, work: Work) -> HttpResponse 
     HttpResponse::Accepted().json(before)
 }
 
-/// Those that begin. One of an older build may not know the work.
+/// Returns the coordinators that started the work. An older build may not support it.
 pub(crate) async fn begin_everywhere(stores: &Stores, work: Work) -> Vec<PeerId> {
     stores.upkeep.begin(work);
     let others = (stores.others)().all();
@@ -129,7 +129,7 @@ pub(crate) async fn shown(stores: &Stores, account: AccountId) -> Value {
         Some(Response::Status(status)) => (*peer, Some(*status)),
         _ => (*peer, None),
     }));
-    // What was found out before the coordinators changed says nothing of now.
+    // Refresh first: findings from before a change of coordinators are stale.
     stores.versions.refresh().await;
     let told = stores.versions.told().into_values().map(|told| told.condition.copies);
     let (files, bytes, copies, found) = stores.engine.read(|cluster| {
@@ -142,10 +142,10 @@ pub(crate) async fn shown(stores: &Stores, account: AccountId) -> Value {
         stores.engine.read(|cluster| cluster.member(&peer).map(|member| member.name.clone()))
     };
     let known: Vec<&Status> = all.iter().filter_map(|(_, status)| status.as_ref()).collect();
-    // Everyone counts all references; whoever did so last knows best.
+    // Every coordinator counts all references, so use the most recent count.
     let newest = known.iter().max_by_key(|status| status.repair.finished_ms);
     let ratio = newest.filter(|status| status.sampled_distinct > 0).map(|status| {
-        // With two digits.
+        // Keep two decimal places.
         (status.sampled * 100 / status.sampled_distinct) as f64 / 100.0
     });
     let sum = |of: fn(&Status) -> u64| known.iter().map(|status| of(status)).sum::<u64>();
@@ -158,7 +158,7 @@ pub(crate) async fn shown(stores: &Stores, account: AccountId) -> Value {
         "bytes": sum(|status| status.bytes),
         "unreferencedChunks": sum(|status| status.unreferenced),
         "unreferencedBytes": sum(|status| status.unreferenced_bytes),
-        // As far as is known: everything was looked at if they are whole.
+        // Reflects current knowledge; true only if all chunks were checked.
         "areWhole": found.are_whole,
         "underReplicated": found.missing,
         "lost": found.lost,
@@ -172,7 +172,7 @@ pub(crate) async fn shown(stores: &Stores, account: AccountId) -> Value {
     })
 }
 
-/// Blobs and their bytes, whatever they share.
+/// Counts the blobs and their bytes, before deduplication.
 fn files(blobs: &Blobs) -> (usize, u64) {
     (blobs.counts().1, blobs.bytes())
 }

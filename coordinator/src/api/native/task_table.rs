@@ -14,7 +14,7 @@ use lote_api::tasks::{TaskPage, TaskRow, TaskStatus};
 use lote_shared::model::{TaskId, TaskResult, TaskState};
 use serde::Deserialize;
 
-/// A page ends after so many tasks, or so many bytes of commands and inputs.
+/// Page limits: the number of tasks, and the bytes of commands and inputs.
 const TASKS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1 << 20;
 
@@ -47,7 +47,7 @@ pub(super) fn status(cluster: &Cluster, task: &TaskRecord) -> TaskStatus {
     TaskStatus::of(task.state().as_str(), has_failed, job_has_ended)
 }
 
-/// Reads the store.
+/// Builds one page of the table. Reads from disk.
 fn page(engine: &Engine, caller: &Caller, job: &str, after: Option<&str>) -> Result<TaskPage, Error> {
     let as_id = |id| TaskId::new(id).map_err(|error| Error::property("after", id, error.to_string()));
     let after = after.map(as_id).transpose()?;
@@ -66,7 +66,7 @@ fn page(engine: &Engine, caller: &Caller, job: &str, after: Option<&str>) -> Res
             break;
         }
         let spec = engine.task_spec(caller.account, task.key)?.ok_or(Code::TaskNotFound)?;
-        // The figures of a task in a container are those of the container's runtime.
+        // For a container task, the figures measure only the container runtime.
         if row.run_ms.is_some() && spec.container.is_none() {
             row.peak_mib = measured::peak_mib(engine, caller.account, task.key, task.attempt);
             row.awaits_usage = row.peak_mib.is_none() && measured::has_just_ended(&task);

@@ -17,7 +17,7 @@ const COUNTED_MAX: usize = 20_000;
 pub struct QueuePosition {
     /// Position in the queue; 1 means that this job gets the next free slot.
     pub place: u64,
-    /// Estimated wait. A job that claims resources has one only while machines are reserved for it; another job once a task has ended.
+    /// Estimated wait. Known for a job that claims resources only while it has a reservation, and for other jobs once a task has ended.
     pub in_ms: Option<u64>,
 }
 

@@ -6,8 +6,8 @@
 //! op := eq|ne|gt|ge|lt|le ; literal := 'string' | integer | true | false | DateTime'…'
 //! ```
 //!
-//! What may be compared with what is a table per list ([`Field`]). Filters come from the network: length, depth and
-//! number of comparisons are bounded. A member that is absent equals nothing and differs from everything.
+//! Each list has a table of its filterable members and their operators ([`Field`]). Filters come from the network: length, depth and number
+//! of comparisons are bounded. A member that is absent equals nothing and differs from everything.
 
 use lote_shared::model::Timestamp;
 use std::cmp::Ordering;
@@ -34,9 +34,9 @@ pub enum Operators {
     Equal,
     /// `eq`, `ne`
     Equality,
-    /// All six.
+    /// All six comparison operators.
     Ordered,
-    /// All six and `startswith`.
+    /// All six comparison operators and `startswith`.
     OrderedAndPrefix,
     /// `startswith` alone.
     Prefix,
@@ -45,7 +45,7 @@ pub enum Operators {
 /// A member that a list can be filtered by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Field {
-    /// As in filters: `executionInfo/exitCode`.
+    /// The path as filters write it, such as `executionInfo/exitCode`.
     pub path: &'static str,
     pub kind: Kind,
     pub operators: Operators,
@@ -80,7 +80,7 @@ impl<'a> Value<'a> {
 #[error("{what} at position {position}")]
 pub struct Error {
     pub what: String,
-    /// Byte in the filter, from 0.
+    /// Byte offset of the error in the filter.
     pub position: usize,
 }
 
@@ -168,12 +168,12 @@ enum Expression {
     StartsWith(&'static str, String),
 }
 
-/// A filter that was read and may be asked.
+/// A parsed filter, ready to evaluate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Filter(Expression);
 
 impl Filter {
-    /// Reads a filter over these members.
+    /// Parses a filter that may refer to `fields`.
     pub fn parse(text: &str, fields: &[Field]) -> Result<Filter, Error> {
         if text.len() > LENGTH_MAX {
             let what = format!("the filter has more than {LENGTH_MAX} characters");
@@ -187,7 +187,7 @@ impl Filter {
         }
     }
 
-    /// Whether something with these members passes.
+    /// Whether a record passes the filter. `member` looks up the record's values.
     pub fn matches<'a>(&self, member: &impl Fn(&str) -> Value<'a>) -> bool {
         fn holds<'a>(expression: &Expression, member: &impl Fn(&str) -> Value<'a>) -> bool {
             match expression {
@@ -205,7 +205,7 @@ impl Filter {
         holds(&self.0, member)
     }
 
-    /// Lower-cased values outside which nothing can pass, if the filter pins this member by `eq`.
+    /// If the filter restricts this member with `eq`, returns the only values that can pass, in lower case.
     pub fn pinned(&self, path: &str) -> Option<BTreeSet<String>> {
         fn pinned(expression: &Expression, path: &str) -> Option<BTreeSet<String>> {
             match expression {
@@ -243,7 +243,7 @@ enum Token {
     Time(Timestamp),
 }
 
-/// Cuts a filter into tokens and where each begins.
+/// Splits a filter into tokens, each with its byte offset.
 fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
     let mut tokens = Vec::new();
     let mut rest = text.char_indices().peekable();
@@ -258,7 +258,7 @@ fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
                 loop {
                     match rest.next() {
                         None => return Err(Error { what: "a quoted text has no end".into(), position: at }),
-                        // Two quotes are one inside the text.
+                        // A doubled quote inside a string stands for one quote.
                         Some((_, '\'')) if rest.next_if(|(_, c)| *c == '\'').is_some() => content.push('\''),
                         Some((_, '\'')) => break,
                         Some((_, c)) => content.push(c),

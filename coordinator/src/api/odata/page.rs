@@ -1,5 +1,5 @@
-//! How a list goes on: the position behind the last item shown, as an opaque `$skiptoken`, inside an absolute link
-//! that repeats every parameter of the request (`batch-wire.md` §8).
+//! Pagination: encodes the position after the last item shown, as an opaque `$skiptoken`, inside an absolute link that repeats every
+//! parameter of the request (`batch-wire.md` §8).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -8,9 +8,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 /// Longest position; anything longer was not made by us.
 const POSITION_MAX: usize = 4_096;
 
-/// What may stand unencoded in a query value.
+/// The characters that are percent-encoded in a query value.
 const VALUE: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// Names also keep the `$`.
+/// In parameter names, `$` also stays unencoded.
 const NAME: AsciiSet = VALUE.remove(b'$');
 
 /// A position as a token: base64url survives being decoded and encoded again.
@@ -18,7 +18,7 @@ pub fn token(position: &str) -> String {
     URL_SAFE_NO_PAD.encode(position)
 }
 
-/// The position in a token; `None` if it is none of ours.
+/// Decodes a token; `None` if this service did not produce it.
 pub fn position(token: &str) -> Option<String> {
     if token.len() > POSITION_MAX * 2 {
         return None;

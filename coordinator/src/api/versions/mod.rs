@@ -1,4 +1,4 @@
-//! Routes and answers for the commands of released builds. Each is an adapter on a current one, and keeps the release's shape.
+//! Routes and responses for the CLI of earlier releases. Each adapts a current route to the release's format.
 
 pub mod job;
 pub mod queue;

@@ -52,7 +52,7 @@ async fn whole_queue(
     let words =
         |text: &str| text.split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect::<Vec<_>>();
     let filter = JobFilter {
-        // A word that is no number names no job.
+        // An entry that is not a number matches no job.
         numbers: words(&numbers).iter().map(|number| number.parse().unwrap_or(u64::MAX)).collect(),
         ids: words(&ids),
         users: owner.into_iter().collect(),
@@ -78,7 +78,7 @@ async fn whole_queue(
             is_cut = true;
             break;
         }
-        // The release went on with the jobs when it had reached its number of tasks.
+        // That release kept listing jobs after it had reached its task limit.
         if tasks >= TASKS_MAX {
             (is_cut, after.task, query.tasks) = (true, None, TaskDetail::Open);
         }
@@ -93,7 +93,7 @@ async fn whole_queue(
     })
 }
 
-/// Puts a job into the release's words. There a job with a begin time was held, and `startsAt` was that time and never an estimate.
+/// Converts a job to the release's format. There a job with a begin time was held, and `startsAt` was that time and never an estimate.
 fn as_released(mut job: JobView) -> JobView {
     let is_disabled = matches!(job.state, JobState::Disabled | JobState::Disabling);
     job.starts_at = job.start.not_before.map(|at| at.0);

@@ -1,4 +1,4 @@
-//! The form for a new job, also for one that is like another with changes.
+//! The form for a new job, which can also start as a copy of an existing job.
 
 use super::new_job::{Many, NewJob};
 use super::{Field, Typed, like};
@@ -81,14 +81,14 @@ pub fn read(typed: &mut Typed) -> NewJob {
             typed.read::<Numbers>("numbers");
             Many::Numbers(typed.get("numbers").to_owned())
         }
-        // Its files are not known before they are asked for.
+        // `list_files` lists the container's files later.
         "files" => {
             typed.needed("from", "Which container?");
             Many::One
         }
         "lines" => {
             typed.needed("lines", "Write a line for each task");
-            // A program without a mark gets the line as its last argument; a script would never see it.
+            // Without a `{}` placeholder, a program gets the line as its last argument, but a shell script would never see the line.
             let command = typed.get("command");
             if shell::needs_shell(command) && !script::has_mark(command) && !command.contains(ENTRY) {
                 typed.refuse("command", "write {} where the line belongs");
@@ -157,7 +157,7 @@ pub fn pools(ask: &PageRequest) -> Vec<String> {
         .read(|cluster| cluster.pools(account, None).map(|pool| pool.id.to_string()).collect())
 }
 
-/// Containers whose files the visitor may read; those of jobs are left out.
+/// The containers that the visitor may read, except the containers of files sent with jobs.
 fn containers(ask: &PageRequest) -> Vec<String> {
     let account = ask.visitor.caller.account;
     let names: Vec<String> = ask.console.api.engine.read(|cluster| {
@@ -195,7 +195,7 @@ fn list_files(ask: &PageRequest, typed: &mut Typed, job: &mut NewJob) {
     job.inputs.push(format!("{container}/{{}}"));
 }
 
-/// The command and its pool.
+/// Renders the fields for the command and the pool.
 pub fn first_fields(ask: &PageRequest, typed: &Typed) -> Markup {
     let command = Field {
         name: "command",
@@ -210,7 +210,7 @@ pub fn first_fields(ask: &PageRequest, typed: &Typed) -> Markup {
     }
 }
 
-/// Whether something was typed, or is wrong, in the part that is closed at first.
+/// Whether the initially collapsed part of the form has input or an error.
 pub fn has_more(typed: &Typed, own: &[&str]) -> bool {
     let names = own.iter().chain(&["slots", "retries", "time_limit", "priority", "variables"]);
     names.into_iter().any(|name| !typed.get(name).is_empty() || typed.why(name).is_some())

@@ -29,12 +29,12 @@ use std::str::FromStr;
 #[derive(Debug, Clone, Default)]
 pub struct Typed {
     values: Vec<(String, String)>,
-    /// By the names of fields; those without one are about all of it.
+    /// Errors by field name. An error with an empty name concerns the whole form.
     wrong: Vec<(&'static str, String)>,
 }
 
 impl Typed {
-    /// Without blanks around it; empty if it is not there.
+    /// A field's trimmed value; empty if the field is missing.
     pub fn get(&self, name: &str) -> &str {
         self.values.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value.trim())
     }
@@ -60,14 +60,14 @@ impl Typed {
         self.get(name).to_owned()
     }
 
-    /// `None`: it is empty, or wrong.
+    /// Parses a field; `None` if it is empty or invalid.
     pub fn read<T: FromStr<Err: Display>>(&mut self, name: &'static str) -> Option<T> {
         let text = self.get(name).to_owned();
         let read = (!text.is_empty()).then(|| text.parse::<T>())?;
         read.map_err(|error| self.refuse(name, error.to_string())).ok()
     }
 
-    /// A whole number within these bounds; the first of them if it is empty.
+    /// Parses an integer within these bounds. Returns `usual` if the field is empty or invalid.
     pub fn number(&mut self, name: &'static str, (least, most): (i64, i64), usual: i64) -> i64 {
         match self.get(name) {
             "" => usual,
@@ -89,13 +89,13 @@ impl Typed {
     }
 }
 
-/// One line to type into.
+/// A text input of a form.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Field<'a> {
     pub name: &'a str,
     pub label: &'a str,
     pub hint: &'a str,
-    /// Lines that it has room for, if it takes several.
+    /// The number of visible lines, for a multi-line input.
     pub rows: Option<u8>,
     /// Suggested values. The user may type any other value.
     pub choices: &'a [String],
@@ -168,7 +168,7 @@ impl Kind {
         }
     }
 
-    /// The command that stands for what was typed, as far as that is good.
+    /// The CLI command that is equivalent to the valid part of the input.
     fn command(self, ask: &PageRequest, typed: &mut Typed) -> String {
         match self {
             Kind::Job => {
@@ -181,7 +181,7 @@ impl Kind {
         }
     }
 
-    /// Makes it; gives the address of its page. `None`: something is wrong with what was typed.
+    /// Creates the object and returns the URL of its page; `None` if the input is invalid.
     async fn make(self, ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>, Error> {
         match self {
             Kind::Job => job::make(ask, typed).await,
@@ -191,7 +191,7 @@ impl Kind {
     }
 }
 
-/// The page of a form; `None`: there is none of this name.
+/// Renders the form `name`; `None` if there is no such form.
 pub async fn page(ask: &PageRequest, address: &Address, name: &str) -> Option<Page> {
     let kind = Kind::of(name)?;
     let mut typed = kind.begin(ask, address).await;
@@ -225,7 +225,7 @@ fn shown(ask: &PageRequest, kind: Kind, typed: &Typed, command: &str) -> Page {
     Page::new(kind.title(), vec![("form", html)])
 }
 
-/// Takes what was typed into a form.
+/// Handles a submitted form.
 pub async fn take(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> HttpResponse {
     let address = Address::of(&ask.request);
     let kind = match &address.parts[..] {

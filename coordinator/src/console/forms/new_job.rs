@@ -8,7 +8,7 @@ use lote_shared::typed::lists::List;
 use lote_shared::typed::numbers::Numbers;
 use lote_shared::typed::shell;
 
-/// Tasks that are made one by one.
+/// Maximum number of tasks that are created individually.
 const FEW_MAX: u64 = 100_000;
 
 /// The values for which a job gets one task each.
@@ -16,28 +16,28 @@ const FEW_MAX: u64 = 100_000;
 pub enum Many {
     #[default]
     One,
-    /// As they are typed, e.g. `1-100`.
+    /// Task numbers as the user typed them, e.g. `1-100`.
     Numbers(String),
     Lines(Vec<String>),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewJob {
-    /// Empty: it gets one.
+    /// If empty, an id is generated.
     pub id: String,
     pub pool: String,
     /// The command's words, as the node runs them.
     pub words: Vec<String>,
     pub many: Many,
     pub priority: i16,
-    /// 0 is 1.
+    /// Slots per task; 0 counts as 1.
     pub slots: u16,
     pub retries: i32,
     pub limit_s: Option<u64>,
     pub max_parallel: Option<u32>,
     pub request: Demand,
     pub variables: Vec<(String, String)>,
-    /// As [`made::input`] takes them.
+    /// The input files, in the syntax of [`made::input`].
     pub inputs: Vec<String>,
     /// Patterns of files that are stored, and the container; empty for the user's default.
     pub stores: (Vec<String>, String),
@@ -66,7 +66,7 @@ impl NewJob {
         given.flatten().collect()
     }
 
-    /// The command that makes it.
+    /// The CLI command that submits this job.
     pub fn command(&self) -> String {
         let mut own = Vec::new();
         let mut option = |name: &str, value: String| own.extend([name.to_owned(), value]);

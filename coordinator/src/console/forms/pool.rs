@@ -67,7 +67,7 @@ fn start(typed: &Typed) -> String {
 }
 
 pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>, Error> {
-    // It finds what is wrong.
+    // Building the command validates the input.
     command(typed);
     if !typed.is_good() {
         return Ok(None);

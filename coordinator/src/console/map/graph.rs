@@ -9,16 +9,16 @@ use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Jobs of more tasks are drawn by steps.
+/// Jobs with more tasks than this are drawn as steps instead of single tasks.
 const SINGLE: usize = 100;
-/// With more, the graph is unreadable and browsers slow down.
+/// With more steps, the graph is unreadable and browsers slow down.
 const STEPS_MAX: usize = 300;
 const TIES_MAX: usize = 3_000;
 const ROW: usize = 40;
 /// Minimum width of a column.
 const WIDTH: usize = 180;
 
-/// A task, or all whose names differ in their digits alone.
+/// A box in the graph: one task, or all tasks whose names differ only in digits.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct Step {
     tasks: u64,
@@ -68,7 +68,7 @@ async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>>
             step.tasks += 1;
             step.failed += u64::from(kind == Kind::Failed);
             step.done += u64::from(kind == Kind::Done);
-            // Tasks of an array share theirs.
+            // Tasks of an array share their dependencies, so process them only once.
             let tied = ties.map(|ties| (name, ties));
             let is_known = |(name, ties): &(String, Arc<TaskTies>)| {
                 last.as_ref().is_some_and(|(of, last)| of == name && Arc::ptr_eq(last, ties))
@@ -87,11 +87,11 @@ async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>>
     Some(steps)
 }
 
-/// Column and row of each step: it stands behind all that it waits for. A circle begins at the first of its names.
+/// Assigns each step a column and a row, to the right of all its dependencies. A cycle is broken at its first name.
 fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
     let numbers: BTreeMap<&str, usize> =
         steps.keys().enumerate().map(|(at, name)| (name.as_str(), at)).collect();
-    // How many steps each waits for, and who waits for it.
+    // For each step: the number of its dependencies, and the steps that depend on it.
     let (mut waits, mut next) = (vec![0_usize; steps.len()], vec![Vec::new(); steps.len()]);
     for (at, step) in steps.values().enumerate() {
         for before in step.on.iter().filter_map(|on| numbers.get(on.as_str())).filter(|before| **before != at)
@@ -119,7 +119,7 @@ fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
                 }
             }
         }
-        // Only those of a circle are left when nothing is ready.
+        // If no step is ready, the remaining steps are blocked by a cycle.
         let Some(first) = all.find(|at| !is_placed[*at]) else { break };
         ready.push_back(first);
     }
@@ -153,7 +153,7 @@ fn shown(steps: &BTreeMap<String, Step>) -> Markup {
     let lines = steps.iter().flat_map(|(name, step)| step.on.iter().map(move |on| (on, name)));
     let line = |((x1, y1), (x2, y2)): ((usize, usize), (usize, usize))| {
         let (x1, y1, y2) = (x1 + box_width, y1 + 14, y2 + 14);
-        // One that passes a column goes below the boxes in its way.
+        // An edge that skips a column is routed below the boxes in its way.
         match x2 > x1 + width {
             true => format!("{x1},{y1} {},{} {},{} {x2},{y2}", x1 + 20, y1 + 20, x2 - 20, y1 + 20),
             false => format!("{x1},{y1} {x2},{y2}"),

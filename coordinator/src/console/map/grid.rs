@@ -17,7 +17,7 @@ pub fn letter(group: u32) -> Option<char> {
     (place < 26).then(|| char::from(b'A' + place))
 }
 
-/// `d`, `r`, `w`, `c` and `f` for the states, and the letter of its reason for a task that failed.
+/// Encodes a task as one letter: `d`, `r`, `w`, `c` or `f` for its state, or the letter of its failure group.
 fn look(cluster: &Cluster, job: JobKey, task: &TaskRecord) -> char {
     let task = cluster.latest_of(job, task);
     let kind = Kind::of(task);
@@ -25,7 +25,7 @@ fn look(cluster: &Cluster, job: JobKey, task: &TaskRecord) -> char {
     reason.or_else(|| kind.name().chars().next()).unwrap_or('w')
 }
 
-/// `d2Aw3`: two are done, one failed for the reason A, three wait.
+/// Run-length encoded states. In `d2Aw3`, two tasks are done, one is in failure group A, and three wait.
 #[derive(Default)]
 struct Looks {
     text: String,
@@ -44,7 +44,7 @@ impl Looks {
     }
 
     fn write(&mut self) {
-        // A text takes whatever it is given.
+        // Writing to a string cannot fail.
         let _ = match self.last.take() {
             Some((look, 1)) => write!(self.text, "{look}"),
             Some((look, length)) => write!(self.text, "{look}{length}"),
@@ -53,10 +53,10 @@ impl Looks {
     }
 }
 
-/// Ids that count up.
+/// A run of ids with consecutive numbers.
 struct Counting {
     first: TaskId,
-    /// The digits at the end of the first one, how many there are, and what stands before them.
+    /// The first id's trailing number, its count of digits, and the prefix before it.
     number: u64,
     width: usize,
     before: usize,
@@ -68,7 +68,7 @@ impl Counting {
         let text = first.as_str();
         let before = text.trim_end_matches(|c: char| c.is_ascii_digit()).len();
         let number = text[before..].parse().ok();
-        // Digits that are no number are a name.
+        // Digits that do not parse as a number count as part of the name.
         let before = number.map_or(text.len(), |_| before);
         let width = text.len() - before;
         Counting { first: first.clone(), number: number.unwrap_or(0), width, before, length: 1 }
@@ -83,7 +83,7 @@ impl Counting {
     }
 }
 
-/// `7*3,a,frame-009*2`: 7, 8, 9, a, frame-009, frame-010.
+/// Run-length encoded ids. `7*3,a,frame-009*2` means 7, 8, 9, a, frame-009, frame-010.
 #[derive(Default)]
 struct Ids {
     text: String,
@@ -107,7 +107,7 @@ impl Ids {
     fn write(&mut self) {
         let Some(Counting { first, length, .. }) = self.last.take() else { return };
         let joint = if self.text.is_empty() { "" } else { "," };
-        // A text takes whatever it is given.
+        // Writing to a string cannot fail.
         let _ = match length {
             1 => write!(self.text, "{joint}{first}"),
             _ => write!(self.text, "{joint}{first}*{length}"),

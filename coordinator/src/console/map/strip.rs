@@ -1,4 +1,4 @@
-//! A job's tasks from first to last in one line. Each of its parts stands for some neighbours, and has the look of the one that most needs to be seen.
+//! Draws all tasks of a job as one strip. Each segment covers some consecutive tasks, and has the colour of their most important state.
 
 use super::super::Console;
 use super::super::words::{Kind, Sense, said};
@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PARTS: usize = 200;
-/// So few tasks are drawn apart, and can be counted.
+/// Up to this many tasks are drawn with gaps, so that they can be counted.
 const APART: usize = 40;
-/// Between two strips of a job that has not ended.
+/// Interval between redraws of an unfinished job's strip.
 const EVERY: Duration = Duration::from_secs(10);
 /// A page waits this long for its strips. The strips of large jobs arrive with the next update.
 const WITHIN: Duration = Duration::from_millis(50);
@@ -26,7 +26,7 @@ const KEPT_MAX: usize = 10_000;
 /// If tasks of several kinds share a part of the strip, the kind that is last here gives the colour.
 const ORDER: [Kind; 5] = [Kind::Done, Kind::Waiting, Kind::Cancelled, Kind::Running, Kind::Failed];
 
-/// A strip without the sentence that says what it shows.
+/// A strip without its text description.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Drawn {
     width: usize,
@@ -38,7 +38,7 @@ struct Drawn {
 struct Parts {
     total: usize,
     seen: usize,
-    /// Places in [`ORDER`].
+    /// Each segment's kind, as an index into [`ORDER`].
     looks: Vec<usize>,
 }
 
@@ -65,7 +65,7 @@ impl Parts {
         let mut drawn = Drawn { width, are_apart, ..Drawn::default() };
         let mut from = 0;
         for run in self.looks.chunk_by(|one, next| one == next) {
-            // A text takes whatever it is given.
+            // Writing to a string cannot fail.
             let _ = write!(drawn.paths[run[0]], "M{from} 7h{}", run.len() * step);
             from += run.len() * step;
         }
@@ -77,16 +77,16 @@ struct Strip {
     counts: TaskCounts,
     has_ended: bool,
     again_at: Duration,
-    /// `None`: the first one is being made.
+    /// `None` while the job's first strip is being drawn.
     drawn: Option<Arc<Drawn>>,
 }
 
-/// By job.
+/// The cached strip of each job.
 #[derive(Default)]
 pub struct Strips(Mutex<BTreeMap<JobKey, Strip>>);
 
 impl Strips {
-    /// Whether this job needs a new one, which the asker makes then.
+    /// Whether the job needs a new strip. If so, the caller must draw it.
     fn is_due(&self, job: JobKey, counts: TaskCounts, has_ended: bool) -> bool {
         let (mut strips, now) = (self.0.lock(), monotonic());
         let known = strips.get(&job);
@@ -105,7 +105,7 @@ impl Strips {
     }
 }
 
-/// Has the strips of these jobs made where that is due, small jobs first.
+/// Redraws the outdated strips of these jobs, small jobs first.
 pub async fn prepare(console: &Console, jobs: &[JobKey]) {
     let mut due: Vec<(usize, JobKey)> = console.api.engine.read(|cluster| {
         let jobs = jobs.iter().filter_map(|job| cluster.job(*job)).map(|job| cluster.with_retries(job));

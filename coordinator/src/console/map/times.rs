@@ -1,4 +1,4 @@
-//! When the tasks of a job ran, a lane for each machine.
+//! Draws when a job's tasks ran, with a lane for each machine.
 
 use super::super::words::{Kind, count, counted};
 use super::super::{Console, PageRequest, inputs};
@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Tasks that are drawn: those that began last.
+/// Maximum number of tasks drawn; the most recently started tasks are chosen.
 const DRAWN: usize = 1_000;
 const LANES: usize = 60;
 const TICKS: u64 = 5;
@@ -39,7 +39,7 @@ impl Run {
     }
 }
 
-/// The latest, and how many there are in all.
+/// Returns the most recent runs, and the total number of runs.
 async fn latest(console: &Console, job: JobKey) -> (Vec<Run>, usize) {
     let (mut latest, mut all) = (Vec::new(), 0);
     let mut walk = Walk::of(console, job);
@@ -110,7 +110,7 @@ pub async fn draw(ask: &PageRequest, job: JobKey, now: Timestamp) -> Markup {
     }
 }
 
-/// A lane for each span, so that none lies over another. The latest come first.
+/// Assigns each time span a lane, so that no spans overlap. `spans` lists the latest first.
 fn beside(spans: &[(Timestamp, Timestamp)]) -> Vec<usize> {
     // When the last span of each lane begins.
     let mut lanes: Vec<Timestamp> = Vec::new();

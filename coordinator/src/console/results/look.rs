@@ -12,7 +12,7 @@ use lote_shared::words::size;
 use maud::{Markup, html};
 use std::io;
 
-/// Bytes by which a file is judged.
+/// Number of leading bytes from which a file's type is detected.
 const JUDGED_BY: usize = 4 * 1024;
 /// Maximum number of bytes in the preview of a text file.
 const SHOWN: u64 = 32 * 1024;
@@ -21,14 +21,14 @@ const COLUMNS: usize = 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
-    /// With its type, as browsers call it.
+    /// A picture, with its MIME type.
     Picture(&'static str),
     Text,
     Other,
 }
 
 impl FileKind {
-    /// Names say nothing about what a task has written.
+    /// Detects the type from the content, because a task can give a file any name.
     pub fn of(first: &[u8]) -> FileKind {
         match first {
             [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1a, b'\n', ..] => FileKind::Picture("image/png"),
@@ -49,7 +49,7 @@ fn is_text(first: &[u8]) -> bool {
     first.iter().all(is_plain) && std::str::from_utf8(first).err().is_none_or(is_cut)
 }
 
-/// The first bytes of a file, at least so many if it has them.
+/// Reads at least `least` bytes from the start of a file, or all of a shorter file.
 async fn first(pieces: &mut Pieces, least: usize) -> io::Result<Bytes> {
     let mut first = BytesMut::new();
     while first.len() < least {
@@ -59,7 +59,7 @@ async fn first(pieces: &mut Pieces, least: usize) -> io::Result<Bytes> {
     Ok(first.freeze())
 }
 
-/// Whether browsers show it as a picture.
+/// Whether browsers can show the file as a picture.
 pub async fn is_picture(ask: &PageRequest, made: &Made) -> bool {
     let Ok((_, mut pieces)) = open(ask, &made.place, &made.path, Some(16)).await else { return false };
     first(&mut pieces, 16).await.is_ok_and(|first| matches!(FileKind::of(&first), FileKind::Picture(_)))
@@ -92,7 +92,7 @@ pub async fn serve(ask: &PageRequest, place: &ResultLocation, path: &str, is_dow
     response.body(SizedStream::new(length, futures::stream::once(async { Ok(first) }).chain(pieces)))
 }
 
-/// Has a browser store it under its name.
+/// The `Content-Disposition` value that makes a browser save the file under its name.
 pub fn attachment(path: &str) -> String {
     let name = path.rsplit('/').next().unwrap_or_default();
     format!("attachment; filename*=UTF-8''{}", crate::console::address::encoded(name))
@@ -124,7 +124,7 @@ pub async fn shown(ask: &PageRequest, made: &Made) -> Markup {
 
 fn text(made: &Made, text: &str) -> Markup {
     let is_cut = made.length > SHOWN;
-    // The last line is not whole then.
+    // Drop the incomplete last line of a truncated text.
     let text = if is_cut { text.rsplit_once('\n').map_or(text, |(whole, _)| whole) } else { text };
     let name = made.path.to_lowercase();
     let rows = if name.ends_with(".csv") || name.ends_with(".tsv") { table(text) } else { Vec::new() };
@@ -142,7 +142,7 @@ fn text(made: &Made, text: &str) -> Markup {
     }
 }
 
-/// The cells of a table with commas, semicolons or tabs between them. Quotes keep what they enclose, and two stand for one.
+/// Parses CSV with commas, semicolons or tabs as separators. Cells may be quoted, and a doubled quote stands for one quote.
 fn table(text: &str) -> Vec<Vec<String>> {
     let head = text.lines().next().unwrap_or_default();
     let between = [',', ';', '\t'].into_iter().max_by_key(|one| head.matches(*one).count()).unwrap_or(',');

@@ -19,19 +19,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TASKS: usize = 100;
-/// Files of one task that are listed, among them its input files.
+/// Maximum number of files listed per task, including its input files.
 const LOOKED_AT: usize = 1_000;
-/// Files of one task that are shown.
+/// Maximum number of files shown per task.
 const EACH: usize = 6;
-/// Files of all tasks of a page, which would be too long with more.
+/// Maximum number of files shown on one page.
 const FILES: usize = 200;
 /// Maximum number of files shown for a container in which several tasks store their results.
 const SHARED: usize = 100;
-/// Nodes that are asked at once.
+/// Maximum number of concurrent requests to nodes.
 const AT_ONCE: usize = 64;
 const KEPT_MAX: usize = 5_000;
 const KEPT_FOR: Duration = Duration::from_secs(60);
-/// Where a node did not answer.
+/// Delay before retrying a node that did not answer.
 const ASKED_AGAIN: Duration = Duration::from_secs(5);
 
 /// A file that a page shows.
@@ -63,7 +63,7 @@ impl Sheet {
     }
 }
 
-/// Or why the files cannot be listed.
+/// The result files, or the reason why they cannot be listed.
 type Outcome = Result<Sheet, String>;
 
 struct CachedResults {
@@ -94,7 +94,7 @@ impl Seen {
     }
 }
 
-/// Where a page begins: at a task, or after it, and how many come before.
+/// A page's start: at or after a task, with the number of preceding tasks.
 #[derive(Clone, Copy)]
 struct Begin {
     task: TaskKey,
@@ -136,7 +136,7 @@ async fn tasks(ask: &PageRequest, job: JobKey, begin: Begin) -> (Vec<Seen>, Opti
     (found, has_more.then_some(next))
 }
 
-/// `None`: the task has not ended.
+/// Returns a task's results; `None` if the task has not ended.
 async fn outcome(ask: &PageRequest, finder: &Finder<'_>, task: &Seen) -> Option<Arc<Outcome>> {
     let (now, ran) = (monotonic(), task.ran?);
     let known = |known: &CachedResults| (now < known.until).then(|| Arc::clone(&known.outcome));
@@ -178,7 +178,7 @@ fn picture(made: &Made, of: &str, is_input: bool) -> Markup {
     }
 }
 
-/// A task that has no picture, in the place of one.
+/// Renders a placeholder for a task without a picture.
 fn gap(ask: &PageRequest, job: &JobRecord, task: &Seen, is_missing: bool) -> Markup {
     let text = match task.kind {
         _ if is_missing => "files missing",
@@ -207,7 +207,7 @@ fn own_folder(ask: &PageRequest, task: TaskKey) -> Option<String> {
     ask.console.api.engine.task_spec(ask.visitor.caller.account, task).ok()??.process?.folder
 }
 
-/// The first of these tasks that has no room on the page.
+/// The index of the first task that does not fit on the page.
 fn full(outcomes: &[Option<Arc<Outcome>>]) -> Option<usize> {
     let files = |outcome: &Option<Arc<Outcome>>| match outcome.as_deref() {
         Some(Ok(sheet)) => sheet.files.len(),

@@ -1,4 +1,4 @@
-//! All results of a job as one zip, which is made while it is sent. Missing files are named before.
+//! Streams all results of a job as one zip. If files are missing, a page lists them before the download.
 
 use super::{Finder, Made, ResultLocation, Shared, Span, open, stored};
 use crate::auth::rights::Right;
@@ -24,23 +24,23 @@ use tokio::sync::mpsc;
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipWriter};
 
-/// Tasks whose nodes are asked before anything is sent.
+/// Maximum number of tasks in a zip, because their nodes are queried before the download starts.
 const TASKS_MAX: usize = 50_000;
-/// Files of one zip: their names are held until it is sent.
+/// Maximum number of files in a zip, because their names stay in memory until it is sent.
 const FILES_MAX: usize = 200_000;
 const FILES_OF_A_TASK: usize = 100_000;
-/// Nodes that are asked at once.
+/// Maximum number of concurrent requests to nodes.
 const AT_ONCE: usize = 32;
-/// Files that are opened before it is their turn.
+/// Number of files that are opened in advance.
 const AHEAD: usize = 16;
-/// Tasks that are named.
+/// Maximum number of tasks named in the list of missing results.
 const NAMED: usize = 200;
-/// From here on a file needs longer numbers.
+/// Files from this size on use the ZIP64 format.
 const LARGE: u64 = 1 << 31;
 
 #[derive(Debug, Deserialize)]
 pub struct Agreed {
-    /// How many tasks may be missing.
+    /// The number of tasks with missing results that the user has accepted.
     without: Option<usize>,
 }
 
@@ -54,7 +54,7 @@ struct Plan {
     is_too_much: bool,
 }
 
-/// A name that stays below the folder where it is unpacked, whatever a task has called its files.
+/// Sanitises a file name, so that unpacking the zip cannot write outside the target folder.
 fn inside(name: &str) -> String {
     let parts = name.split(['/', '\\']).filter(|part| !matches!(*part, "" | "." | ".."));
     parts.collect::<Vec<_>>().join("/")
@@ -154,7 +154,7 @@ pub async fn of_job(ask: PageRequest, job: web::Path<String>, agreed: web::Query
         .streaming(pieces)
 }
 
-/// Before anything is sent: what will not be in it.
+/// Renders the page that lists the missing results before the download.
 fn told(job: &JobRecord, plan: &Plan) -> HttpResponse {
     let id = job.id.as_str();
     let (files, missing) = (plan.files.len() as u64, plan.missing.len());
@@ -202,7 +202,7 @@ fn written_at(ask: &PageRequest, made: &Made) -> Timestamp {
     })
 }
 
-/// In UTC, as a zip names no time zone.
+/// Converts a time for the zip, in UTC because the format has no time zone.
 fn zip_time(at: Timestamp) -> zip::DateTime {
     let (year, [month, day, hour, minute, second]) = at.to_parts();
     zip::DateTime::from_date_and_time(year, month, day, hour, minute, second).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Who has how much over time, as areas that lie on each other, and as tables. Pure.
+//! Renders each user's usage over time as a stacked area chart and as tables. Pure.
 
 use super::super::words::{count, moment};
 use lote_shared::model::Timestamp;
@@ -41,7 +41,7 @@ impl Who {
     }
 }
 
-/// In thousandths.
+/// An amount of cores and GPUs, in thousandths.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amount {
     pub cores: u64,
@@ -70,15 +70,15 @@ pub struct Column {
 #[derive(Debug, Clone, Default)]
 pub struct Chart {
     pub columns: Vec<Column>,
-    /// Columns that are one line of the table.
+    /// Number of chart columns that are merged into one table row.
     pub together: usize,
     /// Each user's current usage, or the total for a chart by days.
     pub sums: People,
-    /// Nothing is known of the time before.
+    /// No data exists before this time.
     pub since: Option<Timestamp>,
 }
 
-/// `0.3`, `4`, `1 200`.
+/// Formats an amount like `0.3`, `4` or `1 200`.
 pub fn amount(thousandths: u64) -> String {
     let tenths = (thousandths + 50) / 100;
     match (tenths / 10, tenths % 10) {
@@ -102,7 +102,7 @@ fn area(lower: &[u64], upper: &[u64]) -> String {
         let mut line = line.peekable();
         while let Some((x, y)) = line.next() {
             if line.peek().is_none_or(|(_, next)| *next != y) {
-                // Writing to a text does not fail.
+                // Writing to a string cannot fail.
                 let _ = write!(path, "V{y}H{x}");
             }
         }
@@ -208,7 +208,7 @@ impl Chart {
         }
     }
 
-    /// Who has how much, in the colours of the drawing. `when`: over the numbers.
+    /// Renders each user's usage as a table in the chart's colours. `when` is the heading of the number column.
     pub fn people(&self, of: Of, when: &str) -> Markup {
         let shown = self.shown(of);
         let sums = Chart::split(&self.sums, &shown, of);
@@ -233,7 +233,7 @@ impl Chart {
     }
 }
 
-/// The class of a person by rank; others are grey.
+/// The CSS colour class for a user's rank; users beyond `shown` are grey.
 pub fn color(rank: usize, shown: usize) -> String {
     if rank < shown { format!("who-{rank}") } else { "who-others".to_owned() }
 }
@@ -267,7 +267,7 @@ mod tests {
             drawn.contains("<path class=\"who-0\" d=\"M0 1000V820H2V1000H0Z\"><title>p9</title>"),
             "{drawn}"
         );
-        // 1 and 2 of 45.
+        // The two lightest users, with 1 and 2 of the total 45, are summed as "others".
         assert!(drawn.contains("<title>(others)</title>"), "{drawn}");
         assert!(drawn.contains("<td class=\"number\">3</td></tr></tbody>"), "{drawn}");
         assert!(!chart.has(Of::Gpus));

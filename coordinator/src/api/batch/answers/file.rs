@@ -1,9 +1,9 @@
-//! A file of a node as lists show it (`files-and-storage.md` §7).
+//! Writes a node's file as an entry of a file list (`files-and-storage.md` §7).
 
 use crate::api::batch::json::Object;
 use lote_shared::protocol::files::Properties;
 
-/// What files are served as.
+/// The content type of all served files.
 pub const CONTENT_TYPE: &str = "application/octet-stream";
 
 pub fn write(object: &mut Object, url: &str, name: &str, properties: &Properties) {
@@ -22,7 +22,7 @@ pub fn write(object: &mut Object, url: &str, name: &str, properties: &Properties
     });
 }
 
-/// `0o100644`
+/// Formats a file mode like `0o100644`.
 pub fn mode_text(mode: u32) -> String {
     format!("0o{mode:o}")
 }

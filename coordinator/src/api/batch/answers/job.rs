@@ -62,7 +62,7 @@ pub fn write_spec(object: &mut Object, version: &str, spec: &JobSpec) {
         },
     );
     metadata(object, &spec.metadata);
-    // Lote's addition to Azure's jobs, in which the releases kept a begin time.
+    // `enableAt` is Lote's extension to Azure's jobs; earlier releases stored the begin time in it.
     let begins = spec.start.as_ref().and_then(|start| start.not_before);
     object.maybe_time("enableAt", begins.filter(|_| spec.others.get::<String>("enableAt").is_none()));
     object.echo(spec.others.as_str());

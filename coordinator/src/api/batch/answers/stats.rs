@@ -1,7 +1,7 @@
 //! `stats` of tasks, jobs and schedules (`jobs-and-tasks.md` §11), written where `$expand` asks for them.
 //!
-//! What processes used of processors and disks comes some seconds after the end of an attempt; of those that run it is not
-//! known. What `readIOps` counts are calls that read, from disks or not.
+//! CPU and disk usage arrives a few seconds after an attempt ends, and is unknown for running attempts. `readIOps` counts all read calls,
+//! including reads that reach no disk.
 
 use crate::api::batch::json::Object;
 use crate::api::batch::views::Stats;
@@ -11,7 +11,7 @@ fn span(ms: u64) -> Span {
     Span::from_ms(i64::try_from(ms).unwrap_or(i64::MAX))
 }
 
-/// Integers of 64 bits are texts on the wire.
+/// Writes a 64-bit integer, which the wire format encodes as a string.
 fn count(object: &mut Object, name: &str, value: u64) {
     object.text(name, &value.to_string());
 }
@@ -24,7 +24,7 @@ pub fn write(object: &mut Object, url: &str, stats: &Stats, now: Timestamp) {
     object.object("stats", |object| fill(object, &format!("{url}/stats"), stats, now));
 }
 
-/// The members themselves.
+/// Writes the properties of a `stats` object.
 pub fn fill(object: &mut Object, url: &str, stats: &Stats, now: Timestamp) {
     object.text("url", url);
     object.time("startTime", stats.since);

@@ -1,4 +1,4 @@
-//! What ties a task to others, as clients read it.
+//! Writes a task's dependencies and exit conditions as response JSON.
 
 use crate::api::batch::json::Object;
 use lote_shared::model::{DependsOn, ExitCodeRange, ExitConditions, ExitOptions, TaskTies};

@@ -1,4 +1,4 @@
-//! Certificates, and what pools say of them.
+//! Parses certificate requests and the certificate references of pools.
 
 use super::{Members, body};
 use crate::api::batch::errors::Error;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 const DATA_MAX: usize = 10 * 1024;
 
-/// `POST /certificates`: its thumbprint, and what is public of it. Nothing here needs the private key, so that is not kept.
+/// Parses `POST /certificates` into the thumbprint and the public data. Lote never needs the private key, so it drops the key.
 pub fn add(bytes: &[u8]) -> Result<(String, Vec<u8>), Error> {
     let mut certificate = body(bytes, "CertificateAddParameter")?;
     let thumbprint = take_thumbprint(&mut certificate)?;
@@ -22,7 +22,7 @@ pub fn add(bytes: &[u8]) -> Result<(String, Vec<u8>), Error> {
     Ok((thumbprint, if is_public { data } else { Vec::new() }))
 }
 
-/// In the one form in which it is kept.
+/// Normalises a thumbprint to its stored form.
 pub fn thumbprint(algorithm: &str, text: &str) -> Result<String, Error> {
     if !algorithm.eq_ignore_ascii_case("sha1") {
         return Err(Error::property("thumbprintAlgorithm", algorithm, "it must be sha1"));
@@ -38,7 +38,7 @@ fn take_thumbprint(members: &mut Members) -> Result<String, Error> {
     thumbprint(&members.required_text("thumbprintAlgorithm")?, &members.required_text("thumbprint")?)
 }
 
-/// Has a pool's `certificateReferences` name certificates as they are kept.
+/// Normalises the thumbprints in a pool's `certificateReferences` to their stored form.
 pub fn normalise_references(pool: &mut Members) -> Result<(), Error> {
     if !pool.has("certificateReferences") {
         return Ok(());
@@ -54,7 +54,7 @@ pub fn normalise_references(pool: &mut Members) -> Result<(), Error> {
     Ok(())
 }
 
-/// The thumbprints in what is kept of a pool.
+/// The thumbprints of the certificates that a stored pool references.
 pub fn referenced(pool: &Others) -> Vec<String> {
     let references: Vec<Value> = pool.get("certificateReferences").unwrap_or_default();
     references.iter().filter_map(|reference| reference["thumbprint"].as_str().map(str::to_owned)).collect()

@@ -1,4 +1,4 @@
-//! Containers in requests, and as reads are to show them (`pools-and-nodes.md` §14).
+//! Parses container settings in requests, and formats them for responses (`pools-and-nodes.md` §14).
 
 use super::Members;
 use crate::api::batch::errors::Error;
@@ -6,7 +6,7 @@ use lote_shared::model::{Container, ContainerSettings, Mount, MountSource, Regis
 use serde_json::{Value, json};
 
 const MOUNTS: &str = "containerHostBatchBindMounts";
-/// With these podman takes files and stores of the machine for images.
+/// Image name prefixes that make podman load the image from the host's own files or stores.
 const FILES: [&str; 7] =
     ["containers-storage", "dir", "docker-archive", "docker-daemon", "oci", "oci-archive", "sif"];
 
@@ -14,7 +14,7 @@ const FILES: [&str; 7] =
 pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
     let Some(mut settings) = task.object("containerSettings") else { return Ok(None) };
     let registries = settings.object("registry").map(registry).transpose()?;
-    // An empty list asks for something too: that nothing is mounted.
+    // An empty list differs from an absent list: it means that nothing is mounted.
     let listed = settings.has(MOUNTS);
     let mounts = settings.objects(MOUNTS).into_iter().map(mount).collect::<Result<Vec<Mount>, Error>>()?;
     let image = settings.required_text("imageName")?;
@@ -43,7 +43,7 @@ fn mount(mut mount: Members) -> Result<Mount, Error> {
     Ok(Mount { source, read_only: mount.boolean("isReadOnly").unwrap_or(false) })
 }
 
-/// Of a task, or one of a pool's `containerRegistries`.
+/// Parses a task's registry, or an entry of a pool's `containerRegistries`.
 pub fn registry(mut registry: Members) -> Result<Registry, Error> {
     registry.refuse_unbuilt(&["identityReference"])?;
     let server = registry.text("registryServer").unwrap_or_default();
@@ -65,7 +65,7 @@ pub fn registry(mut registry: Members) -> Result<Registry, Error> {
     Ok(found)
 }
 
-/// As reads show it: without the password.
+/// Formats container settings for responses, without the password.
 pub fn shown(container: &Container) -> Value {
     let Container { settings, registries, mounts } = container;
     let mut shown = json!({

@@ -1,8 +1,8 @@
-//! From request bodies to what the state machine takes.
+//! Converts request bodies into inputs of the state machine.
 //!
-//! Every body passes the schema walk first ([`super::schema`]: syntax), then a builder here checks values and makes
-//! the domain type. What changes what runs and is not built is refused by name, what only a cloud could use is kept
-//! among the [`Others`] and shown again.
+//! [`super::schema`] first checks each body's syntax. A builder here then checks the values and creates the domain type. An unimplemented
+//! property is refused by name if it would change how tasks run. Properties that only a cloud could use are stored in [`Others`] and
+//! returned in responses.
 
 pub mod autoscale;
 pub mod certificate;
@@ -23,12 +23,12 @@ use super::schema::schema;
 use lote_shared::model::{Others, Span, Timestamp};
 use serde_json::{Map, Value};
 
-/// Reads a body that must be there.
+/// Parses a required body.
 pub fn body(bytes: &[u8], model: &'static str) -> Result<Members, Error> {
     Members::of(model, json(bytes)?)
 }
 
-/// Reads a body that may be left out: nothing and `{}` are the same.
+/// Parses an optional body. An empty body equals `{}`.
 pub fn optional_body(bytes: &[u8], model: &'static str) -> Result<Members, Error> {
     if bytes.iter().all(u8::is_ascii_whitespace) {
         return Ok(Members { members: Map::new(), path: String::new() });
@@ -36,7 +36,7 @@ pub fn optional_body(bytes: &[u8], model: &'static str) -> Result<Members, Error
     body(bytes, model)
 }
 
-/// Without the mark that some editors put before a text.
+/// Strips the byte order mark that some editors write.
 pub fn without_mark(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
@@ -56,7 +56,7 @@ fn json(bytes: &[u8]) -> Result<Value, Error> {
 #[derive(Debug)]
 pub struct Members {
     members: Map<String, Value>,
-    /// Where the object stands in the body; empty at its top.
+    /// The object's path in the body; empty for the top-level object.
     path: String,
 }
 
@@ -65,7 +65,7 @@ impl Members {
         Ok(Members { members: schema().normalise(model, value)?, path: String::new() })
     }
 
-    /// A member's place in the body, for errors.
+    /// A property's path in the body, for error messages.
     pub fn path(&self, name: &str) -> String {
         if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) }
     }
@@ -81,7 +81,7 @@ impl Members {
         }
     }
 
-    /// A text that must be there and may not be empty or hold a NUL.
+    /// Reads a required string, which must not be empty or contain a NUL.
     pub fn required_text(&mut self, name: &str) -> Result<String, Error> {
         let text = self.text(name).ok_or_else(|| Error::missing(&self.path(name)))?;
         if text.is_empty() {
@@ -90,7 +90,7 @@ impl Members {
         self.without_nul(name, text)
     }
 
-    /// Refuses what no process can be given.
+    /// Refuses a string with a NUL, which cannot be passed to a process.
     pub fn without_nul(&self, name: &str, text: String) -> Result<String, Error> {
         if text.contains('\0') {
             return Err(Error::property(&self.path(name), &text, "it contains a NUL character"));
@@ -131,7 +131,7 @@ impl Members {
         }
     }
 
-    /// The objects of a list; none if the list is absent.
+    /// Reads a list of objects; empty if the list is absent.
     pub fn objects(&mut self, name: &str) -> Vec<Members> {
         let Some(Value::Array(items)) = self.members.remove(name) else { return Vec::new() };
         let path = self.path(name);
@@ -142,7 +142,7 @@ impl Members {
         objects.collect()
     }
 
-    /// The texts of a list; none if the list is absent.
+    /// Reads a list of strings; empty if the list is absent.
     pub fn texts(&mut self, name: &str) -> Vec<String> {
         let Some(Value::Array(items)) = self.members.remove(name) else { return Vec::new() };
         let texts = items.into_iter().filter_map(|item| match item {
@@ -157,7 +157,7 @@ impl Members {
         names.iter().for_each(|name| drop(self.members.remove(*name)));
     }
 
-    /// Refuses what is not built, if it asks for anything: `false`, empty lists and empty objects do not.
+    /// Refuses unimplemented properties, unless their value is `false`, an empty list or an empty object.
     pub fn refuse_unbuilt(&mut self, names: &[&str]) -> Result<(), Error> {
         for name in names {
             let asks = match self.members.remove(*name) {
@@ -187,7 +187,7 @@ impl Members {
         Others::new(kept)
     }
 
-    /// As [`Members::others`] for a change: what is blank is to be removed.
+    /// As [`Members::others`], for an update: a blank value removes the property.
     pub fn changed_others(&mut self, names: &[&str]) -> Option<Others> {
         let blank = |name: &&&str| self.members.get(**name).is_some_and(is_blank);
         let removed: Vec<&str> = names.iter().filter(blank).copied().collect();
@@ -196,7 +196,7 @@ impl Members {
         (!kept.is_empty()).then(|| Others::new(kept))
     }
 
-    /// Looks at a member that stays where it is.
+    /// Returns a property without removing it.
     pub fn peek(&self, name: &str) -> Option<&Value> {
         self.members.get(name)
     }
@@ -224,7 +224,7 @@ fn is_blank(value: &Value) -> bool {
     }
 }
 
-/// Members that are never shown again (`pools-and-nodes.md` §12.2), so they are not kept either.
+/// Secret properties. Responses never show them (`pools-and-nodes.md` §12.2), so they are not stored either.
 const SECRETS: [&str; 6] =
     ["password", "sshPrivateKey", "accountKey", "sasKey", "protectedSettings", "secretUrl"];
 

@@ -1,4 +1,4 @@
-//! What is asked of single nodes (`pools-and-nodes.md` §8).
+//! Parses requests about a single node (`pools-and-nodes.md` §8).
 
 use super::{Members, body, optional_body};
 use crate::api::batch::errors::Error;
@@ -7,10 +7,10 @@ use crate::api::batch::identity;
 use lote_shared::model::{DeallocationOption, Timestamp};
 use lote_shared::protocol::files::{Login, LoginTerms};
 
-/// How long somebody may log in who was given no end.
+/// How long a login stays valid if the request sets no expiry time.
 const LOGIN_MS: u64 = 24 * 3_600_000;
 
-/// What becomes of a node's tasks. Which values there are is checked by the schema.
+/// Reads the option that decides the fate of a node's tasks. The schema has already validated the value.
 pub fn option(members: &mut Members, name: &str) -> DeallocationOption {
     match members.text(name).as_deref() {
         Some("terminate") => DeallocationOption::Terminate,
@@ -20,38 +20,38 @@ pub fn option(members: &mut Members, name: &str) -> DeallocationOption {
     }
 }
 
-/// `POST …/disablescheduling`.
+/// Parses the body of `POST …/disablescheduling`.
 pub fn disable_scheduling(bytes: &[u8]) -> Result<DeallocationOption, Error> {
     let mut disable = optional_body(bytes, "BatchNodeDisableSchedulingOptions")?;
     Ok(option(&mut disable, "nodeDisableSchedulingOption"))
 }
 
-/// `POST …/reboot`.
+/// Parses the body of `POST …/reboot`.
 pub fn reboot(bytes: &[u8]) -> Result<DeallocationOption, Error> {
     let mut reboot = optional_body(bytes, "BatchNodeRebootOptions")?;
     Ok(option(&mut reboot, "nodeRebootOption"))
 }
 
-/// `POST …/deallocate`.
+/// Parses the body of `POST …/deallocate`.
 pub fn deallocate(bytes: &[u8]) -> Result<DeallocationOption, Error> {
     let mut deallocate = optional_body(bytes, "BatchNodeDeallocateOptions")?;
     Ok(option(&mut deallocate, "nodeDeallocateOption"))
 }
 
-/// `POST …/reimage`.
+/// Parses the body of `POST …/reimage`.
 pub fn reimage(bytes: &[u8]) -> Result<DeallocationOption, Error> {
     let mut reimage = optional_body(bytes, "BatchNodeReimageOptions")?;
     Ok(option(&mut reimage, "nodeReimageOption"))
 }
 
-/// `POST …/users`.
+/// Parses the body of `POST …/users`.
 pub fn add_login(bytes: &[u8], now: Timestamp) -> Result<Login, Error> {
     let mut user = body(bytes, "BatchNodeUserCreateOptions")?;
     let (name, is_admin) = (user.required_text("name")?, user.boolean("isAdmin").unwrap_or(false));
     Ok(Login::Add { name, is_admin, terms: login_terms(user, now)? })
 }
 
-/// `PUT …/users/{name}`.
+/// Parses the body of `PUT …/users/{name}`.
 pub fn change_login(bytes: &[u8], name: &str, now: Timestamp) -> Result<Login, Error> {
     let user = body(bytes, "BatchNodeUserReplaceOptions")?;
     Ok(Login::Change { name: name.to_owned(), terms: login_terms(user, now)? })
@@ -71,7 +71,7 @@ fn login_terms(mut user: Members, now: Timestamp) -> Result<LoginTerms, Error> {
     Ok(LoginTerms { expires, password: line("password")?, ssh_key: line("sshPublicKey")? })
 }
 
-/// `POST …/uploadbatchservicelogs`, into a directory of this name.
+/// Parses the body of `POST …/uploadbatchservicelogs`. The logs are uploaded into `directory`.
 pub fn upload_logs(bytes: &[u8], directory: String, now: Timestamp) -> Result<Logs, Error> {
     let mut upload = body(bytes, "UploadBatchServiceLogsOptions")?;
     let container = upload.required_text("containerUrl")?;

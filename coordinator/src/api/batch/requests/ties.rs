@@ -1,4 +1,4 @@
-//! What ties a task to others: `dependsOn` and `exitConditions` (`jobs-and-tasks.md` §6).
+//! Parses a task's `dependsOn` and `exitConditions` (`jobs-and-tasks.md` §6).
 
 use super::Members;
 use crate::api::batch::errors::{Code, Error};
@@ -7,11 +7,11 @@ use lote_shared::model::{
     TaskIdRange, TaskTies,
 };
 
-/// Characters of all listed ids together.
+/// Maximum total length of the listed task ids, in characters.
 const ID_CHARACTERS_MAX: usize = 64_000;
 const RANGES_MAX: usize = 1_000;
 
-/// Takes both members out of a task.
+/// Takes `dependsOn` and `exitConditions` out of a task's JSON and parses them.
 pub fn ties(task: &mut Members, id: &TaskId) -> Result<TaskTies, Error> {
     let ties = TaskTies { depends_on: depends_on(task)?, exit_conditions: exit_conditions(task)? };
     if ties.depends_on.names(id) {
@@ -53,7 +53,7 @@ fn depends_on(task: &mut Members) -> Result<DependsOn, Error> {
     Ok(DependsOn { ids, ranges: ranges.into_iter().map(range).collect::<Result<_, Error>>()? })
 }
 
-/// `start` and `end`, both included.
+/// Reads the inclusive bounds `start` and `end`.
 fn bounds(range: &mut Members) -> Result<(i32, i32), Error> {
     let (start, end) = (code(range, "start")?, code(range, "end")?);
     if start > end {

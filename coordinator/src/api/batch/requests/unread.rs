@@ -1,14 +1,14 @@
-//! Secrets that are missing in what clients send back as they read it: reads never show them.
+//! Fills in missing secrets. Responses never show secrets, so a body that a client reads and sends back lacks them.
 
 use serde_json::Value;
 use std::borrow::Cow;
 
 const REGISTRIES: &str = "virtualMachineConfiguration/containerConfiguration/containerRegistries";
-/// More accounts, registries or mounts are not looked at.
+/// Maximum number of user accounts, registries or mounts that are examined.
 const ITEMS_MAX: usize = 100;
 
-/// Puts a word in place of the secrets that are missing in the pool at this place of a body, whose schema wants them. Those of users
-/// and mounts are used by nobody, and not kept. Those of registries are: only where they cannot change may a word stand for them.
+/// Inserts placeholders for the secrets that the schema requires in the pool at the JSON pointer `pool`. Secrets of users and mounts are
+/// never used or stored. Registry passwords are, so set `registries_too` only if the request cannot change them.
 pub fn fill<'a>(bytes: &'a [u8], pool: &str, registries_too: bool) -> Cow<'a, [u8]> {
     let parsed = serde_json::from_slice::<Value>(super::without_mark(bytes)).ok();
     let Some(mut body) = parsed.filter(|body| body.pointer(pool).is_some()) else { return bytes.into() };

@@ -1,4 +1,4 @@
-//! Certificates by the older interface: stored, listed and named by pools. Nodes do not get them.
+//! Certificates of older API versions. They are stored, listed and referenced by pools, but never installed on nodes.
 
 use super::{collect, element, field, page_answer};
 use crate::api::batch::call::Call;
@@ -19,7 +19,7 @@ const FIELDS: [Field; 2] = [
     field("stateTransitionTime", Kind::Time, Operators::Ordered),
 ];
 
-/// With the pools for which it stays.
+/// A certificate, with the pools that prevent its deletion.
 struct View {
     certificate: Certificate,
     pools: Vec<String>,
@@ -57,7 +57,7 @@ fn url(base: &str, thumbprint: &str) -> String {
     format!("{base}/certificates(thumbprintAlgorithm=sha1,thumbprint={thumbprint})")
 }
 
-/// The one that the path names.
+/// The thumbprint in the request's path.
 fn named(call: &Call<'_>) -> Result<String, Error> {
     requests::thumbprint(call.parameter(0), call.parameter(1)).map_err(|_| Code::CertificateNotFound.into())
 }
@@ -115,7 +115,7 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     Ok(element(call, "certificates/@Element", |object| view.write(object, &call.base)))
 }
 
-/// Refuses a pool that names certificates that are not there.
+/// Refuses a pool that references unknown certificates.
 pub async fn check(call: &Call<'_>, pool: &Others) -> Result<(), Error> {
     let named = requests::referenced(pool);
     if named.is_empty() {

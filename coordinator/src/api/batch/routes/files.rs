@@ -1,5 +1,4 @@
-//! Files of tasks and nodes (`files-and-storage.md` §7). Both are files below a directory of some node; only where
-//! that is differs.
+//! Files of tasks and nodes (`files-and-storage.md` §7). Both are files below a directory of some node; only the directory differs.
 
 use super::{field, list_answer};
 use crate::api::batch::answers::file as answers;
@@ -17,12 +16,12 @@ use lote_shared::protocol::files::{Error as FileError, Properties};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const FIELDS: [Field; 1] = [field("name", Kind::Text, Operators::Prefix)];
-/// What stays as it is in a file's URL.
+/// The characters that are percent-encoded in a file's URL.
 const PATH: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
-/// What stays as it is in a header that carries an encoded URL.
+/// The characters that are percent-encoded in a header that carries a URL.
 const HEADER: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// Where the files of a request lie.
+/// The node and directory that hold the requested files.
 #[derive(Debug)]
 pub struct FileLocation {
     node: NodeKey,
@@ -41,7 +40,7 @@ pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
     let look = |cluster: &Cluster| lookup::task(cluster, call.account, call.parameter(0), call.parameter(1));
     let task = call.read(look).await??;
     let is_completed = matches!(task.record.place, TaskPlace::Completed { .. });
-    // Of one that was terminated right after its start nobody may have heard that it had started.
+    // If a task was terminated right after it started, its start may never have been reported.
     let last_node = task.record.last_node.filter(|_| is_completed);
     let node =
         task.place.as_ref().and_then(|place| place.key).or(last_node).ok_or(Code::TaskFilesUnavailable)?;
@@ -70,7 +69,8 @@ pub async fn of_node(call: &Call<'_>) -> Result<FileLocation, Error> {
     Ok(FileLocation { node, directory: String::new(), url, retention_over: false, path })
 }
 
-/// A path with single slashes only that stays where it belongs; empty for the directory itself. Backslashes stay: a name may have them.
+/// Collapses repeated slashes, and refuses a path that leaves its directory. The result is empty for the directory itself. Backslashes are
+/// kept, because a file name may contain them.
 fn path(given: &str) -> Result<String, Error> {
     if !stays_inside(given.trim_start_matches(['/', '\\'])) {
         return Err(Error::new(Code::InvalidUri).because("The path of a file must not contain `..`."));
@@ -85,7 +85,7 @@ fn clean(path: &str, separators: &[char]) -> String {
 }
 
 impl FileLocation {
-    /// The file of the request, below the node's root. The directory that all files lie in is not one of them.
+    /// The requested file's path below the node's root. The base directory itself does not count as a file.
     fn file(&self) -> Result<String, Error> {
         if self.path.is_empty() {
             return Err(Code::FileNotFound.into());
@@ -93,8 +93,8 @@ impl FileLocation {
         Ok(self.below(&self.path))
     }
 
-    /// Asks for the file of the request. Where there is none of that very name, its backslashes are what clients on Windows write
-    /// between directories.
+    /// Calls `ask` for the requested file. If no file has that exact name, treats backslashes as the directory separators of a Windows
+    /// client.
     async fn ask<T>(&self, ask: impl AsyncFn(String) -> Result<T, FileError>) -> Result<T, Error> {
         let found = match ask(self.file()?).await {
             Err(FileError::NotFound) if self.path.contains('\\') => {
@@ -138,7 +138,7 @@ impl FileLocation {
                 tracing::warn!(node = %self.node, %why, "a node could not read a file; the request fails");
                 Error::new(Code::InternalError).because("The node could not read the file.")
             }
-            // Nobody was asked for one.
+            // A file request never involves a login.
             FileError::LoginExists | FileError::LoginNotFound => Code::InternalError.into(),
         }
     }
@@ -148,7 +148,7 @@ impl FileLocation {
         let encoded = utf8_percent_encode(&self.url_of(&self.path), &HEADER).to_string();
         answer
             .header("last-modified", properties.modified.to_http_date())
-            // Linux does not tell it; clients for .NET fail without.
+            // Linux does not report a creation time, but .NET clients fail without this header.
             .header("ocp-creation-time", properties.modified.to_http_date())
             .header("etag", format!("0x{:X}{:X}", properties.modified.0, properties.length))
             .header("ocp-batch-file-isdirectory", if properties.directory { "True" } else { "False" })
@@ -158,7 +158,7 @@ impl FileLocation {
     }
 }
 
-/// A byte range: from, and up to but without; or so many from the end.
+/// A byte range: a start with an exclusive end, or a number of bytes at the end of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Range {
     From(u64, Option<u64>),
@@ -189,7 +189,7 @@ fn parse_range(text: &str) -> Option<Range> {
     }
 }
 
-/// Judges the two dates that reads of files take: 304 or 412.
+/// Checks the two date conditions of a file read. An unmet condition gives 304 or 412.
 fn check_dates(call: &Call, properties: &Properties) -> Result<(), Error> {
     let condition = call.condition()?;
     let seconds = |time: lote_shared::model::Timestamp| time.0 / 1000;
@@ -203,7 +203,7 @@ fn check_dates(call: &Call, properties: &Properties) -> Result<(), Error> {
     Ok(())
 }
 
-/// The bytes, streamed; with a range too the status is 200 (`batch-wire.md` §5).
+/// Streams a file. The status is 200 even for a range (`batch-wire.md` §5).
 pub async fn get(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error> {
     let wanted = range(call)?;
     let stat = || place.ask(async |path| call.api.files.stat(place.node, &path).await);
@@ -239,7 +239,7 @@ pub async fn delete(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Err
     Ok(Answer::empty(200))
 }
 
-/// Children of the directory, or everything below it; a prefix with slashes narrows the directory itself.
+/// Lists the directory, recursively if requested. A prefix with slashes selects a subdirectory.
 pub async fn list(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error> {
     let wanted = call.query.max_results(super::PAGE_MAX)?;
     let after = call.query.after()?;
@@ -255,7 +255,7 @@ pub async fn list(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error
         }
     };
     if !stays_inside(&prefix) {
-        // Nothing that this may name has such a name.
+        // No file that this request may list has such a prefix.
         return Ok(list_answer(call, "files", &[], None));
     }
     let (narrowed, prefix) = match prefix.rsplit_once('/') {

@@ -1,4 +1,4 @@
-//! Who may log in to a node, and its logs. Both are asked of its host.
+//! Node logins and log uploads. The node's host carries out both.
 
 use super::element;
 use crate::api::batch::call::Call;
@@ -64,7 +64,7 @@ pub async fn remote_login(call: &Call<'_>) -> Result<Answer, Error> {
     }))
 }
 
-/// As the cloud answers for nodes that run Linux.
+/// Responds as Azure does for Linux nodes.
 pub async fn remote_desktop(call: &Call<'_>) -> Result<Answer, Error> {
     node(call).await?;
     let remedy = "Nodes run Linux, which has no remote desktop; ask for the remote login settings.";

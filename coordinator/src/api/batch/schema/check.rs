@@ -1,5 +1,5 @@
-//! Holds an answer against the tables: every member known, of the right type, enum values exact, and what the newest
-//! clients rely on present.
+//! Checks a response against the schema: all members are known and have the right type, enum values are exact, and the members that the
+//! newest clients need are present.
 
 use super::{Presence, Schema, Type};
 use lote_shared::model::{Span, Timestamp};
@@ -53,7 +53,7 @@ fn check_value(schema: &Schema, kind: &Type, value: &Value, path: &str, found: &
             for (index, item) in items.iter().enumerate() {
                 check_value(schema, inner, item, &format!("{path}[{index}]"), found);
             }
-            // Some callers take any list, even an empty one, for a failure.
+            // Some clients treat any list here as a failure, even an empty list.
             !items.is_empty()
         }
         Type::Model(name) => {

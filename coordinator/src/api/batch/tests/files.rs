@@ -5,7 +5,7 @@ use crate::state::testing::{World, killed, task_add};
 use lote_shared::model::Span;
 use serde_json::{Value, json};
 
-/// A task that ran, with some files; and one that never did.
+/// Creates a task that ran and has files, and a task that never ran.
 pub fn with_files() -> (Server, String) {
     let mut world = World::new();
     world.pool("p", 1, 1);
@@ -137,7 +137,7 @@ async fn what_is_missing_and_what_is_not_allowed() {
     for path in ["..%2Fx", "wd%2F..%2F..%2Fx", "wd%5C..%5C..%5Cx"] {
         get(&format!("ran/files/{path}")).await.refused(400, "InvalidUri");
     }
-    // Nobody deletes the directory that the task's files lie in.
+    // The task's own directory cannot be deleted.
     for path in ["%2F", ".", ".%2F.", "%5C"] {
         let target = format!("/jobs/j/tasks/ran/files/{path}?recursive=true");
         server.send("DELETE", &target, b"", &[]).await.refused(404, "FileNotFound");

@@ -281,7 +281,7 @@ async fn formulas_are_tried_given_and_taken_away() {
     let resize = json!({"targetDedicatedNodes": 1});
     server.post("/pools/p/resize", resize).await.refused(409, "OperationInvalidForCurrentState");
 
-    // What is found while a formula is evaluated is no error of the request.
+    // An error during a formula's evaluation does not fail the request.
     let run = server.post("/pools/p/evaluateautoscale", json!({"autoScaleFormula": "$something"})).await;
     let run = run.expect(200).json();
     conforms("AutoScaleRun", &run);
@@ -290,7 +290,7 @@ async fn formulas_are_tried_given_and_taken_away() {
     let refused = server.post("/pools/p/evaluateautoscale", broken.clone()).await;
     refused.refused(400, "AutoScalingFormulaSyntaxError");
 
-    // The state of the pool comes first, then the formula, then the interval.
+    // The pool's state is checked first, then the formula, then the interval.
     server.post("/pools/q/enableautoscale", broken.clone()).await.refused(404, "PoolNotFound");
     server
         .post("/pools/p/enableautoscale", broken.clone())

@@ -1,4 +1,4 @@
-//! What holds for every request: who asks, versions, headers, errors, operations that are not built.
+//! Rules for every request: authentication, versions, headers, errors, and unimplemented operations.
 
 use super::server::{NOW, Server, VERSION, conforms};
 use serde_json::json;
@@ -23,7 +23,7 @@ async fn requests_need_a_good_signature() {
         conforms("BatchError", &answer.json());
         assert!(!answer.json()["values"].as_array().unwrap().is_empty());
     }
-    // A body that nobody may send is not worth an answer of its own, but it gets the same one.
+    // An unauthenticated request gets the same error even if its body is too large.
     let big = vec![b' '; 3 << 20];
     let answer = server.send_raw("POST", &target, &big, &[("ocp-date", &date)]).await;
     answer.refused(403, "AuthenticationFailed");
@@ -67,7 +67,7 @@ async fn wrong_paths_and_methods() {
     server.send("PUT", "/pools", b"", &[]).await.refused(405, "UnsupportedHttpVerb");
     let head = server.send("HEAD", "/pools/none", b"", &[]).await.expect(404);
     assert!(head.body.is_empty());
-    // The account may stand in front of the path.
+    // The path may begin with the account's name.
     let answer = server.get("/lote/pools").await.expect(200).json();
     assert_eq!(answer["odata.metadata"], "http://batch.test:1/lote/$metadata#pools");
 }

@@ -144,7 +144,7 @@ impl NodeFiles for FakeFiles {
     }
 }
 
-/// What came back.
+/// The server's response.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -180,7 +180,7 @@ impl Answer {
     }
 }
 
-/// Holds an answer against the tables.
+/// Checks a response against the schema.
 #[track_caller]
 pub fn conforms(model: &str, value: &Value) {
     let complaints = check::complaints(schema(), model, value, true);
@@ -194,23 +194,23 @@ pub struct Server {
 }
 
 impl Server {
-    /// On an empty cluster with the account `lote`.
+    /// Starts a server on an empty cluster with the account `lote`.
     pub fn new() -> Server {
         Server::over(World::new())
     }
 
-    /// On a cluster that was built before.
+    /// Starts a server on a prepared cluster.
     pub fn over(world: World) -> Server {
         let store = Arc::new(Rows(RwLock::new(world.rows)));
         let start = world.now;
         let ticks = std::sync::atomic::AtomicU64::new(0);
-        // Every command a second after the one before.
+        // The clock advances one second per command.
         let clock =
             move || start.plus_ms(1_000 * (1 + ticks.fetch_add(1, std::sync::atomic::Ordering::Relaxed)));
         Server::with_engine(direct::start(world.cluster, store, clock))
     }
 
-    /// Where nobody makes anything durable any more.
+    /// Starts a server whose cluster cannot commit any command.
     pub fn without_quorum() -> Server {
         let (engine, _) = Engine::new(World::new().cluster, Arc::new(Rows::default()));
         Server::with_engine(engine)
@@ -240,7 +240,7 @@ impl Server {
         all.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
-    /// What the service needs, for a server on a socket.
+    /// The API's shared state, for tests that serve it on a socket.
     pub fn api(&self) -> BatchApi {
         self.api.clone()
     }
@@ -264,7 +264,7 @@ impl Server {
         self.send_raw(method, target, body, &signed).await
     }
 
-    /// Sends exactly this.
+    /// Sends a request without signing it.
     pub async fn send_raw(
         &self,
         method: &str,
@@ -302,7 +302,7 @@ impl Server {
         self.send("POST", target, body.to_string().as_bytes(), &[]).await
     }
 
-    /// Follows a list to its end; the items, and how many pages there were.
+    /// Reads all pages of a list. Returns the items and the number of pages.
     pub async fn walk(&self, target: &str) -> (Vec<Value>, usize) {
         let mut answer = self.get(target).await.expect(200).json();
         let mut items = Vec::new();
@@ -318,7 +318,7 @@ impl Server {
     }
 }
 
-/// Signed as the Python client does, written down a second time so that it checks the server's own reading.
+/// Signs like the Python client. This is a separate implementation, so that it tests the server's implementation.
 fn signature(method: &str, target: &str, headers: &[(&str, &str)]) -> String {
     let value = |name: &str| headers.iter().find(|(found, _)| *found == name).map_or("", |(_, value)| *value);
     let (path, query) = target.split_once('?').unwrap_or((target, ""));

@@ -1,4 +1,4 @@
-//! What only a real connection shows: lengths without bodies, and answers to bodies that are still being sent.
+//! Tests that need a real connection: content lengths without bodies, and responses that arrive while the client still sends.
 
 use super::files::with_files;
 use super::server::{Server, VERSION};

@@ -21,7 +21,7 @@ async fn blocks_come_one_after_the_other() {
     make(&rig, "/acct/cont/log").await;
     let mut expected = Vec::new();
     for n in 0..3_u8 {
-        // Long and short ones, so that chunks are both listed and written anew.
+        // Mix long and short blocks, so that some chunks are reused and others are rewritten.
         let block = vec![b'a' + n; [3_000_000, 7, 2_500_000][usize::from(n)]];
         let answer = append(&rig, &[], &block).await;
         assert_eq!(answer.status, 201);
@@ -36,7 +36,7 @@ async fn blocks_come_one_after_the_other() {
     assert_eq!(found.header("content-type"), "text/plain");
     let listed = rig.get("/acct/cont?restype=container&comp=list").await;
     assert_eq!(listed.texts("BlobType"), ["AppendBlob"]);
-    // What is put in its place is a block blob again.
+    // Overwriting an append blob creates a block blob.
     rig.put("/acct/cont/log", &[], b"x").await;
     assert_eq!(append(&rig, &[], b"y").await.outcome(), (409, "InvalidBlobType"));
     assert_eq!(rig.get("/acct/cont/log").await.header("x-ms-blob-committed-block-count"), "");
@@ -86,7 +86,7 @@ async fn a_block_whose_fate_is_unknown_is_not_written_again() {
     rig.local.unanswered.store(1, Ordering::SeqCst);
     assert_eq!(append(&rig, &[], b"x").await.outcome(), (503, "ServerBusy"));
     assert_eq!(rig.get("/acct/cont/log").await.body, b"x");
-    // Nor is a list of blocks committed twice, which would find none any more.
+    // A block list is not committed twice either; the second commit would find no staged blocks.
     assert_eq!(rig.send("PUT", "/acct/cont/b?comp=block&blockid=QQ==", &[], b"y").await.status, 201);
     rig.local.unanswered.store(1, Ordering::SeqCst);
     let list = b"<BlockList><Latest>QQ==</Latest></BlockList>";

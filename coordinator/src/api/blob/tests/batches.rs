@@ -57,7 +57,7 @@ async fn each_part_stands_alone() {
     assert!(answer.text().contains("x-ms-error-code: BlobNotFound\r\n"));
     let left = rig.get("/acct/cont?restype=container&comp=list").await;
     assert_eq!(left.texts("Name"), ["d"]);
-    // At the level of the account, of any container.
+    // An account-level batch may address any container.
     let parts = [part(&rig, 0, "DELETE", "/acct/other/e"), part(&rig, 1, "DELETE", "/acct/cont/d")];
     let answer = send(&rig, "/acct/?comp=batch", &parts).await;
     assert_eq!(statuses(&answer), [("0".to_owned(), 202), ("1".to_owned(), 202)]);

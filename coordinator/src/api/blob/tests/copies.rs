@@ -1,4 +1,4 @@
-//! Copies, from here and from elsewhere.
+//! Copies from this cluster and from other servers.
 
 use super::rig::{Answer, Rig};
 use super::signatures::sas;
@@ -46,11 +46,11 @@ async fn a_copy_of_a_blob_here_has_its_content_and_says_where_from() {
     let listed = rig.get("/acct/cont?restype=container&comp=list&include=copy").await;
     assert_eq!(listed.texts("CopyStatus"), ["success"; 2]);
     assert!(rig.get("/acct/cont?restype=container&comp=list").await.texts("CopyStatus").is_empty());
-    // As `az` names a blob of its own account.
+    // `az` uses this URL form for a blob of its own account.
     let cloud = "https://acct.blob.core.windows.net/cont/a%20b";
     assert_eq!(copy(&rig, "/acct/cont/az", cloud, &[]).await.status, 202);
     assert!(rig.get("/acct/cont/az").await.body == content);
-    // Metadata of the request takes the place of the source's; what replaces a copy is none.
+    // The request's metadata replaces the source's. A blob that overwrites a copy does not count as a copy.
     copy(&rig, "/acct/cont/one", &url("/acct/cont/a%20b"), &[("x-ms-meta-n", "1")]).await;
     let found = rig.get("/acct/cont/one").await;
     assert_eq!((found.header("x-ms-meta-n"), found.header("x-ms-meta-k")), ("1", ""));
@@ -91,7 +91,7 @@ async fn blocks_and_whole_blobs_from_ranges_and_sources() {
     let part = [("x-ms-source-range", "bytes=0-9")];
     assert_eq!(copy(&rig, "/acct/cont/log?comp=appendblock", &source, &part).await.status, 201);
     assert_eq!(rig.get("/acct/cont/log").await.body, content[..10]);
-    // A copy of an append blob is one.
+    // A copy of an append blob is also an append blob.
     copy(&rig, "/acct/cont/log2", &url("/acct/cont/log"), &[]).await;
     assert_eq!(rig.send("PUT", "/acct/cont/log2?comp=appendblock", &[], b"x").await.status, 201);
 }
@@ -100,7 +100,7 @@ async fn blocks_and_whole_blobs_from_ranges_and_sources() {
 async fn a_blob_of_any_size_gets_another_name() {
     let rig = Rig::new();
     rig.create("cont").await;
-    // More than may come from elsewhere, of one block.
+    // Repeat one block until the blob exceeds the size limit for external sources.
     let (block, count) = (vec![7; 8 * 1024 * 1024], 626);
     let size = block.len() * count;
     assert_eq!(rig.send("PUT", "/acct/cont/large?comp=block&blockid=QQ==", &[], &block).await.status, 201);
@@ -116,7 +116,7 @@ async fn a_blob_of_any_size_gets_another_name() {
     }
     let listed = rig.get("/acct/cont?restype=container&comp=list").await;
     assert_eq!(listed.texts("Content-Length"), vec![size.to_string(); 3]);
-    // A part may have to be written anew.
+    // The size limit applies to a range, because its bytes may have to be rewritten.
     let part = [("x-ms-source-range", "bytes=1-4194304001")];
     let answer = copy(&rig, "/acct/cont/x?comp=block&blockid=QQ==", &source, &part).await;
     assert_eq!(answer.outcome(), (413, "RequestBodyTooLarge"));
@@ -134,7 +134,7 @@ async fn who_may_copy_what() {
         copy(&rig, "/acct/cont/x", "file:///etc/passwd", &[]).await.outcome(),
         (400, "InvalidHeaderValue")
     );
-    // By a signature that may write but not read, and one that may do both.
+    // Copy with a write-only signature, and with a signature that may also read.
     for (of_target, of_source, expected) in
         [("w", "", 401), ("w", "w", 403), ("w", "r", 202), ("r", "r", 403)]
     {
@@ -148,7 +148,7 @@ async fn who_may_copy_what() {
         assert_eq!(answer.status, expected, "{of_target} {of_source} {}", answer.text());
     }
     assert!(!rig.get("/acct/cont/x").await.header("x-ms-copy-source").contains("sig"), "a secret");
-    // Conditions on either side.
+    // Conditions on the source and on the target.
     let conditions = [
         ("x-ms-source-if-match", "\"0x1\"", "SourceConditionNotMet"),
         ("if-match", "\"0x1\"", "TargetConditionNotMet"),
@@ -162,7 +162,7 @@ async fn who_may_copy_what() {
     assert_eq!(copy(&rig, "/acct/cont/x", &source, &wrong).await.outcome(), (400, "Md5Mismatch"));
 }
 
-/// A server that gives each connection the next of these answers; its URL, and a thread that ends with what it was asked.
+/// Starts a server that gives each connection the next of `answers`. Returns its URL, and a thread that returns the requests.
 fn server(answers: Vec<String>) -> (String, std::thread::JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/file?secret=1", listener.local_addr().unwrap());
@@ -209,7 +209,7 @@ async fn a_source_elsewhere_is_fetched() {
     let block = "/acct/cont/y?comp=block&blockid=QQ==";
     assert_eq!(copy(&rig, block, &url, &range).await.status, 201);
     let unverified = (404, "CannotVerifyCopySource");
-    // The range was ignored; refused; a redirect; cut off.
+    // In turn, the source ignores the range, refuses, redirects, and truncates its body.
     assert_eq!(copy(&rig, block, &url, &range).await.outcome(), unverified);
     for status in [403, 404, 404] {
         let answer = copy(&rig, "/acct/cont/z", &url, &[]).await;

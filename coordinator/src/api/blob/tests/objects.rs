@@ -60,7 +60,7 @@ async fn put_get_head_delete() {
     }
     let untyped = rig.send("PUT", "/acct/cont/b", &[], b"x").await;
     assert_eq!(untyped.outcome(), (400, "MissingRequiredHeader"));
-    // Nothing said: the default type.
+    // An empty content type gives the default type.
     rig.put("/acct/cont/b", &[("x-ms-blob-content-type", "")], b"x").await;
     assert_eq!(rig.get("/acct/cont/b").await.header("content-type"), "application/octet-stream");
 }
@@ -76,7 +76,7 @@ async fn md5_is_checked_and_stored() {
     assert_eq!(bad.outcome(), (400, "Md5Mismatch"));
     let bad = rig.put("/acct/cont/b", &[("content-md5", "xx")], b"data").await;
     assert_eq!(bad.outcome(), (400, "InvalidMd5"));
-    // What is to be stored of the whole blob has to be true of it.
+    // The MD5 to store with the blob must match its content.
     let bad = rig.put("/acct/cont/b", &[("x-ms-blob-content-md5", &other)], b"data").await;
     assert_eq!(bad.outcome(), (400, "Md5Mismatch"));
     assert_eq!(rig.get("/acct/cont/b").await.header("content-md5"), good);
@@ -158,7 +158,7 @@ async fn conditions() {
         let answer = rig.put("/acct/cont/b", &[(name, value)], b"2").await;
         assert_eq!(answer.outcome(), (status, code), "put {name}: {value}");
     }
-    // The body is not what its header says, but it is refused by its condition before it is read.
+    // The body does not match its MD5, but the condition fails before the body is read.
     let unread = [("if-none-match", "*"), ("content-md5", "AAAAAAAAAAAAAAAAAAAAAA==")];
     assert_eq!(rig.put("/acct/cont/b", &unread, b"2").await.outcome(), (409, "BlobAlreadyExists"));
     // The blob has changed: its old ETag is no good, and it keeps its creation time.
@@ -234,7 +234,7 @@ async fn tiers_and_tags_read_back_as_written() {
         rig.send("PUT", "/acct/cont/b?comp=tier", &[("x-ms-access-tier", "cold")], b"").await.status,
         200
     );
-    // Metadata is replaced without them.
+    // Replacing the metadata leaves the labels unchanged.
     assert_eq!(rig.send("PUT", "/acct/cont/b?comp=metadata", &[("x-ms-meta-a", "1")], b"").await.status, 200);
     let head = rig.send("HEAD", "/acct/cont/b", &[], b"").await;
     let found =
@@ -333,7 +333,7 @@ async fn blocks() {
         assert_eq!(bad.status, 400, "{id}");
     }
     assert_eq!(rig.get("/acct/cont/none?comp=blocklist").await.outcome(), (404, "BlobNotFound"));
-    // A single put forgets what was staged.
+    // Put Blob discards the staged blocks.
     stage(&rig, "b", 9, b"new").await;
     rig.put("/acct/cont/b", &[], b"whole").await;
     let listed = rig.get("/acct/cont/b?comp=blocklist&blocklisttype=all").await;
@@ -355,7 +355,7 @@ async fn a_commit_that_is_always_disturbed_gives_up() {
 async fn odd_names_round_trip() {
     let rig = Rig::new();
     rig.create("cont").await;
-    // What stands in the URL, and the name it means.
+    // Pairs of a name in the URL and the decoded blob name.
     let names = [
         ("a%20b.txt", "a b.txt"),
         ("100%25", "100%"),

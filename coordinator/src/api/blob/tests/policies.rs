@@ -1,4 +1,4 @@
-//! Stored access policies, and signatures that go by them.
+//! Stored access policies, and signatures that refer to them.
 
 use super::rig::{KEY, Rig, hmac};
 
@@ -45,7 +45,7 @@ async fn a_signature_is_good_as_long_as_its_policy() {
         async |query: &str| rig.send_raw("GET", &format!("/acct/cont/b?{query}"), &[], b"").await.outcome().0;
     let table = [
         (("full", "", ""), 200),
-        // What the policy says, the signature must not say again.
+        // A signature must not repeat a field that its policy sets.
         (("full", "r", ""), 403),
         (("full", "", "2030-01-01"), 403),
         (("until", "r", ""), 200),
@@ -63,7 +63,7 @@ async fn a_signature_is_good_as_long_as_its_policy() {
     assert_eq!(put.outcome(), (403, "AuthorizationPermissionMismatch"));
     let forged = by_policy("full", "", "").replace("sig=", "sig=A");
     assert_eq!(read(&forged).await, 403);
-    // Taken away, it is good for nothing.
+    // Removing the policy invalidates the signature.
     assert_eq!(rig.send("PUT", ACL, &[], b"").await.status, 200);
     assert_eq!(read(&query).await, 403);
     assert!(rig.get(ACL).await.texts("Id").is_empty());
@@ -94,7 +94,7 @@ async fn policies_that_make_no_sense() {
     }
     let missing = rig.get("/acct/none?restype=container&comp=acl").await;
     assert_eq!(missing.outcome(), (404, "ContainerNotFound"));
-    // Only with the key.
+    // Only the account's key gives access to policies.
     let query = super::signatures::sas(&rig, "racwdl");
     let answer = rig.send_raw("GET", &format!("{ACL}&{query}"), &[], b"").await;
     assert_eq!(answer.outcome(), (403, "AuthorizationFailure"));

@@ -1,4 +1,4 @@
-//! A server in the test and a client that signs by a second writing of the rules.
+//! An in-process test server, and a client with a separate implementation of signing.
 
 use super::super::{BlobApi, service};
 use crate::auth::bearer::{Bearer, Container};
@@ -28,13 +28,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub const ACCOUNT: &str = "acct";
 pub const KEY: &[u8] = b"first key";
 
-/// Records without log or cluster.
+/// A backend that keeps blob records without a log or a cluster.
 pub struct Local {
     blobs: Mutex<Blobs>,
     clock: Arc<AtomicU64>,
-    /// Actions that are refused as if somebody had staged or appended a block meanwhile.
+    /// Number of actions to refuse as if another client had just staged or appended a block.
     pub disturb: AtomicU64,
-    /// Actions that are applied, and whose proposers never learn of it.
+    /// Number of actions to apply without answering their proposers.
     pub unanswered: AtomicU64,
     /// Actions that other coordinators have acknowledged. Each `linearize` applies the next one.
     pub behind: Mutex<VecDeque<BlobAction>>,
@@ -55,7 +55,7 @@ impl Backend for Local {
         (id == AccountId(1)).then(|| ACCOUNT.to_owned())
     }
 
-    /// The tokens are called what they are good for.
+    /// Each test token is named after its rights.
     fn bearer(&self, token: &str, _: Timestamp) -> Option<Bearer> {
         let rights = match token {
             "all" => Rights::All,
@@ -113,7 +113,7 @@ impl Backend for Local {
         }
     }
 
-    /// There are no attempts here.
+    /// These tests run no task attempts.
     async fn propose_output(
         &self,
         _: AccountId,
@@ -247,7 +247,7 @@ pub fn hmac(key: &[u8], text: &str) -> String {
     STANDARD.encode(mac.finalize().into_bytes())
 }
 
-/// A plain writing of `blob-wire.md` §3, for header names that sort alike in both orders.
+/// A simple implementation of `blob-wire.md` §3, valid for header names that sort the same in both orders.
 pub fn shared_key(method: &str, target: &str, headers: &[(&str, &str)]) -> String {
     let get = |name: &str| headers.iter().find(|(n, _)| *n == name).map_or("", |(_, v)| v);
     let length = Some(get("content-length")).filter(|l| *l != "0").unwrap_or("");

@@ -74,7 +74,7 @@ async fn a_container_signature_allows_what_it_says() {
         let answer = rig.send_raw(method, &format!("/acct/{target}&{query}"), &[], b"").await;
         assert_eq!(answer.outcome(), (403, "AuthorizationFailure"), "{method} {target}");
     }
-    // The version of a client that names none is the signature's.
+    // If the client names no API version, the signature's version applies.
     let get = rig.send_raw("GET", &format!("/acct/cont/b?{query}"), &[], b"").await;
     assert_eq!(get.header("x-ms-version"), "2021-12-02");
     rig.advance_ms(61_000);
@@ -271,7 +271,7 @@ async fn who_has_a_token_can_sign_urls() {
     let url = sign(&of_key);
     let read = rig.send_raw("GET", &url, &[], b"").await;
     assert_eq!((read.status, read.text()), (200, "data"));
-    // One that says another end of the key, or another holder, is none of ours.
+    // A signature is invalid if it claims another expiry or another holder for the key.
     let mut later = of_key.clone();
     later[3] = Timestamp(expiry.0 + 1_000).to_string();
     assert_eq!(rig.send_raw("GET", &sign(&later), &[], b"").await.status, 403);

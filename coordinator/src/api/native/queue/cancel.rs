@@ -19,7 +19,7 @@ const JOBS_MAX: usize = 20_000;
 /// Commands that are proposed at once share a write of the log.
 const PROPOSALS_AT_ONCE: usize = 128;
 const REASONS_MAX: usize = 20;
-/// Tasks that are looked at to tell an array from a job with named tasks.
+/// Maximum number of tasks examined to distinguish an array from a job with named tasks.
 const LOOKED_AT_MAX: usize = 1_000;
 
 pub(super) async fn cancel(

@@ -11,10 +11,10 @@ use lote_api::filter::{Cursor, JobFilter};
 use lote_shared::model::{JobId, JobKey, JobState, Timestamp};
 use std::ops::ControlFlow;
 
-/// So many numbers are looked up while the state is locked.
+/// Number of job numbers looked up per hold of the state's lock.
 const NUMBERS_AT_ONCE: usize = 1_000;
 
-/// Up to `most` jobs behind `after`, each as its place in the search, and whether more jobs follow.
+/// Returns the search positions of up to `most` jobs that follow `after`, and whether more jobs follow.
 pub(super) async fn find(
     engine: &Engine,
     caller: &Caller,
@@ -74,7 +74,7 @@ async fn by_index(
     most: usize,
 ) -> Vec<Cursor> {
     let since = if filter.open { NOT_YET } else { Timestamp(filter.since) };
-    // A job counts as open until its results are back.
+    // A job counts as open until its results are written back.
     let since = engine.read(|cluster| {
         let waiting = cluster
             .jobs_with_waiting_results(caller.account)

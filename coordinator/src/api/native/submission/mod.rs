@@ -32,7 +32,7 @@ use std::cell::Cell;
 use std::iter::Peekable;
 use std::time::Duration;
 
-/// The bytes of specs that one command takes, which leaves room below its limit.
+/// Maximum bytes of specs in one command; this leaves a margin below the command size limit.
 pub(crate) const COMMAND_BYTES: usize = 240_000;
 pub(crate) const TASKS_PER_COMMAND: usize = batch::requests::task::COLLECTION_MAX;
 const COMMANDS_AT_ONCE: usize = 4;
@@ -56,7 +56,7 @@ async fn post(
         let (submission, person) = VouchedRequest::open(body, &api, &caller)?;
         submit(&api, &caller, &submission, person.as_ref()).await
     };
-    // A task of its own goes on when the connection closes.
+    // Spawn the work, so that it continues if the connection closes.
     match actix_web::rt::spawn(audit::on_behalf(agent, work)).await {
         Ok(Ok(receipt)) => HttpResponse::Ok().json(receipt),
         Ok(Err(error)) => refuse(&error),
@@ -76,7 +76,7 @@ pub(crate) async fn submit(
     }
     let who = api.engine.read(|cluster| caller.who(cluster));
     let version = api.engine.version();
-    // The releases cannot store that a task may do without its person.
+    // Earlier releases cannot store that a task's person is optional.
     let person = person.filter(|_| !submission.is_person_optional || version >= ClusterVersion::V11);
     let mut specs = Specs::of(submission, &who, person)?;
     if let Some(wanted) = &submission.snapshot {
@@ -97,7 +97,7 @@ pub(crate) async fn submit(
         api,
         account: caller.account,
         job: specs.job.id.clone(),
-        // The key counts for one caller, and a dry run does not use it up.
+        // The idempotency key is scoped to one caller, and a dry run does not use it up.
         key: format!("{:?} {who:?} {} {}", caller.account, submission.dry_run, submission.key),
         count: Cell::new(0),
     };
@@ -126,7 +126,7 @@ pub(crate) async fn submit(
         tasks_to_come: cluster.array_left(job),
         warnings: if submission.has_more { Vec::new() } else { warnings(cluster, job) },
     });
-    // The releases accepted scripts with this option, so it is not refused.
+    // Earlier releases accepted scripts with this option, so it is not refused.
     if submission.no_requeue && !submission.has_more && version < ClusterVersion::V11 {
         let why = "--no-requeue is not followed until the cluster is upgraded (`lote upgrade status`)";
         receipt.warnings.push(why.to_owned());
@@ -151,7 +151,7 @@ fn check_image(cluster: &Cluster, account: AccountId, specs: &Specs<'_>) -> Resu
     }
 }
 
-/// Tells the owner of a new job at once if no machine or limit allows what it asks for, or if the type of its GPUs does not count.
+/// Warns a new job's owner if no machine or limit allows the requested resources, or if the requested GPU type is ignored.
 fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     let Some((job, demand)) = cluster.job(key).and_then(|job| Some((job, job.spec.request.as_deref()?)))
     else {
@@ -261,14 +261,14 @@ impl Steps<'_> {
             for job in notification.filter(is_ours).chain([&self.job]) {
                 let delete =
                     Action::JobDelete { job: job.clone(), condition: Condition::default(), force: false };
-                // The refusal is what the caller has to hear.
+                // Ignore a failed deletion, because the caller needs the original refusal.
                 let _ = self.propose(delete).await;
             }
         }
         result
     }
 
-    /// Adds tasks to the job. `ends`: they are its last, so the job then ends with its tasks.
+    /// Adds tasks to the job. With `ends` they are the last tasks, and the job is set to end when all its tasks are complete.
     pub(crate) async fn add(
         &self,
         arrays: impl Iterator<Item = TaskArray>,

@@ -32,15 +32,15 @@ pub const ENTRY: &str = "LOTE_ENTRY";
 const PLACEHOLDER: &str = "{}";
 /// Maximum length of a task's name, in characters.
 const NAME_MAX: usize = 1_000;
-/// No command of the log holds more bytes.
+/// Maximum size of the variables in bytes, because no log command can hold more.
 const VARIABLES_MAX: usize = 256 * 1_024;
 /// Maximum length of a task's id.
 const WIDTH_MAX: usize = 64;
-/// The service that a notification posts to may be away for a moment.
+/// The service that a notification posts to may be briefly unavailable.
 const NOTIFICATION_RETRIES: i32 = 5;
-/// The version of the hosts' protocol from which on workers run Slurm's scripts, terminals and warning signals: release 8974e15.
+/// The first host protocol version that supports Slurm scripts, terminals and warning signals (release 8974e15).
 const SLURM_PROTOCOL: u32 = 10;
-/// The version from which on workers run today's steps across machines, and follow `--input` and `--ntasks-per-gpu`.
+/// The first protocol version that supports the current multi-machine steps, `--input` and `--ntasks-per-gpu`.
 const STEPS_PROTOCOL: u32 = 11;
 /// Joins the nodes of a job from `sbatch --nodes`.
 const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
@@ -144,7 +144,7 @@ impl<'a> Specs<'a> {
         Ok(())
     }
 
-    /// Sets what the job does when a machine fails. `rule` is that of its pool.
+    /// Sets how the job reacts when a machine fails. `rule` is the pool's rule.
     pub fn set_fault_rules(&mut self, rule: Option<IfCutOff>) {
         let is_personal = self.job.slurm.is_some() || self.job.owner().is_some();
         let chosen = self.submission.if_cut_off.or(rule);
@@ -172,7 +172,7 @@ impl<'a> Specs<'a> {
         ranges.iter().copied()
     }
 
-    /// The ranges that are stored once.
+    /// The task ranges that are stored as arrays, with one spec each.
     pub fn arrays(&self) -> impl Iterator<Item = TaskArray> {
         self.ranges().filter(|range| self.submission.is_array(*range)).map(|range| {
             let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
@@ -192,7 +192,7 @@ impl<'a> Specs<'a> {
         self.singles_and(false)
     }
 
-    /// `with_arrays`: the tasks of the arrays too.
+    /// As `singles`; `with_arrays` also expands the arrays into single tasks.
     pub(super) fn singles_and(&self, with_arrays: bool) -> Box<dyn Iterator<Item = TaskAdd> + '_> {
         let command = &self.submission.command;
         match &self.submission.tasks {
@@ -220,7 +220,7 @@ impl<'a> Specs<'a> {
         }
     }
 
-    /// `own` is the variable that tells the task from the others.
+    /// Builds one task. `own` is the variable that holds the task's own number or input line.
     fn one(&self, id: &str, command: &[String], own: Option<(&str, &str)>) -> TaskAdd {
         let mut task = self.task.clone();
         let spec = &mut task.spec;
@@ -345,8 +345,8 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
     let Submission { id, process, environment, .. } = submission;
     let metadata =
         submission.sent.as_ref().map(|container| json!([{ "name": FILES_METADATA, "value": container }]));
-    // Others of the account could make a job of this name with their own variables, so those of a person's task are in the task. So are
-    // those of a single script: a coordinator holds the specs of all jobs in memory, and those of tasks only on disk.
+    // A person's task holds its own variables, because another user of the account could create a job of this name with other variables. So
+    // does a single script's task, to save memory: job specs stay in memory, but task specs only on disk.
     let is_in_task = is_vouched || (process.slurm.is_some() && submission.tasks == Tasks::One);
     let (of_job, of_task) = if is_in_task { (None, Some(environment)) } else { (Some(environment), None) };
     let job = json!({
@@ -385,7 +385,7 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
         "containerSettings": submission.image.as_ref().map(|image| json!({ "imageName": image })),
         "resourceFiles": Some(inputs).filter(|all| !all.is_empty()),
         "outputFiles": submission.store.as_ref().map(|store| made::stores(&store.url, whole_job, &store.patterns)),
-        // `scontrol requeue` in the job asks with this token.
+        // `scontrol requeue` inside the job authenticates with this token.
         "authenticationTokenSettings": process.slurm.as_ref().map(|_| json!({ "access": ["job"] })),
         "multiInstanceSettings": nodes.map(|nodes| json!({ "numberOfInstances": nodes, "coordinationCommandLine": GATHER })),
         WarnBefore::MEMBER: submission.warning,

@@ -1,4 +1,4 @@
-//! Submissions below cluster version 11: stores the job in the form of the releases, and refuses what that form cannot say.
+//! Submissions below cluster version 11: stores the job in the format of earlier releases, and refuses options that it cannot express.
 
 use super::Steps;
 use super::specs::Specs;
@@ -114,7 +114,7 @@ async fn fill(steps: &Steps<'_>, specs: &Specs<'_>, is_of_slurm: bool) -> Result
     steps.add(arrays, singles.peekable(), !specs.submission.has_more).await
 }
 
-/// The dependency as the releases store it; `None` if they cannot.
+/// Converts a dependency to the format of earlier releases; `None` if that format cannot express it.
 fn awaited(steps: &Steps<'_>, dependency: &JobDependency) -> Option<(JobId, JobEnd)> {
     let end = match dependency.until {
         _ if dependency.task.is_some() => return None,

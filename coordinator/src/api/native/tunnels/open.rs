@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Each open tunnel holds a clone of its person's token.
+/// Each open tunnel holds a clone of its person's `Arc`, so the reference count tracks the open tunnels.
 #[derive(Debug, Default)]
 pub struct OpenTunnels(Mutex<BTreeMap<(String, Quota), Arc<()>>>);
 

@@ -1,4 +1,4 @@
-//! Filters by table and by property: what they select, what they refuse, and that nothing makes them panic.
+//! Table-driven and property tests of filters: matches, refusals, and the absence of panics.
 
 use super::*;
 use proptest::prelude::*;
@@ -51,7 +51,7 @@ fn typical_filters() {
     check("enableAutoScale eq false", true);
     check("enableAutoScale EQ TRUE", false);
     check("startswith(name,'wd/out''1')", true);
-    // `and` binds closer than `or`.
+    // `and` binds tighter than `or`.
     check("state eq 'active' or state eq 'x' and id eq 'y'", true);
     check("(state eq 'active' or state eq 'x') and id eq 'y'", false);
 }
@@ -123,7 +123,7 @@ fn pinned_values_are_an_upper_bound() {
     assert_eq!(filter.only_prefix("id"), None);
 }
 
-/// Pieces that make up near-filters.
+/// Fragments from which almost valid filters are generated.
 fn piece() -> impl Strategy<Value = String> {
     const WORDS: [&str; 26] = [
         "id",
@@ -167,7 +167,7 @@ proptest! {
         let _ = Filter::parse(&pieces.join(&glue), &FIELDS).map(|filter| filter.matches(&member));
     }
 
-    /// Any text can be asked for, once its quotes are doubled.
+    /// A filter can match any string once its quotes are doubled.
     #[test]
     fn quoted_texts_come_back(text in "[^\u{0}]{0,40}") {
         let filter = Filter::parse(&format!("startswith(name,'{}')", text.replace('\'', "''")), &FIELDS).unwrap();
