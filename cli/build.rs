@@ -1,5 +1,5 @@
-//! Names this build by its version, the commit and the day of that: `0.2.0+430dd06.20261222`, and `….changed` if the sources are not
-//! those of the commit. Without git, as in an archive of the source, the name is the version alone.
+//! Names this build by its version, commit and commit date: `0.2.0+430dd06.20261222`, with `.changed` appended if the sources have
+//! uncommitted changes. Without git, as in a source archive, the name is only the version.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,11 +15,11 @@ fn main() {
 
 fn name() -> String {
     let version = env!("CARGO_PKG_VERSION");
-    // An archive of the source may lie in the repository of something else.
+    // A source archive may be unpacked inside another project's repository.
     if git(&["ls-files", "--error-unmatch", "build.rs"]).is_none() {
         return version.to_owned();
     }
-    // Git notes there whatever moves HEAD. Cargo takes a file that is missing for one that has changed.
+    // The reflog changes whenever HEAD moves. It must exist, because Cargo treats a missing file as changed.
     let moves = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|path| Path::new(path).exists());
     moves.iter().for_each(|path| println!("cargo::rerun-if-changed={path}"));
     let Some(commit) = git(&["log", "-1", "--format=%h.%cd", "--date=format-local:%Y%m%d"]) else {

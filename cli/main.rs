@@ -4,7 +4,7 @@ use include_dir::{Dir, include_dir};
 use std::process::ExitCode;
 
 static DOCS: Dir = include_dir!("$CARGO_MANIFEST_DIR/../docs");
-/// Pages that it links to, at their places in the repository.
+/// Other pages that the manual links to, by their paths in the repository.
 const OTHERS: [(&str, &[u8]); 3] = [
     ("README.md", include_bytes!("../README.md")),
     ("ARCHITECTURE.md", include_bytes!("../ARCHITECTURE.md")),

@@ -1,4 +1,4 @@
-//! `lote app`: application packages, which pools and tasks name and nodes lay down.
+//! `lote app`: application packages, which pools and tasks request and nodes install.
 
 use crate::client::{Client, code_of};
 use crate::common::{Common, client, show};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Bytes of one Put Blob.
+/// Size limit of one Put Blob request.
 const ZIP_MAX: u64 = 5_000 * 1024 * 1024;
 /// A zip file starts with its first entry, or with the end record if it is empty.
 const ZIP_STARTS: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
@@ -68,7 +68,7 @@ pub enum Package {
         #[command(flatten)]
         common: Common,
     },
-    /// Delete a version of an application; nodes keep what they have installed.
+    /// Delete a version of an application; nodes keep their installed copies.
     Delete {
         /// Id of the application
         name: ApplicationId,
@@ -129,7 +129,7 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
     })?
 }
 
-/// The cluster says of a missing version what it says of a missing application.
+/// Clarifies the error, because the cluster reports a missing version and a missing application in the same way.
 async fn missing_version<T>(
     client: &Client,
     name: &ApplicationId,
@@ -170,7 +170,7 @@ async fn upload(
     client.put_blob_file(container, &blob_name(name, version), zip, length).await
 }
 
-/// Where the zip of a package is: people have containers of their own.
+/// The container that holds a package's zip. It is looked up because each person has separate containers.
 async fn container_of(
     client: &Client,
     name: &ApplicationId,

@@ -39,7 +39,7 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     })?
 }
 
-/// By a file that leads on to the link: everybody on the machine can read what programs are started with, and might be faster.
+/// Opens the link through a redirect file. Other users can read a program's arguments, and could use the link first.
 fn open(link: &str) -> anyhow::Result<()> {
     let folder = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|folder| folder.is_dir());
     let file = leading_to(link, &folder.unwrap_or_else(std::env::temp_dir))?;
@@ -47,7 +47,7 @@ fn open(link: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One for each user, which the next takes the place of; what it leads to is good once.
+/// Writes the redirect file. Each user has one such file, which is overwritten; its link works only once.
 fn leading_to(link: &str, folder: &Path) -> anyhow::Result<PathBuf> {
     let mut file = tempfile::NamedTempFile::new_in(folder)?;
     let link = link.replace('&', "&amp;").replace('"', "&quot;").replace('<', "&lt;");

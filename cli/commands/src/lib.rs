@@ -48,7 +48,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitCode;
 
-/// The state machine makes and drops small pieces all day: a coordinator needs a fifth less CPU than with the system's.
+/// The state machine makes many small allocations. With mimalloc a coordinator needs a fifth less CPU than with the system allocator.
 #[cfg(not(feature = "fuzzing"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -169,7 +169,7 @@ enum Command {
     },
     /// Run a command of Slurm here, as in `lote slurm squeue`; `install FOLDER` makes links with their names.
     Slurm {
-        /// One of Slurm's, with its options
+        /// A Slurm command, with its options
         #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         words: Vec<OsString>,
     },
@@ -187,7 +187,7 @@ enum Command {
     },
 }
 
-/// As clap has it, with a word for those who forget what stands before a command.
+/// Parses the arguments with clap, and adds a hint for users who forget the `--` before a command.
 fn parse() -> Arguments {
     let words: Vec<_> = std::env::args_os().collect();
     let parsed = help::command()
@@ -206,16 +206,16 @@ fn parse() -> Arguments {
     })
 }
 
-/// Commands that stand in another crate, as it uses this one: runs the command with these words, or none if the first names no command.
+/// Runs a command of a crate that depends on this one. Returns `None` if the first word names no such command.
 pub type Others = fn(&[OsString]) -> Option<ExitCode>;
 
 /// The files of the manual, by their paths in the repository.
 pub type Files = fn() -> Vec<(String, &'static [u8])>;
 
-/// `build` names this program, also to other members of its cluster. `slurm`: also by the name that it was started with.
+/// `build` names this build, also to other cluster members. `slurm` runs Slurm's commands, also when `argv[0]` names one.
 pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     software::set_name(build);
-    // Two TLS libraries may be linked one day; say which one is meant before anything asks.
+    // Choose the crypto provider before its first use, in case a second provider is ever linked.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let words: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = slurm(&words) {
@@ -234,7 +234,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
             return ExitCode::FAILURE;
         }
     }
-    // These have something to end in order.
+    // These commands need an orderly shutdown.
     let serves = matches!(
         arguments.command,
         Command::Up(_)
@@ -301,7 +301,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         Command::Slurm { words } => slurm(&words).with_context(|| {
             format!("Slurm's `{}` is not here; docs/reference/slurm.md has what is", words[0].display())
         }),
-        // Nobody reads here what went wrong.
+        // Errors are not shown during shell completion.
         Command::Names(names) => {
             block_on(names::main(Arguments::command(), names)).map(|_| ExitCode::SUCCESS)
         }
@@ -330,20 +330,20 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     })
 }
 
-/// On as many threads as the machine has cores.
+/// Runs `work` on a runtime with one thread per core.
 pub fn block_on<F: Future>(work: F) -> anyhow::Result<F::Output> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     block_on_threads(threads, work)
 }
 
-/// For a question or two: the threads of a larger runtime would take longer to start than the answer takes.
+/// Runs a few requests on one thread, because starting more threads would take longer than the requests.
 pub fn block_on_one<F: Future>(work: F) -> anyhow::Result<F::Output> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work))
 }
 
 /// A multi-thread runtime under an actix system: with actix's own, every spawned task would share one thread.
 fn block_on_threads<F: Future>(threads: usize, work: F) -> anyhow::Result<F::Output> {
-    // One type for all commands, or the compiler would make a runtime for each.
+    // Boxed, so that the runtime's code is not monomorphised for each command.
     let work: Pin<Box<dyn Future<Output = F::Output> + '_>> = Box::pin(work);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(threads).enable_all().thread_name("lote").build()?;

@@ -1,4 +1,4 @@
-//! `lote login`, `lote logout` and `lote whoami`: who we are to the cluster.
+//! `lote login`, `lote logout` and `lote whoami`: the user's identity in the cluster.
 
 use crate::client::Client;
 use crate::client::pass::{self, Source};
@@ -17,10 +17,10 @@ use std::process::{Command, ExitCode};
 
 #[derive(Debug, clap::Args)]
 pub struct Login {
-    /// Print a login for another machine instead. It works on machines of the cluster whose users an operator lets in
+    /// Print a login for use on another machine. Run this on a trusted machine of the cluster (`lote host trust`)
     #[arg(long)]
     token: bool,
-    /// Print it for this user of the machines; for operators
+    /// Print the login for this user instead; for operators
     #[arg(long, value_name = "USER", requires = "token")]
     person: Option<String>,
     /// How long the printed login is valid, e.g. 12h, 30d
@@ -64,7 +64,7 @@ pub fn login(login: Login) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Takes over a login from standard input.
+/// Reads a login from standard input and saves it.
 fn take(common: &Common) -> anyhow::Result<ExitCode> {
     let text = if std::io::stdin().is_terminal() {
         eprintln!(
@@ -83,7 +83,7 @@ fn take(common: &Common) -> anyhow::Result<ExitCode> {
     ensure!(lote_coordinator::clock::wall() < pass.expires, "this login ended at {}", pass.expires);
     let (holder, interfaces) = pass::take(pass.clone())?;
     let client = Client::from_pass(holder, interfaces)?;
-    // Before it is kept, the cluster has to take it.
+    // Check that the cluster accepts the login before saving it.
     crate::block_on(async move { client.get("/lote/whoami").await })??;
     let file = pass::set_login(&pass)?;
     let told = json!({ "person": pass.person, "expires": pass.expires.to_string(), "file": file });
@@ -92,7 +92,7 @@ fn take(common: &Common) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A secret is not to stay on the screen.
+/// Turns off the terminal's echo, so that a secret does not stay on the screen.
 fn without_echo<T>(read: impl FnOnce() -> std::io::Result<T>) -> anyhow::Result<T> {
     let terminal = std::io::stdin();
     let before = tcgetattr(&terminal)?;
@@ -104,7 +104,7 @@ fn without_echo<T>(read: impl FnOnce() -> std::io::Result<T>) -> anyhow::Result<
     Ok(read?)
 }
 
-/// Asks the workers of this machine until one grants it.
+/// Sends the request to each worker of this machine until one grants it.
 fn at_machine<T: DeserializeOwned>(wish: &Wish) -> anyhow::Result<T> {
     let mut refused = None;
     for socket in pass::sockets(Path::new(SOCKETS)) {

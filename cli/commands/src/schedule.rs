@@ -60,7 +60,7 @@ pub struct One {
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct Times {
-    /// From one job to the next, a minute or more, e.g. 10m, 1h, 1d [default: there is one job]
+    /// Interval between jobs, at least a minute, e.g. 10m, 1h, 1d [default: only one job]
     #[arg(long, value_name = "TIME")]
     every: Option<Seconds>,
     /// When the first job is created: 2026-12-24T02:00Z, or 8h from now [default: now]
@@ -88,7 +88,7 @@ pub struct Create {
 }
 
 impl Times {
-    /// Changes what is given.
+    /// Writes the given options into the schedule, and keeps its other values.
     fn apply(self, schedule: &mut Value) {
         let span = |Seconds(seconds)| json!(format!("PT{seconds}S"));
         let time = |Coming(at)| json!(at.to_string());
@@ -188,7 +188,7 @@ async fn create(create: Create) -> anyhow::Result<()> {
     say(&client, &schedule, submit.common.output).await
 }
 
-/// When the next job comes.
+/// Prints when the schedule creates its next job.
 async fn say(client: &Client, schedule: &str, output: Output) -> anyhow::Result<()> {
     let found = client.get(&path(schedule)).await?;
     let info = &found["executionInfo"];

@@ -39,17 +39,16 @@ pub fn is_variable(name: &str, value: &str, key: &str) -> bool {
         || is_token()
 }
 
-/// People may have a list of authorities of their own; that of a cluster lies beside its keys, and on this machine alone.
+/// Whether a variable names the cluster's CA file, which is next to its keys and only on this machine, rather than the user's own CA list.
 fn is_authority_of_cluster(name: &str, file: &Path) -> bool {
     let is_list = trust::variables(file).iter().any(|(variable, _)| *variable == name);
     is_list && (!file.exists() || file.parent().is_some_and(|folder| key_file(folder).is_some()))
 }
 
-/// The file that makes a folder one with keys: the data of a cluster's member, a backup, a person's logins, or the settings of an
-/// account.
+/// Finds a file that shows that the folder holds keys: a member's data, a backup, a person's logins, or an account's settings.
 fn key_file(folder: &Path) -> Option<&'static str> {
     let is_account = || match fs::read(folder.join(ACCOUNT_FILE)) {
-        // People have files of this name, too.
+        // Check the content, because users may have unrelated files with this name.
         Ok(bytes) => serde_json::from_slice(&bytes).is_ok_and(|account: Account| account.key_bytes().is_ok()),
         Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
     };
@@ -65,8 +64,8 @@ fn key_file(folder: &Path) -> Option<&'static str> {
     folder.join(ENV_FILE).exists().then_some(ENV_FILE)
 }
 
-/// Refuses to send a folder of keys. One with nothing but `lote.env` is a project whose owner has put the settings there. `remedy` says
-/// how single files are sent.
+/// Refuses to send a folder of keys. A folder whose only such file is `lote.env` counts as a project. `remedy` explains how to send single
+/// files.
 pub fn check_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
     ensure!(
         key_file(folder).is_none_or(|file| file == ENV_FILE),
@@ -88,8 +87,7 @@ pub fn keeps_back(entry: &walkdir::DirEntry) -> bool {
     has_keys
 }
 
-/// Starts this program anew with the value of an option in its environment, if it is among the arguments: those everybody on the
-/// machine can read, tasks as well.
+/// Re-executes this program with an option's value moved into the environment, because all users and tasks can read its arguments.
 pub fn hide_argument(option: &str, variable: &str) -> anyhow::Result<()> {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let Some((value, others)) = take_argument(&arguments, option) else { return Ok(()) };
@@ -98,11 +96,11 @@ pub fn hide_argument(option: &str, variable: &str) -> anyhow::Result<()> {
     Err(error).with_context(|| format!("starting anew without {option} among the arguments"))
 }
 
-/// Stands before the number of a pipe, in place of a token.
+/// Prefix of the pipe descriptor that replaces a token.
 const PIPE: &str = "pipe:";
 
-/// The join token that a member was started with. Who may look at the process, as tasks of its user may, reads the arguments and the
-/// environment that it began with for as long as it runs: so it starts anew without the token, which comes by a pipe.
+/// Returns the join token that a member was started with. Tasks of the same user can read a process's original arguments and environment,
+/// so the process re-executes itself without the token and receives it through a pipe.
 pub fn take_token(given: Option<String>) -> anyhow::Result<Option<String>> {
     let Some(given) = given else { return Ok(None) };
     if let Some(pipe) = given.strip_prefix(PIPE) {
@@ -110,7 +108,7 @@ pub fn take_token(given: Option<String>) -> anyhow::Result<Option<String>> {
         let token = fs::read_to_string(format!("/proc/self/fd/{number}")).context("reading the token")?;
         return Ok(Some(token));
     }
-    // One that is too long would fill the pipe.
+    // Validate first, because an oversized token would fill the pipe and block.
     Token::parse(&given)?;
     let (reader, mut writer) = std::io::pipe().context("handing the token over")?;
     writer.write_all(given.as_bytes()).context("handing the token over")?;
@@ -123,7 +121,7 @@ pub fn take_token(given: Option<String>) -> anyhow::Result<Option<String>> {
     Err(error).context("starting anew without the token")
 }
 
-/// The value of an option, and the other arguments. What follows `--` is the task's command.
+/// Splits an option's value from the other arguments. Words after `--` belong to the task's command.
 fn take_argument(arguments: &[OsString], option: &str) -> Option<(OsString, Vec<OsString>)> {
     let (mut found, mut others) = (None, Vec::new());
     let mut words = arguments.iter();

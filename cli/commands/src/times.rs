@@ -12,7 +12,7 @@ fn time(value: &Value) -> Option<Timestamp> {
     value.as_str().and_then(Timestamp::parse)
 }
 
-/// `2 min`.
+/// The time since `at`, e.g. `2 min`.
 pub fn age(at: &Value) -> String {
     time(at).map_or_else(|| "-".to_owned(), |at| words::age(clock::wall().since_ms(at)))
 }
@@ -22,13 +22,13 @@ pub fn ago(at: &Value) -> String {
     time(at).map_or_else(|| "-".to_owned(), |at| format!("{} ago", words::age(clock::wall().since_ms(at))))
 }
 
-/// `in 50 min`, or `2 min ago` if that is over.
+/// `in 50 min`, or `2 min ago` for a past time.
 pub fn when(at: &Value) -> String {
     let left = time(at).map_or(0, |at| at.since_ms(clock::wall()));
     if left > 0 { format!("in {}", words::age(left)) } else { ago(at) }
 }
 
-/// From one time to the other, or until now if there is no other.
+/// The duration from `from` to `until`, or to now if `until` is missing.
 pub fn took(from: &Value, until: &Value) -> String {
     let until = if until.is_null() { Some(clock::wall()) } else { time(until) };
     let took = time(from).zip(until).map(|(from, until)| words::duration(until.since_ms(from)));
@@ -41,7 +41,7 @@ pub fn span(value: &Value) -> String {
     ms.map_or_else(|| "-".to_owned(), |ms| Seconds(ms / 1_000).to_string())
 }
 
-/// The beginning of a time that lasts until now, as people type it: a day or a time in UTC, or how long ago.
+/// The value of `--since`: a date or time in UTC, or a duration before now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Since(pub Timestamp);
 
@@ -61,7 +61,7 @@ impl FromStr for Since {
     }
 }
 
-/// A time to come.
+/// A future time, as given on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Coming(pub Timestamp);
 

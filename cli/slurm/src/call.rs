@@ -23,12 +23,12 @@ pub struct Call {
     pub operands: Vec<String>,
 }
 
-/// Why a command ends before its time.
+/// Why a command exits early.
 #[derive(Debug)]
 pub enum End {
     /// The command only prints this text.
     Printed(String),
-    /// A line or several for the standard error.
+    /// The command fails with this message on standard error.
     Failed(String),
 }
 
@@ -40,7 +40,7 @@ impl From<anyhow::Error> for End {
 
 const SILENT: &str = "Unable to contact slurm controller (connect failure)";
 
-/// An error in the words that programs look for.
+/// Words an error as Slurm does, because programs match the text.
 pub fn said(error: &anyhow::Error) -> String {
     let text = refused::text(error);
     match silence(error) {
@@ -51,7 +51,7 @@ pub fn said(error: &anyhow::Error) -> String {
 }
 
 impl Command {
-    /// Reads the words behind the name. `stops`: options end where the first other word is.
+    /// Parses the command's arguments. With `stops`, option parsing ends at the first operand.
     pub fn read(&self, words: &[String], stops: bool) -> Result<Call, End> {
         let mut call = Call::default();
         for part in getopt::read(self.options, words, stops) {
@@ -76,7 +76,7 @@ impl Command {
         Ok(call)
     }
 
-    /// Refuses what would have another result here, and names what has no effect if a person reads that.
+    /// Refuses options that would give another result than in Slurm, and tells an interactive user about ignored options.
     pub fn judge<'a>(&self, options: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(), End> {
         let mut idle = Vec::new();
         for (name, _) in options {
@@ -135,7 +135,7 @@ impl Command {
     }
 }
 
-/// `-p, --partition=…`
+/// An option as the help shows it: `-p, --partition=…`.
 pub fn written(known: &OptionSpec) -> String {
     let short = known.short.map_or_else(String::new, |short| format!("-{short}, "));
     let value = match known.takes {
@@ -151,7 +151,7 @@ impl Call {
         self.options.iter().any(|(option, _)| *option == name)
     }
 
-    /// Without the options that are for others.
+    /// Keeps only the options that `is_wanted` accepts.
     #[must_use]
     pub fn only(mut self, is_wanted: impl Fn(&str) -> bool) -> Call {
         self.options.retain(|(name, _)| is_wanted(name));
@@ -170,12 +170,12 @@ impl Call {
         }
     }
 
-    /// The last one counts.
+    /// The value of the option's last occurrence.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.options.iter().rev().find(|(option, _)| *option == name).map(|(_, value)| value.as_str())
     }
 
-    /// All values of an option, which may each have several with commas between them.
+    /// All values of a repeatable option, split at commas.
     pub fn all(&self, name: &str) -> Vec<String> {
         let values = self.options.iter().filter(|(option, _)| *option == name);
         let values = values.flat_map(|(_, value)| value.split(','));
@@ -187,7 +187,7 @@ impl Call {
     }
 }
 
-/// The cluster that commands without an option for it mean.
+/// A client for the default cluster, for commands that have no `--data-dir`.
 pub fn client() -> anyhow::Result<Client> {
     lote_cli::submit::batch::client().map_err(|error| anyhow!("{SILENT}: {error:#}"))
 }
@@ -197,7 +197,7 @@ pub fn talk<T>(work: impl Future<Output = Result<T, End>>) -> Result<T, End> {
     lote_cli::block_on_one(work).unwrap_or_else(|error| Err(error.into()))
 }
 
-/// Prints what a command has to say, and ends as it does.
+/// Prints a command's output or error, and returns its exit code.
 pub fn end(result: Result<String, End>) -> ExitCode {
     let text = match result {
         Ok(text) | Err(End::Printed(text)) => text,
@@ -207,7 +207,7 @@ pub fn end(result: Result<String, End>) -> ExitCode {
         }
     };
     let mut out = std::io::stdout().lock();
-    // Who reads no more has what they wanted.
+    // A reader that closes the pipe early is not an error.
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     ExitCode::SUCCESS
 }

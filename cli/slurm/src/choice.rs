@@ -4,7 +4,7 @@ use crate::hostlist;
 use crate::machines::Host;
 use lote_shared::model::{HostCapacity, HostChoice};
 
-/// `a&b`, `a|b` and `(a|b)&c` as labels, of which a host needs each.
+/// Converts `a&b`, `a|b` or `(a|b)&c` into label conditions, all of which a host must meet.
 fn labels(text: &str) -> Result<Vec<String>, String> {
     if let Some(letter) = text.chars().find(|letter| "[]*!".contains(*letter)) {
         return Err(format!(
@@ -59,7 +59,7 @@ pub fn read(
 impl Host {
     pub fn is_among(&self, choice: &HostChoice) -> bool {
         let mut capacity = HostCapacity { cores: 0, memory_mib: 0, disk_mib: 0, labels: Vec::new() };
-        // They come from there.
+        // The labels came from a host's capacity, so they are valid.
         self.labels.iter().for_each(|label| drop(capacity.say(label)));
         choice.admits(&self.host, &capacity)
     }

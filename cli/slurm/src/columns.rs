@@ -2,14 +2,14 @@
 
 use lote_terminal::output::one_line;
 
-/// A field between texts: its name or letter, how wide it is, and on which side.
+/// A piece of a format: literal text, or a field with its width and alignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Piece<T> {
     Text(String),
     Field { field: T, width: usize, is_right: bool },
 }
 
-/// `%.8j` is on the right, `%8j` on the left; both are cut. 0: as wide as it is.
+/// Pads or truncates text to `width`; 0 leaves it unchanged. `%.8j` aligns right, `%8j` left.
 pub fn fit(text: &str, width: usize, is_right: bool) -> String {
     if width == 0 {
         return text.to_owned();
@@ -18,7 +18,7 @@ pub fn fit(text: &str, width: usize, is_right: bool) -> String {
     if is_right { format!("{cut:>width$}") } else { format!("{cut:<width$}") }
 }
 
-/// Reads `%.18i %t|%10j`; the letter of a field that there is not.
+/// Parses a format such as `%.18i %t|%10j`. The error holds the letter of an unknown field.
 pub fn of_format<T>(format: &str, field: impl Fn(char) -> Option<T>) -> Result<Vec<Piece<T>>, char> {
     let (mut pieces, mut text) = (Vec::new(), String::new());
     let mut letters = format.chars().peekable();
@@ -91,7 +91,7 @@ pub fn sort<R, T>(
     field: impl Fn(&str) -> Option<T>,
     value: impl Fn(&R, &T) -> String,
 ) -> Result<(), String> {
-    // The sort is stable, so the last one decides first.
+    // The sort is stable, so sorting by the keys in reverse gives the first key precedence.
     for key in order.split(',').filter(|key| !key.is_empty()).rev() {
         let found = field(key.trim_start_matches(['+', '-', '#', '%'])).ok_or_else(|| key.to_owned())?;
         match key.starts_with('-') {

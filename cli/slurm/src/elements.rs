@@ -1,4 +1,4 @@
-//! Finds the arrays behind the numbers of tasks, such as `SLURM_JOB_ID` in an array. Only the cluster knows them.
+//! Resolves the job number of an array task, such as its `SLURM_JOB_ID`, to its array and index. Only the cluster knows the mapping.
 
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_cli::client::Client;
@@ -23,7 +23,7 @@ pub async fn resolve(client: &Client, all: &mut [JobAndIndex]) -> anyhow::Result
             JobFilter { numbers: some.iter().map(|named| named.0).collect(), ..JobFilter::default() };
         let jobs: Vec<_> = client.jobs(filter.with(TaskDetail::Counts)).await?.into_jobs().collect();
         for named in some.iter_mut().filter(|named| jobs.iter().all(|job| job.number != named.0)) {
-            // Numbers are given again in the end, and then name the latest array.
+            // Numbers are eventually reused, so take the latest array.
             if let Some(found) = jobs
                 .iter()
                 .rev()

@@ -1,6 +1,6 @@
-//! `lote slurm install FOLDER`: the names of the commands, as links to `lote`.
+//! `lote slurm install FOLDER`: creates links to `lote` with the names of Slurm's commands.
 //!
-//! They never come by themselves: programs look for `srun` or `sinfo` and then behave otherwise.
+//! The links are never installed automatically, because some programs behave differently once they find `srun` or `sinfo`.
 
 use anyhow::{Context, bail, ensure};
 use std::fs;

@@ -1,4 +1,4 @@
-//! `salloc`, and `srun` where there is no job yet: a job that its command waits for and stays with.
+//! `salloc`, and `srun` outside a job: the command submits a job, waits for its start and stays attached.
 //!
 //! A command of `salloc` runs on the host of the job, as a shell does there with Slurm's `use_interactive_step`.
 
@@ -41,7 +41,7 @@ const ALL_OPTIONS: [OptionSpec; OPTIONS.len() + OWN_OPTIONS.len()] = {
     own.copy_from_slice(&OWN_OPTIONS);
     all
 };
-/// Options of `sbatch` alone.
+/// Options that only `sbatch` has.
 pub const OF_SCRIPTS: [&str; 9] =
     ["array", "error", "input", "open-mode", "output", "parsable", "test-only", "wait", "wrap"];
 const VARIABLES: [(&str, &str); 5] = [
@@ -52,12 +52,12 @@ const VARIABLES: [(&str, &str); 5] = [
     ("SALLOC_TIMELIMIT", "time"),
 ];
 
-/// How a command stays with its job.
+/// How a command is attached to its job.
 pub enum Mode {
     Terminal,
-    /// It prints the job's output. The job has this input.
+    /// The command prints the job's output. The value is the job's input.
     Command(Option<Vec<u8>>),
-    /// It returns when the job has started.
+    /// The command returns when the job has started.
     Detached,
 }
 

@@ -44,10 +44,10 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Programs read it to know which options there are.
+/// The Slurm version to report. Programs use it to decide which options exist.
 const VERSION: &str = "26.05.3";
 
-/// Runs a command; `None` if the first word names none. It may have a folder before it, as the name of a program has.
+/// Runs the command that the first word names, which may be a path as in `argv[0]`. Returns `None` for an unknown command.
 pub fn main(words: &[OsString]) -> Option<ExitCode> {
     let (name, words) = words.split_first()?;
     if name == "inside" {

@@ -1,4 +1,4 @@
-//! Partitions and nodes: pools and their machines, as `sinfo` and `scontrol show` have them. Pure but for the question.
+//! Presents pools and their machines as the partitions and nodes of `sinfo` and `scontrol show`. Pure, except for one request.
 
 use lote_cli::client::Client;
 use lote_shared::model::{Demand, HostChoice, Resources, is_gpu_type};
@@ -24,7 +24,7 @@ pub struct PersonLimits {
 }
 
 impl PersonLimits {
-    /// `cpu=8,gres/gpu=2`
+    /// The limits in Slurm's TRES format: `cpu=8,gres/gpu=2`.
     pub fn tres(&self) -> String {
         let all = [("cpu", self.cores, ""), ("gres/gpu", self.gpus, ""), ("mem", self.memory_mib, "M")];
         all.iter()
@@ -105,18 +105,18 @@ impl Partitions {
         Ok(serde_json::from_value(found)?)
     }
 
-    /// The one that jobs without --partition go to.
+    /// The default partition.
     pub fn usual(&self) -> Option<&str> {
         self.partitions.iter().find(|partition| partition.is_default).map(|partition| partition.pool.as_str())
     }
 
-    /// The pool that is named, or the first of several that there is.
+    /// The first of `names` that is an existing pool, or else the first name.
     pub fn named<'a>(&self, names: &'a [String]) -> Option<&'a str> {
         let is_there = |name: &&String| self.partitions.iter().any(|partition| partition.pool == **name);
         names.iter().find(is_there).or(names.first()).map(String::as_str)
     }
 
-    /// Why a partition can never give a job `nodes` nodes with this demand on each. One without machines may get any.
+    /// Why a partition can never give a job `nodes` nodes with this demand on each. An empty partition passes, as machines may join.
     pub fn lack(
         &self,
         pool: Option<&str>,
@@ -221,7 +221,7 @@ impl Host {
         }
     }
 
-    /// Reserved, or at work for a task that reserved none.
+    /// Cores that are reserved, or used by tasks without a reservation.
     pub fn taken_cores(&self) -> u32 {
         self.cores.saturating_sub(self.free_cores).max(self.tasks.min(self.cores))
     }
@@ -234,7 +234,7 @@ impl Host {
         self.gres_of(self.gpus)
     }
 
-    /// `gpu:a100:2`, for so many of its GPUs.
+    /// Formats `count` of the host's GPUs as in `gpu:a100:2`.
     pub fn gres_of(&self, count: u32) -> String {
         let kind = self.gpu_type.as_ref().map(|name| name.to_lowercase().replace([' ', ':', ','], "_") + ":");
         if self.gpus > 0 { format!("gpu:{}{count}", kind.unwrap_or_default()) } else { "(null)".to_owned() }

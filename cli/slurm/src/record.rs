@@ -59,12 +59,12 @@ pub struct Row {
     pub state: State,
     pub reason: Reason,
     pub task: Task,
-    /// The answer's.
+    /// The cluster's time when it answered.
     pub now: u64,
 }
 
 impl Queue {
-    /// Rows in the order of the jobs' numbers. `each`: one for each task, also of those that wait.
+    /// Rows in the order of job numbers. With `each`, waiting tasks also get a row each.
     pub fn rows(self, each: bool) -> Vec<Row> {
         self.rows_of(|_| each)
     }
@@ -98,7 +98,7 @@ impl Job {
         matches!(self.state, JobState::Completed | JobState::Terminating | JobState::Deleting)
     }
 
-    /// Whether its tasks are known by numbers. Those of other interfaces may have any names.
+    /// Whether the job's tasks are numbered. Tasks from other interfaces may have arbitrary names.
     fn is_array(&self) -> bool {
         let is_number = |task: &Task| task.task.parse::<u64>().is_ok();
         let waiting: u64 = self.waiting.iter().map(|waiting| waiting.last - waiting.first + 1).sum();
@@ -191,18 +191,18 @@ impl Row {
         }
     }
 
-    /// In seconds, up to now if it runs.
+    /// The run time in seconds, up to now for a running task.
     pub fn elapsed(&self) -> u64 {
         let until = self.task.ended.unwrap_or(self.now);
         self.task.started.map_or(0, |started| until.saturating_sub(started) / 1_000)
     }
 
-    /// When it started, or will at the earliest.
+    /// The actual start time, or else the earliest possible one.
     pub fn start(&self) -> Option<u64> {
         self.task.started.or(self.job.starts_at)
     }
 
-    /// When it ended, or will have to if it runs.
+    /// The actual end time, or the time at which a running task reaches its limit.
     pub fn end(&self) -> Option<u64> {
         self.task.ended.or_else(|| Some(self.task.started? + self.job.time_limit_ms?))
     }
@@ -226,7 +226,7 @@ impl Row {
     }
 
     pub fn script_exit(&self) -> Exit {
-        /// Slurm's number for the end by memory.
+        /// Slurm's code for a job that ran out of memory.
         const OUT_OF_MEMORY: u8 = 125;
         match (self.state, self.task.signal, self.task.exit_code) {
             (State::OutOfMemory, ..) => Exit { code: 0, signal: OUT_OF_MEMORY },
@@ -260,7 +260,7 @@ impl Row {
         (part(self.task.retry.as_ref().unwrap_or(&self.job.id)), part(&self.task.task))
     }
 
-    /// File names with the patterns that are known by now.
+    /// Expands the patterns of a file name whose values are already known.
     pub fn path(&self, pattern: &str) -> String {
         let index = match self.part {
             Part::One(index) => Some(index),
@@ -285,7 +285,7 @@ pub mod tests {
         Queue { now: 1_798_000_060_000, jobs: serde_json::from_value(jobs.clone()).unwrap() }
     }
 
-    /// An array of which a part runs.
+    /// A sample array in which some tasks run.
     pub fn array() -> Value {
         let order = json!({ "user": "anna", "cpus": 2, "nodes": 1, "array": { "min": 0, "max": 9, "step": 1, "count": 10, "most": 2 } });
         json!({

@@ -1,4 +1,4 @@
-//! Every option that Slurm's commands accepted in a release, every later build accepts.
+//! Checks that Slurm's commands still accept every option that a release accepted.
 
 use crate::call::{Command, End};
 use crate::manual::COMMANDS;

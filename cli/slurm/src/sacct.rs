@@ -1,4 +1,4 @@
-//! `sacct`: what became of jobs. The cluster knows them as long as it keeps them, without a database.
+//! `sacct`: the history of jobs. There is no accounting database, so it shows only the jobs that the cluster still keeps.
 
 use crate::call::{self, Call, Command};
 use crate::record::Row;

@@ -23,7 +23,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("account", 'A', Value, "jobs of this account"),
     works("batch", 'b', Nothing, "the signal goes only to the script's shell"),
     ignored("clusters", 'M', Value, "there is one cluster"),
-    ignored("ctld", ' ', Nothing, "the cluster knows the way"),
+    ignored("ctld", ' ', Nothing, "requests always go to a coordinator"),
     works("full", 'f', Nothing, "the signal goes to all processes of the job"),
     works("help", ' ', Nothing, "names the options that work"),
     ignored("hurry", 'H', Nothing, "files are kept in any case"),
@@ -35,7 +35,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("partition", 'p', Value, "jobs of this partition"),
     works("qos", 'q', Value, "jobs with this"),
     works("quiet", 'Q', Nothing, "says nothing of jobs that have ended"),
-    refused("reservation", 'R', Value, "there are no reservations"),
+    refused("reservation", 'R', Value, "there are no named reservations"),
     ignored("sibling", ' ', Value, "there is one cluster"),
     works("signal", 's', Value, "sends this signal to the job's steps; `KILL` cancels the job"),
     works("state", 't', Value, "jobs in this state"),
@@ -146,7 +146,7 @@ async fn cancel(client: &Client, call: &Call, mut selection: Selection) -> anyho
     end(client, &rows, &meant).await
 }
 
-/// One that has ended by now is as it was wanted.
+/// Whether the error says that the target has already ended, which counts as success.
 fn is_over(error: &anyhow::Error) -> bool {
     const OVER: [&str; 7] = [
         "JobNotFound",
@@ -171,7 +171,7 @@ async fn end_jobs(client: &Client, filter: JobFilter) -> anyhow::Result<()> {
     if lines.is_empty() { Ok(()) } else { Err(anyhow!(lines.join("\nscancel: error: "))) }
 }
 
-/// Ends whole jobs where all that is left of them is meant, and single tasks of the others. Rows come job by job.
+/// Cancels a whole job if all of its remaining tasks are selected, and single tasks otherwise. Rows are grouped by job.
 async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> anyhow::Result<()> {
     let mut numbers = Vec::new();
     for tasks in meant.chunk_by(|one, other| one.job.number == other.job.number) {

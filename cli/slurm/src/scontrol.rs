@@ -29,15 +29,15 @@ pub const COMMAND: Command = Command { name: "scontrol", options: OPTIONS, opera
 const OPTIONS: &[OptionSpec] = &[
     ignored("all", 'a', Nothing, "no partition is hidden"),
     ignored("clusters", 'M', Value, "there is one cluster"),
-    ignored("details", 'd', Nothing, "the answer has all in any case"),
+    ignored("details", 'd', Nothing, "details are always shown"),
     ignored("federation", ' ', Nothing, "there is one cluster"),
-    ignored("future", 'F', Nothing, "nodes that there are not yet are not known"),
+    ignored("future", 'F', Nothing, "there are no future nodes"),
     works("help", 'h', Nothing, "names the options that work"),
     ignored("hide", ' ', Nothing, "no partition is hidden"),
     refused("json", ' ', Maybe, "`squeue --json` has it"),
     ignored("local", ' ', Nothing, "there is one cluster"),
     works("oneliner", 'o', Nothing, "a line for each"),
-    ignored("quiet", 'Q', Nothing, "errors alone are printed"),
+    ignored("quiet", 'Q', Nothing, "only errors are printed"),
     ignored("sibling", ' ', Nothing, "there is one cluster"),
     refused("uid", 'u', Value, "commands run as you"),
     works("usage", ' ', Nothing, "names the options that work"),
@@ -46,7 +46,7 @@ const OPTIONS: &[OptionSpec] = &[
     refused("yaml", ' ', Maybe, "`squeue --yaml` has it"),
 ];
 
-/// Its own commands, and what becomes of them.
+/// The subcommands of `scontrol`, and how Lote treats each.
 pub const WORDS: &[(&str, &str)] = &[
     ("show job [N]", "jobs that the cluster still has"),
     ("show partition [NAME]", "pools"),
@@ -172,7 +172,7 @@ fn begins(word: &str, whole: &str) -> bool {
     word.len() > 2 && whole.starts_with(&word.to_lowercase())
 }
 
-/// Programs ask for the first two at each look.
+/// The output of `scontrol show config`. Programs read the first two values on every poll.
 fn config() -> String {
     let pairs = [
         ("ClusterName", "lote".to_owned()),
@@ -198,7 +198,7 @@ fn expanded(list: &str) -> Result<Vec<String>, End> {
     hostlist::expand(list).ok_or_else(|| failed(format!("Invalid hostlist: {list}")))
 }
 
-/// Blocks of `Name=Value`, some on a line.
+/// Formats a block of `Name=Value` pairs, several per line.
 fn block(lines: &[Vec<(&str, String)>], is_short: bool) -> String {
     let lines = lines.iter().map(|pairs| {
         pairs.iter().map(|(name, value)| format!("{name}={}", one_line(value))).collect::<Vec<_>>().join(" ")
@@ -282,7 +282,7 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
             ("TimeMin", "N/A".to_owned()),
         ],
         vec![("SubmitTime", time(Some(job.created))), ("EligibleTime", time(Some(job.created)))],
-        // An ended job that never ran has the time of its end in both, as programs want dates.
+        // A job that ended without running shows its end time in both fields, because programs expect dates.
         vec![("StartTime", time(row.start().or(row.task.ended))), ("EndTime", time(row.end()))],
         vec![("Partition", job.pool.clone()), ("AllocNode:Sid", format!("{}:0", order.submit_host))],
         vec![
@@ -426,7 +426,7 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
         }
         match verb {
             "requeue" | "requeuehold" => {
-                // A task that asks for itself may have begun a moment ago, which the cluster hears later.
+                // A task that names itself may have started so recently that the cluster does not know yet.
                 let is_alone = rows.len() == 1;
                 let latest = Latest::of(&client, &first.job.id).await.map_err(refuse)?;
                 let mut ended = Vec::new();

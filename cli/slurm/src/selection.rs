@@ -118,7 +118,7 @@ impl Selection {
             || [&self.accounts, &self.qos, &self.wckeys, &self.hosts].iter().any(|list| !list.is_empty())
     }
 
-    /// Finds the arrays behind the numbers of tasks, and puts the jobs into the filter.
+    /// Resolves the numbers of array tasks to their arrays, and adds the jobs to the filter.
     pub async fn resolve(&mut self, client: &Client) -> anyhow::Result<()> {
         let mut found: Vec<_> = self.ids.iter().map(|id| (id.job, None)).collect();
         elements::resolve(client, &mut found).await?;

@@ -36,7 +36,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("sort", 'S', Value, "by these fields, as in `P,-m`"),
     works("states", 't', Value, "nodes in these states"),
     works("summarize", 's', Nothing, "a line for each partition, with the numbers of its nodes"),
-    refused("reservation", 'T', Nothing, "there are no reservations"),
+    refused("reservation", 'T', Nothing, "there are no named reservations"),
     works("usage", ' ', Nothing, "names the options that work"),
     ignored("verbose", 'v', Nothing, "errors have their reason"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
@@ -49,7 +49,7 @@ const SUMMARY: &str = "%9P %.5a %.10l %.16F %N";
 const REASONS: &str = "%20E %9u %19H %N";
 const LONG: &str = "%9P %.5a %.10l %.6D %.11T %.4c %.8m %.8G %N";
 
-/// Letter, names of `-O`, header.
+/// Each field's letter for `-o`, its names for `-O`, and its header.
 const FIELDS: &[(char, &[&str], &str)] = &[
     ('P', &["partition"], "PARTITION"),
     ('R', &["partitionname"], "PARTITION"),
@@ -199,7 +199,7 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Resul
         text += &columns::line(pieces, |(_, header)| (*header).to_owned());
         text.push('\n');
     }
-    // Without a partition in the line, a node has one alone.
+    // Without a partition column, a node in several partitions would give duplicate lines.
     let mut seen = BTreeSet::new();
     for group in &groups {
         let line = columns::line(pieces, |(name, _)| value(group, name));

@@ -46,11 +46,11 @@ const OPTIONS: &[OptionSpec] = &[
     works("nodelist", 'w', Value, "jobs on these hosts"),
     works("noheader", 'h', Nothing, "no first line"),
     works("notme", ' ', Nothing, "the jobs of all others"),
-    ignored("only-job-state", ' ', Nothing, "the answer has all in any case"),
+    ignored("only-job-state", ' ', Nothing, "details are always shown"),
     works("partition", 'p', Value, "jobs of these partitions"),
     ignored("priority", 'P', Nothing, "a job has one line for all of its partitions"),
     works("qos", 'q', Value, "jobs with these"),
-    refused("reservation", 'R', Value, "there are no reservations"),
+    refused("reservation", 'R', Value, "there are no named reservations"),
     ignored("sibling", ' ', Nothing, "there is one cluster"),
     works("sort", 'S', Value, "by these fields, as in `P,-i`; without it, by number"),
     works(
@@ -80,7 +80,7 @@ const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
 const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
 const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 
-/// Letter, names of `-O`, header.
+/// Each field's letter for `-o`, its names for `-O`, and its header.
 const FIELDS: &[(char, &[&str], &str)] = &[
     ('i', &["jobarrayid", "stepid"], "JOBID"),
     ('A', &["jobid"], "JOBID"),
@@ -190,7 +190,7 @@ pub fn main(words: &[String]) -> ExitCode {
     call::end(COMMAND.read(words, false).and_then(|call| call::talk(list(call))))
 }
 
-/// All jobs of a query. Numbers of jobs that there are not are passed over.
+/// Fetches all jobs of a query. Unknown job numbers are ignored.
 pub async fn ask(client: &Client, query: JobQuery) -> Result<Queue, End> {
     Ok(client.jobs(query).await?.into())
 }
@@ -284,7 +284,7 @@ fn sort_value(row: &Row, name: &str) -> String {
     }
 }
 
-/// Whether a row is of this task of its array.
+/// Whether a row includes the array task with this index.
 pub fn covers(row: &Row, index: &str) -> bool {
     let Some(own) = row.index() else { return index == "1" };
     let own = own.split('%').next().unwrap_or_default();
@@ -380,7 +380,7 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         "nodelist" => row.host_list(),
         "batchhost" => row.task.host.clone().unwrap_or_else(|| "n/a".to_owned()),
         "reason" => reason(),
-        // Where it runs, or why it does not.
+        // The job's hosts, or the reason why it is not running.
         "reasonlist" => match &row.task.host {
             Some(_) if row.state != State::Pending => row.host_list(),
             _ => format!("({})", reason()),
@@ -429,7 +429,7 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
     }
 }
 
-/// `(null)`: it may run on any host.
+/// The job's constraints; `(null)` if it may run on any host.
 pub fn features(row: &Row) -> String {
     let labels = row.job.hosts.as_ref().map(|hosts| hosts.labels.join("&"));
     labels.filter(|labels| !labels.is_empty()).unwrap_or_else(|| "(null)".to_owned())
@@ -439,7 +439,7 @@ pub fn uid(row: &Row) -> u32 {
     row.job.owner.as_deref().and_then(user::number).unwrap_or(row.job.order.uid)
 }
 
-/// `cpu=2,mem=4G,node=1,billing=2,gres/gpu=1`
+/// The job's resources in Slurm's TRES format: `cpu=2,mem=4G,node=1,billing=2,gres/gpu=1`.
 pub fn tres(row: &Row, units: Units) -> String {
     let (cpus, nodes, gpus) = (row.cpus(), row.job.order.nodes.max(1), row.job.gpus);
     let memory = if row.memory_kib() > 0 {
@@ -451,7 +451,7 @@ pub fn tres(row: &Row, units: Units) -> String {
     format!("cpu={cpus},{memory}node={nodes},billing={cpus}{gpus}")
 }
 
-/// As far as programs read it: TorchX, crew.
+/// The output of `--json`, limited to the fields that programs such as TorchX and crew read.
 fn json(rows: &[Row]) -> String {
     let number = |at: Option<u64>| {
         let seconds = at.map_or(0, |at| at / 1_000);

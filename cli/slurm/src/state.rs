@@ -1,4 +1,4 @@
-//! The states that Slurm's jobs have, and the reasons. Programs stop at one that they do not know, so there are no others.
+//! Slurm's job states and reasons. Lote adds none of its own, because programs fail on unknown values.
 
 use crate::record::{Job, Task};
 use lote_api::views::{FailureCause, JobStatus, WaitCause};
@@ -100,7 +100,7 @@ impl State {
         matches!(self, State::Pending | State::Configuring | State::Running | State::Completing)
     }
 
-    /// The states with these names, with commas between them; the name that is none.
+    /// Parses a comma-separated list of states. The error holds an unknown name.
     pub fn list(text: &str) -> Result<Vec<State>, String> {
         let mut states = Vec::new();
         for name in text.split(',').filter(|name| !name.is_empty()) {

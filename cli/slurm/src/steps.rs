@@ -21,7 +21,7 @@ pub struct Step {
     pub state: State,
     pub exit: Exit,
     pub ended: Option<u64>,
-    /// In all, and in the kernel.
+    /// Total and system CPU time.
     pub cpu_ms: (u64, u64),
     pub peak_kib: Option<u64>,
 }
@@ -90,7 +90,7 @@ impl Step {
     }
 }
 
-/// The job's processor time on all machines: in all, and in the kernel.
+/// The job's total and system CPU time on all machines.
 pub fn cpu_ms(row: &Row, steps: &[Step]) -> (u64, u64) {
     let elsewhere = steps.iter().filter_map(|step| step.record.end).map(|end| end.elsewhere_ms);
     let own = (row.task.cpu_ms.unwrap_or(0), row.task.kernel_ms.unwrap_or(0));
@@ -112,12 +112,12 @@ pub fn reported(row: &Row) -> Vec<Step> {
     )
 }
 
-/// The steps of each row. Warns of machines that do not give theirs.
+/// Fetches the steps of each row, and warns about machines that do not answer.
 pub async fn of_rows(client: &Client, rows: &[Row]) -> Vec<Vec<Step>> {
     let (silent, failed) = (RefCell::new(BTreeSet::new()), RefCell::new(BTreeSet::new()));
     let one = async |row: &Row| {
         let is_only_in_log = row.task.steps == Some(ReportedSteps::OnlyInLog);
-        // The caller gets the folder only of a job from Slurm's commands that they may read.
+        // The cluster reveals `work_dir` only for jobs from Slurm's commands that the caller may read.
         let is_on_machine = !row.job.order.work_dir.is_empty()
             && row.task.started.is_some()
             && (row.task.cpu_ms.is_none() || is_only_in_log);

@@ -6,27 +6,27 @@ use std::fmt::Write;
 /// How times are written.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Clock {
-    /// As for `strftime`; none: `2026-12-22T18:34:50`.
+    /// A `strftime` format; `None` gives `2026-12-22T18:34:50`.
     format: Option<String>,
 }
 
 const STANDARD: &str = "%Y-%m-%dT%H:%M:%S";
 
 impl Clock {
-    /// As SLURM_TIME_FORMAT has it.
+    /// Reads the format from SLURM_TIME_FORMAT.
     pub fn of_environment() -> Clock {
         let format = std::env::var("SLURM_TIME_FORMAT").ok();
         Clock { format: format.filter(|format| format.contains('%')) }
     }
 
-    /// Milliseconds since 1970 in the time of this machine.
+    /// Formats milliseconds since 1970 in the local time zone.
     pub fn write(&self, ms: u64) -> String {
         let Some(at) = local(ms) else { return "Unknown".to_owned() };
         let mut text = String::new();
         let format = self.format.as_deref().unwrap_or(STANDARD);
         match write!(text, "{}", at.format(format)) {
             Ok(()) => text,
-            // No format that there is.
+            // The format is invalid.
             Err(_) => at.format(STANDARD).to_string(),
         }
     }
@@ -66,7 +66,7 @@ fn parts(seconds: u64) -> (u64, u64, u64, u64) {
     (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
-/// A time as `--starttime` has it, in milliseconds since 1970.
+/// Parses a time in the syntax of `--starttime` into milliseconds since 1970.
 pub fn read(text: &str, now: u64) -> Option<u64> {
     let now = local(now)?;
     let midnight = NaiveTime::default();
@@ -83,7 +83,7 @@ pub fn read(text: &str, now: u64) -> Option<u64> {
         "noon" => now.date_naive().and_hms_opt(12, 0, 0)?,
         _ => written(text.trim(), now.date_naive())?,
     };
-    // In the hour that there is twice, the first one.
+    // A time is ambiguous when daylight saving ends; take the earlier one.
     let at = Local.from_local_datetime(&naive).earliest()?;
     u64::try_from(at.timestamp_millis()).ok()
 }

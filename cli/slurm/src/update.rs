@@ -48,7 +48,7 @@ enum Change {
     Label(Label),
     /// The cores of the whole job.
     Cpus(u32),
-    /// So many seconds more, or less.
+    /// Seconds to add to the time limit; may be negative.
     MoreTime(i64),
 }
 
@@ -104,7 +104,7 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
     })
 }
 
-/// The job, and what is to become of it.
+/// Parses the job's id and the requested changes.
 fn read(words: &[&str], now: u64) -> Result<(String, Vec<Change>), String> {
     let mut job = None;
     let mut changes = Vec::new();

@@ -20,7 +20,7 @@ fn numbered(users: &str, name: &str) -> Option<u32> {
     lines.find_map(|mut line| (line.next()? == name).then(|| line.nth(1)?.parse().ok())?)
 }
 
-/// Number and name of who runs this command. One who is known by a directory service alone has the name of the login.
+/// The current user's id and name. For a user that only a directory service knows, the name is the login name.
 pub fn own() -> (u32, String) {
     let uid = rustix::process::getuid().as_raw();
     let login = || std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));

@@ -1,4 +1,4 @@
-//! Logs on standard error, and what is not told there unless somebody asks.
+//! Logging to standard error, and the libraries that are silenced by default.
 
 use std::fs::File;
 use std::io::IsTerminal;
@@ -17,12 +17,11 @@ pub struct Log {
     log_json: bool,
 }
 
-/// Lote logs in place of openraft, which reports every attempt to reach a member that is gone as an error, more
-/// than once a second, and what is fatal to it ends the coordinator with its reason. actix reports as an error whatever a
-/// stranger sends that is no HTTP.
+/// Libraries that are silenced by default. openraft logs an error for every attempt to reach a lost member, more than once a second; Lote
+/// logs that itself, and reports openraft's fatal errors on exit. actix logs an error for any input that is not HTTP.
 const QUIET: [&str; 2] = ["openraft", "actix_http"];
 
-/// `asked` for everything but these, unless it speaks of them itself.
+/// The filter `asked`, with the `QUIET` libraries turned off unless it names them.
 fn log_filter(asked: &str) -> EnvFilter {
     let is_readable = !asked.is_empty() && EnvFilter::try_new(asked).is_ok();
     let asked = if is_readable { asked } else { "warn" };
@@ -32,10 +31,10 @@ fn log_filter(asked: &str) -> EnvFilter {
 }
 
 impl Log {
-    /// `usual` is the filter for those who asked for none. A file gets what `info` lets through, whatever they asked for.
+    /// Starts logging. `usual` is the default filter. `file` always logs at `info`, whatever the filter.
     pub fn start(&self, usual: &str, file: Option<File>) {
         let asked = self.log.as_deref().unwrap_or(usual);
-        // On a full disk a line is lost; that it is must not be printed, which would panic for the same reason.
+        // On a full disk the line is dropped silently, because printing the error would fail too and panic.
         let shown = fmt::layer()
             .with_writer(std::io::stderr)
             .with_ansi(std::io::stderr().is_terminal())
@@ -70,7 +69,7 @@ mod tests {
             let sorted = |directives: &mut dyn Iterator<Item = &str>| {
                 directives.map(str::to_owned).collect::<std::collections::BTreeSet<_>>()
             };
-            // Directives of the same weight come in no order of ours.
+            // The order of equally specific directives is unspecified.
             assert_eq!(sorted(&mut filter.split(',')), sorted(&mut expected.iter().copied()), "{asked}");
         }
     }

@@ -4,7 +4,7 @@ use console::{Alignment, measure_text_width, pad_str};
 use serde_json::{Value, json};
 use std::borrow::Cow;
 
-/// Form of what a command prints.
+/// The output format of a command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Output {
     #[default]
@@ -12,7 +12,7 @@ pub enum Output {
     Json,
 }
 
-/// A value as a cell shows it.
+/// Formats a JSON value for a table cell.
 pub fn cell(value: &Value) -> String {
     match value {
         Value::String(text) => one_line(text),
@@ -29,11 +29,11 @@ pub fn one_line(text: &str) -> String {
     plain(text).replace(['\n', '\t'], " ")
 }
 
-/// A text of others, without what a terminal would take for more than text.
+/// Neutralises the control characters in untrusted text, so that a terminal does not interpret them.
 pub fn plain(text: &str) -> String {
     let plain = |character: char| match character {
         '\n' | '\t' => character.to_string(),
-        // The others turn the direction of what follows.
+        // The two ranges are Unicode's bidirectional controls.
         other if other.is_control() || matches!(other, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') => {
             other.escape_default().to_string()
         }
@@ -42,7 +42,7 @@ pub fn plain(text: &str) -> String {
     text.chars().map(plain).collect()
 }
 
-/// A column of a table by its heading, and what becomes of it where the terminal is too narrow.
+/// A table column with its heading. The variant decides how it is truncated in a narrow terminal.
 #[derive(Debug, Clone, Copy)]
 pub enum Column<'a> {
     /// Never cut.
@@ -65,7 +65,7 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// In which round it is cut, and to how much at least.
+    /// The round in which the column is truncated, and its minimum width.
     fn cut(self) -> Option<(usize, usize)> {
         match self {
             Column::Words(_) => Some((0, 8)),
@@ -81,12 +81,12 @@ impl<'a> From<&'a str> for Column<'a> {
     }
 }
 
-/// Lines and columns of the terminal that stdout is; none if it is something else.
+/// The terminal's lines and columns; `None` if stdout is not a terminal.
 fn terminal() -> Option<(usize, usize)> {
     console::Term::stdout().size_checked().map(|(lines, columns)| (lines.into(), columns.into()))
 }
 
-/// Rows of a table that a terminal shows with its headings, a remark and the next prompt.
+/// How many table rows fit in the terminal, along with the headings, a note and the next prompt.
 pub fn rows_in_sight() -> Option<usize> {
     terminal().map(|(lines, _)| lines.saturating_sub(4).max(10))
 }
@@ -107,7 +107,7 @@ fn fitted(columns: &[Column<'_>], rows: &[Vec<String>], most: Option<usize>) -> 
     let whole = widths.iter().sum::<usize>() + GAP.len() * widths.len().saturating_sub(1);
     let mut excess = most.map_or(0, |most| whole.saturating_sub(most));
     for round in 0..2 {
-        // The widest gives first.
+        // Shrink the widest column first.
         while excess > 0 {
             let cuts = columns.iter().zip(&mut widths).filter(|(column, width)| {
                 column.cut().is_some_and(|(cut_in, least)| cut_in == round && **width > least)
@@ -128,7 +128,7 @@ fn fitted(columns: &[Column<'_>], rows: &[Vec<String>], most: Option<usize>) -> 
     lines.join("\n")
 }
 
-/// One thing that was done.
+/// Prints the result of an action: `told` as JSON, or `text`.
 pub fn say(output: Output, told: &Value, text: &str) -> anyhow::Result<()> {
     match output {
         Output::Json => println!("{}", serde_json::to_string_pretty(told)?),
@@ -137,7 +137,7 @@ pub fn say(output: Output, told: &Value, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The elements of a list, a row each; as JSON they are whole, under this name.
+/// Prints a list as a table, or as JSON with the complete elements under the given name.
 pub fn list<'a, C: Copy + Into<Column<'a>>>(
     output: Output,
     name: &str,

@@ -1,8 +1,8 @@
-//! Whoever reads what a command prints.
+//! Handles a closed standard output.
 
 use std::io::Write;
 
-/// They may have seen enough, as `head` has: that is no fault of either.
+/// Makes the process exit successfully when the reader closes the pipe early, as `head` does.
 pub fn end_when_nobody_reads() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -1,4 +1,4 @@
-//! The arguments of `lote sim`. `lote` knows them for its help, its completion and quick answers; `lote-sim` does what they say.
+//! The arguments of `lote sim`. `lote` needs them for help, completion and quick answers; `lote-sim` runs the simulations.
 
 use crate::duration::Seconds;
 use crate::output::Output;

@@ -61,7 +61,7 @@ impl Client {
         self.blob(Method::PUT, &format!("/{name}"), &[("restype", "container")], None).await.map(drop)
     }
 
-    /// Makes a container unless it is there.
+    /// Creates a container unless it exists.
     pub async fn ensure_container(&self, name: &str) -> anyhow::Result<()> {
         match self.create_container(name).await {
             Err(error) if error.downcast_ref::<Refused>().is_some_and(|refused| refused.status == 409) => {
@@ -75,7 +75,7 @@ impl Client {
         self.blob(Method::DELETE, &format!("/{container}/{name}"), &[], None).await.map(drop)
     }
 
-    /// Uploads a file of this length, with a bar for those who watch.
+    /// Uploads a file and shows a progress bar.
     pub async fn put_blob_file(
         &self,
         container: &str,
@@ -90,7 +90,7 @@ impl Client {
         Ok(())
     }
 
-    /// Uploads a file, whose bytes the bar counts.
+    /// Uploads a file and adds its bytes to the progress bar.
     pub async fn send_file(
         &self,
         container: &str,
@@ -103,7 +103,7 @@ impl Client {
         self.blob(Method::PUT, &format!("/{container}/{}", path(name)), &[], Some(content)).await.map(drop)
     }
 
-    /// Uploads a large file in blocks. Those that are there from an upload that broke off are not sent again: their ids contain sums.
+    /// Uploads a large file in blocks. Block ids contain checksums, so the blocks of an interrupted upload are not sent again.
     pub async fn send_blocks(
         &self,
         container: &str,
@@ -169,7 +169,7 @@ impl Client {
         Ok(answer.response.headers().get("etag").context("the answer has no ETag")?.to_str()?.to_owned())
     }
 
-    /// Writes what a blob has after so many bytes.
+    /// Downloads a blob from the offset `bytes` on.
     pub async fn get_blob_after(
         &self,
         container: &str,
@@ -194,12 +194,12 @@ impl Client {
         Ok(())
     }
 
-    /// Gives a blob another name, in any container of the account, without sending it.
+    /// Copies a blob on the server, into any container of the account.
     pub async fn copy_blob(&self, from: (&str, &str), to: (&str, &str)) -> anyhow::Result<()> {
         self.copy_version(from, to, None).await
     }
 
-    /// The same, if the source still has this ETag.
+    /// Copies a blob on the server if the source still has this ETag.
     pub async fn copy_version(
         &self,
         from: (&str, &str),
@@ -225,8 +225,7 @@ impl Client {
         Ok(blobs.into_iter().filter_map(listed).collect())
     }
 
-    /// The blobs whose names begin so, with their lengths and, where the storage knows them, their sums; `None`: there is no such
-    /// container.
+    /// Lists the blobs with this prefix, with their lengths and any known checksums; `None` if the container does not exist.
     pub async fn blobs_from(
         &self,
         container: &str,
@@ -246,7 +245,7 @@ impl Client {
         Ok(Some(blobs.into_iter().map(known).collect()))
     }
 
-    /// Names of containers that begin so.
+    /// Lists the names of the containers with this prefix.
     pub async fn list_containers(&self, prefix: &str) -> anyhow::Result<Vec<String>> {
         let containers = self.entries("/", &[("prefix", prefix)]).await?;
         Ok(containers.into_iter().map(|container| container.name).collect())
@@ -304,7 +303,7 @@ impl Client {
         self.with_headers(method, path, query, body, headers).await
     }
 
-    /// The same with these headers, whose names begin with `x-ms-`. The query is in the order of its names.
+    /// A signed Blob call with extra `x-ms-` headers. The query must be sorted by name.
     async fn with_headers(
         &self,
         method: Method,

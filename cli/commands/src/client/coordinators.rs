@@ -98,7 +98,7 @@ pub(super) struct Coordinators {
 struct Known {
     /// Never empty. The first gets the next request.
     all: Vec<Interfaces>,
-    /// When the first last answered.
+    /// When the first coordinator in `all` last answered.
     answered: Option<Instant>,
     has_ever_answered: bool,
 }
@@ -197,7 +197,7 @@ impl Coordinators {
         }
     }
 
-    /// Returns when the coordinator is to be given up: `true` if another has taken its place.
+    /// Returns when the client should give up on the coordinator; `true` if another coordinator has replaced it.
     async fn watch(&self, there: &Interfaces, may_leave: bool) -> bool {
         let mut heard = Instant::now();
         sleep(if may_leave { FIRST_PROBE } else { PROBE_EVERY }).await;

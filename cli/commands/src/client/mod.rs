@@ -1,8 +1,8 @@
 //! A small signed client of the two REST interfaces, for every command that talks to a running cluster.
 //!
-//! There is no kept Azure Batch crate, and the Azure storage crate takes no shared key; so the two signatures
-//! (`batch-wire.md` §3, `blob-wire.md` §3) are made here and everything else is `reqwest`. The client knows all coordinators;
-//! `coordinators` decides which one gets a request, and whether the request is repeated.
+//! There is no maintained Azure Batch crate, and the Azure storage crate does not support shared keys. So this module computes both
+//! signatures (`batch-wire.md` §3, `blob-wire.md` §3) and leaves the rest to `reqwest`. The client knows all coordinators; `coordinators`
+//! decides which one gets a request, and whether the request is repeated.
 
 mod blobs;
 mod coordinators;
@@ -49,7 +49,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
 const OUTAGE_SHORT: Duration = Duration::from_secs(6);
 const OUTAGE_PAUSE: Duration = Duration::from_millis(300);
 
-/// Where a cluster is and who we are there.
+/// The endpoints of a cluster, and the caller's credentials for it.
 #[derive(Debug, Clone)]
 pub struct Client {
     /// The endpoints that `lote.env` or the pass names first. [`Client::current`] has those that answer now.
@@ -129,7 +129,7 @@ impl Client {
         })
     }
 
-    /// The client of the cluster that a folder is of. If the folder's coordinator is stopped, the client uses the others.
+    /// A client for the cluster of a data folder. If the folder's coordinator is stopped, the client uses the other coordinators.
     pub fn of(data_dir: &Path) -> anyhow::Result<Client> {
         Client::of_running(data_dir).or_else(|error| {
             Client::from_env_file(&data_dir.join(folder::STOPPED_ENV_FILE)).map_err(|_| error)
@@ -143,7 +143,7 @@ impl Client {
         Ok(Client { coordinators, ..client })
     }
 
-    /// Without a folder we may be let in all the same.
+    /// Without a data folder, a pass or the environment may still give access.
     fn of_running(data_dir: &Path) -> anyhow::Result<Client> {
         let error = match Client::from_env_file(&data_dir.join(folder::ENV_FILE)) {
             Ok(client) => return Ok(client),
@@ -154,7 +154,7 @@ impl Client {
         {
             return Client::from_pass(holder, interfaces);
         }
-        // Others than who runs the cluster have what `lote.env` says, and not its folder.
+        // Users other than the operator may have the variables of `lote.env` without access to its folder.
         let is_said = std::env::var_os("LOTE_DATA_DIR").is_some_and(|said| said == data_dir.as_os_str());
         let said = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -223,7 +223,7 @@ impl Client {
         }
     }
 
-    /// The elements of a list, page by page, up to so many.
+    /// Fetches up to `most` elements of a list, page by page.
     pub async fn list(&self, path: &str, most: usize) -> anyhow::Result<Vec<Value>> {
         let (mut all, mut next) = (Vec::new(), Some(path.to_owned()));
         while let Some(path) = next.filter(|_| all.len() < most) {
@@ -237,7 +237,7 @@ impl Client {
         Ok(all)
     }
 
-    /// Writes what a file has after so many bytes, as it comes, and counts it with them. A transfer that breaks off goes on from there.
+    /// Streams a file to `out` from the offset `bytes`, and advances `bytes`. An interrupted transfer resumes at that offset.
     pub async fn get_after(&self, path: &str, bytes: &mut u64, out: &mut impl Write) -> anyhow::Result<()> {
         let (first, mut fruitless) = (*bytes, 0);
         loop {
@@ -269,7 +269,7 @@ impl Client {
         self.batch(Method::GET, path, None, Repeat::Safe).await
     }
 
-    /// Writes the answer to a file for its owner alone, which is on stable storage when this returns.
+    /// Saves the response in a file that only its owner can read, and syncs the file to disk.
     pub async fn get_to_file(&self, path: &str, file: &Path) -> anyhow::Result<()> {
         let mut answer = self.open(path, None).await?;
         let at = || format!("writing {}", file.display());
@@ -285,12 +285,12 @@ impl Client {
         self.make(path, body, body["id"].as_str().unwrap_or_default()).await
     }
 
-    /// As [`Client::post`], for something with this id.
+    /// Like [`Client::post`], for a request that creates the resource `id`. Errors name that id.
     pub async fn make(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
         self.make_with(path, body, id, Repeat::Never).await
     }
 
-    /// As [`Client::make`], for a request with a key that keeps the cluster from making the thing twice.
+    /// Like [`Client::make`], for a request with an idempotency key.
     pub async fn make_repeatable(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
         self.make_with(path, body, id, Repeat::Safe).await
     }
@@ -305,7 +305,7 @@ impl Client {
         })
     }
 
-    /// As [`Client::post`], for a request of which a second copy changes nothing, however late it arrives.
+    /// Like [`Client::post`], for an idempotent request: a duplicate changes nothing, however late it arrives.
     pub async fn post_repeatable(&self, path: &str, body: &Value) -> anyhow::Result<Vec<u8>> {
         self.batch(Method::POST, path, Some(serde_json::to_vec(body)?), Repeat::Safe).await
     }
@@ -432,7 +432,7 @@ impl Client {
         }
     }
 
-    /// Bytes that stand for who we are to this cluster, now and later: the key, if we have it.
+    /// A stable identifier of the caller in this cluster: the account key, or else the cluster's id and the person's name.
     pub fn identity(&self) -> Vec<u8> {
         match &self.proof {
             Proof::Key(key) => key.clone(),
@@ -443,7 +443,7 @@ impl Client {
         }
     }
 
-    /// Who we are to the cluster, if it knows us as a user of its machines.
+    /// The caller's user name, if the caller is signed in as a person.
     pub fn person(&self) -> Option<String> {
         match &self.proof {
             Proof::Key(_) => None,
@@ -469,18 +469,18 @@ async fn in_time<T>(there: &Interfaces, work: impl Future<Output = anyhow::Resul
     timeout(ANSWER_WITHIN, work).await.map_err(late)?
 }
 
-/// A name as one part of a path.
+/// Percent-encodes a name as one path segment.
 pub fn part(name: &str) -> String {
     const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(name, PLAIN).to_string()
 }
 
-/// A name with slashes as a path.
+/// Percent-encodes a name as a path, keeping its slashes.
 pub fn path(name: &str) -> String {
     name.split('/').map(part).collect::<Vec<_>>().join("/")
 }
 
-/// Path and query of a link that an answer names, as requests have them.
+/// Extracts the path and query from a link in a response, for use in the next request.
 fn path_of(link: &str) -> anyhow::Result<String> {
     let url = reqwest::Url::parse(link).with_context(|| format!("`{link}` is no link"))?;
     let pairs: Vec<String> = url.query_pairs().map(|(name, value)| format!("{name}={value}")).collect();
@@ -508,7 +508,7 @@ async fn check(method: Method, path: &str, response: Response) -> anyhow::Result
     let text = response.text().await.unwrap_or_default();
     let body: Value = serde_json::from_str(&text).unwrap_or_default();
     let code = body["code"].as_str().map_or(header, str::to_owned);
-    // The storage speaks XML.
+    // Errors of Blob Storage are XML.
     let tagged = text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>"));
     let message = match tagged {
         _ if body["message"]["value"].is_string() => message_of(&body),
@@ -537,20 +537,20 @@ pub fn status_of(error: &anyhow::Error) -> Option<u16> {
     error.downcast_ref::<Refused>().map(|refused| refused.status)
 }
 
-/// The code of a refusal; empty if it is none.
+/// The cluster's error code; empty if the error is not a refusal.
 pub fn code_of(error: &anyhow::Error) -> &str {
     error.downcast_ref::<Refused>().map_or("", |refused| refused.code.as_str())
 }
 
-/// How a cluster did not answer.
+/// The ways in which a request can go unanswered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Silence {
     Absent,
-    /// It may have done what it was asked for.
+    /// The cluster may have carried out the request.
     Late,
 }
 
-/// `None`: it did answer, or the error is another.
+/// Classifies an unanswered request; `None` for any other error.
 pub fn silence(error: &anyhow::Error) -> Option<Silence> {
     match error.downcast_ref::<Refused>() {
         Some(refused) => (refused.status >= 500).then_some(Silence::Late),
@@ -562,7 +562,7 @@ pub fn silence(error: &anyhow::Error) -> Option<Silence> {
     }
 }
 
-/// Whether the same request may be taken a little later.
+/// Whether the error is transient, so that a retry may succeed.
 pub fn is_passing(error: &anyhow::Error) -> bool {
     !error.is::<pass::LoginEnded>() && error.downcast_ref::<Refused>().is_none_or(Refused::is_busy)
 }
@@ -573,7 +573,7 @@ pub mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    /// A client of whoever listens there.
+    /// A client for the server behind `listener`.
     pub fn client_of(listener: &TcpListener) -> Client {
         client_of_all(&[&format!("http://{}", listener.local_addr().unwrap())])
     }

@@ -1,7 +1,7 @@
 //! Passes give access to a cluster without its `lote.env`. A pass comes from `lote login`, or from a worker on this machine
 //! (`lote_shared::pass`).
 //!
-//! Both are kept in files for their owner alone, and name where the coordinators answer.
+//! Both kinds list the coordinators' endpoints, and are stored in files that only their owner can read.
 
 use crate::member::folder::write_private;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A pass as one word that can be pasted.
+/// Prefix of a pass that is encoded as one word for pasting.
 const PREFIX: &str = "lote-login.";
 pub const LOGIN_FILE: &str = "login.json";
 /// Prefix of the names of pass files.
@@ -30,13 +30,13 @@ const PASS_FILE: &str = "pass-";
 /// A coordinator may have to wait for others.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// One that ends sooner is renewed, so that none ends on its way.
+/// A pass that expires within this time is renewed, so that it cannot expire during a request.
 const RENEW_MS: u64 = 30 * 60 * 1_000;
 
 const ANOTHER: &str =
     "print another with `lote login --token` on a machine of the cluster, and run `lote login` here";
 
-/// How we came by a pass.
+/// Where a pass came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// `lote login` read it.
@@ -104,7 +104,7 @@ impl Holder {
     }
 }
 
-/// A pass that is good now, and the interfaces that answer; `None`: no cluster here admits this user.
+/// Finds a valid pass and a reachable coordinator; `None` if no cluster here admits this user.
 pub fn find() -> anyhow::Result<Option<(Holder, Interfaces)>> {
     let mut ended = None;
     if let Some(pass) = login()? {
@@ -119,7 +119,7 @@ pub fn find() -> anyhow::Result<Option<(Holder, Interfaces)>> {
         }
         ended = Some(anyhow!("the login of {} ended at {}; {ANOTHER}", pass.person, pass.expires));
     }
-    // Who runs the machine has the cluster's key, or gets it.
+    // Root and system users are expected to use the cluster's key.
     if rustix::process::geteuid().as_raw() < Person::FIRST_USER {
         return ended.map_or(Ok(None), Err);
     }
@@ -133,13 +133,13 @@ pub fn find() -> anyhow::Result<Option<(Holder, Interfaces)>> {
     why.map_or(Ok(None), Err)
 }
 
-/// A login that is about to be kept.
+/// Prepares a new login for use before it is saved.
 pub fn take(pass: Pass) -> anyhow::Result<(Holder, Interfaces)> {
     let interfaces = answering(&pass)?;
     Ok((Holder { source: Source::Login, pass: Mutex::new(pass) }, interfaces))
 }
 
-/// The sockets of this machine's workers where people are let in.
+/// The sockets at which this machine's workers sign people in.
 pub fn sockets(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = entries
@@ -180,7 +180,7 @@ pub fn ask<T: DeserializeOwned>(socket: &Path, wish: &Wish) -> anyhow::Result<T>
     }
 }
 
-/// The first coordinator that a token may go to and that takes connections.
+/// The first coordinator that accepts connections and is safe to send a token to.
 fn answering(pass: &Pass) -> anyhow::Result<Interfaces> {
     let safe: Vec<&Interfaces> = safe_coordinators(pass).collect();
     ensure!(
@@ -196,12 +196,12 @@ fn answering(pass: &Pass) -> anyhow::Result<Interfaces> {
     Ok((*found).clone())
 }
 
-/// The coordinators that a token may go to.
+/// The coordinators that are safe to send a token to.
 pub fn safe_coordinators(pass: &Pass) -> impl Iterator<Item = &Interfaces> {
     pass.coordinators.iter().filter(|there| is_safe(&there.batch) && is_safe(&there.blob))
 }
 
-/// Tokens travel by HTTPS, or not at all.
+/// Whether a token may be sent to this URL. Tokens cross the network only over HTTPS.
 fn is_safe(url: &str) -> bool {
     reqwest::Url::parse(url).is_ok_and(|url| url.scheme() == "https") || is_loopback(url)
 }
@@ -222,7 +222,7 @@ fn connects(url: &str) -> bool {
         .any(|address| TcpStream::connect_timeout(&address, CONNECT_WITHIN).is_ok())
 }
 
-/// As people carry it to another machine.
+/// Encodes a pass as text that the user can paste on another machine.
 pub fn to_text(pass: &Pass) -> anyhow::Result<String> {
     Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(serde_json::to_vec(pass)?)))
 }
@@ -256,7 +256,7 @@ pub fn from_text(text: &str) -> anyhow::Result<Pass> {
     serde_json::from_slice(&bytes).context("the login is not whole, or made by a newer build")
 }
 
-/// The login that was brought here.
+/// Reads the pass that `lote login` saved.
 pub fn login() -> anyhow::Result<Option<Pass>> {
     match config_folder() {
         Some(folder) => read(&folder.join(LOGIN_FILE)),
@@ -272,7 +272,7 @@ pub fn set_login(pass: &Pass) -> anyhow::Result<PathBuf> {
     Ok(file)
 }
 
-/// Whether there was one.
+/// Deletes the saved login, and returns whether it existed.
 pub fn forget_login() -> anyhow::Result<bool> {
     let Some(file) = config_folder().map(|folder| folder.join(LOGIN_FILE)) else { return Ok(false) };
     match fs::remove_file(&file) {
@@ -287,7 +287,7 @@ fn config_folder() -> Option<PathBuf> {
     is_ours(&base).then(|| base.join("lote"))
 }
 
-/// Where a pass from that socket is kept: it is gone with the session, if the machine has such a folder.
+/// The cache file for a pass from `socket`. It is in the session's runtime folder, if the machine has one.
 fn kept_file(socket: &Path) -> Option<PathBuf> {
     let runtime = named("XDG_RUNTIME_DIR").filter(|folder| is_ours(folder)).map(|folder| folder.join("lote"));
     let worker = socket.file_name()?.to_str()?.strip_suffix(SOCKET_END)?;
@@ -295,7 +295,7 @@ fn kept_file(socket: &Path) -> Option<PathBuf> {
     Some(runtime.or_else(config_folder)?.join(format!("{PASS_FILE}{worker}{account}.json")))
 }
 
-/// Which account we want to use, if not the first.
+/// The account that the user has chosen; `None` means the cluster's first account.
 pub fn account() -> Option<String> {
     std::env::var("LOTE_ACCOUNT").ok().filter(|account| !account.is_empty())
 }
@@ -310,7 +310,7 @@ fn is_ours(folder: &Path) -> bool {
     there.is_some_and(|facts| facts.is_dir() && facts.uid() == rustix::process::geteuid().as_raw())
 }
 
-/// Without a place for it, the next command asks once more.
+/// Caches the pass. If that fails, the next command asks the worker again.
 fn keep(socket: &Path, pass: &Pass) {
     if let Some(file) = kept_file(socket)
         && let Err(error) = write(&file, pass)

@@ -33,7 +33,7 @@ impl Client {
     pub async fn jobs(&self, mut query: JobQuery) -> anyhow::Result<JobList> {
         let mut list = JobList::default();
         loop {
-            // Both letters can only stand in strings, and have a meaning in the query of a path.
+            // Both characters are special in a URL query. In JSON they occur only in strings, where they can be escaped.
             let text = serde_json::to_string(&query)?.replace('%', "\\u0025").replace('&', "\\u0026");
             let page = self.get_bytes(&format!("{JOBS_PATH}?query={text}")).await.map_err(of_older)?;
             query.after = list.add(serde_json::from_slice(&page).context("reading a page of jobs")?);

@@ -1,4 +1,4 @@
-//! Refusals in words: what is wrong with which job, pool or file, and what helps next.
+//! Turns the cluster's refusals into messages that name the job, pool or file and suggest a next step.
 
 use super::{Method, message_of};
 use lote_coordinator::api::batch::errors::Code;
@@ -15,7 +15,7 @@ pub struct Refused {
     pub status: u16,
     pub code: String,
     pub(super) message: String,
-    /// The id of what was to be made.
+    /// The id of the resource that the request tried to create.
     pub(super) made: String,
 }
 
@@ -41,12 +41,12 @@ fn detail<'a>(code: &str, message: &'a str) -> &'a str {
         .trim_end_matches('.')
 }
 
-/// The same for a refusal; empty if it is none.
+/// The detail of a refusal's message; empty if the error is not a refusal.
 pub fn detail_of(error: &anyhow::Error) -> &str {
     error.downcast_ref::<Refused>().map_or("", |refused| detail(&refused.code, &refused.message))
 }
 
-/// The same for one of several things in an answer.
+/// Formats the error of one item in a bulk response: its detail and its code.
 pub fn said(error: &Value) -> String {
     let (code, message) = (error["code"].as_str().unwrap_or_default(), message_of(error));
     let detail = detail(code, &message);
@@ -72,7 +72,7 @@ impl Refused {
         percent_decode_str(name).decode_utf8_lossy().into_owned()
     }
 
-    /// A user's word for it. `None`: the service itself has a problem, and its operator needs to know which request showed it.
+    /// The cause in the user's terms. `None` for a fault of the service, where the operator needs to see the failed request.
     fn cause(&self) -> Option<String> {
         let detail = detail(&self.code, &self.message);
         if !detail.is_empty() {
@@ -104,7 +104,7 @@ impl Refused {
         })
     }
 
-    /// The next step, if there is one that everybody could take.
+    /// Suggests a next step, if there is one that any user can take.
     pub fn next(&self) -> Option<String> {
         let inspected = self.path.strip_prefix("/lote/inspect/").and_then(|path| path.split('/').next());
         let code = match inspected {
@@ -114,7 +114,7 @@ impl Refused {
             Some("nodes") => "NodeNotFound",
             _ => &self.code,
         };
-        // In a command that can be copied.
+        // The name as it appears in a suggested command.
         let name = |kind: &str, placeholder: &str| match self.name(kind) {
             name if name.is_empty() || inspected.is_some() => placeholder.to_owned(),
             name => shell_words::quote(&name).into_owned(),
@@ -152,7 +152,7 @@ impl Refused {
     }
 }
 
-/// An error as people read it: the cause first, then what was being done, unless that is plain.
+/// Formats an error for people: first the cause, then the context unless that is obvious.
 pub fn text(error: &anyhow::Error) -> String {
     let Some(refused) = error.downcast_ref::<Refused>() else { return format!("{error:#}") };
     let cause = refused.to_string();

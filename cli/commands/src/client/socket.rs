@@ -25,7 +25,7 @@ const SILENT_MAX: Duration = Duration::from_secs(60);
 /// The half of the connection that sends to the task.
 pub type Sender = SplitSink<Framed<Upgraded, ws::Codec>, Message>;
 
-/// A message from the task.
+/// The half of the connection that receives from the task.
 #[derive(Debug)]
 pub struct Receiver {
     frames: SplitStream<Framed<Upgraded, ws::Codec>>,

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Tasks that count; one more merges.
+/// The number of counting tasks; one more task merges their results.
 const PARTS: usize = 24;
 const SAS_VALID_MS: u64 = 3_600_000;
 const JOB_TIMEOUT: Duration = Duration::from_secs(300);
@@ -172,7 +172,7 @@ fn output(client: &Client, pattern: &str, path: &str) -> Value {
     })
 }
 
-/// Follows the job until so many tasks are completed; a failed one ends the demo with its reason.
+/// Waits until `completed` tasks have completed. A failed task ends the demo with its reason.
 async fn wait(client: &Client, completed: u64, bar: &ProgressBar) -> anyhow::Result<()> {
     let follow = async {
         loop {

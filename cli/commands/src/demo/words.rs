@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// Real text that comes with the binary.
 const TEXTS: [&str; 2] = [include_str!("../../../../LICENSE"), include_str!("../../../../ARCHITECTURE.md")];
 
-/// The texts cut at line ends into so many parts of about equal length.
+/// Splits the texts at line ends into `count` parts of about equal length.
 pub fn parts(count: usize) -> Vec<String> {
     let lines: Vec<&str> = TEXTS.iter().flat_map(|text| text.lines()).collect();
     let mut parts = vec![String::new(); count];

@@ -6,12 +6,12 @@ use std::process::ExitCode;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// The name of a page, such as `limits`, or words to search for; none for all pages
+    /// The name of a page, such as `limits`, or words to search for; omit it to list all pages
     #[arg(value_name = "PAGE|WORDS")]
     words: Vec<String>,
 }
 
-/// The path of a page as one types it.
+/// The name that users type for the page at `path`.
 fn name(path: &str) -> &str {
     path.strip_prefix("docs/").unwrap_or(path).trim_end_matches(".md")
 }
@@ -23,7 +23,7 @@ fn title(text: &str) -> &str {
 /// Looks the words up in the manual; `None` if nothing matches.
 fn answer(manual: &Manual, words: &str) -> Option<String> {
     if words.is_empty() {
-        // Decisions are many, and only for developers.
+        // The many decision records are only for developers.
         let pages = manual.pages().filter(|(path, _)| !path.contains("/decisions/"));
         return Some(pages.map(|(path, text)| format!("{:32} {}\n", name(path), title(text))).collect());
     }

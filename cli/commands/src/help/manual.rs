@@ -1,4 +1,4 @@
-//! Writes `docs/reference/commands.md` from what the program says of itself: `cargo xtask docs`.
+//! Generates `docs/reference/commands.md` from the program's help texts: `cargo xtask docs`.
 
 use clap::{Arg, Command};
 use std::fmt::Write;
@@ -10,7 +10,7 @@ fn cell(text: &str) -> String {
     text.replace('|', "\\|").split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// An argument as one types it, what it is, and what holds without it.
+/// The table row of an argument: its syntax, description and default.
 fn row(argument: &Arg) -> String {
     let values: Vec<String> =
         argument.get_value_names().unwrap_or_default().iter().map(|name| format!("<{name}>")).collect();

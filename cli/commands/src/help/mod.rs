@@ -12,7 +12,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory};
 use std::fmt::Write;
 
 const GENERAL: &str = "General options";
-/// Where options of all commands stand among the general ones.
+/// The display order of global options: last among the general options.
 const LAST: usize = 1_000;
 
 /// All commands that are shown, each in one group.
@@ -61,7 +61,7 @@ const OPTIONS: [(&str, &[&str]); 9] = [
     ("Failures", &["retries", "retry_memory", "signal", "if_cut_off", "no_requeue"]),
 ];
 
-/// Jobs of schedules do not have them.
+/// Options that `lote schedule create` does not support.
 const NOT_OF_SCHEDULE: [&str; 26] = [
     "bring",
     "with",
@@ -91,10 +91,10 @@ const NOT_OF_SCHEDULE: [&str; 26] = [
     "no_stdin",
 ];
 
-/// `lote run` refuses them, or does so by itself.
+/// Options that `lote run` refuses or implies.
 const NOT_OF_RUN: [&str; 7] = ["resume", "array", "each", "colsep", "header", "max_parallel", "wait"];
 
-/// A terminal has no use for them.
+/// Options that make no sense for `lote shell`.
 const NOT_OF_SHELL: [&str; 5] = ["image", "collect", "stdin", "no_stdin", "retries"];
 
 const COMMAND_OF_SHELL: &str = "Command and arguments [default: the shell of the user whom the task runs as]";

@@ -1,4 +1,4 @@
-//! Completion of names: shells ask which pools, jobs, tasks, nodes and hosts there are where a command takes one.
+//! Shell completion for the names of pools, jobs, tasks, nodes and hosts.
 //!
 //! The id of an argument decides which names complete it, so a new command needs no change in this file.
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Whoever waits for a shell waits no longer.
+/// Short, because the user's shell blocks during completion.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const SHOWN_MAX: usize = 2_000;
 
@@ -76,7 +76,7 @@ fn wanted(root: &Command, words: &[String]) -> Option<(String, BTreeMap<String, 
             place += 1;
         }
     }
-    // New ones have no name yet.
+    // The name of a new resource cannot be completed.
     let is_made = ["create", "submit"].contains(&command.get_name()) && option.is_none();
     let id = match option {
         Some(option) => option.get_id().to_string(),
@@ -85,7 +85,7 @@ fn wanted(root: &Command, words: &[String]) -> Option<(String, BTreeMap<String, 
     Some((id, known))
 }
 
-/// The positional argument that stands there; the last one may be several.
+/// The id of the positional argument at `place`. The last argument may take several values.
 fn at(command: &Command, place: usize) -> Option<String> {
     let all: Vec<&Arg> = command.get_positionals().collect();
     let found = all.get(place).or_else(|| all.last().filter(|last| last.get_action().takes_values()))?;
@@ -116,7 +116,7 @@ async fn names(client: &Client, id: &str, known: &BTreeMap<String, String>) -> a
     })
 }
 
-/// `lote names`: prints those that begin as the last word does.
+/// `lote names`: prints the names that start with the last word.
 pub async fn main(root: Command, arguments: Arguments) -> anyhow::Result<()> {
     let Some((id, known)) = wanted(&root, &arguments.words) else { return Ok(()) };
     let client = client(&arguments.common)?;

@@ -14,9 +14,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// How long a task may wait before it is said why.
+/// How long a task may wait before the command prints the reason.
 const SAY_WHY_AFTER: Duration = Duration::from_secs(3);
-/// How long the cluster may have no news.
+/// Timeout of one long poll for events.
 const NEWS_WAIT_S: u32 = 20;
 /// How long a task that a user has ended may still write.
 const LAST_WORDS: Duration = Duration::from_millis(lote_shared::spec::slurm::GRACE_MS + 5_000);
@@ -123,7 +123,7 @@ impl Source<'_> {
     }
 }
 
-/// Names the files that a task writes to in place of its own.
+/// Tells the user the files to which a task's output is redirected.
 fn say_where(id: &str, task: &Value) {
     if let Ok(to) = serde_json::from_value::<OutputTo>(task[OutputTo::MEMBER].clone()) {
         eprintln!("lote: task {id}: {}", to.said());
@@ -145,12 +145,12 @@ async fn may_write(client: &Client, job: &str, task: &str) -> bool {
     client.get_patiently(&path).await.is_ok_and(|task| task["endConfirmed"] == false)
 }
 
-/// Waits until a task has started or is over, and says what it waits for; gives the task.
+/// Waits until a task has started or ended, and prints why it waits. Returns the task.
 pub async fn started(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
     until(client, job, task, |state| ["running", "completed"].contains(&state)).await
 }
 
-/// Waits until a task is over; gives it.
+/// Waits until a task has ended, and returns it.
 pub async fn ended(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
     until(client, job, task, |state| state == "completed").await
 }
@@ -173,7 +173,7 @@ async fn until(
     }
 }
 
-/// Prints what a task writes, to the streams that it writes to, until it is completed; gives the task.
+/// Copies a task's stdout and stderr to ours until the task is completed. Returns the task.
 pub async fn print(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
     let file = |name: &str| format!("/jobs/{}/tasks/{}/files/{name}", part(job), part(task));
     let (mut stdout, mut stderr) = (std::io::stdout(), std::io::stderr());
@@ -181,7 +181,7 @@ pub async fn print(client: &Client, job: &str, task: &str) -> anyhow::Result<Val
         [Stream::new(file("stdout.txt"), &mut stdout), Stream::new(file("stderr.txt"), &mut stderr)];
     let (task, failed) = follow(client, job, task, &mut streams).await?;
     match failed {
-        // One that never started has no files.
+        // A task that never started has no files.
         Some(error) if !["FileNotFound", "TaskFilesUnavailable"].contains(&code_of(&error)) => Err(error),
         Some(error)
             if code_of(&error) == "TaskFilesUnavailable" && !task["executionInfo"]["exitCode"].is_null() =>
@@ -193,7 +193,7 @@ pub async fn print(client: &Client, job: &str, task: &str) -> anyhow::Result<Val
     }
 }
 
-/// A file of a task, as far as it was printed.
+/// A file of a task, and how much of it has been printed.
 struct Stream<'a> {
     path: String,
     written: u64,
@@ -214,7 +214,7 @@ impl Stream<'_> {
     }
 }
 
-/// Prints until the task is completed; gives it, and why not all of it could be read then.
+/// Prints output until the task is completed. Returns the task, and the error if the last read failed.
 async fn follow(
     client: &Client,
     job: &str,
@@ -226,7 +226,7 @@ async fn follow(
     let mut waiting = Waiting::default();
     let mut ended: Option<Instant> = None;
     loop {
-        // Looked at before the files are: of a task whose end is confirmed nothing more will come.
+        // Read the state before the files, so that the last read comes after the task's confirmed end.
         let found = client.get_patiently(&path).await?;
         let mut is_completed = found["state"] == "completed";
         if is_completed && found["executionInfo"]["failureInfo"]["code"] == "TaskEnded" {
@@ -235,7 +235,7 @@ async fn follow(
         }
         let started = &found["executionInfo"]["startTime"];
         if *started != run {
-            // Each attempt writes its files anew.
+            // Each attempt starts with new files.
             run = started.clone();
             streams.iter_mut().for_each(|stream| stream.written = 0);
         }
@@ -245,10 +245,10 @@ async fn follow(
         if is_completed || ended.is_some() || found["state"] == "running" {
             for stream in &mut *streams {
                 match stream.go_on(client).await {
-                    // It cannot be written here.
+                    // Writing the output locally failed.
                     Err(error) if error.is::<std::io::Error>() => return Err(error),
                     Err(error) if is_completed => failed = Some(error),
-                    // It has not begun, or its node is away for a moment.
+                    // The task has not started, or its node is briefly unreachable.
                     Err(error) => tracing::debug!(%error, "could not read the task's output yet"),
                     Ok(()) => {}
                 }
@@ -291,7 +291,7 @@ impl Default for Waiting {
 }
 
 impl Waiting {
-    /// Fails if it will never run.
+    /// Prints why the task waits, and fails if it will never run.
     async fn say_why(
         &mut self,
         client: &Client,
@@ -326,7 +326,7 @@ impl<'a> News<'a> {
         News { client, job: job.to_owned(), after: None, asked: None }
     }
 
-    /// Until a task begins or ends, but no longer than this.
+    /// Waits until a task starts or ends, for at most `most`.
     async fn wait(&mut self, most: Duration) {
         let (client, after) = (self.client, &self.after);
         let asked = self.asked.get_or_insert_with(|| {

@@ -16,9 +16,9 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const AT_ONCE: usize = 8;
-/// Where a task's own files are among those of its directory.
+/// The working directory, relative to the task's directory.
 const WORKING: &str = "wd/";
-/// Files that are named one by one.
+/// A message lists at most this many files by name.
 const NAMED_MAX: usize = 5;
 /// Downloaded files get a modification time with these nanoseconds. An edit changes them, so a file that still has them is untouched.
 const BROUGHT_NS: u32 = 107_430_941;
@@ -40,12 +40,12 @@ struct Collect<'a> {
 struct Brought {
     files: usize,
     kept: Vec<PathBuf>,
-    /// Patterns that something matched.
+    /// The patterns that matched at least one file.
     matched: BTreeSet<String>,
 }
 
-/// All files that match one of the patterns: of a job of one task into the folder itself, else into one for each task. `since`: when
-/// the job was submitted by the clock of this machine, if that is known.
+/// Downloads all files that match a pattern. If the job has several tasks, each gets a subfolder. `since` is the submission time by this
+/// machine's clock, if known.
 pub async fn all(
     client: &Client,
     job: &str,
@@ -135,7 +135,7 @@ impl Collect<'_> {
         Ok(brought)
     }
 
-    /// Puts a file of a task in the place of the one here, once it is complete.
+    /// Downloads a task's file, and replaces the local file once the download is complete.
     async fn bring(&self, url: &str, name: &str, target: &Path) -> anyhow::Result<Outcome> {
         let at = || format!("writing {}", target.display());
         // If the target is a symbolic link, the file that it points to is replaced.
@@ -170,12 +170,12 @@ impl Collect<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Brought,
-    /// The task has what was sent to it, or what is here.
+    /// The task's file equals the file that was sent, or the local file.
     AsSent,
     Kept,
 }
 
-/// Whether a pattern means this file: by itself, or by the name of a folder that it is in.
+/// Whether the pattern matches this file or a folder that contains it.
 pub fn is_wanted(pattern: &str, name: &str) -> bool {
     let working = Path::new("/wd");
     let folder = Pattern::parse(pattern, working);
@@ -184,14 +184,14 @@ pub fn is_wanted(pattern: &str, name: &str) -> bool {
     fits(pattern, name) || is_in_folder()
 }
 
-/// The latest second at which files that are brought by now were changed.
+/// The modification time for a downloaded file: the previous second, with the nanoseconds that mark a download.
 fn mark(now: Timestamp) -> SystemTime {
     UNIX_EPOCH + Duration::new((now.0 / 1000).saturating_sub(1), BROUGHT_NS)
 }
 
 /// Whether a local file is unchanged since then, or since it was downloaded.
 fn is_untouched(file: &Metadata, since: Timestamp) -> bool {
-    // A file that was put in its place may be old itself.
+    // Check ctime too: a file that was moved here may have an old mtime.
     let changed = (file.mtime(), file.mtime_nsec()).max((file.ctime(), file.ctime_nsec()));
     let since = Duration::from_millis(since.0);
     let is_older = changed < (since.as_secs().cast_signed(), since.subsec_nanos().into());

@@ -30,7 +30,7 @@ const COLUMNS: [Column<'_>; 9] = [
 
 const NO_PEOPLE: &str = "the coordinator is of an earlier build, which knows no owners of jobs; upgrade it";
 
-/// Which jobs are meant.
+/// The options that select jobs.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Filter {
     /// Only your own jobs; with a key of the account, the jobs that no person owns

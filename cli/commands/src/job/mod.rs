@@ -32,14 +32,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The first looks come sooner, as most single tasks are short.
+/// The first poll interval is short, because most single tasks end quickly.
 const LOOK_FIRST: Duration = Duration::from_millis(20);
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// Looks at a job of which nothing runs before it is said why.
+/// After this many polls without a running task, the command prints why the job waits.
 const SAY_WHY_AFTER: u32 = 10;
-/// As shells have it for what Ctrl-C ended.
+/// The exit code that shells report after Ctrl-C.
 const INTERRUPTED: u8 = 130;
-/// Jobs among which the newest is looked for that a person has made.
+/// `lote job last` searches this many recent jobs for one that a user submitted.
 const LAST_AMONG: usize = 100;
 
 #[derive(Debug, clap::Subcommand)]
@@ -84,7 +84,7 @@ pub enum Job {
     Cancel(several::Cancel),
     /// Send a signal to the running tasks of a job.
     Signal(signal::Signal),
-    /// Change a job's priority and limits, and who may see what is in it.
+    /// Change a job's priority, limits and visibility.
     Set {
         /// Id of the job
         job: String,
@@ -101,13 +101,13 @@ pub enum Job {
         /// Whether others may see the command, the output and the files
         #[arg(long)]
         share: Option<bool>,
-        /// Whether it stays for ever, also where older jobs are deleted (`lote job retention`)
+        /// Keep the job forever, regardless of `lote job retention`
         #[arg(long)]
         keep: Option<bool>,
         #[command(flatten)]
         common: Common,
     },
-    /// Show or set how long jobs are kept after their end. Until you set a time, none is deleted by its age.
+    /// Show or set how long jobs are kept after they end. By default they are kept forever.
     Retention(retention::Retention),
     /// List the files of a task.
     Files {
@@ -237,11 +237,11 @@ async fn last(client: &Client) -> anyhow::Result<String> {
     bail!("there are no jobs")
 }
 
-/// How a job ended that was followed.
+/// The outcome of following a job.
 enum Followed {
     Succeeded,
     Failed,
-    /// By Ctrl-C; the job runs on.
+    /// The user pressed Ctrl-C; the job keeps running.
     Left,
 }
 
@@ -253,7 +253,7 @@ pub async fn wait(client: &Client, job: &str, output: Output) -> anyhow::Result<
     })
 }
 
-/// One that cannot be followed does not keep the others from it.
+/// Waits for each job. An error with one job does not stop the wait for the others.
 async fn wait_for_all(client: &Client, jobs: &[String], output: Output) -> anyhow::Result<ExitCode> {
     if let [job] = jobs {
         return wait(client, job, output).await;
@@ -315,9 +315,9 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
     Ok(if failed > 0 { Followed::Failed } else { Followed::Succeeded })
 }
 
-/// How far a job is, with its retries.
+/// The progress of a job, including its retries.
 struct Progress {
-    /// The job, or its retry that stands for it.
+    /// The id of the job, or of its current retry.
     run: String,
     state: String,
     terminate_reason: Option<String>,
@@ -326,7 +326,7 @@ struct Progress {
 
 async fn progress(client: &Client, job: &str) -> anyhow::Result<Progress> {
     match client.get_patiently(&format!("/lote/jobs/{}/runs", part(job))).await {
-        // A coordinator of a release.
+        // Coordinators of earlier releases lack this route.
         Err(error) if code_of(&error) == "InvalidUri" => {}
         answer => {
             let Runs { current, state, terminate_reason, active, running, succeeded, failed, .. } =
@@ -336,14 +336,14 @@ async fn progress(client: &Client, job: &str) -> anyhow::Result<Progress> {
             return Ok(Progress { run: current, state, terminate_reason, counts });
         }
     }
-    // Looked at before its tasks are: a job may end with the last of them at any moment.
+    // Read the job before its tasks, because the job may end with its last task at any moment.
     let found = client.get_patiently(&format!("/jobs/{}", part(job))).await?;
     let counts = client.get_patiently(&format!("/jobs/{}/taskcounts", part(job))).await?["taskCounts"].take();
     let terminate_reason = found["executionInfo"]["terminateReason"].as_str().map(str::to_owned);
     Ok(Progress { run: job.to_owned(), state: cell(&found["state"]), terminate_reason, counts })
 }
 
-/// Shows how far a job is until all of its tasks are completed; then their counts.
+/// Shows a job's progress until all of its tasks are completed, and returns their counts.
 async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result<Value> {
     let mut still = 0;
     let mut pause = LOOK_FIRST / 2;
@@ -361,7 +361,7 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
         });
         if completed == all {
             bar.finish_and_clear();
-            // Tasks that wait are the first to be deleted with their job, and those that are left look like all.
+            // Deleting a job removes its waiting tasks first, so a job that is being deleted can look complete.
             let now = client.get(&format!("/jobs/{job}")).await;
             ensure!(!now.is_ok_and(|now| now["state"] == "deleting"), "the job `{job}` is being deleted");
             return Ok(counts);
@@ -400,7 +400,7 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             said = why;
         }
         pause = match has_moved {
-            // Looked at again when it may be over.
+            // Poll again at the estimated end.
             true => bar.eta().clamp(LOOK_FIRST, LOOK_EVERY),
             false => LOOK_EVERY.min(pause * 2),
         };
@@ -415,7 +415,7 @@ async fn why_skipped(client: &Client, job: &str) -> String {
         |other: &Value| format!("job `{}` ({})", cell(&other["job"]), list::state_word(&other["standing"]));
     let ended: Vec<String> = found["skippedBy"].as_array().into_iter().flatten().map(named).collect();
     let others = if ended.is_empty() { "a job".to_owned() } else { ended.join(" and ") };
-    // Scripts for the releases look for the end of this sentence.
+    // Scripts written for earlier releases match the end of this sentence.
     format!("was skipped because {others} did not end as --after has it")
 }
 
@@ -424,7 +424,7 @@ async fn awaits(client: &Client, job: &str) -> bool {
     let found = client.get_patiently(&format!("/lote/inspect/jobs/{job}")).await;
     found.is_ok_and(|found| match StartConditions::deserialize(&found["start"]) {
         Ok(start) => !start.hold.is_whole(),
-        // A coordinator of a release.
+        // Coordinators of earlier releases report only `awaits`.
         Err(_) => found["awaits"].as_array().is_some_and(|jobs| !jobs.is_empty()),
     })
 }

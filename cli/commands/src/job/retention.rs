@@ -7,7 +7,7 @@ use anyhow::bail;
 use lote_shared::words;
 use serde_json::{Value, json};
 
-/// For how long.
+/// A retention period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Keep {
     Always,
@@ -26,10 +26,10 @@ fn read_keep(text: &str) -> Result<Keep, String> {
 
 #[derive(Debug, clap::Args)]
 pub struct Retention {
-    /// How long, e.g. 30d, or `always` [default: show what is set]
+    /// How long, e.g. 30d, or `always` [default: show the current setting]
     #[arg(value_name = "TIME", value_parser = read_keep)]
     keep: Option<Keep>,
-    /// Delete the jobs now that are older
+    /// Confirm that older jobs are deleted now
     #[arg(long, requires = "keep")]
     yes: bool,
     #[command(flatten)]
@@ -67,7 +67,7 @@ pub async fn main(retention: &Retention) -> anyhow::Result<()> {
     output::say(common.output, &set, &said(&set["keepMs"]))
 }
 
-/// As it can be typed again.
+/// Formats a duration in the syntax of the command line.
 fn typed(ms: u64) -> String {
     let seconds = ms / 1_000;
     let units = [(86_400, "d"), (3_600, "h"), (60, "m"), (1, "s")];

@@ -1,5 +1,5 @@
-//! `lote job retry`: failed tasks of a job run again, or those that the user names, with the files as they are now. The coordinator makes
-//! the retry; this side sends the files that have changed, and a worker's word for the caller.
+//! `lote job retry`: runs a job's failed or named tasks again, with the current versions of its files. The coordinator creates the retry;
+//! the CLI sends the changed files and a worker's voucher for the caller.
 
 use crate::client::{Client, code_of, part, refused};
 use crate::common::{Common, client};
@@ -15,9 +15,9 @@ use lote_api::retry::{Retried, Retry as Request, Which};
 use serde_json::json;
 use std::process::ExitCode;
 
-/// Tasks that `--tasks` may name.
+/// Maximum number of tasks in `--tasks`.
 const CHOSEN_MAX: u64 = 10_000;
-/// The refusals whose detail says it all.
+/// Error codes whose detail is a complete message.
 const TOLD_IN_FULL: [&str; 3] = ["TaskNotFound", "TaskNotCompleted", "OperationInvalidForCurrentState"];
 
 #[derive(Debug, clap::Args)]
@@ -33,7 +33,7 @@ pub struct Retry {
     /// These tasks, whether they failed or succeeded: numbers as in `10-20,25`, or ids
     #[arg(long, value_name = "TASKS", conflicts_with = "group")]
     tasks: Option<String>,
-    /// Run commands as you that another user submitted with --here
+    /// Run the tasks as your user, although another user submitted them with --here
     #[arg(long)]
     as_me: bool,
     /// Wait for the job to end and show its progress.
@@ -137,7 +137,7 @@ pub async fn plan(client: &Client, request: &Request) -> anyhow::Result<Retried>
     post(client, None, &Request { dry_run: true, ..request.clone() }).await
 }
 
-/// Runs the tasks again. Those that ran as a person now run as the caller.
+/// Runs the tasks again. Tasks that ran as a person now run as the caller.
 pub async fn run(client: &Client, request: &Request, plan: &Retried) -> anyhow::Result<Retried> {
     let person = match Person::find(client).await {
         // Only jobs that wait for this one may need the voucher, and the answer names those that stay skipped.

@@ -7,7 +7,7 @@ use lote_api::retry::Runs;
 use lote_api::tasks::{TaskPage, TaskRow};
 use std::collections::BTreeMap;
 
-/// A job without retries if the coordinator is of a release, or has no such job; the caller's next request says which.
+/// Fetches a job's runs. An older coordinator or an unknown job yields no retries; the caller's next request reports a missing job.
 pub async fn of(client: &Client, job: &str) -> anyhow::Result<Runs> {
     match client.get(&format!("/lote/jobs/{}/runs", part(job))).await {
         Err(error) if ["InvalidUri", "JobNotFound"].contains(&code_of(&error)) => Ok(Runs::default()),

@@ -52,7 +52,7 @@ pub enum JobAction {
 }
 
 impl JobAction {
-    /// Does it; gives what becomes of the job.
+    /// Applies the action, and returns a description of the outcome.
     async fn apply(self, client: &Client, job: &str) -> anyhow::Result<String> {
         let path = format!("/jobs/{}", part(job));
         match self {
@@ -85,7 +85,7 @@ impl JobAction {
         }
     }
 
-    /// In the answer for programs.
+    /// The action's name in JSON output.
     fn name(self) -> &'static str {
         match self {
             JobAction::Cancel => "cancelled",
@@ -163,7 +163,7 @@ async fn each(client: &Client, output: Output, deed: JobAction, jobs: &[String])
     Ok(code)
 }
 
-/// Whether the words behind a job are tasks of it; else they are more jobs.
+/// Whether a word after a job's id names one of its tasks rather than another job.
 async fn is_task(client: &Client, job: &str, word: &str) -> anyhow::Result<bool> {
     let found = |answer: anyhow::Result<Value>| match answer {
         Err(error) if ["TaskNotFound", "JobNotFound"].contains(&code_of(&error)) => Ok(false),

@@ -23,7 +23,7 @@ pub struct Signal {
     /// Only these tasks
     #[arg(long, value_delimiter = ',')]
     task: Vec<String>,
-    /// Only the process that the command started, and none below it
+    /// Signal only the task's main process, not its children
     #[arg(long)]
     main: bool,
     #[command(flatten)]
@@ -58,7 +58,7 @@ pub async fn main(options: &Signal) -> anyhow::Result<()> {
     )
 }
 
-/// Returns how many tasks got the signal. A failure keeps it from no other task.
+/// Returns how many tasks got the signal. A failure for one task does not stop the others.
 pub async fn send<'a>(
     client: &Client,
     tasks: impl Iterator<Item = (&'a JobView, &'a TaskView)>,

@@ -12,7 +12,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Tasks that are shown.
+/// Maximum number of tasks in the table.
 const SHOWN_MAX: usize = 10_000;
 /// Workers gather the usage of short tasks for two seconds before they report it.
 const USAGE_WITHIN: Duration = Duration::from_millis(2_300);
@@ -112,7 +112,7 @@ async fn print_csv(tasks: &Tasks) -> anyhow::Result<()> {
     spreadsheet::write(std::io::stdout(), &CSV_COLUMNS, rows.into_iter().map(cells))
 }
 
-/// 1, 2, 10: numbers by their size, before names.
+/// Natural order: numeric ids by value (1, 2, 10), then names.
 pub(super) fn by_number(one: &str, other: &str) -> Ordering {
     match (one.parse::<u64>(), other.parse::<u64>()) {
         (Ok(first), Ok(second)) => first.cmp(&second),
@@ -123,7 +123,7 @@ pub(super) fn by_number(one: &str, other: &str) -> Ordering {
     .then_with(|| one.cmp(other))
 }
 
-/// The machines on which the nodes of these tasks are, by the node; none of nodes that are gone.
+/// Maps the nodes of these tasks to their machines. Removed nodes are left out.
 async fn machines_of(client: &Client, tasks: &[Value]) -> BTreeMap<String, String> {
     let mut pools: Vec<&str> = tasks.iter().filter_map(|task| task["nodeInfo"]["poolId"].as_str()).collect();
     pools.sort_unstable();
@@ -135,7 +135,7 @@ async fn machines_of(client: &Client, tasks: &[Value]) -> BTreeMap<String, Strin
     machines
 }
 
-/// Rows with a reason or a name only where a task has one.
+/// Builds the task table. The columns for the reason and the name appear only if some task has a value for them.
 fn table(
     tasks: &[Value],
     machines: &BTreeMap<String, String>,
@@ -154,7 +154,7 @@ fn table(
         let status = TaskStatus::of(&cell(&task["state"]), info["result"] == "failure", job_has_ended);
         let node = cell(&task["nodeInfo"]["nodeId"]);
         let machine = machines.get(&node).unwrap_or(&node).clone();
-        // One that runs again has the start of its last attempt.
+        // A requeued task still has the start time of its previous attempt.
         let has_begun = task["state"] != "active" && !info["startTime"].is_null();
         let time = |text: String| if has_begun { text } else { "-".to_owned() };
         let mut row = vec![

@@ -1,11 +1,11 @@
-//! The line with which a job ends: what it asked for, and what it used.
+//! The summary line after a job: the resources that it requested and used.
 
 use crate::client::{Client, part};
 use lote_api::measured::JobUse;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// The figures follow the end of a task within moments.
+/// Usage figures arrive shortly after a task's end, so the command polls this many times.
 const LOOKS: usize = 20;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 

@@ -1,4 +1,4 @@
-//! Why tasks failed, as they have said it themselves: equal ones together, as the cluster keeps them.
+//! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
 use crate::client::{Client, code_of, part};
 use crate::common::{Common, client};
@@ -8,16 +8,15 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Failed tasks that are listed one by one.
+/// Maximum number of failed tasks that are listed individually.
 const LISTED_MAX: usize = 200;
-/// Groups whose tasks are named.
+/// Maximum number of groups whose task names are fetched.
 const NAMED_MAX: usize = 20;
 /// A task's last output arrives a moment after its end.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 20;
 
-/// Groups of the failed tasks of a job, the largest first. There are none in clusters of earlier builds, and what somebody ended is in
-/// none.
+/// The failure groups of a job, largest first. Cancelled tasks belong to no group, and clusters of earlier builds have no groups.
 pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<Value>> {
     let path = format!("/lote/jobs/{}/failures", part(job));
     for look in 1.. {
@@ -37,14 +36,14 @@ pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<Value>> {
     Ok(Vec::new())
 }
 
-/// With the names of the tasks that they name, if these have any: of a list, each has its entry.
+/// Adds the display names of the tasks that the groups list. A task from a list is named after its input.
 async fn named(client: &Client, job: &str, mut groups: Vec<Value>) -> anyhow::Result<Vec<Value>> {
     'groups: for group in groups.iter_mut().take(NAMED_MAX) {
         let ids: Vec<String> = group["tasks"].as_array().into_iter().flatten().map(cell).collect();
         let mut names = Map::new();
         for id in ids {
             let path = format!("/jobs/{}/tasks/{}?$select=displayName", part(job), part(&id));
-            // One that is gone by now has none, and where one has none the others have none either.
+            // Stop at a task that is deleted or unnamed: if one task has no name, the job's other tasks have none either.
             match client.get(&path).await {
                 Ok(task) if task["displayName"].is_string() => names.insert(id, task["displayName"].clone()),
                 _ => break 'groups,

@@ -11,19 +11,19 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long a cluster of one takes to answer at most; coordinators of several say so often that they wait.
+/// Start-up timeout of a single coordinator. With several coordinators, the interval between "still waiting" messages.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The variable of `lote.env` that lists the other coordinators, each as `BATCH_URL,BLOB_URL`, with spaces between them.
 pub const OTHERS: &str = "LOTE_OTHER_COORDINATORS";
 
-/// Where the interfaces are.
+/// The URLs of the Batch and Blob interfaces.
 #[derive(Debug, Clone)]
 pub struct Endpoints {
     pub batch: String,
     /// Ends in `/ACCOUNT`.
     pub blob: String,
-    /// The certificate of the authority they are served under; `None` = plain HTTP.
+    /// The CA certificate of the endpoints; `None` for plain HTTP.
     pub ca_file: Option<PathBuf>,
     /// The other coordinators of the cluster.
     pub others: Vec<Interfaces>,
@@ -58,14 +58,14 @@ fn is_alternative(own: &str, other: &str) -> bool {
     own.starts_with("https:") == other.starts_with("https:") && (is_loopback(own) || !is_loopback(other))
 }
 
-/// A client for these servers alone: over HTTPS they are known by the authority in `ca_file`.
+/// An HTTP client that trusts only the certificate authority in `ca_file`.
 pub fn http_client(ca_file: Option<&Path>) -> anyhow::Result<reqwest::ClientBuilder> {
     let Some(path) = ca_file else { return pinned(None) };
     let pem = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
     pinned(Some(crate::member::cluster::fingerprint_of(&pem).with_context(|| path.display().to_string())?))
 }
 
-/// The same by the hash of the authority, in hexadecimal digits.
+/// An HTTP client that trusts only the certificate authority with this hexadecimal fingerprint.
 pub fn http_client_of(authority: Option<&str>) -> anyhow::Result<reqwest::ClientBuilder> {
     let hash = authority.map(blake3::Hash::from_hex).transpose();
     pinned(hash.context("the authority's hash is no such")?.map(Into::into))
@@ -79,7 +79,8 @@ fn pinned(fingerprint: Option<[u8; 32]>) -> anyhow::Result<reqwest::ClientBuilde
     })
 }
 
-/// The pairs that were written. One that is `alone` answers soon or never; others wait until a majority of them runs.
+/// Writes `lote.env` once the interfaces answer, and returns its variables. A coordinator that is `alone` times out; others wait for a
+/// majority.
 pub async fn announce(
     folder: &Folder,
     account: &Account,
@@ -121,7 +122,7 @@ pub fn settings(
         ("AZURE_STORAGE_KEY", key),
         ("AZURE_STORAGE_BLOB_ENDPOINT", endpoints.blob.clone()),
         ("AZURE_STORAGE_CONNECTION_STRING", connection),
-        // For `lote` itself, from wherever it is called.
+        // Lets `lote` find the cluster from any working directory.
         ("LOTE_DATA_DIR", folder.display().to_string()),
     ];
     let others = endpoints.others.iter().filter(|other| is_alternative(&endpoints.batch, &other.batch));
@@ -136,7 +137,7 @@ pub fn settings(
         let all = folder.join("trust.pem");
         trust::write(&all, &authority).with_context(|| format!("writing {}", all.display()))?;
         pairs.extend(trust::variables(&all));
-        // With these two `DefaultAzureCredential` signs in here; it takes no service that is not served over HTTPS.
+        // `DefaultAzureCredential` signs in with these two variables. It requires HTTPS.
         let secret = Claim::of_key_holder(&account.name).sign(&account.key_bytes()?);
         pairs.push(("IDENTITY_ENDPOINT", format!("{}/lote/identity/token", endpoints.batch)));
         pairs.push(("IDENTITY_HEADER", secret));
@@ -144,7 +145,7 @@ pub fn settings(
     Ok(pairs)
 }
 
-/// Asks until this answers, for as long as a cluster of one may take; then what it waits for.
+/// Polls `url` until it answers. After the start-up timeout, returns the reason why it is not ready.
 async fn obstacle(http: &reqwest::Client, url: &str) -> Option<String> {
     let (mut unreachable, mut said) = (None, String::new());
     let answers = async {
@@ -161,7 +162,7 @@ async fn obstacle(http: &reqwest::Client, url: &str) -> Option<String> {
         return None;
     }
     Some(match unreachable {
-        // That is nothing that others could mend.
+        // The problem is local, so starting other coordinators would not help.
         None if said.contains("of this coordinator") => said.trim().to_owned(),
         None => "it answers once a majority of the coordinators runs and finds each other; if all have moved, tell each by --peer where \
                  the others are"

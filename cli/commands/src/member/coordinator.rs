@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a coordinator that has to catch up says how far it is.
+/// How often a coordinator prints its progress while it catches up.
 const TELL_EVERY: Duration = Duration::from_secs(3);
 
 pub fn main(mut arguments: CoordinatorArguments) -> anyhow::Result<ExitCode> {
@@ -138,7 +138,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     };
     println!("stopping ...");
     if failure.is_none() {
-        // They have got the same signal.
+        // The workers have received the same signal.
         futures::future::join_all(workers).await;
     }
     folder.remove_env()?;
@@ -149,7 +149,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     failure.map_or(Ok(ExitCode::SUCCESS), Err)
 }
 
-/// Says how far it is in the others' log, as long as it moves on.
+/// Prints the coordinator's progress through the replicated log while it catches up.
 async fn tell_progress(coordinator: &Coordinator) -> Infallible {
     let mut before = coordinator.progress();
     loop {
@@ -206,7 +206,7 @@ fn joinable(
     })
 }
 
-/// Becomes a member, and writes down what makes this folder one.
+/// Joins the cluster, and saves the membership in the data folder.
 async fn join(
     settings: &CoordinatorSettings,
     folder: &Folder,

@@ -1,6 +1,6 @@
-//! Joining where the addresses of a token are not known, or not any more: by those whom the local network tells of.
+//! Finds coordinators on the local network when the addresses in a join token are missing or stale.
 //!
-//! Multicast finds addresses, never members: who answers there is believed by the token alone, as at any other address.
+//! Multicast only supplies addresses. The token authenticates the coordinator there, as at any other address.
 
 use lote_coordinator::join::client::{self, Error, Newcomer};
 use lote_coordinator::join::message::Answer;
@@ -34,7 +34,7 @@ async fn look_around(
     newcomer: &Newcomer,
     mut why: String,
 ) -> anyhow::Result<Answer> {
-    // As nobody: a member of this identity is not there yet.
+    // Use a throwaway identity, because this machine is not a member yet.
     let config = Config::new(Identity::ephemeral(), vec![multiaddr("0.0.0.0", 0)]);
     let network = Network::start(Config { discover: true, ..config }).await?;
     let (mut looks, mut tried) = (0, BTreeSet::new());

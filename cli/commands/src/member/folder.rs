@@ -32,7 +32,7 @@ pub const ENV_FILE: &str = "lote.env";
 /// The `lote.env` of a stopped coordinator whose cluster has other coordinators.
 pub const STOPPED_ENV_FILE: &str = "stopped.lote.env";
 const KEY_BYTES: usize = 64;
-/// Stands in a folder that `lote restore` has not filled yet.
+/// Marker file in a folder that `lote restore` has not finished.
 const UNFINISHED: &str = "restore-unfinished";
 
 /// Where commands look for the cluster if no folder is named.
@@ -68,8 +68,8 @@ pub fn state_home() -> Option<PathBuf> {
     named("XDG_STATE_HOME").or_else(|| Some(named("HOME")?.join(".local/state")))
 }
 
-/// Another user's folder could name another cluster, which would then get what we submit. One of root that is closed to us is for those
-/// who run its cluster.
+/// Searches the folders above `here` for a data folder. Skips other users' folders, which could send our jobs to another cluster, and
+/// root's folders that we cannot read.
 fn above(here: &Path, user: u32) -> Option<PathBuf> {
     let is_ours = |folder: &PathBuf| {
         fs::symlink_metadata(folder).is_ok_and(|facts| facts.is_dir() && [0, user].contains(&facts.uid()))
@@ -78,12 +78,12 @@ fn above(here: &Path, user: u32) -> Option<PathBuf> {
     here.ancestors().skip(1).map(|folder| folder.join(NEAREST)).find(is_ours)
 }
 
-/// Whether commands were given no folder and find none of use here, so that we may be let in to a cluster by other means.
+/// Whether no data folder was named and no usable one was found. The command then tries to sign in with a pass.
 pub fn is_none(data_dir: &Path) -> bool {
     data_dir == Path::new(NEAREST) && (!data_dir.exists() || is_closed(data_dir))
 }
 
-/// Whether the key in it is not for us.
+/// Whether this user may not read the folder's key.
 fn is_closed(folder: &Path) -> bool {
     File::open(folder.join(ENV_FILE)).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
 }
@@ -132,8 +132,8 @@ impl Folder {
         Ok(folder)
     }
 
-    /// Opens a folder that is empty, or is made, for a backup to be restored into it. Nothing starts on it until it is
-    /// [filled](Folder::set_filled); one that was left before can be filled again.
+    /// Opens or creates an empty folder for a restore. No cluster starts on it until it is [filled](Folder::set_filled), and an interrupted
+    /// restore can be repeated.
     pub fn open_to_fill(path: &Path) -> anyhow::Result<Folder> {
         let unusable = || format!("making {}", path.display());
         if !path.join(UNFINISHED).exists() {
@@ -148,7 +148,7 @@ impl Folder {
         Folder::lock(path)
     }
 
-    /// From here on the folder can be started.
+    /// Marks the restore as complete, so that a cluster can start on the folder.
     pub fn set_filled(&self) -> anyhow::Result<()> {
         let mark = self.path.join(UNFINISHED);
         let removed = fs::remove_file(&mark).and_then(|()| sync(&self.path));
@@ -213,7 +213,7 @@ impl Folder {
         write_private(&self.path.join(ACCOUNT_FILE), &serde_json::to_vec_pretty(account)?)
     }
 
-    /// Tells clients where to go; written by rename once everything answers.
+    /// Writes `lote.env` atomically. Call this once all interfaces answer.
     pub fn write_env(&self, pairs: &[(&str, String)]) -> anyhow::Result<()> {
         let mode = if is_of_service() { 0o640 } else { 0o600 };
         write_with_mode(&self.env_path(), env_text(pairs).as_bytes(), mode)?;
@@ -241,14 +241,13 @@ pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// As shells read them.
+/// Formats variables in shell syntax.
 pub fn env_text(pairs: &[(&str, String)]) -> String {
     let line = |(name, value): &(&str, String)| format!("{name}='{}'\n", value.replace('\'', r"'\''"));
     pairs.iter().map(line).collect()
 }
 
-/// Makes a folder, and those above it that are missing. Tasks of a root worker run as other users, who have to get through whatever the
-/// umask is.
+/// Creates a folder and its missing parents. They are traversable whatever the umask, because a root worker's tasks run as other users.
 fn make(path: &Path) -> std::io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
@@ -263,7 +262,7 @@ fn sync(folder: &Path) -> std::io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Tells git to take no notice of a folder with keys, which is often made in the middle of a project.
+/// Makes git ignore the folder, because it holds keys and is often created inside a project.
 pub fn keep_out_of_git(folder: &Path) -> anyhow::Result<()> {
     let file = folder.join(".gitignore");
     match file.exists() {
@@ -295,8 +294,7 @@ fn check_version(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Whether our group is `lote`, which packages make for the service: its members may operate the cluster. Any other group may
-/// be that of everybody.
+/// Whether this process has the group `lote`, which the packages create for operators. Any other group might include all users.
 fn is_of_service() -> bool {
     let groups = fs::read_to_string("/etc/group").unwrap_or_default();
     let mut lines = groups.lines().map(|line| line.split(':').collect::<Vec<_>>());
@@ -304,7 +302,7 @@ fn is_of_service() -> bool {
     lote == Some(rustix::process::getegid().as_raw())
 }
 
-/// Writes a file that only its owner reads, all or nothing, and durable.
+/// Writes a file atomically and durably, readable only by its owner.
 pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
     write_with_mode(path, content, 0o600)
 }
@@ -312,7 +310,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
 fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
     let temporary = path.with_extension("new");
     let write = || -> std::io::Result<()> {
-        // One that is left over may belong to others, or be open to them.
+        // A leftover temporary file may belong to another user, or be readable by others.
         match fs::remove_file(&temporary) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -341,7 +339,7 @@ fn unreadable(path: &Path, error: &std::io::Error) -> String {
     if error.kind() != std::io::ErrorKind::NotFound {
         return format!("cannot read {file}: {error}");
     }
-    // `lote init` makes the account, and the first start the rest.
+    // `lote init` creates the account file; the first start creates the other files.
     if path.with_file_name("coordinator").is_dir() || path.with_file_name(ACCOUNT_FILE).exists() {
         return format!(
             "no coordinator answers for {folder}: it is not running (start it with `lote up` or `lote coordinator`), or it waits for a \

@@ -1,6 +1,6 @@
-//! `lote up -- COMMAND`: a cluster for as long as a command runs, which finds it by its environment.
+//! `lote up -- COMMAND`: runs a cluster for the duration of a command, which finds the cluster through environment variables.
 //!
-//! Nothing is printed, so that the command's output is all there is; its exit code is ours.
+//! `lote` prints nothing of its own, and exits with the command's exit code.
 
 use crate::member::settings::UpArguments;
 use crate::member::stop::{Signals, Stop};
@@ -18,7 +18,7 @@ use tokio::process::{Child, Command};
 const DATA_DIR: &str = "LOTE_DATA_DIR";
 
 pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
-    // The variable names a cluster that is there already, or the one around this command.
+    // Ignore a folder from the environment variable: it belongs to an existing cluster, or to an enclosing `lote up`.
     let named = arguments
         .data_dir
         .take()
@@ -63,7 +63,7 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
     })?
 }
 
-/// The command, or what a shell ends with if there is none.
+/// Starts the command. On failure, returns the exit code that a shell would use.
 fn start(command: &[std::ffi::OsString], cluster: &Cluster) -> Result<Child, ExitCode> {
     let mut process = Command::new(&command[0]);
     process.args(&command[1..]).envs(&cluster.env);
@@ -100,16 +100,16 @@ async fn until_it_ends(
     }
 }
 
-/// As shells have it.
+/// Converts an exit status to an exit code, as shells do.
 fn code(ended: ExitStatus) -> ExitCode {
     let signalled = || ended.signal().map_or(1, |signal| 128 + signal);
     ExitCode::from(u8::try_from(ended.code().unwrap_or_else(signalled)).unwrap_or(1))
 }
 
-/// Whether we, and the command with us, are what a terminal sends Ctrl-C to.
+/// Whether this process is in the terminal's foreground group, so that Ctrl-C reaches the command directly.
 fn has_terminal() -> bool {
     let own = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // After the name, which is in brackets: state, parent, group, session, terminal, the group that the terminal speaks to.
+    // The fields after the name in brackets: state, parent, group, session, terminal, foreground group.
     let fields: Vec<&str> = own.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     fields.len() > 5 && fields[2] == fields[5]
 }

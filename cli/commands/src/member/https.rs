@@ -1,4 +1,4 @@
-//! HTTPS of a cluster in one process: an authority of its folder's own, which `lote init` later takes over.
+//! HTTPS for `lote up`. The data folder has its own certificate authority, which `lote init` later takes over.
 
 use crate::member::cluster::{self, CA_FILE};
 use crate::member::folder::{Folder, write_private};
@@ -9,7 +9,7 @@ use lote_coordinator::join::authority::Authority;
 use std::fs;
 
 const FILE: &str = "authority.json";
-/// By these names, too, a machine reaches itself.
+/// Subdomains of this domain also resolve to loopback.
 pub const DOMAIN: &str = "localhost";
 
 /// The folder's own authority, made when it is first asked for.

@@ -16,7 +16,7 @@ pub struct Arguments {
     /// Data folder of the coordinator: a new one, or that of a stopped `lote up`.
     #[arg(long, env = "LOTE_DATA_DIR", default_value = folder::NEAREST, value_parser = folder::parser())]
     data_dir: PathBuf,
-    /// How long a worker runs tasks without reaching a coordinator; `lote host lease` changes it later.
+    /// How long a worker may be cut off before it ends tasks that have `--if-cut-off stop`; `lote host lease` changes it later.
     #[arg(long, default_value = "60s")]
     lease: Seconds,
     /// Name of this coordinator [default: the machine's]
@@ -37,7 +37,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let has_grown = folder.path().join("coordinator").exists();
     folder.account()?;
     let facts = SavedCoordinator::founder(&folder, name, arguments.lease.0 * 1000)?;
-    // Last, because it makes the folder a cluster's.
+    // Written last, because this file marks the folder as initialised.
     facts.write(&folder)?;
     let authority = hex(&facts.authority.fingerprint()?);
     match arguments.output {

@@ -1,4 +1,4 @@
-//! Settings of `lote coordinator` and `lote worker`: flags beat environment beats file.
+//! Settings of `lote coordinator` and `lote worker`. Flags override the environment, which overrides the file.
 
 use crate::member::settings::{self, read_file};
 use crate::member::{cluster, folder};
@@ -44,7 +44,7 @@ pub struct CoordinatorArguments {
     /// Address for other members of the cluster [default: 0.0.0.0:11010]
     #[arg(long, env = "LOTE_P2P_BIND")]
     pub p2p_bind: Option<SocketAddr>,
-    /// Address for machines that join [default: that for members, port 11012]
+    /// Address for machines that join [default: the IP address of --p2p-bind, port 11012]
     #[arg(long, env = "LOTE_JOIN_BIND")]
     pub join_bind: Option<SocketAddr>,
     /// Name or address by which others reach this machine [default: the bound address, or that of the default route]
@@ -98,13 +98,13 @@ pub struct WorkerArguments {
     /// GPUs to offer [default: all GPUs found]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
     pub gpus: Option<u32>,
-    /// Word by which jobs can choose this host: fast, or gpu=a100; may be repeated
+    /// Label by which jobs can choose this host: fast, or gpu=a100; may be repeated
     #[arg(long, env = "LOTE_LABEL", value_delimiter = ',')]
     pub label: Vec<String>,
     /// Address at which other workers fetch large files from this one [default: any free port of every interface]
     #[arg(long, env = "LOTE_P2P_BIND")]
     pub p2p_bind: Option<SocketAddr>,
-    /// IP address of the nodes here, as the Batch interface shows it [default: that towards the coordinators]
+    /// IP address that the Batch interface shows for this worker's nodes [default: the address used to reach the coordinators]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
     /// Find other members on the local network by multicast, if addresses have changed
@@ -122,9 +122,9 @@ pub struct WorkerArguments {
     /// Limit for downloads of large files, in Mbit/s [default: no limit]
     #[arg(long, env = "LOTE_DOWNLOAD_MBIT", value_parser = clap::value_parser!(u64).range(1..))]
     pub download_mbit: Option<u64>,
-    /// Users that tasks run as. `own`: separate users for each pool, without other rights. `worker`: the worker's user.
-    /// `people`: as `own`, but jobs submitted with --here run as who submits them. `machine`: pools may name users of the
-    /// machine, and administrators are root [default: own if the worker is root, else worker]
+    /// Users that tasks run as. `own`: separate unprivileged users for each pool. `worker`: the worker's user. `people`: the submitter, for
+    /// jobs from a trusted machine (`lote docs security`), otherwise as `own`. `machine`: pools may name users of the machine, and
+    /// administrators are root [default: own if the worker is root, else worker]
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
     /// Allow programs to create users who may log in to nodes, through the machine's SSH server at this port [default: off;
@@ -143,7 +143,7 @@ pub struct WorkerArguments {
     pub epilog: Option<String>,
 }
 
-/// One file may serve both.
+/// The settings file, which a coordinator and a worker may share.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
@@ -189,9 +189,9 @@ pub struct CoordinatorSettings {
     pub p2p_bind: SocketAddr,
     pub join_bind: SocketAddr,
     pub advertise: Option<String>,
-    /// Where other coordinators may be besides where they were last.
+    /// Addresses to try for other coordinators, in addition to their last known ones.
     pub peers: Vec<Multiaddr>,
-    /// Whether others are looked for on the local network.
+    /// Whether to discover other members on the local network.
     pub discover: bool,
     /// The domain under which each account has a host name.
     pub domain: Option<String>,
@@ -199,9 +199,9 @@ pub struct CoordinatorSettings {
     pub origins: Vec<String>,
     /// Further names for the server certificate.
     pub certificate_names: Vec<String>,
-    /// Whether Batch and Blob are served over HTTPS: beyond this machine they are, unless the operator says not to.
+    /// Whether Batch and Blob use HTTPS. That is the default unless they listen only on loopback.
     pub https: bool,
-    /// How chunks are looked after.
+    /// The settings for chunk maintenance.
     pub storage: upkeep::Settings,
 }
 
@@ -230,7 +230,7 @@ pub struct WorkerSettings {
 }
 
 impl CoordinatorSettings {
-    /// Fails if somebody else has one of the ports.
+    /// Fails if one of the ports is in use.
     pub fn check_ports(&self) -> anyhow::Result<()> {
         let ports = [
             (self.batch_bind, "--batch-bind"),
@@ -247,14 +247,14 @@ impl CoordinatorSettings {
     }
 }
 
-/// How chunks are looked after, by the grace period in seconds.
+/// The settings for chunk maintenance with this grace period.
 pub fn storage(grace_seconds: Option<u64>) -> anyhow::Result<upkeep::Settings> {
     let seconds = grace_seconds.unwrap_or(upkeep::GRACE.as_secs());
     ensure!((1..=31_536_000).contains(&seconds), "--storage-grace-seconds {seconds} must be 1 to 31536000");
     Ok(upkeep::Settings::of_grace(Duration::from_secs(seconds)))
 }
 
-/// Where a coordinator listens for others: at the usual port unless one is given.
+/// Parses a `--peer` address, whose port is optional.
 fn peer_address(text: &str) -> anyhow::Result<Multiaddr> {
     if text.parse::<IpAddr>().is_ok() {
         return Ok(multiaddr(text, P2P_BIND.port()));

@@ -1,4 +1,4 @@
-//! Settings of `lote up`: flags beat environment beats file.
+//! Settings of `lote up`. Flags override the environment, which overrides the file.
 
 use crate::member::member_settings::{JOIN_PORT, P2P_BIND};
 use anyhow::Context;
@@ -38,7 +38,7 @@ pub struct UpArguments {
     /// Worker hosts in this process [default: 2]
     #[arg(long, env = "LOTE_WORKERS")]
     pub workers: Option<u32>,
-    /// Cores that all workers offer to pools together; they need not exist, so that any size of a cloud fits [default: 64]
+    /// Total cores that the workers offer to pools; may exceed the machine's, so that cloud node sizes fit [default: 64]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
     pub cores: Option<u32>,
     /// GPUs to offer [default: all GPUs found]
@@ -50,7 +50,7 @@ pub struct UpArguments {
     /// Port of the Blob interface, 0 = any free [default: 11001]
     #[arg(long, env = "LOTE_BLOB_PORT")]
     pub blob_port: Option<u16>,
-    /// Serve both over HTTPS, with a certificate authority in the data folder. `DefaultAzureCredential` needs it
+    /// Serve Batch and Blob over HTTPS, with a certificate authority in the data folder. `DefaultAzureCredential` needs it
     #[arg(long, env = "LOTE_TLS", value_parser = clap::builder::BoolishValueParser::new())]
     pub tls: bool,
     /// Domain for names as in Azure: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN, which have to lead to this machine. Some
@@ -67,7 +67,8 @@ pub struct UpArguments {
     /// Port between coordinator and workers [default: any free; 11010 with --allow-join]
     #[arg(long, env = "LOTE_P2P_PORT")]
     pub p2p_port: Option<u16>,
-    /// Seconds that a worker may be silent before its tasks run elsewhere, 2 to 3600 [default: 60]
+    /// Seconds that a worker may be cut off before it ends tasks that have `--if-cut-off stop` (`lote docs outages`), 2 to 3600 [default:
+    /// 60]
     #[arg(long, env = "LOTE_LEASE_SECONDS")]
     pub lease_seconds: Option<u64>,
     /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for jobs from Slurm's commands]
@@ -76,9 +77,9 @@ pub struct UpArguments {
     /// Seconds before the content of deleted files is removed from disk; use less than 600 only for tests [default: 3600]
     #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
     pub storage_grace_seconds: Option<u64>,
-    /// Users that tasks run as. `own`: separate users for each pool, without other rights. `worker`: the worker's user.
-    /// `people`: as `own`, but jobs submitted with --here run as who submits them. `machine`: pools may name users of the
-    /// machine, and administrators are root [default: own if the worker is root, else worker]
+    /// Users that tasks run as. `own`: separate unprivileged users for each pool. `worker`: the worker's user. `people`: the submitter, for
+    /// jobs from a trusted machine (`lote docs security`), otherwise as `own`. `machine`: pools may name users of the machine, and
+    /// administrators are root [default: own if the worker is root, else worker]
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
     /// Allow programs to create users who may log in to nodes, through the machine's SSH server at this port [default: off;
@@ -88,7 +89,7 @@ pub struct UpArguments {
     /// File to write once the cluster is ready, with the content of `lote.env`; removed at the end
     #[arg(long, env = "LOTE_READY_FILE")]
     pub ready_file: Option<PathBuf>,
-    /// Keep logs in this folder: what tasks wrote, also those of deleted jobs, and the cluster's own log
+    /// Keep logs in this folder: the output of tasks, including those of deleted jobs, and the cluster's own log
     #[arg(long, value_name = "FOLDER", requires = "command")]
     pub keep_logs: Option<PathBuf>,
     /// Run this command with the cluster's settings in its environment, and exit with its code. The cluster is temporary,
@@ -151,7 +152,7 @@ pub struct UpSettings {
     pub lease_ms: u64,
     pub grace_ms: u64,
     pub slurm_grace_ms: u64,
-    /// How chunks are looked after.
+    /// The settings for chunk maintenance.
     pub storage: upkeep::Settings,
     pub task_users: Option<TaskUsers>,
     /// The port of the SSH server by which people may log in to nodes.
@@ -234,7 +235,7 @@ impl UpSettings {
             grace_ms: DEFAULT_GRACE_SECONDS * 1000,
             slurm_grace_ms: slurm::GRACE_MS,
             storage: upkeep::Settings::default(),
-            // Its folder is the user's own and gone in a minute.
+            // The demo's folder is private and short-lived, so tasks run as the user.
             task_users: Some(TaskUsers::Worker),
             node_users: None,
             ready_file: None,
@@ -313,7 +314,7 @@ pub fn is_host(text: &str) -> bool {
     is_name || text.parse::<IpAddr>().is_ok()
 }
 
-/// Reads a settings file; a key that is none is an error.
+/// Reads a settings file; an unknown key is an error.
 pub fn read_file<T: serde::de::DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
     let text = crate::submit::text::read(path)?;
     toml::from_str(&text).with_context(|| format!("{} is not a settings file of lote", path.display()))

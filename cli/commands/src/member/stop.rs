@@ -52,7 +52,7 @@ impl Ends {
         Ok(Ends(heard.collect::<anyhow::Result<Vec<_>>>()?))
     }
 
-    /// The exit code of who is ended by it, as shells have it.
+    /// Waits for a signal, and returns the exit code that shells report for it.
     pub async fn next(&mut self) -> u8 {
         std::future::poll_fn(|context| {
             let ended = self

@@ -1,7 +1,7 @@
-//! Folders of clusters that last as long as a command, and what commands say on such a cluster.
+//! Data folders of temporary clusters, and the hints that commands print on such a cluster.
 //!
-//! A process that was killed leaves its folder, with a key in it. The next one of the same user finds it by a file that was
-//! locked for as long as its owner lived.
+//! A killed process leaves its folder behind, with a key in it. The user's next run recognises such a folder by its unlocked marker file,
+//! and removes it.
 
 use anyhow::{Context, anyhow, bail};
 use lote_worker::removal::remove_tree;
@@ -23,12 +23,12 @@ const LOOKS: u32 = 400;
 /// Tells commands that the cluster ends with the command around them. The value is the folder for logs, if there is one.
 pub const VARIABLE: &str = "LOTE_TEMPORARY";
 
-/// A folder that goes with this value.
+/// A folder that is removed on drop.
 #[derive(Debug)]
 pub struct Temporary {
     path: PathBuf,
     _lock: File,
-    /// Removes what earlier ones have left, beside all else that happens.
+    /// The background thread that removes abandoned folders of earlier runs.
     sweeper: Option<JoinHandle<()>>,
 }
 
@@ -53,7 +53,7 @@ impl Temporary {
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // Tasks may have left what only this can remove.
+        // Tasks may have left files that a plain recursive delete cannot remove.
         if let Err(error) = remove_tree(&self.path) {
             eprintln!("lote: warning: {} could not be removed: {error}", self.path.display());
         }
@@ -101,7 +101,7 @@ fn remove_abandoned(folder: &Path) -> anyhow::Result<()> {
     Ok(remove_tree(folder)?)
 }
 
-/// A keeper without its lock file ends its tasks and itself, and has the file locked until then.
+/// Deletes a keeper's lock file, which makes the keeper end its tasks and exit. The keeper holds the lock until then.
 fn end_keeper(lock: &Path) -> anyhow::Result<()> {
     let Ok(file) = OpenOptions::new().write(true).open(lock) else { return Ok(()) };
     fs::remove_file(lock)?;
@@ -114,7 +114,7 @@ fn end_keeper(lock: &Path) -> anyhow::Result<()> {
     bail!("its tasks still run")
 }
 
-/// An empty place for logs: what an earlier run has written there is replaced, anything else stays.
+/// Prepares the log folder. It replaces the logs of an earlier run and keeps all other files.
 pub fn open_logs(folder: &Path) -> anyhow::Result<File> {
     let log = folder.join("lote.log");
     let open = || -> anyhow::Result<File> {

@@ -68,10 +68,10 @@ pub struct Cluster {
     pub batch_endpoint: String,
     /// The Blob endpoint, including the account's name.
     pub blob_endpoint: String,
-    /// The certificate of the authority they are served under; `None` = plain HTTP.
+    /// The CA certificate of the endpoints; `None` for plain HTTP.
     ca_file: Option<PathBuf>,
     pub env: BTreeMap<String, String>,
-    /// A copy of `lote.env` where somebody waits for it.
+    /// The copy of `lote.env` that `--ready-file` asks for.
     ready_file: Option<PathBuf>,
     coordinator: Coordinator,
     workers: Vec<Worker>,
@@ -79,7 +79,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Nobody knows of it before [`Cluster::announce`].
+    /// Starts the cluster. Clients cannot find it until [`Cluster::announce`].
     pub async fn start(settings: &UpSettings) -> anyhow::Result<Cluster> {
         let folder = Folder::open(&settings.data_dir)?;
         folder.remove_env()?;
@@ -247,7 +247,7 @@ impl Cluster {
         println!("Stop it with Ctrl-C.");
     }
 
-    /// How to come to the console. Logs are read by others and kept, so they have no link.
+    /// Tells the user how to open the console. Redirected output gets no sign-in link, because others may read logs.
     async fn console(&self) -> String {
         if std::io::stdout().is_terminal()
             && let Some(path) = self.coordinator.console_link(&self.account.name).await
@@ -259,7 +259,7 @@ impl Cluster {
         format!("lote console --data-dir {}", shell_words::quote(&folder))
     }
 
-    /// Why the coordinator ended without being asked; waits until it does.
+    /// Waits until the coordinator stops unexpectedly, and returns the reason.
     pub async fn stopped(&self) -> String {
         self.coordinator.stopped().await
     }
@@ -279,7 +279,7 @@ impl Cluster {
     }
 }
 
-/// By the account's own name if there is a domain for it, which some clients insist on.
+/// The Blob endpoint. With a domain, the account is part of the host name, as some clients require.
 fn blob_endpoint(settings: &UpSettings, account: &str, bound: SocketAddr) -> String {
     match &settings.domain {
         Some(domain) => {
@@ -290,7 +290,7 @@ fn blob_endpoint(settings: &UpSettings, account: &str, bound: SocketAddr) -> Str
     }
 }
 
-/// Clients would look for the cluster elsewhere.
+/// Fails unless `name` resolves to this machine, because clients would not reach the cluster.
 async fn leads_here(name: &str) -> anyhow::Result<()> {
     let found = tokio::net::lookup_host((name, 0)).await.into_iter().flatten();
     let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
@@ -327,7 +327,7 @@ pub(super) fn admission(number: u32, identity: &Identity) -> Admission {
 fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
     let workers = folder.path().join("workers");
     if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
-        // Users of their own have to get to their nodes, whatever the umask was when we made these.
+        // Separate task users must be able to reach their nodes, whatever the umask was when these folders were created.
         for made in [folder.path(), &workers] {
             let_through(made).with_context(|| format!("opening {}", made.display()))?;
         }

@@ -1,8 +1,7 @@
 //! `lote worker`: one host of a cluster.
 //!
-//! Started the first time with a token, it joins and keeps who it is and whom it belongs to in its data folder; from
-//! then on it needs none. SIGTERM ends this process and leaves tasks to the keeper, so that the next one finds them
-//! again, as an upgrade wants it; Ctrl-C ends the tasks as well.
+//! The first start needs a join token; the worker then saves its identity and its cluster in the data folder. SIGTERM ends this process and
+//! leaves the tasks to the keeper, so that the next worker process adopts them, as in an upgrade. Ctrl-C also ends the tasks.
 
 use crate::member::cluster::{self, SavedWorker};
 use crate::member::discover;
@@ -34,7 +33,7 @@ const CORES_PER_THREAD: usize = 8;
 pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
     arguments.join = secrets::take_token(arguments.join)?;
     let settings = arguments.resolve()?;
-    // The cores are the tasks'. One thread carries some Gbit/s, and more of them mostly wake each other.
+    // Leave the cores to the tasks. One thread handles several Gbit/s, and extra threads mostly wake each other.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     crate::block_on_threads(cores.div_ceil(CORES_PER_THREAD), run(settings, None))?
 }
@@ -43,7 +42,7 @@ pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
 pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> anyhow::Result<ExitCode> {
     let token = settings.join.as_deref().map(Token::parse).transpose()?;
     let folder = Folder::open(&settings.data_dir)?;
-    // Before it becomes a member, which it would stay.
+    // Check before joining, because a worker that fails afterwards would remain a member.
     let task_users = TaskUsers::choose(settings.task_users, folder.path());
     let task_users = task_users.map_err(|why| match settings.task_users {
         None => anyhow!("tasks would run as root, since {why}; if they may be root, add --task-users worker"),
@@ -155,15 +154,15 @@ fn coordinator(member: &Member) -> anyhow::Result<(PeerId, Vec<Multiaddr>)> {
     Ok((peer, member.addresses.iter().filter_map(|address| address.parse().ok()).collect()))
 }
 
-/// Peers dial this host for content; on the coordinator's machine nobody else has to.
+/// The address at which peers fetch content. A host with a loopback address listens only on loopback.
 fn any_port(address: &str) -> SocketAddr {
     let is_near = address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
     let ip = if is_near { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
     SocketAddr::from((ip, 0))
 }
 
-/// As nodes show it, and tasks on several nodes find each other: where it listens, else what it is to its coordinators. On
-/// the machine of its coordinator a host is at loopback.
+/// The address that nodes report and multi-node tasks use: the listening address, or else the source address towards the coordinators. On
+/// its coordinator's machine that is loopback.
 fn address(settings: &WorkerSettings, coordinators: &[(PeerId, Vec<Multiaddr>)]) -> String {
     let all: Vec<String> =
         coordinators.iter().flat_map(|(_, known)| known).map(Multiaddr::to_string).collect();

@@ -1,4 +1,4 @@
-//! `lote account token`: what programs sign in with instead of the account's key.
+//! `lote account token`: access tokens, which programs use instead of the account's key.
 
 use crate::client::part;
 use crate::common::{Common, client};
@@ -51,7 +51,7 @@ pub async fn main(command: Token) -> anyhow::Result<ExitCode> {
                 (None, false) => "all",
             };
             let mut wanted = json!({ "name": name, "rights": rights });
-            // Older coordinators know whole days alone.
+            // Older coordinators accept only whole days.
             let (unit, number) =
                 if expires.0 % DAY_S == 0 { ("days", expires.0 / DAY_S) } else { ("seconds", expires.0) };
             wanted[unit] = number.into();

@@ -1,4 +1,4 @@
-//! `lote account`: what programs sign in with.
+//! `lote account`: accounts and their keys.
 
 use crate::client::Client;
 use crate::common::{Common, client, show};
@@ -162,7 +162,7 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
     })?
 }
 
-/// Makes the folder by which an account is used, and the account.
+/// Creates an account, and the folder with its client settings.
 async fn add(name: &str, folder: &Path, common: &Common) -> anyhow::Result<()> {
     let client = client(common)?;
     ensure!(!folder.exists(), "{} is there already; choose another folder with --to", folder.display());
@@ -197,7 +197,7 @@ async fn add(name: &str, folder: &Path, common: &Common) -> anyhow::Result<()> {
     say(common.output, &told, &format!("account {name} is there; its users need {}", folder.display()))
 }
 
-/// Writes what clients of the new account read; gives the file.
+/// Writes the new account's `lote.env`, and returns its path.
 fn write_settings(
     client: &Client,
     folder: &Path,
@@ -224,7 +224,7 @@ fn write_settings(
     Ok(file)
 }
 
-/// The Blob endpoint of another account, by path or by name as is that of ours.
+/// Derives another account's Blob endpoint from ours, which has the account in its path or in its host name.
 fn blob_of(endpoint: &str, ours: &str, other: &str) -> String {
     match endpoint.strip_suffix(&format!("/{ours}")) {
         Some(base) => format!("{base}/{other}"),

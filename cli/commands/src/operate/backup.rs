@@ -32,11 +32,11 @@ const FORMAT: u32 = 1;
 const SNAPSHOT: &str = "state.snapshot";
 const CONTENT: &str = "content";
 const LIST: &str = "backup.json";
-/// In a backup that has not come to its end.
+/// Marker file in an incomplete backup.
 const UNFINISHED: &str = "unfinished";
-/// Small files of the data folder that belong to the cluster and not to this machine, as far as they are there.
+/// Small files of the data folder that describe the cluster rather than this machine. Some may be missing.
 const FILES: [&str; 4] = ["account.json", "cluster.json", "ca.pem", crate::member::allow_join::FILE];
-/// Largest of them that is believed.
+/// Size limit for each of those files.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Chunks fetched at once.
 const FETCHES: usize = 8;
@@ -104,13 +104,13 @@ fn print(output: Output, done: &str, list: &List) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes a folder for its owner alone: what goes there has the keys of the account.
+/// Creates a folder that only its owner can read, because it will hold the account's keys.
 fn make_private(folder: &Path) -> anyhow::Result<()> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
     made.with_context(|| format!("making {}", folder.display()))
 }
 
-/// Makes the folder of a backup, or takes up again one that has not come to its end: its content is good.
+/// Creates the backup folder, or reuses that of an interrupted backup, whose chunks are still valid.
 fn make_destination(folder: &Path) -> anyhow::Result<()> {
     let unfinished = folder.join(UNFINISHED);
     if !unfinished.exists() || folder.join(LIST).exists() {
@@ -176,7 +176,7 @@ async fn take(arguments: &BackupArguments) -> anyhow::Result<List> {
     Ok(list)
 }
 
-/// Fetches every chunk the manifests need, lists first; how many there are.
+/// Fetches every chunk that the manifests need, chunk lists first. Returns the number of chunks.
 async fn fetch_content(client: &Client, store: &ChunkStore, manifests: &[Manifest]) -> anyhow::Result<u64> {
     let mut needed = BTreeSet::new();
     for manifest in manifests {
@@ -185,7 +185,7 @@ async fn fetch_content(client: &Client, store: &ChunkStore, manifests: &[Manifes
                 needed.insert(id);
             }) {
                 Ok(()) => break,
-                // A node of a list: what is below it is known once it is here.
+                // A chunk list is missing; its children are known only after it is fetched.
                 Err(chunks::Error::Missing(id)) => fetch(client, store, id).await?,
                 Err(error) => return Err(error.into()),
             }
@@ -251,7 +251,7 @@ fn bring_back(source: &Path, data_dir: &Path) -> anyhow::Result<List> {
 
 fn fill(folder: &Folder, source: &Path, list: &List, cluster: &Cluster) -> anyhow::Result<()> {
     let home = folder.path().join("coordinator");
-    // An earlier try may have left something there, of another backup.
+    // An earlier attempt may have left files of another backup.
     for old in FILES.into_iter().map(|name| folder.path().join(name)).chain([home.clone()]) {
         remove_tree(&old).with_context(|| format!("removing {}", old.display()))?;
     }

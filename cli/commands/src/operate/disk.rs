@@ -1,5 +1,5 @@
-//! `lote disk`: what fills the disk of a data folder, and room on it. Works on the folder itself, so that it helps where nothing
-//! can be started or written any more.
+//! `lote disk`: shows the disk usage of a data folder and frees space. It works directly on the folder, so it helps even when the disk is
+//! too full to start the cluster.
 
 use crate::common::show;
 use crate::output::{Column, Output, table};

@@ -1,4 +1,4 @@
-//! `lote events`: what becomes of tasks, as it happens.
+//! `lote events`: prints task events as they happen.
 
 use crate::client::{Client, is_passing};
 use crate::common::{Common, client};
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 /// Seconds that the coordinator may wait for news before it answers.
 const WAIT: u64 = 20;
-/// Answers with what a coordinator has kept; more come only where events happen faster than they are read.
+/// This many pages cover a coordinator's stored events, unless new events arrive faster than they are read.
 const PAGES_MAX: usize = 20;
-/// Entries of the audit log that are shown.
+/// Maximum number of audit log entries to show.
 const AUDITED: usize = 1_000;
 /// How long to wait before a coordinator that does not answer is asked again.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
             match ask(&client, &arguments, &mut after, 0).await {
                 Ok(page) if page.is_empty() => break,
                 Ok(mut page) => kept.append(&mut page),
-                // Whoever knows where they are goes on from there when somebody answers again.
+                // With a known position, resume from there once a coordinator answers again.
                 Err(error) if arguments.follow && after.is_some() && is_passing(&error) => break,
                 Err(error) => return Err(error),
             }
@@ -62,7 +62,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         loop {
             match ask(&client, &arguments, &mut after, WAIT).await {
                 Ok(events) => print(arguments.common.output, &events),
-                // A coordinator may start anew meanwhile. What was refused for good is refused again.
+                // The coordinator may be restarting, so retry transient errors only.
                 Err(error) if is_passing(&error) => {
                     eprintln!("lote: {error:#}");
                     tokio::time::sleep(AGAIN).await;
@@ -115,7 +115,7 @@ fn print(output: Output, events: &[Value]) {
     }
 }
 
-/// The events behind the one that was seen last, which then is the last of them.
+/// Fetches the events that follow `after`, and advances `after` to the last of them.
 async fn ask(
     client: &Client,
     arguments: &Arguments,

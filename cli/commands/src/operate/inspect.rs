@@ -1,4 +1,4 @@
-//! `lote inspect`: why a task waits or what became of its attempts, how a pool's group is doing, what a node holds.
+//! `lote inspect`: shows why a task waits, how its attempts ended, and the state of a pool or node.
 
 use crate::client::{Client, part};
 use crate::common::Common;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Nodes whose failures are shown.
+/// Maximum number of nodes whose failures are shown.
 const FAILURES_SHOWN: usize = 3;
 
 #[derive(Debug, clap::Args)]
@@ -93,7 +93,7 @@ async fn show(mut arguments: Arguments) -> anyhow::Result<()> {
         (found["command"], found["name"]) = (written["commandLine"].clone(), written["displayName"].clone());
     }
     if let Some(path) = measured {
-        // The rest is worth showing to a person who may not read the task, and with a coordinator of a release.
+        // Usage is optional: the caller may not be allowed to read it, and older coordinators lack it.
         found["use"] = client.get(&path).await.unwrap_or_default();
     }
     if let (Output::Text, What::Job { job }) = (arguments.output, &arguments.what) {
@@ -129,7 +129,7 @@ async fn add_retries(client: &Client, id: &str, job: &mut Value) -> anyhow::Resu
     Ok(())
 }
 
-/// Name and value of each member, one a line.
+/// Formats the named JSON fields, one per line.
 fn facts(of: &Value, members: &[(&str, &str)]) -> Vec<String> {
     let width = members.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     members.iter().map(|(name, member)| format!("{name:<width$}  {}", cell(&of[*member]))).collect()

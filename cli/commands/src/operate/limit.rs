@@ -1,4 +1,4 @@
-//! `lote limit`: what tasks of all jobs share, as licences, and how much of it one person may have.
+//! `lote limit`: limits on resources that all jobs share, such as licences, and per-person quotas.
 
 use crate::client::part;
 use crate::common::{Common, client};
@@ -14,7 +14,7 @@ use std::process::ExitCode;
 pub enum Limit {
     /// Set how many tasks may use this limit at the same time; tasks ask for it with `--needs NAME`.
     ///
-    /// `cores`, `memory` and `gpus` limit what the tasks of one person have of machines: `lote limit set gpus --each 4`. `open-jobs`,
+    /// `cores`, `memory` and `gpus` limit the resources of one person's running tasks: `lote limit set gpus --each 4`. `open-jobs`,
     /// `waiting-tasks`, `storage`, `shells` and `connections` limit what one person may submit, store and keep open.
     Set {
         /// Letters, digits, `-`, `_` and `.`
@@ -22,7 +22,7 @@ pub enum Limit {
         /// Most tasks that use it at the same time
         #[arg(required_unless_present = "each")]
         most: Option<u32>,
-        /// Most that one person has at the same time, of `memory` or `storage` e.g. 256G; `all`: as many as there are
+        /// Limit for each person, e.g. 4, or 256G for `memory` and `storage`; `all` means no limit per person
         #[arg(long, value_name = "N", value_parser = read_each)]
         each: Option<Each>,
         #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `lote token` and `lote host`: who may join, who has, and who is to go.
+//! `lote token` and `lote host`: join tokens, and listing, draining and removing members.
 
 use crate::client::Client;
 use crate::common::{Common, client, show};
@@ -27,11 +27,11 @@ impl Common {
     }
 }
 
-/// How often a host that is draining is looked at.
+/// Poll interval while a host drains.
 const DRAIN_LOOK: Duration = Duration::from_millis(300);
-/// How often in a row that may fail.
+/// How many polls in a row may fail.
 const DRAIN_FAILS_MAX: u32 = 20;
-/// How often a worker is looked at that was started a moment ago and is about to say what it has.
+/// How many times to poll for a worker that has just started and not yet reported its capacity.
 const JOIN_LOOKS: u32 = 30;
 
 #[derive(Debug, clap::Subcommand)]
@@ -78,10 +78,10 @@ pub enum Host {
     Drain {
         /// Name or peer id of the host.
         host: String,
-        /// Begin at this time, e.g. 2026-12-24T08:00Z or 8h from now. Until then only tasks start there whose time limit ends before it
+        /// Begin at this time, e.g. 2026-12-24T08:00Z or 8h from now. Until then a task starts there only if its time limit ends earlier
         #[arg(long, value_name = "TIME")]
         at: Option<crate::times::Coming>,
-        /// Why, for `lote status`, `lote host list` and `sinfo -R`
+        /// Reason to show in `lote status`, `lote host list` and `sinfo -R`
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
         /// Wait until no task runs there.
@@ -105,7 +105,7 @@ pub enum Host {
         #[command(flatten)]
         common: Common,
     },
-    /// Show or change the lease: how long a worker runs tasks without reaching a coordinator.
+    /// Show or change the lease: how long a worker may be cut off before it ends tasks that have `--if-cut-off stop`.
     Lease {
         /// The new lease, 2s to 1h
         time: Option<crate::duration::Seconds>,
@@ -376,7 +376,7 @@ async fn maintain(common: &Common, host: &str, body: &Value) -> anyhow::Result<(
     Ok((client, peer, serde_json::from_slice(&answer)?))
 }
 
-/// The host gives its nodes up one by one, at the latest when its lease is over. It goes on when nobody waits.
+/// Waits while the host gives up its nodes, at most until its lease expires. The removal continues if the command is interrupted.
 async fn wait_until_gone(
     client: &Client,
     peer: &str,
@@ -401,7 +401,7 @@ async fn wait_until_gone(
     .await
 }
 
-/// Looks at a member again and again, which is none in the end.
+/// Polls a member until the condition holds. The member may leave the cluster during the wait.
 async fn wait_until(
     client: &Client,
     peer: &str,
@@ -413,7 +413,7 @@ async fn wait_until(
         tokio::time::sleep(DRAIN_LOOK).await;
         let found = match client.get("/lote/members").await {
             Ok(found) => found,
-            // Another coordinator may be about to lead.
+            // A leader election may be under way.
             Err(_) if failed < DRAIN_FAILS_MAX => {
                 failed += 1;
                 continue;
@@ -428,8 +428,8 @@ async fn wait_until(
     }
 }
 
-/// Leaves those that a name may mean where only workers can be meant: coordinator and worker of one machine mostly have its name,
-/// and a worker that was lost may have been replaced by another one.
+/// Narrows down an ambiguous name for commands that apply only to workers. A machine's coordinator and worker usually share its name, and
+/// so do a lost worker and its replacement.
 fn keep_workers(members: &mut Vec<Value>, name: &str) {
     let is_worker = |member: &Value| member["name"] == name && member["role"] == "worker";
     let lives = |member: &Value| is_worker(member) && member["state"] != "lost";
@@ -440,7 +440,7 @@ fn keep_workers(members: &mut Vec<Value>, name: &str) {
     }
 }
 
-/// The peer id of the member with this name or id. `again` is the command for one of several, by its peer id.
+/// The peer id of the member with this name or id. If the name is ambiguous, `again` builds the suggested command for a peer id.
 fn find(found: &Value, wanted: &str, again: impl Fn(&str) -> String) -> anyhow::Result<String> {
     let members = found["members"].as_array().context("the coordinator's answer has no members")?;
     let named = members.iter().filter(|member| member["peer"] == wanted || member["name"] == wanted);
@@ -462,7 +462,7 @@ fn find(found: &Value, wanted: &str, again: impl Fn(&str) -> String) -> anyhow::
     }
 }
 
-/// The columns for members, and how one of them becomes a row. Only of namesakes people need the peer ids.
+/// The columns of the member table, and a function that formats a row. People need peer ids only for members that share a name.
 fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<String>) {
     let mut names: Vec<String> =
         members.iter().map(|member| format!("{} {}", member["role"], member["name"])).collect();
@@ -475,7 +475,7 @@ fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<Str
         Column::Words("ROOM FOR NODES"),
         Column::Words("FREE FOR TASKS"),
     ];
-    // Coordinators and workers of earlier builds do not say it.
+    // Members of earlier builds do not report their load.
     let have_loads = members.iter().any(|member| member["load"].is_object());
     if have_loads {
         columns.extend(["CPU", "MEMORY", "DISK"].map(Column::Number));
@@ -494,7 +494,7 @@ fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<Str
         let mounts = member["noSnapshots"].as_str().map(|why| format!("no snapshots: {why}"));
         gpu_type.clone().into_iter().chain(labels).chain(drain).chain(mounts).collect::<Vec<_>>().join(", ")
     };
-    // An idle machine has all of it free, and a terminal has little room.
+    // To save width, omit the size column if every machine's size equals its free capacity.
     let have_sizes =
         members.iter().any(|member| member["machine"].is_string() && member["machine"] != member["free"]);
     let have_notes = members.iter().any(|member| !notes(member).is_empty());
@@ -512,7 +512,7 @@ fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<Str
             Some(state) => format!("{}, {state}", cell(&member["role"])),
             None => cell(&member["role"]),
         };
-        // In a terminal there is room for the numbers alone.
+        // A terminal has room only for the numbers.
         let short = |name: &str| cell(&member[name]).replace("any size, ", "").replace(" of memory", "");
         let mut row =
             vec![cell(&member["name"]), state, cell(&member["nodes"]), short("roomForNodes"), short("free")];

@@ -1,4 +1,4 @@
-//! The commands that look at a cluster and look after it.
+//! The commands that monitor and administer a cluster.
 
 pub mod access;
 pub mod account;

@@ -1,4 +1,4 @@
-//! `lote node`: what an operator asks of single nodes.
+//! `lote node`: operator actions on single nodes.
 
 use crate::client::{Client, code_of, part};
 use crate::common::{Common, client};
@@ -11,12 +11,12 @@ use std::process::ExitCode;
 /// The ways to treat the tasks that run on the node.
 #[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
 pub enum Tasks {
-    /// They are ended and run elsewhere.
+    /// End the tasks and run them elsewhere.
     #[default]
     Requeue,
-    /// They are ended for good.
+    /// End the tasks without running them again.
     Terminate,
-    /// They are waited for.
+    /// Wait for the tasks to finish.
     Taskcompletion,
 }
 
@@ -30,7 +30,7 @@ impl Tasks {
     }
 }
 
-/// A node by its name.
+/// The arguments that name a node.
 #[derive(Debug, clap::Args)]
 pub struct One {
     /// Id of the pool
@@ -41,7 +41,7 @@ pub struct One {
     common: Common,
 }
 
-/// One that ends what it runs.
+/// The arguments of an action that affects a node's running tasks.
 #[derive(Debug, clap::Args)]
 pub struct Ending {
     #[command(flatten)]
@@ -82,7 +82,7 @@ pub enum Node {
     Start(One),
     /// Allow programs to reimage nodes through the Batch interface; off in a new cluster, as in Azure.
     AllowReimage {
-        /// Whether they may
+        /// Whether to allow reimaging
         #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new(), value_name = "yes|no", hide_possible_values = true)]
         allow: bool,
         #[command(flatten)]
@@ -123,14 +123,14 @@ async fn end(ending: &Ending, what: &str, text: &str) -> anyhow::Result<()> {
 async fn change(one: &One, body: &Value, text: &str) -> anyhow::Result<()> {
     let path = format!("/lote/nodes/{}/{}", part(&one.pool), part(&one.node));
     match client(&one.common)?.post(&path, body).await {
-        // It is as it was to be.
+        // The node is already in the requested state.
         Err(error) if code_of(&error) == "NodeAlreadyInTargetSchedulingState" => {}
         changed => drop(changed?),
     }
     say(one.common.output, body, &format!("{} {text}", one.node))
 }
 
-/// On which machine each node of a pool is; nothing if that cannot be known.
+/// Maps the nodes of a pool to their machines; empty if the lookup fails.
 pub async fn machines(client: &Client, pool: &str) -> BTreeMap<String, String> {
     machines_in(&inspected(client, pool).await)
 }

@@ -1,4 +1,4 @@
-//! `lote recover`: the best state that a damaged folder, or one without its quorum, still has becomes a cluster of one.
+//! `lote recover`: builds a single-coordinator cluster from the best state left in a folder that is damaged or has lost its quorum.
 
 use crate::output::Output;
 use anyhow::{Context, bail};
@@ -20,7 +20,7 @@ pub struct Arguments {
 }
 
 pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
-    // The folder of `lote up` holds the coordinator's in it.
+    // A `lote up` keeps the coordinator's data in a subfolder.
     let inner = arguments.data_dir.join("coordinator");
     let folder = if inner.is_dir() { inner } else { arguments.data_dir };
     if !arguments.force_single {

@@ -54,14 +54,14 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     Ok(if is_wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// All in one line.
+/// Summarises the cluster's health in one line.
 fn health(status: &Value) -> String {
     let problems = status["health"]["problems"].as_array().into_iter().flatten();
     let problems: Vec<&str> = problems.filter_map(Value::as_str).collect();
     if problems.is_empty() { "OK".to_owned() } else { format!("DEGRADED: {}", problems.join("; ")) }
 }
 
-/// Looks again and again, and says what it waits for whenever that changes.
+/// Polls until maintenance is safe, and prints the reason for waiting whenever it changes.
 async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<Value> {
     // A coordinator that is starting has its folder, and no addresses in it yet.
     if !data_dir.exists() || crate::member::folder::is_none(data_dir) {
@@ -75,7 +75,7 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<V
                     None => return Ok(status),
                     Some(what) => what,
                 },
-                // It may be the one that is being exchanged.
+                // The coordinator that we ask may be the one under replacement.
                 Err(error) => format!("{error:#}"),
             };
             if said != waits_for {

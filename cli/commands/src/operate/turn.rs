@@ -21,7 +21,7 @@ pub enum Turn {
         /// Half-life of past usage, in whole hours [default: 7d]
         #[arg(long, value_name = "TIME", required_unless_present = "gpu_cores")]
         half_life: Option<Seconds>,
-        /// A GPU counts as so many cores [default: 16]
+        /// Number of cores that one GPU counts as [default: 16]
         #[arg(long, value_name = "N")]
         gpu_cores: Option<u32>,
         #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `lote upgrade`: the cluster version, which keeps the way back to an older build open as long as it is held.
+//! `lote upgrade`: holds and releases the cluster version. While it is held, a downgrade to the older build stays possible.
 
 use crate::common::{Common, client, show};
 use crate::output::Output;

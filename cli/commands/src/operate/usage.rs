@@ -1,4 +1,4 @@
-//! `lote usage`: who used what, and how much of what they asked for.
+//! `lote usage`: compares used and requested resources.
 
 use crate::common::{Common, client};
 use crate::output::{self, Column, Output, cell};
@@ -18,10 +18,10 @@ enum By {
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// A line for each of these
+    /// Group the usage by this
     #[arg(long, value_enum, default_value = "person")]
     by: By,
-    /// From this day on, e.g. 2026-12-01, or for so long, e.g. 30d [default: 400 days]
+    /// Start date, e.g. 2026-12-01, or how long ago, e.g. 30d [default: 400 days]
     #[arg(long, value_name = "TIME")]
     since: Option<Since>,
     /// Print comma-separated values, for a spreadsheet
@@ -31,11 +31,11 @@ pub struct Arguments {
     common: Common,
 }
 
-/// Members of a line in the answer, as columns for a spreadsheet.
+/// The numeric fields of a response row, which become CSV columns.
 const NUMBERS: [&str; 6] = ["tasks", "failures", "coreSeconds", "gpuSeconds", "cpuSeconds", "peakMemoryMiB"];
 
 impl By {
-    /// The members that say what a line is about.
+    /// The fields that identify a row.
     fn names(self) -> &'static [&'static str] {
         match self {
             By::Person => &["person"],
@@ -89,7 +89,7 @@ fn row(names: &[&str], line: &Value) -> Vec<String> {
         ("person", Value::Null) => "(the account)".to_owned(),
         (_, value) => cell(value),
     });
-    // Tasks may take more processors than they asked for.
+    // This can exceed 100 %, because tasks may use more cores than they requested.
     let used = match number("coreSeconds") {
         0 => "-".to_owned(),
         asked => format!("{} %", number("cpuSeconds").saturating_mul(100) / asked),

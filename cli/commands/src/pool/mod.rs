@@ -24,14 +24,14 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// How often a resize is tried while an earlier one is being stopped.
 const TRIES: u32 = 100;
-/// Looks at a pool that gets no more nodes before that is said.
+/// After this many polls without a new node, the command prints the reason.
 const SAY_WHY_AFTER: u32 = 10;
 /// The size of nodes if the user names none.
 const SIZE: &str = "standard_a1_v2";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Pool {
-    /// Create a pool of nodes. A node is a part of a worker's machine; on a `lote up` it is all of it if nothing else is said.
+    /// Create a pool of nodes. A node is a part of a worker's machine. With `lote up`, the default is one node with a slot for each core.
     Create(Create),
     /// List the pools with their numbers of nodes.
     List {
@@ -49,7 +49,7 @@ pub enum Pool {
         /// How to treat the tasks of removed nodes.
         #[arg(long, value_enum, default_value_t)]
         tasks: Tasks,
-        /// Wait until the pool has them.
+        /// Wait until the pool has the new number of nodes.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
@@ -83,7 +83,7 @@ impl Nodes {
         u64::from(self.nodes.unwrap_or(0)) + u64::from(self.low_priority.unwrap_or(0))
     }
 
-    /// Asks for them. What is not given stays as it is, and is none in a new pool.
+    /// Adds the node counts to a request. An omitted count stays unchanged, or is 0 in a new pool.
     fn ask(self, body: &mut Value) {
         let targets = [("targetDedicatedNodes", self.nodes), ("targetLowPriorityNodes", self.low_priority)];
         for (name, nodes) in targets.into_iter().filter_map(|(name, nodes)| Some((name, nodes?))) {
@@ -105,7 +105,7 @@ pub struct Create {
     /// standard_a1_v2]
     #[arg(long)]
     size: Option<String>,
-    /// Cores of a node. They have to exist, while a `lote up` has nodes of any --size
+    /// Cores of each node. With `lote up` the machine must really have them, unlike the cores of a --size
     #[arg(long, value_name = "N", conflicts_with = "size", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     cores: Option<u32>,
     /// Task slots of each node, at most four for each core [default: 1; with --cores, one for each; without --nodes, one for
@@ -166,14 +166,14 @@ pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
     })?
 }
 
-/// Takes the place of a resize that is still going on.
+/// Resizes a pool, and stops any resize that is under way.
 async fn resize(client: &Client, pool: &str, body: &Value) -> anyhow::Result<()> {
     for _ in 0..TRIES {
         match client.post(&format!("/pools/{}/resize", part(pool)), body).await {
             Err(error) if code_of(&error) == "PoolBeingResized" => {}
             resized => return resized.map(drop),
         }
-        // It may just have ended.
+        // The earlier resize may just have ended.
         let _ = client.post(&format!("/pools/{}/stopresize", part(pool)), &json!({})).await;
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -184,7 +184,7 @@ fn cores_here() -> u64 {
     std::thread::available_parallelism().map_or(1, usize::from) as u64
 }
 
-/// A `lote up` offers cores that do not exist, for programs with sizes of a cloud. Who counts cores means those of this machine.
+/// Checks `--cores` against this machine's real cores, because `lote up` offers more than exist so that cloud sizes fit.
 fn have_cores(size: &str, nodes: u64, cores_here: u64) -> anyhow::Result<()> {
     let Some(cores) = named_cores(size).map(u64::from) else { return Ok(()) };
     let fitting = match cores_here / cores {
@@ -200,7 +200,7 @@ fn have_cores(size: &str, nodes: u64, cores_here: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A pool with one node, which has a slot for each core of this machine. Sizes are those of clouds: the smallest does that may have so many.
+/// A pool of one node with a slot for each core of this machine. It uses the smallest cloud size that allows that many slots.
 pub fn of_machine(name: &str) -> Value {
     let sizes = Catalogue::default();
     let most = sizes.names().map(|size| sizes.slots_max(size)).max().unwrap_or(1);
@@ -216,7 +216,7 @@ pub fn of_machine(name: &str) -> Value {
     })
 }
 
-/// Has jobs of a pool run in the folder from which they are submitted.
+/// Makes the pool's jobs run in the folder from which they are submitted.
 pub fn run_here(pool: &mut Value) {
     pool["metadata"] = json!([{ "name": HERE, "value": "true" }]);
 }
@@ -285,7 +285,7 @@ async fn create(create: &Create) -> anyhow::Result<()> {
     settle(&client, &create.pool, create.wait, create.common.output).await
 }
 
-/// Says that the nodes will come; or waits for them, and says why they do not.
+/// Reports that the nodes are requested. With `waits`, waits for them and explains any delay.
 async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> anyhow::Result<()> {
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} nodes")?);
@@ -309,7 +309,7 @@ async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> any
         if let Some(error) = found["resizeErrors"].as_array().and_then(|errors| errors.first()) {
             bail!("pool {pool}: {}: {}", cell(&error["code"]), cell(&error["message"]));
         }
-        // One of machines has as many as there are, and the first may come in a moment.
+        // A pool of machines has no target size, and its first machine may be about to join.
         let awaits_machines = wanted == 0 && found["vmSize"] == WHOLE_MACHINE;
         if found["allocationState"] == "steady" && !awaits_machines {
             bar.finish_and_clear();
@@ -388,7 +388,7 @@ async fn list(common: &Common) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Why a pool has fewer nodes than it is to have.
+/// The reasons why a pool has fewer nodes than its target.
 fn lacks(pool: &Value) -> Vec<String> {
     let id = cell(&pool["id"]);
     let errors = pool["resizeErrors"].as_array().into_iter().flatten();

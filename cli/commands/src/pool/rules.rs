@@ -51,14 +51,14 @@ pub struct Set {
     /// Memory for each core of new jobs that ask for no memory, e.g. 4G, or `none`
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     memory_per_core: Option<Rule<u64>>,
-    /// How long a job waits until it comes before the fair-share order; `none` is a day
+    /// Waiting time after which a job goes ahead of the fair-share order; `none` means one day
     #[arg(long, value_name = "TIME", value_parser = time)]
     overdue: Option<Rule<u32>>,
-    /// Whether tasks of new jobs go on while their worker reaches no coordinator. With `none`, tasks of people and of Slurm's commands `run`
-    /// and the others `stop`
+    /// Whether tasks of new jobs `run` or `stop` while their worker reaches no coordinator. With `none`, tasks of people and of Slurm's
+    /// commands run, and all others stop
     #[arg(long, value_name = "run|stop|none", value_parser = if_cut_off)]
     if_cut_off: Option<Rule<IfCutOff>>,
-    /// How long a silent machine keeps the tasks that `run` until they start elsewhere; `none` is five minutes
+    /// How long to wait for a silent machine before its tasks with `--if-cut-off run` start elsewhere; `none` means five minutes
     #[arg(long, value_name = "TIME", value_parser = time)]
     wait_for_machine: Option<Rule<u32>>,
     /// Give each task its own /tmp and /dev/shm, removed when it ends; needs workers that run as root

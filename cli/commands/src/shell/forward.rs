@@ -1,4 +1,4 @@
-//! `lote forward`: a port of the machine of a running task answers here.
+//! `lote forward`: forwards a local port to the machine of a running task.
 
 use crate::client::socket::{Received, Receiver, Sender, next_of};
 use crate::client::{Client, part, refused};
@@ -16,10 +16,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::io::StreamReader;
 
-/// Bytes of one message; the cluster takes none that is twice as long.
+/// Size of one message. The cluster's limit is about twice this.
 const BLOCK_BYTES: usize = 16 * 1024;
 
-/// A port here, and one there.
+/// A local port, and the port on the task's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Ports {
     here: u16,
@@ -44,7 +44,7 @@ impl FromStr for Ports {
 pub struct Forward {
     /// Id of the job
     job: String,
-    /// Port on the task's machine. With another one here: `9000:8888`
+    /// Port on the task's machine, or LOCAL:REMOTE, e.g. `9000:8888`
     #[arg(value_name = "[HERE:]PORT")]
     ports: Ports,
     /// Id of the task
@@ -99,7 +99,7 @@ pub async fn carry(
         loop {
             let mut block = BytesMut::with_capacity(BLOCK_BYTES);
             let length = next_of(&mut sender, read.read_buf(&mut block)).await??;
-            // An empty one says that there is no more.
+            // An empty message marks the end of the input.
             sender.send(Message::Binary(block.freeze())).await?;
             if length == 0 {
                 return next_of(&mut sender, std::future::pending()).await;

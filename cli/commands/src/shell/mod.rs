@@ -25,12 +25,12 @@ use tokio::time::{Instant, sleep};
 
 /// A shell is the only task of its job.
 pub const TASK: &str = "1";
-/// A lost connection is made again so often, ...
+/// The interval between attempts to reconnect.
 const TRY_EVERY: Duration = Duration::from_secs(1);
-/// ... for as long as a terminal without a viewer lives.
+/// How long to try to reconnect: as long as a task's terminal survives without a viewer.
 const TRY_FOR: Duration = Duration::from_secs(10 * 60);
 const CTRL_C: u8 = 3;
-/// The cluster keeps several times as much of what was not seen.
+/// Output is acknowledged after this many bytes. The cluster buffers several times as much.
 const TELL_AFTER: u64 = 32 * 1024;
 
 /// Decides whether the job ends when the user's terminal closes. A lost connection to the cluster never ends the job.
@@ -42,9 +42,9 @@ pub enum Leaving {
 
 /// How a connection ended.
 enum Ended {
-    /// The command in the terminal has.
+    /// The command in the terminal has ended.
     Command,
-    /// The user leaves it.
+    /// The user has detached.
     Left,
     Lost,
 }
@@ -56,7 +56,7 @@ struct Keyboard {
     escape: Escape,
 }
 
-/// Stays with the shell of a job until it ends or the user leaves it. `is_new`: it is shown from its beginning.
+/// Attaches to a job's shell until it ends or the user detaches. With `is_new`, the output is shown from its beginning.
 pub async fn stay(
     client: &Client,
     job: &str,
@@ -82,7 +82,7 @@ pub async fn stay(
     }
     match ended? {
         Ended::Command => {
-            // Ctrl-C counts again: some programs leave their terminal and run on.
+            // Handle Ctrl-C again, because some programs close their terminal and keep running.
             tokio::select! {
                 task = job::cat::ended(client, job, TASK) => {
                     crate::folder::pull::finish(client, job, false).await?;
@@ -141,7 +141,7 @@ async fn follow(client: &Client, job: &str, is_new: bool, keyboard: &mut Keyboar
                     return Ok(Ended::Command);
                 }
             }
-            // Neither the job nor our right to it comes back.
+            // A missing job or a denied access is permanent.
             Err(error) if !is_passing(&error) => return Err(error),
             Err(error) => {
                 let task = client.get(&format!("/jobs/{}/tasks/{TASK}", part(job))).await;
@@ -169,7 +169,7 @@ fn is_passing(error: &anyhow::Error) -> bool {
     crate::client::is_passing(error) || code_of(error) == "OperationInvalidForCurrentState"
 }
 
-/// Shows what comes, counts it, and has that told now and then. Whether the command has ended; `false`: the connection was lost.
+/// Prints and counts the output, and triggers acknowledgements. Returns `true` if the command ended, `false` on a lost connection.
 async fn show(
     mut receiver: Receiver,
     seen: &mut Option<u64>,
@@ -215,7 +215,7 @@ impl Keyboard {
         }
     }
 
-    /// Sends what is typed, and how much was seen. Whether the user leaves; `false`: the connection was lost.
+    /// Sends keystrokes and acknowledgements. Returns `true` if the user detached, `false` on a lost connection.
     async fn send(&mut self, mut sender: Sender, mut seen: watch::Receiver<u64>) -> anyhow::Result<bool> {
         loop {
             let next = async {

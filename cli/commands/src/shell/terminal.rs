@@ -5,7 +5,7 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetat
 use std::io::{self, Read};
 use tokio::sync::mpsc;
 
-/// Pieces of what is typed that wait to be sent; more waits in the terminal.
+/// Capacity of the queue of typed input; further input waits in the terminal.
 const PIECES_MAX: usize = 16;
 const PIECE_BYTES: usize = 4_096;
 
@@ -20,7 +20,7 @@ pub struct Here {
 impl Here {
     pub fn look() -> anyhow::Result<Here> {
         let size = tcgetwinsize(io::stdin()).context("this needs a terminal; `lote run` does without")?;
-        // Some that have no window say 0.
+        // Some terminals without a window report a size of 0.
         let side = |side: u16, usual: u16| if side == 0 { usual } else { side };
         Ok(Here {
             rows: side(size.ws_row, 24),
@@ -30,7 +30,7 @@ impl Here {
     }
 }
 
-/// Has the terminal pass on each key as it is, until this value goes.
+/// Keeps the terminal in raw mode until dropped.
 #[derive(Debug)]
 pub struct Raw(Termios);
 
@@ -66,7 +66,7 @@ pub fn typed() -> mpsc::Receiver<Vec<u8>> {
     typed
 }
 
-/// Finds `~.` at the beginning of a line, by which `ssh` is left, too.
+/// Detects the escape sequence `~.` at the start of a line, as in `ssh`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Escape {
     #[default]

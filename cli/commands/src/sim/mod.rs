@@ -1,6 +1,5 @@
-//! `lote sim`: starts the simulator, a program of its own that lies beside this one. Most who run Lote never need it, and it takes
-//! minutes to compile: a build from source makes it when it is first asked for. Replaying a job log needs only the scheduler, so `lote`
-//! does that itself.
+//! `lote sim`: starts the simulator, a separate program next to `lote`. Few users need it and it takes minutes to compile, so a source
+//! build compiles it on first use. Replaying a job log needs only the scheduler, so `lote` does that itself.
 
 mod log;
 mod page;
@@ -22,7 +21,7 @@ pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Becomes the simulator, which reads our arguments itself.
+/// Replaces this process with the simulator, which parses the same arguments.
 fn become_simulator() -> anyhow::Result<ExitCode> {
     let own = std::env::current_exe().context("could not find out where this program lies")?;
     let beside = own.with_file_name(PROGRAM);
@@ -42,7 +41,7 @@ fn become_simulator() -> anyhow::Result<ExitCode> {
     Err(error).with_context(|| format!("could not start {}", beside.display()))
 }
 
-/// Has cargo make it. In a checkout cargo is asked each time: it knows whether the source has changed since.
+/// Builds the simulator. In a checkout cargo runs every time, because only cargo knows whether the source has changed.
 fn build(source: &Path, checkout: Option<(PathBuf, String)>, wanted: &Path) -> anyhow::Result<()> {
     let mut command = Command::new("cargo");
     command.current_dir(source);

@@ -1,4 +1,4 @@
-//! `lote storage cp`: files and folders up and down. Only what differs travels, and what broke off continues.
+//! `lote storage cp`: uploads and downloads files and folders. It skips unchanged files and resumes interrupted transfers.
 
 use super::place::{Copy, Remote, decide};
 use crate::client::{Client, Listed};
@@ -44,7 +44,7 @@ pub async fn copy(client: &Client, from: &str, to: &str) -> anyhow::Result<Done>
     }
 }
 
-/// A file by its name, or those of a folder by their names below it; none if nothing is there.
+/// Lists one stored file, or a folder's files by relative name; empty if the path does not exist.
 pub async fn below(
     client: &Client,
     place: &Remote,
@@ -64,7 +64,7 @@ pub async fn below(
     Ok(blobs.into_iter().filter_map(of_folder).collect())
 }
 
-/// The name that a single file gets at its target: as with `cp`, its own one in a folder.
+/// The target name of a single file. As with `cp`, a file that is copied into a folder keeps its name.
 fn joined(target: &str, file: &str) -> String {
     match target.strip_suffix('/') {
         Some(folder) => format!("{folder}/{file}"),
@@ -81,7 +81,7 @@ fn bar(bytes: u64) -> anyhow::Result<ProgressBar> {
     Ok(bar)
 }
 
-/// The files of a folder by their names below it, but no keys of clusters.
+/// Lists a local folder's files by relative name, except cluster keys.
 fn local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
     secrets::check_folder(folder, "copy the files that are needed one by one")?;
     let mut files = BTreeMap::new();
@@ -180,8 +180,7 @@ async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done>
     Ok(done)
 }
 
-/// Puts a file in its place once it is complete. What is there of an earlier try is not fetched again, if the cluster knows the sum of
-/// the whole.
+/// Downloads a file and moves it into place when complete. Resumes a partial download if the cluster knows the file's checksum.
 async fn bring(
     client: &Client,
     (container, name): (&str, &str),
@@ -224,7 +223,7 @@ async fn bring(
     Ok(())
 }
 
-/// On the cluster, without sending anything.
+/// Copies within the cluster, without transferring the content.
 async fn across(client: &Client, from: &Remote, to: &Remote) -> anyhow::Result<Done> {
     let found = below(client, from).await?;
     client.ensure_container(&to.container).await?;

@@ -14,7 +14,7 @@ use std::io::{IsTerminal, Write};
 
 const AT_ONCE: usize = 8;
 
-/// Containers; or the files and folders at a place.
+/// Lists the files and folders at `place`, or else all containers.
 pub async fn list(client: &Client, place: Option<&str>, output: Output) -> anyhow::Result<()> {
     let shown: Vec<Value> = match place {
         None => client.list_containers("").await?.into_iter().map(|name| json!({ "name": name })).collect(),
@@ -89,7 +89,7 @@ pub async fn remove(client: &Client, place: &str, is_sure: bool) -> anyhow::Resu
     Ok(format!("deleted {count} file(s)"))
 }
 
-/// The address of one file, for everybody who has it.
+/// Creates a signed URL with which anyone can read one file.
 pub async fn link(client: &Client, place: &str, expires: Seconds) -> anyhow::Result<String> {
     let Remote { container, name } = remote(place)?;
     ensure!(!name.is_empty(), "`{place}` is a container; a link opens one file");

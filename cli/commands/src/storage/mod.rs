@@ -1,5 +1,4 @@
-//! `lote storage`: files and folders on the cluster; and the chunks of all coordinators, whether they are whole and where they should be,
-//! and the work on them.
+//! `lote storage`: manages files and folders on the cluster, and verifies and repairs the chunks of all coordinators.
 
 mod copy;
 mod files;
@@ -16,9 +15,9 @@ use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How often work that goes on is looked at.
+/// Poll interval for running maintenance.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// Looks that may fail in a row.
+/// How many polls in a row may fail.
 const FAILS_MAX: u32 = 20;
 
 #[derive(Debug, clap::Subcommand)]
@@ -27,29 +26,29 @@ pub enum Storage {
     Ls {
         #[command(flatten)]
         common: Common,
-        /// As in `box/results`
+        /// Path on the cluster, e.g. `box/results`
         #[arg(value_name = "CONTAINER[/PATH]")]
         place: Option<String>,
     },
-    /// Copy files and folders to the cluster, from it, or on it; only what differs travels. A copy that broke off continues.
+    /// Copy files and folders to, from or within the cluster. Unchanged files are skipped, and an interrupted copy resumes.
     ///
     /// Paths on the cluster begin with a container: `lote storage cp results box/run-1`, `lote storage cp box/run-1 ./results`.
     Cp {
         #[command(flatten)]
         common: Common,
-        /// `./NAME` is surely here, `lote:NAME` surely on the cluster
+        /// Source. Write `./NAME` to force a local path, or `lote:NAME` for a path on the cluster
         from: String,
-        /// The same. The content of a folder goes into it
+        /// Destination, in the same form. It receives the content of a source folder
         to: String,
     },
     /// Delete a file, a folder or a container.
     Rm {
         #[command(flatten)]
         common: Common,
-        /// As in `box/results`
+        /// Path on the cluster, e.g. `box/results`
         #[arg(value_name = "CONTAINER[/PATH]")]
         place: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
@@ -58,10 +57,10 @@ pub enum Storage {
     Link {
         #[command(flatten)]
         common: Common,
-        /// As in `box/picture.png`
+        /// File on the cluster, e.g. `box/picture.png`
         #[arg(value_name = "CONTAINER/FILE")]
         place: String,
-        /// How long it works, as in 12h or 7d
+        /// How long the link is valid, e.g. 12h or 7d
         #[arg(long, default_value = "7d")]
         expires: Seconds,
         /// End all links to files of the container instead
@@ -99,7 +98,7 @@ pub enum Storage {
     },
 }
 
-/// The commands for files; false if it is another.
+/// Runs a command that works on files; returns `false` for any other command.
 async fn of_files(command: &Storage) -> anyhow::Result<bool> {
     let done = |common: &Common, told: Value, text: String| crate::output::say(common.output, &told, &text);
     match command {
@@ -173,8 +172,7 @@ fn collected(status: &Value) -> u64 {
     all.filter_map(|one| one["storage"]["collectedBytes"].as_u64()).sum()
 }
 
-/// Has the work begun everywhere and waits until every coordinator that answers is through with it. How things were, and how they
-/// are now.
+/// Starts maintenance on all coordinators, and waits until every reachable one has finished. Returns the status before and after.
 async fn follow(client: &Client, path: &str, member: &str) -> anyhow::Result<(Value, Value)> {
     let before = client.post(&format!("/lote/storage/{path}"), &json!({})).await?;
     let before: Value = serde_json::from_slice(&before).context("reading the answer")?;
@@ -194,7 +192,7 @@ async fn follow(client: &Client, path: &str, member: &str) -> anyhow::Result<(Va
     let all = before["coordinators"].as_array().into_iter().flatten();
     // A coordinator of an older build does not know this operation, and does not begin it.
     let idle: Vec<&Value> = all.filter(|one| one["begun"] == false).map(|one| &one["peer"]).collect();
-    // Draws nothing where nobody looks.
+    // The bar is hidden without a terminal.
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} chunks")?);
     let mut fails = 0;
@@ -211,7 +209,7 @@ async fn follow(client: &Client, path: &str, member: &str) -> anyhow::Result<(Va
         fails = 0;
         let now = finished(&status);
         let (done, total) = now.iter().fold((0, 0), |sum, one| (sum.0 + one.3, sum.1 + one.4.max(one.3)));
-        // A pass that was under way is followed by the one that was asked for.
+        // If a pass was already running, the requested pass starts after it.
         let is_through = now.iter().all(|(peer, started, running, _, _)| {
             let earlier = was.iter().find(|one| one.0 == *peer);
             idle.iter().any(|idle| **idle == *peer)
@@ -251,7 +249,7 @@ fn text(status: &Value) -> String {
             number(&status["underReplicated"]),
             number(&status["lost"]),
             number(&status["damaged"]),
-            // It is known only when a pass has ended that began after the last change of coordinators.
+            // The figure is known only after a full pass since the last change of coordinators.
             if is_unknown { "; not everything has been looked at yet" } else { "" }
         ),
     ];

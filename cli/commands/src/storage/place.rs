@@ -1,9 +1,9 @@
-//! On which side a path of `lote storage` lies: on this machine, or in a container of the cluster.
+//! Decides whether a path of `lote storage` is local or in a container of the cluster.
 
 use anyhow::{bail, ensure};
 use std::path::{Path, PathBuf};
 
-/// Makes a path surely one of the cluster.
+/// This prefix marks a path as being on the cluster.
 const MARK: &str = "lote:";
 
 /// A file or folder of a container; with an empty name the container itself.
@@ -20,7 +20,7 @@ impl std::fmt::Display for Remote {
     }
 }
 
-/// For commands that know only the cluster's side.
+/// Parses a path for commands that take only paths on the cluster.
 pub fn remote(text: &str) -> anyhow::Result<Remote> {
     let text = text.strip_prefix(MARK).unwrap_or(text);
     let (container, name) = text.split_once('/').unwrap_or((text, ""));

@@ -19,7 +19,7 @@ const ENDINGS: [(&str, Until); 5] = [
     (":started", Until::Started),
     (":each", Until::Each),
 ];
-/// The same events in Slurm's words.
+/// Slurm's names for the kinds of dependency.
 pub const SLURM_KINDS: [(&str, Until); 5] = [
     ("after", Until::Started),
     ("afterany", Until::Ended),
@@ -81,7 +81,7 @@ pub fn conditions(others: &[After], when: &When) -> anyhow::Result<StartConditio
     })
 }
 
-/// A refusal to make a job that was to wait for others, in words for people if one of them is the reason.
+/// Rewords the refusal of a job if one of its dependencies is the cause.
 pub fn explain(error: anyhow::Error, others: &[After]) -> anyhow::Error {
     match code_of(&error) {
         REASON => anyhow!(said(others, refused::detail_of(&error))),
@@ -89,7 +89,7 @@ pub fn explain(error: anyhow::Error, others: &[After]) -> anyhow::Error {
     }
 }
 
-/// `told` is the outcome of the job that is in the way, as tasks are told it.
+/// `told` is the outcome of the blocking dependency, in the form that tasks receive.
 fn said(others: &[After], told: &str) -> String {
     let (id, end) = told.split_once(": ").unwrap_or_default();
     let of_task = |task: &String| end.starts_with(&format!("task {task} "));

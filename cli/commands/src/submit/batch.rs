@@ -1,4 +1,4 @@
-//! Jobs that other commands than `lote job submit` make, as `sbatch` does.
+//! Support for jobs that commands such as `sbatch` submit, rather than `lote job submit`.
 
 use super::Submit;
 use super::place::PlaceOptions;
@@ -43,12 +43,12 @@ pub struct Batch {
     pub deadline_s: Option<u64>,
     /// A further job sends the mail about the end of this array.
     pub mails_summary: bool,
-    /// Known when the job is there.
+    /// The job's number, set once the job is created.
     pub number: OnceLock<u64>,
 }
 
 impl Submit {
-    /// A script, of which the rest is to be filled in.
+    /// A submission of this script with default options, for the caller to fill in.
     pub fn of_batch(script: Vec<u8>, place: PlaceOptions) -> Submit {
         let mut submit = usual::<Submit>();
         submit.input = Some(script);
@@ -63,12 +63,12 @@ pub(crate) fn usual<A: clap::Args>() -> A {
     A::from_arg_matches(&typed).unwrap_or_else(|error| error.exit())
 }
 
-/// The cluster that commands without an option for it mean.
+/// A client for the default cluster, for commands that have no `--data-dir`.
 pub fn client() -> anyhow::Result<Client> {
     common::client(&usual())
 }
 
-/// The folder with the settings of that cluster, if it is on this machine. Jobs may submit others.
+/// The default cluster's settings folder, if it is on this machine. Jobs need it to submit further jobs.
 fn folder() -> Option<PathBuf> {
     std::path::absolute(usual::<common::Common>().data_dir).ok().filter(|folder| folder.is_dir())
 }

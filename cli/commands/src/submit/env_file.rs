@@ -1,12 +1,12 @@
-//! Files of variables (`.env`), read as python-dotenv reads them: quotes, remarks behind values, values of several lines, and
-//! `${NAME}`. Crates for such files differ from it: they refuse `A=b c`, or replace a `$` without braces.
+//! Parses `.env` files as python-dotenv does: quotes, trailing comments, multi-line values and `${NAME}`. The existing crates differ: they
+//! refuse `A=b c`, or expand a `$` without braces.
 //!
-//! Where python-dotenv passes over what it cannot read, this is an error that names the line.
+//! python-dotenv skips a line that it cannot parse; this parser reports an error with the line number.
 
 use anyhow::anyhow;
 use std::collections::BTreeMap;
 
-/// References to these stay as they are: nodes set them, and put them in.
+/// References to variables with this prefix stay unexpanded, because nodes set and expand them.
 const OF_NODES: &str = "AZ_BATCH_";
 
 /// Linux gives a program at most so many bytes of variables and arguments. Nested references could expand a short file beyond that.
@@ -42,7 +42,7 @@ fn is_blank(c: char) -> bool {
 
 type Pair<'a> = (&'a str, String);
 
-/// The variable at the start of a text, unless a remark is there, and the text behind its line.
+/// Parses the first entry. Returns its variable (`None` for a comment) and the remaining text.
 fn entry(text: &str) -> Result<(Option<Pair<'_>>, &str), String> {
     let exported = text.strip_prefix("export").filter(|rest| rest.starts_with(is_blank));
     let text = exported.map_or(text, |rest| rest.trim_start_matches(is_blank));
@@ -76,13 +76,13 @@ fn entry(text: &str) -> Result<(Option<Pair<'_>>, &str), String> {
     }
 }
 
-/// A remark has a blank before it.
+/// Strips a trailing comment, which must follow a blank.
 fn without_remark(line: &str) -> &str {
     let remark = line.match_indices('#').find(|(at, _)| line[..*at].ends_with(char::is_whitespace));
     line[..remark.map_or(line.len(), |(at, _)| at)].trim_end()
 }
 
-/// The value between the first quote and the next one that has no backslash before it, and what follows.
+/// Parses a value up to the next unescaped quote. Returns the value and the remaining text.
 fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut characters = text[quote.len_utf8()..].chars();
@@ -108,7 +108,7 @@ fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
     }
 }
 
-/// Puts in what `${NAME}` stands for, or `${NAME:-DEFAULT}`; nothing for a variable that is not set. `None`: that is more than `most`.
+/// Expands `${NAME}` and `${NAME:-DEFAULT}`; an unset variable is empty. Returns `None` if the result is longer than `most`.
 fn expanded(value: &str, known: impl Fn(&str) -> Option<String>, most: usize) -> Option<String> {
     let mut out = String::new();
     let mut rest = value;
@@ -132,7 +132,7 @@ fn expanded(value: &str, known: impl Fn(&str) -> Option<String>, most: usize) ->
     (out.len() <= most).then_some(out)
 }
 
-/// The reference that ends with a piece of text: what is before it, its name and its default.
+/// Splits a piece that ends in a reference into the preceding text, the variable's name and its default.
 fn reference(piece: &str) -> Option<(&str, &str, &str)> {
     let mut from = 0;
     loop {
@@ -196,7 +196,7 @@ mod tests {
             ("=1", "line 1: `=1` is no NAME=VALUE"),
             ("A=1\nB='it", "line 2: the value of B has no closing '"),
             ("A=\"1\n2\"\nB=\"x\" y", "line 3: `y` stands behind the closing quote of B"),
-            // Each is twice as long as the one before.
+            // Each variable is twice as long as the previous one.
             (
                 &format!("A=12345678\n{}", "A=${A}${A}\n".repeat(60)),
                 "line 19: with A the variables have more than 2 MiB",

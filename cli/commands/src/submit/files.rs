@@ -1,7 +1,7 @@
 //! Files that travel with a submitted command: they become a container of the account's storage, from which each task gets them.
 //!
-//! Containers are named by what is in them, so jobs with the same files share one. What another of them has already is copied there by
-//! the cluster and not sent again. The job's metadata names its container, which goes with the last job that does.
+//! A container is named by a hash of its content, so jobs with the same files share it. The cluster copies files that another such
+//! container already has, which saves the upload. The job's metadata names its container, which is deleted with the last job that names it.
 
 use crate::client::{Client, Listed, code_of};
 use crate::folder::scan::Scan;
@@ -22,15 +22,15 @@ use std::fs::File;
 use std::path::{Component, Path, PathBuf};
 use walkdir::WalkDir;
 
-/// Under which a job's metadata has the container.
+/// The key of the job's metadata item that names the container.
 pub use lote_shared::model::FILES_METADATA as METADATA;
 const FILES_MAX: usize = 100_000;
-/// Containers that are looked at for what need not be sent again.
+/// How many containers are searched for files that are already uploaded.
 const LOOKED_AT: usize = 20;
 /// The mode that a task's resource files get.
 const MODE: u32 = 0o770;
 const AT_ONCE: usize = 8;
-/// What is never meant by a folder: a repository's own, and a cluster's data. Others with keys are known by their files.
+/// Subfolders that are never sent: git's data and a cluster's data. Other folders with keys are recognised by their files.
 const LEFT_OUT: [&str; 2] = [".git", ".lote"];
 
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -41,8 +41,8 @@ pub struct Carried {
     /// Send the content of this folder along, except `.git` and `.lote`
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
-    /// Put the files of this storage container into the working directory of each task, or those whose names begin so:
-    /// `scenes`, `scenes/shot-12/`. `{}` is the task's number or line
+    /// Put the files of this storage container, or of a prefix in it, into each task's working directory: `scenes`, `scenes/shot-12/`. `{}`
+    /// is the task's number or line
     #[arg(long = "input", value_name = "CONTAINER[/PREFIX]")]
     pub inputs: Vec<String>,
 }
@@ -56,7 +56,7 @@ impl Carried {
         self.files.is_empty() && self.folder.is_none() && self.inputs.is_empty()
     }
 
-    /// The container of an earlier job, which has all that the command names.
+    /// The `--input` that is an earlier job's container, if any. It already holds the files that the command names.
     pub fn earlier(&self) -> Option<&String> {
         self.inputs.iter().find(|input| input.starts_with(PREFIX))
     }
@@ -70,7 +70,7 @@ pub enum Content {
     Sent(String, Listed),
 }
 
-/// Files by the names that they have for the tasks.
+/// The files to send, keyed by their paths in the task's working directory.
 #[derive(Debug, Default)]
 pub struct Files(pub(super) BTreeMap<String, Content>);
 
@@ -100,7 +100,7 @@ impl Files {
         self.0.contains_key(name)
     }
 
-    /// A text that was added by this name, which is not to travel as a file.
+    /// Removes and returns the in-memory text with this name, so that it is not sent as a file.
     pub fn take_text(&mut self, name: &str) -> Option<Vec<u8>> {
         match self.0.remove(name) {
             Some(Content::Text(text)) => Some(text),
@@ -115,7 +115,7 @@ impl Files {
         self.0.insert(name.to_owned(), Content::Text(text));
     }
 
-    /// By its name from here if it lies below, else by its last one.
+    /// Adds a path under its relative name if it is below the current folder, otherwise under its last component.
     pub fn add(&mut self, path: &Path) -> anyhow::Result<()> {
         let is_below = path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
         let name = match is_below {
@@ -133,7 +133,7 @@ impl Files {
         self.insert(&name, path)
     }
 
-    /// What is below a folder, also by links, but no keys of clusters.
+    /// Adds a folder recursively. Follows symbolic links, and skips cluster keys.
     fn add_folder(&mut self, folder: &Path, name: &Path) -> anyhow::Result<()> {
         secrets::check_folder(folder, "send what is needed of it with --file")?;
         let mut folders = Vec::new();
@@ -141,7 +141,7 @@ impl Files {
         while let Some(entry) = entries.next() {
             let entry = match entry {
                 Ok(entry) => entry,
-                // Links that lead in a circle, or nowhere.
+                // Skip cyclic and dangling links.
                 Err(error) if error.loop_ancestor().is_some() => continue,
                 Err(error) if error.path().is_some_and(|path| path.is_symlink() && !path.exists()) => {
                     continue;
@@ -162,11 +162,11 @@ impl Files {
                 false => {}
             }
         }
-        // The innermost come first, so that one with an empty folder is none itself.
+        // Innermost first, so that a folder that contains an empty folder does not count as empty.
         for folder in folders.iter().rev() {
             let name = format!("{}/", as_text(folder, folder)?);
             if !self.0.range(name.clone()..).next().is_some_and(|(first, _)| first.starts_with(&name)) {
-                // Nodes make a folder of it.
+                // Nodes create a folder for a name that ends in a slash.
                 self.add_text(&name, Vec::new());
             }
         }
@@ -194,10 +194,10 @@ impl Files {
         self.0.keys().all(|name| can_be_listed(name))
     }
 
-    /// The SHA-256 hash of each, as `sha256sum` checks them, and how many there are. Blocking.
+    /// Returns the files' hashes in the format of `sha256sum`, and the number of files. Blocking.
     pub fn sums(&self) -> anyhow::Result<(String, usize)> {
         let (mut sums, mut count) = (String::new(), 0);
-        // Those that end in a slash are empty folders.
+        // Names that end in a slash are empty folders.
         for (name, content) in self.0.iter().filter(|(name, _)| !name.ends_with('/')) {
             ensure!(can_be_listed(name), "{name:?} cannot go along with --here; give it another name");
             let mut hasher = Sha256::new();
@@ -317,7 +317,7 @@ fn as_text<'a>(name: &'a Path, path: &Path) -> anyhow::Result<&'a str> {
 
 pub(super) type Summed = BTreeMap<String, (Content, Listed)>;
 
-/// Length and MD5 of each file, by which storage knows them as well.
+/// Computes each file's length and MD5, for comparison with blob listings.
 pub(super) fn sum_up(files: BTreeMap<String, Content>) -> anyhow::Result<Summed> {
     let summed = |(name, content): (String, Content)| {
         let facts = match &content {
@@ -389,7 +389,7 @@ pub async fn sent_in(client: &Client, container: &str) -> anyhow::Result<BTreeMa
     Ok(all)
 }
 
-/// What is in other containers of this kind.
+/// Lists the files in the containers of other submissions.
 async fn known(client: &Client, but: &str) -> anyhow::Result<BTreeMap<Listed, (String, String)>> {
     let mut known = BTreeMap::new();
     for container in

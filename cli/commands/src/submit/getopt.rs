@@ -1,12 +1,12 @@
-//! Options as `getopt_long` reads them, for the commands of Slurm: a long name may be cut short as long as one alone begins so, and
-//! letters may share a word.
+//! Parses the options of Slurm's commands as `getopt_long` does: a long name may be shortened to a unique prefix, and short options may be
+//! combined.
 
-/// Whether a value belongs to an option.
+/// Whether an option takes a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Takes {
     Nothing,
     Value,
-    /// Only in the same word: `--exclusive=user`.
+    /// An optional value, which must be in the same word: `--exclusive=user`.
     Maybe,
 }
 
@@ -14,12 +14,12 @@ pub enum Takes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Does {
     Works,
-    /// The result is the same without it.
+    /// The command ignores the option, which does not affect the result.
     Nothing,
     /// The command ignores the option and always warns, because the result may differ.
     Warns,
     Refused,
-    /// Another name of this one.
+    /// An alias of the named option.
     Same(&'static str),
 }
 
@@ -34,7 +34,7 @@ pub struct OptionSpec {
     pub note: &'static str,
 }
 
-/// `letter`: a space for none.
+/// `letter` is a space if the option has no short form.
 const fn known(name: &'static str, letter: char, takes: Takes, does: Does, note: &'static str) -> OptionSpec {
     let short = if letter == ' ' { None } else { Some(letter) };
     OptionSpec { name, short, takes, does, note }
@@ -68,14 +68,14 @@ pub enum Part {
         value: String,
     },
     Operand(String),
-    /// `why` is what `getopt_long` says of it.
+    /// An invalid option; `why` is the message that `getopt_long` would print.
     Wrong {
         word: String,
         why: String,
     },
 }
 
-/// Reads words. `stops`: what follows the first operand belongs to that.
+/// Parses a command line. With `stops`, option parsing ends at the first operand.
 pub fn read(table: &'static [OptionSpec], words: &[String], stops: bool) -> Vec<Part> {
     let mut parts = Vec::new();
     let mut words = words.iter();
@@ -113,7 +113,7 @@ pub fn pasted_letter(word: &str) -> String {
     })
 }
 
-/// Its usual name.
+/// The option's canonical name.
 fn name(option: &OptionSpec) -> &'static str {
     if let Does::Same(name) = option.does { name } else { option.name }
 }

@@ -1,8 +1,8 @@
-//! Whose standard input is: that of the command which `lote run` runs, or that of a loop or script around it.
+//! Decides whether standard input is meant for the command of `lote run`, or for an enclosing loop or script.
 //!
-//! `cat data | lote run -- wc -l` has an input of its own. In `while read f; do lote run …; done <list` the shell reads from the same
-//! one, and what the command took would be missing there, as with `ssh` without `-n`. So the command gets what was given to `lote`
-//! alone. A program that starts `lote` may leave a pipe open for ever, though it has nothing to say: it has a moment to begin.
+//! In `cat data | lote run -- wc -l`, only `lote` has the input. In `while read f; do lote run …; done <list` the shell shares it, and the
+//! command would swallow the loop's lines, like `ssh` without `-n`. So the command gets only input that is not shared. A parent program may
+//! keep an unused pipe open forever, so `lote` waits only briefly for its first byte.
 
 use anyhow::{Context, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -13,12 +13,12 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-/// Where the kernel shows what processes have open.
+/// The procfs folder that shows this process's open files.
 const OWN: &str = "/proc/self";
-/// These run a command with the input that they have themselves.
+/// Programs that pass their own standard input on to a command.
 const WRAPPERS: [&str; 6] = ["doas", "ltrace", "strace", "sudo", "time", "timeout"];
 const SHELLS: [&str; 6] = ["bash", "dash", "fish", "ksh", "sh", "zsh"];
-/// Hands over data from the network, and does not show which files it has open.
+/// This parent relays input from the network, and its open files cannot be inspected.
 const REMOTE: &str = "sshd";
 /// At most so many bytes of standard input are sent with a job.
 const BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -27,7 +27,7 @@ const BEGINS_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 300_000_000 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Input {
-    /// There is none, or it belongs to who started us.
+    /// There is no input, or it belongs to the parent process.
     None,
     Own,
     /// A program holds the other end. It may never write, nor close it.
@@ -38,7 +38,7 @@ pub enum Input {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// How much of it was read.
+    /// A regular file, with its read offset.
     File(u64),
     Pipe,
     Socket,
@@ -51,7 +51,7 @@ enum Starter {
     Nothing,
     Reads,
     Writes,
-    /// It does not show.
+    /// The parent's open files cannot be inspected.
     Hidden,
     Remote,
 }
@@ -90,7 +90,7 @@ fn position(process: &Path, file: &str) -> u64 {
 
 fn starter(input: &Path) -> Starter {
     let mut process = rustix::process::getppid();
-    // A command that was brought into a container has no parent here.
+    // A command that was started in a container from outside has no visible parent.
     while let Some(id) = process {
         let folder = PathBuf::from(format!("/proc/{}", id.as_raw_nonzero()));
         let status = fs::read_to_string(folder.join("status")).unwrap_or_default();
@@ -116,7 +116,7 @@ fn has_open(process: &Path, input: &Path) -> Starter {
         if name == "0" {
             return Starter::Reads;
         }
-        // In octal; the last two bits are 0 for reading alone. A shell may still have the end that it made for us to read.
+        // The flags are octal; the low two bits are 0 for read-only. A shell may still hold the read end of our pipe.
         let flags = fact(process, &name, "flags").unwrap_or_default();
         if u32::from_str_radix(&flags, 8).is_ok_and(|flags| flags & 3 != 0) {
             starter = Starter::Writes;
@@ -125,7 +125,7 @@ fn has_open(process: &Path, input: &Path) -> Starter {
     starter
 }
 
-/// Whether the command gets what comes by standard input, as it would if it ran here. Where people may have meant otherwise it says so.
+/// Whether to forward standard input to the command. Prints a note if the user may have expected otherwise.
 pub fn is_for(program: &str) -> bool {
     match find() {
         Input::None => false,
@@ -144,7 +144,7 @@ pub fn is_for(program: &str) -> bool {
     }
 }
 
-/// Whether something was given to `lote` that a submitted command will not get. Shells without arguments read a script.
+/// Whether `lote` has input that the submitted command will not get. A shell without arguments expects a script there.
 pub fn is_unsent(program: &str, words: usize) -> bool {
     let name = Path::new(program).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     match find() {
@@ -154,14 +154,14 @@ pub fn is_unsent(program: &str, words: usize) -> bool {
     }
 }
 
-/// Whether something comes by it in a moment, be it the end.
+/// Whether standard input delivers data or end-of-file within a short time.
 pub fn begins() -> bool {
     let input = std::io::stdin();
     let mut ready = [PollFd::from_borrowed_fd(input.as_fd(), PollFlags::IN)];
     poll(&mut ready, Some(&BEGINS_WITHIN)).is_ok_and(|count| count > 0)
 }
 
-/// All of it.
+/// Reads standard input to its end.
 pub fn read() -> anyhow::Result<Vec<u8>> {
     let mut all = Vec::new();
     std::io::stdin().lock().take(BYTES_MAX + 1).read_to_end(&mut all).context("reading standard input")?;

@@ -7,11 +7,11 @@ use anyhow::{Context, ensure};
 pub use lote_shared::typed::lists::List;
 use std::path::Path;
 
-/// Tasks that are added one by one.
+/// Maximum number of tasks in a list.
 const ENTRIES_MAX: usize = 1_000_000;
 /// Most values in all tasks together.
 const VALUES_MAX: usize = 20_000_000;
-/// Has a list of its own behind `:::`, and runs where it is sent.
+/// GNU parallel has its own `:::` lists, so its command line is passed on unchanged.
 const PARALLEL: &str = "parallel";
 
 /// The lines of a file; `-` is standard input. With a separator they have columns.

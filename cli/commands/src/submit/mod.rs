@@ -54,12 +54,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use table::Header;
 
-/// Letters of a job's name in its id, which may have 64, also with `-notify` behind it.
+/// How many characters of a job's name go into its id. Ids are limited to 64 characters, including a `-notify` suffix.
 const ID_BEGINS_MAX: usize = 48;
 
 #[derive(Debug, clap::Args)]
 pub struct Submit {
-    /// Pool that runs the job; it may be created later [default: the only pool]
+    /// Pool that runs the job; it may be created later [default: the default pool, or else the oldest]
     #[arg(long)]
     pub pool: Option<String>,
     /// Id of the job [default: a generated one]
@@ -110,16 +110,17 @@ pub struct Submit {
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
     priority: i16,
-    /// If a worker reaches no coordinator, its tasks `run` on, or `stop` and start again [default: the pool's rule]
+    /// Whether tasks keep running (`run`), or end and start again (`stop`), when their worker reaches no coordinator [default: the pool's
+    /// rule]
     #[arg(long, value_name = "run|stop")]
     if_cut_off: Option<lote_shared::model::IfCutOff>,
-    /// Never start a task twice: it fails if its machine does
+    /// Never start a task twice: the task fails if its machine is lost or it is preempted
     #[arg(long, conflicts_with_all = ["retries", "retry_memory"])]
     no_requeue: bool,
     /// Let others see the command, the output and the files of the job
     #[arg(long)]
     share: bool,
-    /// Keep the job for ever, also where older ones are deleted (`lote job retention`), and its output as long as its machines have room
+    /// Keep the job forever, regardless of `lote job retention`, and keep its output as long as its machines have room
     #[arg(long)]
     keep: bool,
     /// How long the output and files of a task stay on its machine after its end, e.g. 30d [default: 7d]
@@ -209,7 +210,7 @@ pub fn new_name() -> String {
     named("job")
 }
 
-/// An id for one of several jobs with the same name.
+/// Generates a unique job id from a name that several jobs may share.
 fn named(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let name: String = name.chars().take(ID_BEGINS_MAX).map(|c| if is_plain(c) { c } else { '-' }).collect();
@@ -217,8 +218,7 @@ fn named(name: &str) -> String {
 }
 
 impl Submit {
-    /// Reads what comes by standard input, if it is the script or for the command. Before that, a secret is taken out of the arguments:
-    /// for that this program starts anew.
+    /// Reads standard input if it is the script or the command's input. First re-executes the program if the arguments contain a secret.
     fn take_input(&mut self) -> anyhow::Result<()> {
         if self.notify.as_deref().is_some_and(notify::is_url) {
             secrets::hide_argument("--notify", notify::VARIABLE)?;
@@ -241,7 +241,7 @@ impl Submit {
     }
 }
 
-/// Makes the job with all of its tasks; gives its name and their number.
+/// Creates the job with all of its tasks. Returns the job's id and the number of tasks.
 pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u64)> {
     // The list is read first, so that an error in it leaves no job behind.
     let mut many = Many::of(submit)?;
@@ -295,7 +295,7 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
 /// The tasks of a job, and the command that they share.
 struct Many {
     tasks: Tasks,
-    /// Without the words that list the tasks.
+    /// The command without its `:::` lists.
     command: Vec<String>,
 }
 

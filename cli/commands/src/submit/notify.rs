@@ -8,7 +8,7 @@ use lote_shared::model::EnvironmentSetting;
 pub use lote_shared::model::NOTIFY_METADATA as METADATA;
 /// This variable can replace `--notify`. The URL of a chat is a secret, and every user of a machine can read arguments.
 pub const VARIABLE: &str = "LOTE_NOTIFY";
-/// Chats take a text like this; what it says are names of jobs and numbers, so nothing in it needs quotes.
+/// Posts the result in the JSON format of chat webhooks. The text has only job names and numbers, so it needs no escaping.
 const POST: &str = r#"text="{\"text\": \"$LOTE_AFTER\"}"
 if command -v curl >/dev/null; then
     printf 'url = "%s"\n' "$LOTE_NOTIFY" |
@@ -22,18 +22,18 @@ pub fn is_url(notify: &str) -> bool {
     ["http://", "https://"].iter().any(|scheme| notify.starts_with(scheme))
 }
 
-/// As it can stand between quotes.
+/// Prepares the URL for use between quotes.
 fn quoted(url: &str) -> anyhow::Result<String> {
     let url = reqwest::Url::parse(url).context("this is no URL")?;
     Ok(url.as_str().replace('\\', "%5C").replace('"', "%22"))
 }
 
-/// The id of the job that tells of another.
+/// The id of the notification job for the job `other`.
 pub fn id(other: &str) -> String {
     Notification::id(other)
 }
 
-/// The command that tells of the end of the job `other`.
+/// The command that reports the end of the job `other`.
 pub fn of_job(notify: &str, other: &str) -> anyhow::Result<Notification> {
     let id = id(other);
     ensure!(id.len() <= 64, "the job's name is too long for one more, `{id}`; --id gives it a shorter one");

@@ -1,4 +1,4 @@
-//! Files for what a command writes, and the signal before its time is over.
+//! The options for a task's output files, and for the warning signal before its time limit.
 
 use super::person::Person;
 use super::place::PlaceOptions;
@@ -9,25 +9,25 @@ use lote_shared::typed::patterns;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// As Slurm has it.
+/// The default lead time of `--signal`, as in Slurm.
 const SECONDS: u32 = 60;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Streams {
-    /// Write standard output to this file, as you: for tasks that run as you do. `{}` is the task's number, `%N` its machine
+    /// Write standard output to this file; the tasks must run as your user. `{}` is the task's number, `%N` its machine
     #[arg(long, value_name = "PATH")]
     stdout: Option<String>,
-    /// Write standard error to this file, which may be the same
+    /// Write standard error to this file, which may be the file of --stdout
     #[arg(long, value_name = "PATH")]
     stderr: Option<String>,
-    /// Add to these files instead of replacing them
+    /// Append to the files of --stdout and --stderr instead of replacing them
     #[arg(long)]
     append: bool,
-    /// Warn the command by a signal before --time-limit or a preemption ends it: `USR1@120`, of seconds [default: 60]. `B:` first: the command alone,
-    /// and nothing that it started
+    /// Send a signal before --time-limit or a preemption ends the task: `USR1@120` is 120 seconds before [default: 60]. With `B:`, only the
+    /// main process gets it
     #[arg(long, value_name = "[B:]SIGNAL[@SECONDS]")]
     signal: Option<Warning>,
-    /// The line of the script that asks for the files, if nothing was typed.
+    /// The `#SBATCH` line that names the files, unless the command line named them.
     #[arg(skip)]
     line: Option<String>,
 }
@@ -41,7 +41,7 @@ pub struct Names<'a> {
 }
 
 impl Names<'_> {
-    /// As the variables of scripts have it: a job is known by its id.
+    /// Expands Slurm's patterns. As in the script's Slurm variables, the job's id stands in for its number.
     fn fill(&self, path: &str) -> String {
         let Names { job, name, is_many } = self;
         patterns::fill(path, |letter| {
@@ -85,7 +85,7 @@ impl FromStr for Warning {
 }
 
 impl Warning {
-    /// As tasks have it.
+    /// The value for the task's spec.
     pub fn member(&self) -> &WarnBefore {
         &self.0
     }
@@ -100,14 +100,14 @@ impl Streams {
         self.stdout.is_some() || self.stderr.is_some()
     }
 
-    /// Takes over what a script asks for. Without a file for its errors, they go to that of its output.
+    /// Adopts the output files that a script names. Without an error file, stderr goes to the output file.
     pub fn follow(&mut self, line: String, stdout: Option<String>, stderr: Option<String>, append: bool) {
         let stderr = stderr.or_else(|| stdout.clone());
         let append = self.append || append;
         *self = Streams { stdout, stderr, append, line: Some(line), ..self.clone() };
     }
 
-    /// Says when to warn, unless that was typed.
+    /// Sets the warning signal, unless the command line has set it.
     pub fn warn(&mut self, warning: Warning) {
         self.signal.get_or_insert(warning);
     }
@@ -120,8 +120,8 @@ impl Streams {
         Ok(self.signal.as_ref().map(|Warning(warning)| warning))
     }
 
-    /// The files, whose folders begin where the command runs. What a script asks for is ignored where tasks run as another user,
-    /// who has no business in these folders.
+    /// The output files, relative to the task's working directory. A script's files are ignored if tasks run as another user, who should
+    /// not write to the submitter's folders.
     pub async fn files(
         &self,
         client: &Client,

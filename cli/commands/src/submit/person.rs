@@ -1,4 +1,4 @@
-//! Tasks that run as who submits them, by the word of a worker of this machine.
+//! Runs tasks as their submitter, for whom a worker on this machine vouches.
 
 use crate::client::Client;
 use crate::client::pass::Source;
@@ -16,14 +16,14 @@ use tokio::net::UnixStream;
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const VOUCHER_MAX: u64 = 1024 * 1024;
 
-/// Who we are to the cluster's workers.
+/// The submitter, as identified by a local worker.
 #[derive(Debug, Clone)]
 pub struct Person {
     socket: PathBuf,
 }
 
 impl Person {
-    /// Whether tasks can run as who we are, as far as these hosts say.
+    /// Whether these hosts can run tasks as the current user.
     pub fn is_among(hosts: &[Value]) -> bool {
         let found = Person::among(hosts, rustix::process::geteuid().as_raw(), Path::new(SOCKETS));
         found.is_ok_and(|person| person.is_some())
@@ -37,15 +37,16 @@ impl Person {
         std::os::unix::net::UnixStream::connect(&socket).is_ok().then_some(Person { socket })
     }
 
-    /// `None`: workers run tasks as who we are, or as users of their own. An error: as somebody else, or nobody vouches for us.
+    /// Finds a worker that vouches for the user. `None` if tasks already run as this user, or as isolated users. Fails if they would run as
+    /// another user, or if no worker can vouch.
     pub async fn find(client: &Client) -> anyhow::Result<Option<Person>> {
-        // One of an earlier build does not tell.
+        // A coordinator of an earlier build does not report this.
         let Ok(status) = client.get("/lote/status").await else { return Ok(None) };
         let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
         Person::among(&hosts, rustix::process::geteuid().as_raw(), Path::new(SOCKETS))
     }
 
-    /// As whom tasks run that no person vouches for, if that is not who we are.
+    /// The user that tasks without a voucher run as, if that is not the current user.
     pub async fn others(client: &Client) -> Option<String> {
         let status = client.get("/lote/status").await.ok()?;
         let own = rustix::process::geteuid().as_raw();
@@ -79,7 +80,7 @@ impl Person {
             let (id, name) = host["taskUser"].as_str()?.split_once(' ')?;
             (id.parse() != Ok(own)).then(|| name.to_owned())
         });
-        // One that is ours, or has users of its own, will do.
+        // One host that runs tasks as this user, or as isolated users, is enough.
         if let Some(all) = others.collect::<Option<Vec<String>>>()
             && let Some(name) = all.first()
         {
@@ -91,7 +92,7 @@ impl Person {
         Ok(None)
     }
 
-    /// A request with the word of a worker that this person makes it.
+    /// Adds a worker's voucher that this person makes the request.
     pub async fn vouched(&self, request: String) -> anyhow::Result<Value> {
         let voucher = tokio::time::timeout(ANSWER_WITHIN, self.voucher(request.as_bytes())).await;
         let voucher = voucher.context("the worker of this machine does not answer")??;
@@ -116,7 +117,7 @@ impl Person {
     }
 }
 
-/// Whether a host runs all tasks as this user; as whom else.
+/// Checks that a host runs all tasks as the user `own`. The error names the user that it uses instead.
 fn user_of(host: &Value, own: u32) -> Result<(), String> {
     let user = host["taskUser"].as_str().and_then(|user| user.split_once(' '));
     match user {

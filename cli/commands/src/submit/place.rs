@@ -9,12 +9,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Of the metadata of pools whose tasks run where they are submitted.
+/// The metadata key that marks a pool as created with `--here`.
 pub const HERE: &str = "lote-here";
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct PlaceOptions {
-    /// Run in the current folder, with your PATH and HOME; for workers that see the same files
+    /// Run in the current folder, with your PATH and HOME. If the machines lack the folder, a snapshot is sent and results come back (`lote
+    /// docs folder`)
     #[arg(long)]
     here: bool,
     /// Run in this folder of the worker's machine
@@ -29,13 +30,13 @@ pub struct PlaceOptions {
     /// Copy all variables from here, except those that give access to the cluster
     #[arg(long)]
     export_all: bool,
-    /// Programs read what `sbatch` prints.
+    /// Set for `sbatch`, which prints no extra notes because programs parse its output.
     #[arg(skip)]
     is_batch: bool,
 }
 
 impl PlaceOptions {
-    /// In this folder, as who submits it. `exports`: as `sbatch --export` has them.
+    /// Options to run in `folder` as the submitter. `exports` has the items of `sbatch --export`.
     pub fn of_batch<'a>(folder: PathBuf, exports: impl Iterator<Item = &'a str>) -> PlaceOptions {
         let mut place =
             PlaceOptions { here: true, cwd: Some(folder), is_batch: true, ..PlaceOptions::default() };
@@ -43,7 +44,7 @@ impl PlaceOptions {
         place
     }
 
-    /// As it is on a pool whose tasks run where they are submitted, unless they are sent elsewhere.
+    /// Applies the pool's `--here` default, unless the options name another folder.
     #[must_use]
     pub fn on(&self, pool: &Value) -> PlaceOptions {
         let is_here = |item: &Value| item["name"] == HERE;
@@ -51,24 +52,24 @@ impl PlaceOptions {
         PlaceOptions { here: self.here || (runs_here && self.cwd.is_none()), ..self.clone() }
     }
 
-    /// Whether it is to run as who submits it.
+    /// Whether tasks run in the submitter's folder, and thus as the submitter.
     pub fn is_here(&self) -> bool {
         self.here
     }
 
-    /// Whether files of this machine are there for the tasks as they are.
+    /// Whether tasks see local files at their own paths.
     pub fn is_shared(&self) -> bool {
         self.here || self.cwd.is_some()
     }
 
-    /// Says where to run, unless that was typed.
+    /// Sets the working directory, unless the command line has set it.
     pub fn enter(&mut self, folder: &str) {
         if !self.is_shared() {
             self.cwd = Some(folder.into());
         }
     }
 
-    /// `ALL`, `NONE`, `NAME` and `NAME=VALUE`, as `sbatch --export` has them; what was typed counts before that.
+    /// Applies the items of `sbatch --export`: `ALL`, `NONE`, `NAME` and `NAME=VALUE`. The command line takes precedence.
     pub fn export<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
         for name in names {
             match name.to_uppercase().as_str() {
@@ -79,7 +80,7 @@ impl PlaceOptions {
         }
     }
 
-    /// Where the process of a task starts. A command that runs here has the umask that it would have had here.
+    /// The working directory of a task's process. With `--here`, the process also inherits our umask.
     pub fn process(&self) -> anyhow::Result<Process> {
         Ok(Process {
             folder: self.folder()?,
@@ -89,7 +90,8 @@ impl PlaceOptions {
         })
     }
 
-    /// What later sources say wins: everything, the place, the file, single ones. `key`: of the account, which stays here.
+    /// Merges the tasks' variables; later sources win: `--export-all`, `--here`, `--env-file`, single variables. `key` is the account key,
+    /// which is withheld.
     pub fn environment(&self, key: &str) -> anyhow::Result<BTreeMap<String, String>> {
         let mut found = BTreeMap::new();
         if self.export_all {
@@ -98,7 +100,7 @@ impl PlaceOptions {
                 own.partition(|(name, value)| secrets::is_variable(name, value, key));
             found.extend(own);
             let names = secret.into_iter().map(|(name, _)| name);
-            // That our own settings are for us alone needs no word.
+            // Lote's own variables are withheld without a note.
             let names: Vec<String> = names.filter(|name| !name.starts_with("LOTE_")).collect();
             if !names.is_empty() && !self.is_batch {
                 eprintln!(
@@ -148,7 +150,7 @@ fn own_umask() -> u32 {
     own.bits()
 }
 
-/// The variables of this process that are text.
+/// The variables of this process that are valid UTF-8.
 fn exported() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -165,7 +167,7 @@ fn as_name(name: &str) -> anyhow::Result<String> {
     Ok(name.to_owned())
 }
 
-/// Without what nodes set themselves, and what belongs to this shell.
+/// Whether a variable is copied to tasks. Variables that nodes set, or that describe this shell, are not.
 fn is_exported(name: &str) -> bool {
     const OF_THE_SHELL: [&str; 4] = ["_", "OLDPWD", "PWD", "SHLVL"];
     is_name(name) && !OF_THE_SHELL.contains(&name) && !name.starts_with("AZ_BATCH_")

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 /// Where tasks run, and as whom.
 pub struct There {
     pub pool: String,
-    /// The pool, which may come later.
+    /// The result of fetching the pool, which may not exist yet.
     pub found: anyhow::Result<Value>,
     pub place: PlaceOptions,
     /// The container through which `--folder` travels as a tree, if the workers can unpack one.
@@ -57,7 +57,7 @@ impl There {
     }
 }
 
-/// A job as the cluster takes it.
+/// A job that is ready to be submitted.
 pub struct Plan {
     pub submission: Submission,
     /// Where the files that were sent along came from.
@@ -67,7 +67,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Sends the files.
+    /// Builds the submission and uploads its files.
     pub(super) async fn make(
         client: &Client,
         submit: &Submit,

@@ -1,4 +1,4 @@
-//! The pool that is meant where none is named.
+//! Chooses the pool for a job that names no pool.
 
 use super::person::Person;
 use crate::client::{Client, code_of};
@@ -40,7 +40,7 @@ async fn first(client: &Client, may_grow: bool) -> anyhow::Result<Value> {
         true => "with the cores of every machine".to_owned(),
         false => format!("for {} tasks at the same time", body["taskSlotsPerNode"]),
     };
-    // Others could neither read nor write there.
+    // Tasks that run as other users could not read or write the submitter's folder.
     let place = if are_us(client).await {
         pool::run_here(&mut body);
         "commands run in the folder where they are typed"
@@ -48,7 +48,7 @@ async fn first(client: &Client, may_grow: bool) -> anyhow::Result<Value> {
         "files that a command names go along with it"
     };
     match client.post("/pools", &body).await {
-        // Another first command was faster.
+        // A concurrent command has created the pool.
         Err(error) if code_of(&error) == "PoolExists" => {}
         made => {
             made.context("making a pool")?;
@@ -58,7 +58,7 @@ async fn first(client: &Client, may_grow: bool) -> anyhow::Result<Value> {
     Ok(body)
 }
 
-/// Whether tasks run as who we are. Workers of a cluster that has just begun are there in a moment.
+/// Whether tasks run as the current user. Waits briefly for the workers of a cluster that has just started.
 async fn are_us(client: &Client) -> bool {
     let own = rustix::process::geteuid().as_raw().to_string();
     let is_us = |host: &Value| {

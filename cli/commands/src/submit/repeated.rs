@@ -8,7 +8,7 @@ use lote_coordinator::api::native::submission::specs::for_schedule;
 use serde_json::Value;
 
 impl Submit {
-    /// An option that is given and has no meaning for a schedule, and what helps.
+    /// Finds a given option that schedules do not support, and returns it with a hint.
     fn unfit(&self) -> anyhow::Result<Option<(&'static str, &'static str)>> {
         const ONE: &str = "each job of a schedule runs one command, which may be a script that does it all";
         const SLOTS: &str = "jobs of schedules reserve slots alone, by --slots";

@@ -4,7 +4,7 @@ use lote_shared::model::{Demand, HostChoice, Resources};
 pub use lote_shared::typed::Memory;
 use std::str::FromStr;
 
-/// `x2` or `2`.
+/// The factor of `--retry-memory`: `x2` or `2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Growth(u8);
 
@@ -51,7 +51,7 @@ pub struct Wants {
     /// Give each task a machine to itself, with all of its cores and GPUs; in a pool of sizes, a node
     #[arg(long)]
     pub exclusive: bool,
-    /// Run in room that other jobs leave; tasks are requeued when those need it
+    /// Run on idle capacity; tasks are requeued when other jobs need it
     #[arg(long)]
     pub preemptible: bool,
     /// Run only on these hosts
@@ -63,7 +63,7 @@ pub struct Wants {
     /// Run only on hosts with all of these labels (`lote worker --label`); `a|b` is one of two
     #[arg(long, value_name = "LABEL", value_delimiter = ',')]
     label: Vec<String>,
-    /// Restart tasks that ran out of memory with this many times as much, e.g. x2, up to the largest machine's
+    /// Restart tasks that ran out of memory with their memory multiplied by this factor, e.g. x2, up to the largest machine's memory
     #[arg(long, value_name = "xN", requires = "memory")]
     retry_memory: Option<Growth>,
     /// Limits that each task counts against while it runs (`lote limit set NAME N`)

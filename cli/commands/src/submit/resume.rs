@@ -12,7 +12,7 @@ use lote_shared::typed::numbers::Range;
 use lote_shared::typed::shell;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The further run of a job that exists.
+/// An additional run of an existing job.
 #[derive(Debug)]
 pub(super) struct Resumed {
     run: NextRun,

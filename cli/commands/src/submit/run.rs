@@ -1,5 +1,5 @@
-//! `lote run`: a command on a pool as if it ran here. It reads what is given to `lote`, its output and its exit code are ours, and
-//! what ends `lote` ends it.
+//! `lote run`: runs a command on a pool as if it were local. It forwards input, output and the exit code, and a signal that ends `lote`
+//! also ends the command.
 
 use super::{Submit, input, make, new_name, slurm};
 use crate::client::{Client, code_of, part};
@@ -38,8 +38,8 @@ pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
     code_of_task(&task)
 }
 
-/// Makes the job, and prints what its task writes until that has ended; gives the task, or the code of who was told to end it.
-/// For a job from Slurm's commands, `begins` is called when the task has started.
+/// Creates the job, and prints its task's output until the task ends. Returns the task, or the exit code for an interrupting signal. For a
+/// job from Slurm's commands, `begins` is called when the task has started.
 pub async fn attend(
     client: &Client,
     submit: &mut Submit,
@@ -58,7 +58,7 @@ pub async fn attend(
         task = &mut printed => Ok(ControlFlow::Continue(task?)),
         code = ends.next() => {
             end(client, &job).await?;
-            // Print what the command writes at its end, unless the user asks a second time.
+            // Print the command's last output, unless the user interrupts again.
             tokio::select! {
                 _ = printed => {}
                 _ = ends.next() => {}
@@ -77,7 +77,7 @@ pub async fn begin(
     ensure!(!submit.resume, "--resume is an option of `lote job submit`");
     let job = submit.id.get_or_insert_with(new_name).clone();
     submit.wait = true;
-    // From here on there may be something to end.
+    // Catch signals from here on, because there may be a job to cancel.
     let mut ends = Ends::listen()?;
     let query = JobFilter { ids: vec![job.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
     let started = async {
@@ -115,7 +115,7 @@ pub async fn begin(
     Ok(ControlFlow::Continue((job, ends)))
 }
 
-/// Ends the job, if it has come to one.
+/// Cancels the job, if it was created.
 pub async fn end(client: &Client, job: &str) -> anyhow::Result<()> {
     match client.post_repeatable(&format!("/jobs/{}/terminate", part(job)), &json!({})).await {
         Err(error) if !["JobNotFound", "JobCompleted", "JobTerminating"].contains(&code_of(&error)) => {

@@ -1,4 +1,4 @@
-//! The options of `sbatch`, as they stand in the `#SBATCH` lines of a script. Pure; what becomes of them is for others to say.
+//! Parses the `#SBATCH` lines of a script. Pure; other modules apply the options.
 
 use super::getopt::Takes::{Maybe, Nothing, Value};
 use super::getopt::{self, OptionSpec, Part, ignored, refused, same, warns, works};
@@ -6,18 +6,18 @@ use super::getopt::{self, OptionSpec, Part, ignored, refused, same, warns, works
 /// An option of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Directive {
-    /// Counted from 1; 0 if it was typed, or comes from a variable.
+    /// The line number, from 1; 0 for an option from the command line or a variable.
     pub line: usize,
-    /// The long name, without dashes; another text if the line has something else.
+    /// The long name without dashes, or the original text if it is not a known option.
     pub option: String,
-    /// Empty if it has none.
+    /// Empty if the option has no value.
     pub value: String,
 }
 
 const SLURM: &str = "#SBATCH";
 /// Scripts for other schedulers start their directives with these prefixes.
 const OTHERS: &[&str] = &["#PBS", "#BSUB", "#$", "#COBALT", "#OAR", "#FLUX:"];
-/// All options of `sbatch`, and what becomes of them in that command. `lote job submit` follows some of them alone (`slurm.rs`).
+/// All options of `sbatch`, and how that command treats them. `lote job submit` supports only some (`slurm.rs`).
 pub const OPTIONS: &[OptionSpec] = &[
     works("account", 'A', Value, "kept and shown"),
     ignored("acctg-freq", ' ', Value, "usage is measured all the time"),
@@ -42,7 +42,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     refused("container-mounts", ' ', Value, "run podman or apptainer in the script"),
     ignored("contiguous", ' ', Nothing, "hosts have no order"),
     ignored("core-spec", 'S', Value, "no cores are set apart"),
-    ignored("cores-per-socket", ' ', Value, "cores are cores"),
+    ignored("cores-per-socket", ' ', Value, "CPU topology is not considered"),
     ignored("cpu-freq", ' ', Value, "the host decides"),
     // These abbreviations were unique in release 8974e15.
     same("cpus", "cpus-per-task", Value),
@@ -64,7 +64,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     works("export", ' ', Value, "`ALL`, `NONE`, names and `NAME=VALUE`"),
     refused("export-file", ' ', Value, "--export has names and values"),
     ignored("extra", ' ', Value, "a note for Slurm's own plug-ins"),
-    ignored("extra-node-info", 'B', Value, "cores are cores"),
+    ignored("extra-node-info", 'B', Value, "CPU topology is not considered"),
     ignored("get-user-env", ' ', Maybe, "the environment comes along"),
     refused("gid", ' ', Value, "the job runs with your groups"),
     ignored("gpu-bind", ' ', Value, "a job sees its own GPUs alone"),
@@ -76,7 +76,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     works("gres", ' ', Value, "`gpu:2` and `gpu:TYPE:2`, on each node"),
     ignored("gres-flags", ' ', Value, "a job sees its own GPUs alone"),
     works("help", 'h', Nothing, "names this table"),
-    ignored("hint", ' ', Value, "cores are cores"),
+    ignored("hint", ' ', Value, "CPU topology is not considered"),
     works("hold", 'H', Nothing, "waits for `scontrol release`"),
     works("ignore-pbs", ' ', Nothing, "no warning about `#PBS` lines, which are never followed"),
     works("input", 'i', Value, "the script's standard input, with the patterns of --output"),
@@ -114,10 +114,10 @@ pub const OPTIONS: &[OptionSpec] = &[
     ),
     works("nodes", 'N', Value, "so many machines; the script runs on the first"),
     works("ntasks", 'n', Value, "the script runs once, with the cores of all tasks"),
-    ignored("ntasks-per-core", ' ', Value, "cores are cores"),
+    ignored("ntasks-per-core", ' ', Value, "CPU topology is not considered"),
     works("ntasks-per-gpu", ' ', Value, "gives the number of tasks, or of GPUs"),
     works("ntasks-per-node", ' ', Value, "tasks on each host"),
-    ignored("ntasks-per-socket", ' ', Value, "cores are cores"),
+    ignored("ntasks-per-socket", ' ', Value, "CPU topology is not considered"),
     warns(
         "oom-kill-step",
         ' ',
@@ -144,18 +144,18 @@ pub const OPTIONS: &[OptionSpec] = &[
     works("quiet", 'Q', Nothing, "prints nothing"),
     refused("reboot", ' ', Nothing, "`lote node reboot` does it"),
     works("requeue", ' ', Nothing, "a job that loses its host starts again; the default"),
-    refused("reservation", ' ', Value, "there are no reservations; --partition names a pool"),
+    refused("reservation", ' ', Value, "there are no named reservations; use --partition"),
     ignored("resv-ports", ' ', Maybe, "ports are free for all"),
     ignored("segment", ' ', Value, "hosts have no order"),
     works("signal", ' ', Value, "`[B:]SIGNAL[@SECONDS]`, before the time limit"),
-    ignored("sockets-per-node", ' ', Value, "cores are cores"),
+    ignored("sockets-per-node", ' ', Value, "CPU topology is not considered"),
     warns("spread-job", ' ', Nothing, "--nodes sets the number of hosts"),
     ignored("stepmgr", ' ', Nothing, "steps run without a manager"),
-    ignored("switches", ' ', Value, "the network is not known"),
+    ignored("switches", ' ', Value, "network topology is not considered"),
     same("tasks-per-node", "ntasks-per-node", Value),
     works("test-only", ' ', Nothing, "checks the job and does not submit it"),
     ignored("thread-spec", ' ', Value, "no cores are set apart"),
-    ignored("threads-per-core", ' ', Value, "cores are cores"),
+    ignored("threads-per-core", ' ', Value, "CPU topology is not considered"),
     works("time", 't', Value, "ends the job after this time"),
     ignored("time-min", ' ', Value, "--time counts"),
     ignored("tmp", ' ', Value, "space for temporary files is not reserved"),
@@ -173,7 +173,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     refused("x11", ' ', Maybe, "jobs have no display"),
 ];
 
-/// All of them, up to the first line that is a command.
+/// The script's directives, up to its first command.
 pub fn directives(script: &str) -> Vec<Directive> {
     let mut all = Vec::new();
     for (line, text) in head(script) {
@@ -189,7 +189,7 @@ pub fn directives(script: &str) -> Vec<Directive> {
     all
 }
 
-/// Unlike in a shell, a `#` begins a remark in the middle of a word too.
+/// Strips a comment. Unlike in a shell, `#` also starts a comment in the middle of a word.
 fn without_remark(text: &str) -> &str {
     let (mut quote, mut is_escaped) = (None, false);
     for (at, letter) in text.char_indices() {
@@ -205,7 +205,7 @@ fn without_remark(text: &str) -> &str {
     text
 }
 
-/// The first line of a script that another batch system than Slurm would follow.
+/// The script's first directive for a scheduler other than Slurm.
 pub fn of_others(script: &str) -> Option<(usize, &str)> {
     let is_of_others = |text: &str| {
         let mut marks = OTHERS.iter().filter_map(|mark| text.strip_prefix(mark));
@@ -220,7 +220,7 @@ fn head(script: &str) -> impl Iterator<Item = (usize, &str)> {
     lines.take_while(|(_, line)| line.trim().is_empty() || line.trim_start().starts_with('#'))
 }
 
-/// The options in these words; what `sbatch` does not know is there as it was written.
+/// Parses words into options. Unknown options are returned as written.
 fn options(words: &[String]) -> impl Iterator<Item = (String, String)> {
     getopt::read(OPTIONS, words, false).into_iter().map(|part| match part {
         Part::Option { name, value } => (name.to_owned(), value),

@@ -1,6 +1,7 @@
-//! Where the files of a job came from, so that `lote job retry` sends what has changed since.
+//! Records where a job's files came from, so that `lote job retry` can send the changed ones.
 //!
-//! That is remembered on this machine. In the job itself others of the account could name any file of ours, and have it sent to them.
+//! The record stays on this machine. If it were in the job, other users of the account could edit it and make a retry upload any local
+//! file.
 
 use super::files::{Content, Files, SentFile, Summed, sent_in, sum_up};
 use super::text;
@@ -15,19 +16,19 @@ use std::fs::{self, DirBuilder, Metadata};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// Jobs that are remembered, and files of each.
+/// Limits on the number of recorded jobs, and of files per job.
 const JOBS_MAX: usize = 500;
 const FILES_MAX: usize = 10_000;
 /// Larger files are read again only if their length or their time says that they have changed.
 const READ_MAX: u64 = 64 * 1024 * 1024;
 const NAMED_MAX: usize = 5;
 
-/// What is remembered of a job.
+/// The local sources of one job's files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The time just before the CLI read the files to send them, in milliseconds since 1970.
     since: u64,
-    /// By the names that they have for the tasks.
+    /// The local paths, keyed by the names that tasks see.
     files: BTreeMap<String, PathBuf>,
 }
 
@@ -36,7 +37,7 @@ impl Origin {
         let place = |(name, content): (&String, &Content)| {
             let path = match content {
                 Content::File(path) => std::path::absolute(path).ok(),
-                // `lote job submit <fit.sh`
+                // The script came from standard input, as in `lote job submit <fit.sh`.
                 Content::Text(_) if name == SCRIPT => {
                     fs::read_link("/proc/self/fd/0").ok().filter(|path| path.is_file())
                 }
@@ -47,7 +48,7 @@ impl Origin {
         Origin { since: clock::wall().0, files: files.iter().filter_map(place).collect() }
     }
 
-    /// For a job with its files in this container. What cannot be written down is only not known later.
+    /// Saves the record for a job whose files are in `container`. A failure only loses the record, so it is ignored.
     pub fn remember(&self, client: &Client, job: &str, container: &str) {
         if !self.files.is_empty() && self.files.len() <= FILES_MAX {
             let _ = folder().and_then(|folder| self.write(&folder, &name(client, job, container)));
@@ -67,7 +68,7 @@ impl Origin {
         fs::write(folder.join(name), serde_json::to_vec(self).ok()?).ok()
     }
 
-    /// Where a file is, and what it is now.
+    /// A file's local path and current metadata.
     fn file(&self, name: &str) -> Option<(&Path, Metadata)> {
         let path = self.files.get(name)?;
         let found = fs::metadata(path).ok().filter(Metadata::is_file)?;
@@ -97,15 +98,15 @@ fn name(client: &Client, job: &str, container: &str) -> String {
     hasher.finalize().to_hex().to_string()
 }
 
-/// What has become of the files of a job since they were sent.
+/// The local changes to a job's files since they were sent.
 #[derive(Debug)]
 pub struct Changes {
     container: String,
-    /// What is in the container.
+    /// The files in the job's container.
     there: BTreeMap<String, SentFile>,
     origin: Option<Origin>,
     changed: Summed,
-    /// Their first copies run.
+    /// Files that no longer exist locally; the retry uses their uploaded copies.
     gone: Vec<String>,
 }
 
@@ -117,14 +118,14 @@ impl Changes {
         tokio::task::spawn_blocking(move || Changes::among(container, there, origin)).await?
     }
 
-    /// Blocking.
+    /// Compares the sent files with the local ones. Blocking.
     fn among(
         container: String,
         there: BTreeMap<String, SentFile>,
         origin: Option<Origin>,
     ) -> anyhow::Result<Changes> {
         let (mut here, mut gone) = (BTreeMap::new(), Vec::new());
-        // Those that end in a slash are empty folders.
+        // Names that end in a slash are empty folders.
         let files = there.iter().filter(|(name, _)| !name.ends_with('/') && *name != SUMS_FILE);
         for (name, facts) in files.filter(|_| origin.is_some()) {
             let Some((path, found)) = origin.as_ref().and_then(|origin| origin.file(name)) else {
@@ -147,7 +148,7 @@ impl Changes {
         Ok(Changes { container, there, origin, changed, gone })
     }
 
-    /// Where the job has them now.
+    /// The container that currently holds the job's files.
     pub fn container(&self) -> &str {
         &self.container
     }
@@ -156,7 +157,7 @@ impl Changes {
         self.changed.is_empty()
     }
 
-    /// What people are to know of the files that run.
+    /// Notes for the user about which versions of the files the retry uses.
     pub fn told(&self) -> Vec<String> {
         let mut told = Vec::new();
         if !self.changed.is_empty() {
@@ -175,7 +176,7 @@ impl Changes {
         told
     }
 
-    /// Sends them into a new container with the others.
+    /// Creates a new container with the changed and the unchanged files.
     pub async fn send(&mut self, client: &Client) -> anyhow::Result<NewFiles> {
         let is_checked = self.there.contains_key(SUMS_FILE);
         let content = |(name, facts): (&String, &SentFile)| {
@@ -206,7 +207,7 @@ impl Changes {
         Ok(NewFiles { container: all.send(client, tree).await.context("sending what has changed")?, sums })
     }
 
-    /// A job that runs them again can run them again itself.
+    /// Saves the origin for the retry too, so that it can be retried in turn.
     pub fn remember(&self, client: &Client, job: &str, container: &str) {
         if let Some(origin) = &self.origin {
             origin.remember(client, job, container);

@@ -1,4 +1,4 @@
-//! `lote shell`: a task with a terminal, which is this one.
+//! `lote shell`: submits a task that is attached to the local terminal.
 
 use super::run::begin;
 use super::{Submit, lists, named};
@@ -12,7 +12,7 @@ use lote_shared::model::{Terminal, TerminalSize};
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
-/// Goes where the user stands, if the machine has that folder, and starts the shell of whom the task runs as.
+/// Enters the user's current folder if the machine has it, and starts the shell of the task's user.
 const START: &str = "cd -- \"$1\" 2>/dev/null; SHELL=$(getent passwd \"$(id -u)\" | cut -d: -f7); \
                      case \"$SHELL\" in */nologin|*/false|'') SHELL=$(command -v bash || echo /bin/sh);; esac; export SHELL; \
                      exec \"$SHELL\" -i";
@@ -50,7 +50,7 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
     open(&client, &mut submit, |_| {}).await
 }
 
-/// Makes the job, and stays with its terminal until that ends or the user leaves it. `begins` is called when it has started.
+/// Creates the job, and attaches to its terminal until it ends or the user detaches. `begins` is called when the task has started.
 pub async fn open(
     client: &Client,
     submit: &mut Submit,

@@ -1,4 +1,4 @@
-//! Batch scripts for Slurm: what their `#SBATCH` lines ask for, as far as it has an equal here, and the variables that they read.
+//! Supports Slurm batch scripts: maps their `#SBATCH` lines to Lote's options, and sets the Slurm variables that they read.
 //!
 //! Options on the command line override the script's. A directive that would change results is followed or refused; others get a note.
 
@@ -17,9 +17,9 @@ use std::io::Read;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
-/// As much of a script is read; its options are at the beginning.
+/// Only this much of a script is read, because its options are at the top.
 const SCRIPT_MAX: u64 = 1024 * 1024;
-/// Without an equal, and with them the script would do something else.
+/// Directives that have no equivalent, and that cannot be ignored without changing the script's behaviour.
 const REFUSED: [(&str, &str); 6] = [
     ("begin", "take the line out, and use `lote job submit --begin`"),
     ("container-image", "take the line out; pools of the Batch interface run containers"),
@@ -50,19 +50,19 @@ pub struct ScriptRequest {
     pub tasks: Option<u32>,
 }
 
-/// Options of a job. Those that count before others come later.
+/// A job's options, in ascending order of precedence.
 #[derive(Debug, Clone)]
 pub struct Lines(pub Vec<Directive>);
 
 impl Lines {
-    /// The last one with an option counts.
+    /// Removes an option, and returns its last occurrence.
     pub fn take(&mut self, option: &str) -> Option<Directive> {
         let found = self.0.iter().rev().find(|line| line.option == option).cloned();
         self.0.retain(|line| line.option != option);
         found
     }
 
-    /// The value that counts for an option, which stays.
+    /// The effective value of an option, without removing it.
     pub fn value(&self, option: &str) -> Option<&str> {
         self.0.iter().rfind(|line| line.option == option).map(|line| line.value.as_str())
     }
@@ -71,8 +71,8 @@ impl Lines {
         self.take(option).map(|line| line.parsed(&line.value)).transpose()
     }
 
-    /// Takes out the numbers of tasks, the time limit, `--no-requeue` and what the tasks ask of their machines, and has a job submitted with them as far
-    /// as that was not typed. The job has `nodes` machines.
+    /// Moves the task numbers, the time limit, `--no-requeue` and the resource requests into `submit`, unless the command line has set
+    /// them. The job has `nodes` machines.
     pub fn fill(&mut self, submit: &mut Submit, nodes: u32) -> anyhow::Result<ScriptRequest> {
         let mut asked = ScriptRequest { is_batch: true, ..ScriptRequest::default() };
         if let Some(line) = self.take("array")
@@ -133,7 +133,7 @@ fn script(submit: &Submit) -> Option<String> {
     Some(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Names the lines that `lote run` leaves aside, as `srun` does.
+/// Tells the user which directives `lote run` ignores; `srun` ignores them too.
 pub fn pass_over(submit: &mut Submit) {
     let Some(script) = script(submit) else { return };
     submit.asked.is_batch = !directives(&script).is_empty();
@@ -153,7 +153,7 @@ fn say_others(script: &str) {
     }
 }
 
-/// Fills in what was not typed.
+/// Applies the script's directives to the options that the command line left unset.
 pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
     let Some(script) = script(submit) else { return Ok(()) };
     say_others(&script);
@@ -188,7 +188,7 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
         let warning: Warning = line.parsed(&line.value)?;
         match warning.is_for_shell() {
             true => submit.streams.warn(warning),
-            // It is for what srun starts, and would end the script.
+            // Without `B:` the signal is meant for steps of `srun`, and would kill the script.
             false => lines.0.push(line),
         }
     }
@@ -205,7 +205,7 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Cores, memory, GPUs and licences. On each of its `nodes` machines a job has what its tasks there have together.
+/// Reads cores, memory, GPUs and licences. On each of its `nodes` machines, a job requests the sum for its tasks there.
 fn of_machine(
     lines: &mut Lines,
     submit: &mut Submit,
@@ -254,7 +254,7 @@ fn of_machine(
     let of_gpus = lines.parsed::<u32>("cpus-per-gpu")?.zip(wants.gpu_count());
     let cores = of_tasks.max(of_gpus.map(|(each, gpus)| each.saturating_mul(gpus)));
     wants.cores = wants.cores.or(cores.filter(|cores| *cores > 0));
-    // 0 is all that a machine has, which is what tasks have that ask for none.
+    // In Slurm, 0 means all of a machine's memory. Here that equals making no memory request.
     for option in ["mem", "mem-per-cpu", "mem-per-gpu"] {
         let line = lines.take(option);
         lines.0.extend(line.filter(|line| line.value.trim_end_matches(char::is_alphabetic) != "0"));
@@ -271,7 +271,7 @@ fn of_machine(
     Ok(())
 }
 
-/// Kind and number in `2`, `a100:2`, `:2`, `:a100:2(S:0)`; one if there is no number.
+/// Parses the GPU type and count from `2`, `a100:2`, `:2` or `:a100:2(S:0)`. The count defaults to 1.
 pub fn gpus(text: &str) -> Option<(&str, u32)> {
     let text = text.split('(').next()?.trim_start_matches(':');
     if text.contains(',') {
@@ -284,7 +284,7 @@ pub fn gpus(text: &str) -> Option<(&str, u32)> {
     }
 }
 
-/// `afterok:a:b,afterany:c`.
+/// Parses dependencies such as `afterok:a:b,afterany:c`.
 fn after(line: &Directive) -> anyhow::Result<Vec<After>> {
     let mut all = Vec::new();
     let is_mixed = line.value.contains(',') && line.value.contains('?');
@@ -308,8 +308,8 @@ fn left(lines: &[Directive]) -> String {
     said.collect::<Vec<_>>().join(", ")
 }
 
-/// Maps Slurm's variables to those of Lote's nodes. A program that reads them for another reason would take
-/// itself for a part of a Slurm job, so others than batch scripts have the numbers of arrays alone.
+/// Maps Slurm's variables to those of Lote's nodes. Programs other than batch scripts get only the array variables, because they could
+/// otherwise assume that they run under Slurm.
 pub fn variables(submit: &Submit, place: &PlaceOptions, id: &str) -> BTreeMap<String, String> {
     let Some(script) = script(submit) else { return BTreeMap::new() };
     let ScriptRequest { is_batch, name, cores, tasks, .. } = &submit.asked;
@@ -323,7 +323,7 @@ pub fn variables(submit: &Submit, place: &PlaceOptions, id: &str) -> BTreeMap<St
             "SLURM_ARRAY_TASK_MIN" => submit.array.as_ref()?.ranges().first()?.first.to_string(),
             "SLURM_ARRAY_TASK_MAX" => submit.array.as_ref()?.last().to_string(),
             _ if !is_batch => return None,
-            // Scripts name files and folders by it, and those of an array run side by side.
+            // Scripts name files after the job id, so each task of an array needs its own.
             "SLURM_JOB_ID" | "SLURM_JOBID" if is_many => "${AZ_BATCH_JOB_ID}_${AZ_BATCH_TASK_ID}".to_owned(),
             "SLURM_JOB_ID" | "SLURM_JOBID" => "$AZ_BATCH_JOB_ID".to_owned(),
             "SLURM_JOB_NAME" => name.clone().unwrap_or_else(|| id.to_owned()),
@@ -350,7 +350,7 @@ pub fn variables(submit: &Submit, place: &PlaceOptions, id: &str) -> BTreeMap<St
             Some(value) => {
                 found.insert(variable.to_owned(), value);
             }
-            // Sbatch sets some only if they are asked for, so scripts have a value for that.
+            // The script has a default for this variable, since `sbatch` sets some variables only on request.
             None if behind.starts_with([':', '-', '+']) => {}
             None => {
                 missing.insert(variable);

@@ -6,7 +6,7 @@ use lote_shared::typed::lists::{List, placeholders};
 /// The separators that errors suggest, each as it is typed.
 const SEPARATORS: [(&str, &str); 5] =
     [("\t", r"'\t'"), (";", "';'"), (",", "','"), ("|", "'|'"), (" ", "' '")];
-/// Guesses about a file come from its first so many lines.
+/// The number of lines from which a file's format is guessed.
 const SAMPLE: usize = 100;
 /// Messages quote so many characters of a line.
 const QUOTED_MAX: usize = 60;

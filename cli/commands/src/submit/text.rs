@@ -1,4 +1,4 @@
-//! Text as editors and shells of all systems save it.
+//! Decodes text files with the encodings and line ends of any operating system.
 
 use anyhow::{Context, ensure};
 use std::fs::File;
@@ -17,7 +17,7 @@ pub fn read(file: &Path) -> anyhow::Result<String> {
     decoded(&bytes).with_context(|| format!("reading {}", file.display()))
 }
 
-/// With the line ends of Unix; UTF-16 begins with a mark that says so.
+/// Decodes text and converts its line ends to `\n`. UTF-16 is recognised by its byte order mark.
 pub fn decoded(bytes: &[u8]) -> anyhow::Result<String> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
@@ -35,7 +35,7 @@ pub fn decoded(bytes: &[u8]) -> anyhow::Result<String> {
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-/// A script as it is sent. One in another encoding stays as it is, except for the line ends of Windows.
+/// Normalises a script for sending. In an unknown encoding, only Windows line ends are converted.
 pub fn of_script(bytes: Vec<u8>) -> Vec<u8> {
     let lines = || bytes.split(|byte| *byte == b'\n');
     match decoded(&bytes) {
@@ -47,7 +47,7 @@ pub fn of_script(bytes: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// Whether no kernel will find the program that the first line names.
+/// Whether the `#!` line ends in a carriage return, so that the kernel cannot find the interpreter.
 pub fn has_foreign_first_line(script: &Path) -> bool {
     let mut begin = Vec::new();
     let read = File::open(script).and_then(|file| file.take(256).read_to_end(&mut begin));

@@ -9,7 +9,7 @@ use std::path::{Component, Path};
 
 /// Files that a command only names are sent up to this total size; larger ones need `--file`.
 const NAMED_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// These run a script that is named behind them. There is a `python3.13` as well.
+/// Programs that take a script as an argument. Their names may end in a version, as in `python3.13`.
 const INTERPRETERS: [&str; 14] = [
     "Rscript", "bash", "dash", "fish", "julia", "ksh", "lua", "node", "octave", "perl", "php", "ruby", "sh",
     "zsh",
@@ -25,7 +25,7 @@ pub struct What {
 }
 
 impl What {
-    /// `command`: without what stands for many.
+    /// `command` is the command without its `:::` lists.
     pub fn of(submit: &Submit, command: &[String], place: &PlaceOptions) -> anyhow::Result<What> {
         let mut files = Files::of(&submit.carried)?;
         let Some(program) = command.first() else {
@@ -68,8 +68,8 @@ impl What {
         Ok(What { start, command: command.to_vec(), files })
     }
 
-    /// For tasks that run as a person: others must not change on its way what they get. A short script or input becomes a part of the
-    /// task, and files are compared with their hashes before the command begins.
+    /// Protects the inputs of tasks that run as a person against tampering. A short script or input is embedded in the task, and files are
+    /// checked against their hashes before the command starts.
     pub fn bind(&mut self, process: &mut Process) -> anyhow::Result<()> {
         if let Some((name, text)) =
             self.start.file().and_then(|name| Some((name, self.files.take_text(name)?)))
@@ -101,8 +101,8 @@ pub fn script(command: &[String]) -> Option<&Path> {
     script.map(Path::new)
 }
 
-/// The files here that a command names, without which it could not run elsewhere: the program or script; and all others, if nobody
-/// said what is to go along. What is to come back is a result, and need not be there before.
+/// The local files that a command names and needs: its program or script, and with `all` every other named file. Files that match `results`
+/// are outputs, and are left out.
 fn named<'a>(command: &'a [String], results: &[String], all: bool) -> Vec<&'a Path> {
     let is_here = |file: &&Path| {
         let is_below = file.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
@@ -112,7 +112,7 @@ fn named<'a>(command: &'a [String], results: &[String], all: bool) -> Vec<&'a Pa
     let program = command.first().filter(|program| program.contains('/')).map(Path::new);
     let script = script(command).filter(|script| Some(*script) != program);
     let own = program.into_iter().chain(script).filter(is_here);
-    // Also `--config=a.toml`.
+    // A file may also be an option's value: `--config=a.toml`.
     let values = words.iter().map(|word| match word.split_once('=') {
         Some((option, value)) if option.starts_with('-') => Path::new(value),
         _ => Path::new(word),

@@ -18,7 +18,7 @@ use std::process::{Command, ExitCode};
 pub fn main(words: &[OsString]) -> ExitCode {
     let Err(error) = become_job(words);
     eprintln!("lote: {error:#}");
-    // As shells say that a program cannot run.
+    // The exit code that shells use for a program that cannot be executed.
     ExitCode::from(126)
 }
 
@@ -30,7 +30,7 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
         std::env::var(order::VARIABLE).context("`lote slurm inside` is for jobs that sbatch submits")?;
     let order: Order =
         serde_json::from_str(&text).with_context(|| format!("reading the variable {}", order::VARIABLE))?;
-    // It is for steps, whose `srun` gives it back to them.
+    // The script ignores a signal that is meant for steps; `srun` restores it for them.
     order.steps_signal.iter().try_for_each(|signal| sys::ignore(signal)).context("--signal")?;
     let mut command = Command::new(program);
     command.args(arguments);

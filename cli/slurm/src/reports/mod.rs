@@ -19,7 +19,7 @@ const PARSABLE_2: OptionSpec = works("parsable2", 'P', Nothing, "`|` between col
 const VERSION: OptionSpec =
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like");
 
-/// The recent usage by which people take turns.
+/// The recent usage that decides the fair-share order.
 #[derive(Debug, Deserialize)]
 struct Shares {
     people: Vec<Share>,

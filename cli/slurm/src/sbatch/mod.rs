@@ -1,4 +1,4 @@
-//! `sbatch`: submits a script, as who calls it and with their environment.
+//! `sbatch`: submits a script that runs as the caller, with the caller's environment.
 
 pub mod rare;
 mod script;
@@ -78,7 +78,7 @@ pub fn refused(error: &anyhow::Error) -> End {
     }
 }
 
-/// Options from all places. The command line counts before variables, these before the script.
+/// Merges the options from all sources. The command line overrides variables, which override the script.
 pub fn lines(
     call: &Call,
     script: &str,
@@ -99,7 +99,7 @@ pub fn lines(
         let named = VARIABLES.iter().find(|(variable, _)| *variable == name);
         let option =
             named.map_or_else(|| name.to_lowercase().replace('_', "-"), |(_, option)| (*option).to_owned());
-        // Others are notes for Slurm's own programs.
+        // Variables that name no option are internal to Slurm.
         if OPTIONS.iter().any(|known| known.name == option) {
             all.push(Directive { line: 0, option, value });
         }
@@ -109,7 +109,7 @@ pub fn lines(
         option: option.to_owned(),
         value: value.to_owned(),
     }));
-    // Templates leave lists empty where their user named nothing. That also takes back what was said before.
+    // Job templates often leave a list empty. An empty list also cancels earlier values of the option.
     for list in LISTS {
         let last = all.iter().rfind(|line| line.option == list);
         let is_empty = last.is_some_and(|line| line.value.is_empty());
@@ -117,7 +117,7 @@ pub fn lines(
     }
     let untyped = all.iter().filter(|line| !call.has(&line.option));
     COMMAND.judge(untyped.map(|line| (line.option.as_str(), line.value.as_str())))?;
-    // These are three ways to say one thing.
+    // The three memory options override each other.
     let is_memory = |line: &Directive| ["mem", "mem-per-cpu", "mem-per-gpu"].contains(&line.option.as_str());
     if let Some(last) = all.iter().rev().find(|line| is_memory(line)).map(|line| line.option.clone()) {
         all.retain(|line| !is_memory(line) || line.option == last);
@@ -130,9 +130,9 @@ pub fn lines(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Files,
-    /// It goes to this command, which stays with the job.
+    /// The output goes to the named command, which stays attached to the job.
     Attended(&'static str),
-    /// It is checked and not submitted.
+    /// The job is only checked, not submitted.
     Test,
 }
 
@@ -202,7 +202,7 @@ fn dependency_problem(why: impl std::fmt::Display) -> End {
     failed(format!("Batch job submission failed: Job dependency problem: {why}"))
 }
 
-/// The limits that `--propagate` names. Slurm takes all of them along unless it is told otherwise.
+/// The resource limits that `--propagate` names. As in Slurm, the default is all of them.
 fn limits(list: Option<&str>) -> Result<Vec<Limit>, End> {
     let list = list.unwrap_or_default().to_uppercase();
     let named = |name: &str| {
@@ -219,7 +219,7 @@ fn limits(list: Option<&str>) -> Result<Vec<Limit>, End> {
     }
 }
 
-/// `ALL,A=1,B='x,y'`; names that are not set here are left out.
+/// Parses `ALL,A=1,B='x,y'`, and drops the names of unset variables.
 pub fn exports(text: &str) -> Vec<String> {
     let (mut all, mut one, mut quote) = (Vec::new(), String::new(), None);
     for letter in text.chars() {
@@ -245,7 +245,7 @@ pub fn exports(text: &str) -> Vec<String> {
 
 /// Collects the options that the job's processes and Slurm's other commands need later.
 fn order(lines: &mut Lines, script: &Script, folder: &Path) -> Order {
-    // These are read again with what the job asks of machines.
+    // These options stay in `lines`, because the resource request needs them too.
     let gpus_asked = lines.value("gpus").map(str::to_owned);
     let ntasks_per_node = lines.value("ntasks-per-node").and_then(|text| text.parse().ok());
     let mut text = |option: &str| lines.take(option).map(|line| line.value).filter(|value| !value.is_empty());
@@ -274,7 +274,7 @@ fn order(lines: &mut Lines, script: &Script, folder: &Path) -> Order {
     }
 }
 
-/// The least and the most machines of a job. Without `--nodes` it has the hosts that it names, and at most one for each task.
+/// The minimum and maximum number of machines. Without `--nodes`, a job gets the hosts that it names, and at most one per task.
 fn node_counts(lines: &Lines, hosts: Option<&HostChoice>) -> Result<(u32, u32), String> {
     let number = |option: &str| lines.value(option)?.parse::<u32>().ok().filter(|number| *number > 0);
     let (tasks, per_node) = (number("ntasks"), number("ntasks-per-node"));
@@ -328,7 +328,7 @@ impl Draft {
         })
     }
 
-    /// The job on so many machines.
+    /// Builds the job for `nodes` machines.
     pub fn on(&self, nodes: u32) -> Result<(Order, Submit), End> {
         let exports = self.wishes.exports.iter().map(String::as_str);
         let place = PlaceOptions::of_batch(PathBuf::from(&self.order.work_dir), exports);
@@ -338,7 +338,7 @@ impl Draft {
     }
 }
 
-/// Adds what a job asks of machines.
+/// Adds the job's resource requests.
 fn complete(order: &mut Order, lines: &mut Lines, submit: &mut Submit) -> Result<(), End> {
     let for_each_core = lines.0.iter().any(|line| line.option == "mem-per-cpu");
     let least = lines.parsed::<u32>("mincpus").map_err(failed)?;
@@ -375,7 +375,7 @@ fn complete(order: &mut Order, lines: &mut Lines, submit: &mut Submit) -> Result
     Ok(())
 }
 
-/// The job of a script, as far as `lote job submit` has no options for it.
+/// Collects the job's settings that `lote job submit` has no options for.
 fn batch(mut order: Order, script: &Script, wishes: &Wishes) -> Batch {
     let for_steps = wishes.warning.as_ref().filter(|warning| !warning.is_for_shell());
     order.steps_signal = for_steps.map(|warning| warning.member().signal.clone());
@@ -489,7 +489,7 @@ pub async fn prepare(script: Script, lines: Lines, kind: Kind) -> Result<(Client
     submit.wants.exclusive = of_machines && std::mem::take(&mut draft.wishes.takes_node);
     order.is_exclusive = submit.wants.exclusive;
     if order.nodes > 1 && !of_machines {
-        // The job has its nodes alone, with the cores of their size.
+        // The job has exclusive nodes, so the node size decides its cores.
         submit.wants.cores = None;
     }
     order.partition = submit.pool.clone().unwrap_or_default();
@@ -531,7 +531,7 @@ pub async fn prepare(script: Script, lines: Lines, kind: Kind) -> Result<(Client
     Ok((client, submit))
 }
 
-/// Until no task is left; the highest exit code, or 1 for another failure.
+/// Waits for all tasks. Returns the highest exit code, or 1 for any other failure.
 async fn wait(client: &Client, number: u64) -> Result<u8, End> {
     let mut pause = LOOK_FIRST;
     loop {

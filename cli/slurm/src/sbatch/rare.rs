@@ -11,7 +11,7 @@ use lote_shared::typed::Memory;
 
 pub fn read(lines: &Lines, user: &str, warnings: &mut Vec<String>) -> Result<RareOptions, String> {
     let text = |option: &str| lines.value(option).filter(|value| !value.is_empty()).map(str::to_owned);
-    // The reader of the job's size refuses wrong numbers.
+    // Invalid numbers are reported where the job's size is parsed.
     let number = |option: &str| lines.value(option)?.parse().ok();
     lines.value("distribution").map(str::parse::<Distribution>).transpose()?;
     Ok(RareOptions {

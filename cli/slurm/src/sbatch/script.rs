@@ -8,14 +8,14 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// As Slurm has it.
+/// The size limit of a script, as in Slurm.
 const SCRIPT_MAX: u64 = 4 * 1024 * 1024;
 
 /// The script that runs, and the job's default name.
 pub struct Script {
     pub content: Vec<u8>,
     pub name: String,
-    /// For people.
+    /// The path to display.
     pub path: String,
     pub arguments: Vec<String>,
     /// The first word of the task's command line.
@@ -23,7 +23,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// One of our own, whose only line gets these words.
+    /// Generates a one-line script that gets `words` as its arguments.
     pub fn of_words(program: &str, line: &str, words: Vec<String>) -> Script {
         let name = words.first().map(Path::new).and_then(Path::file_name);
         Script {
@@ -96,7 +96,7 @@ impl Script {
     }
 }
 
-/// In the folder, then on the PATH.
+/// Looks for the script in the current folder, then on the PATH.
 fn find(file: &str) -> Option<PathBuf> {
     let here = std::path::absolute(file).ok()?;
     if here.is_file() || file.contains('/') {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The order that comes of these words, lines of a script and variables.
+/// Builds the order from a command line, a script and variables.
 fn ordered(words: &str, script: &str, variables: &[(&str, &str)]) -> Result<(Order, Submit), String> {
     let said = |end| match end {
         End::Printed(text) | End::Failed(text) => text,

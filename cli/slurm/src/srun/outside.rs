@@ -1,4 +1,4 @@
-//! `srun` where there is no job yet: it submits one for this step, prints what the step writes, and ends as it does.
+//! `srun` outside a job: submits a job for the step, prints the step's output, and exits with its code.
 
 use super::request::{Request, Stream};
 use super::{COMMAND, failed};
@@ -10,9 +10,9 @@ use crate::step::launcher::terminal_size;
 use lote_cli::submit::input::{self, Input};
 use std::process::ExitCode;
 
-/// The same command in the job, where it starts the step.
+/// The job's script, which calls `srun` again to start the step.
 const STEP: &str = "exec \"$LOTE_PROGRAM\" slurm srun \"$@\"";
-/// Options that are for the step. Those of the second list are for the job as well.
+/// Options that apply only to the step. The options in `OF_BOTH` also apply to the job.
 const OF_STEPS: [&str; 13] = [
     "disable-status",
     "error",

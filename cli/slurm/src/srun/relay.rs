@@ -1,4 +1,4 @@
-//! Has an `srun` on a job's first machine run a step, and lends that `srun` our streams, terminal and signals.
+//! Delegates a step to an `srun` on the job's first machine, and forwards our streams, terminal and signals to it.
 
 use crate::call::{self, Call};
 use crate::inside::hosts;
@@ -20,14 +20,14 @@ use lote_cli::submit::place::PlaceOptions;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
-/// From one of the job's other machines. The ledger of its steps is on the first.
+/// Relays from another machine of the job, because the ledger of steps is on the first machine.
 pub fn to_first_machine(call: &Call, agent: &str) -> anyhow::Result<u8> {
     let launch = launch(call, std::env::vars_os().collect())?;
     let socket = hosts::connect(agent, &launch).context("reaching the job's first machine")?;
     follow(Signals::hold(), agent.to_owned(), socket, launch)
 }
 
-/// From outside the job, through a coordinator.
+/// Relays from outside the job, through a coordinator.
 pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
     let (path, variables) = lote_cli::block_on_one(async {
         let client = call::client()?;
@@ -70,7 +70,7 @@ async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
     let path = guest_path(&job, &task);
     // The coordinator says whether the job needs a voucher.
     Ok(match Person::find(client).await.ok().flatten() {
-        // The client encodes the query, apart from the sign that ends a value.
+        // The client encodes the query, except for `&`.
         Some(person) => {
             format!("{path}?voucher={}", person.vouched(path.clone()).await?.to_string().replace('&', "%26"))
         }
@@ -81,7 +81,7 @@ async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
 fn launch(call: &Call, variables: Variables) -> anyhow::Result<Launch> {
     let mut folder = std::env::current_dir().context("getcwd failed")?;
     folder.extend(call.get("chdir"));
-    // Options without an effect have been named here.
+    // Leave out ignored options, because this process has already warned about them.
     let words = super::COMMAND.words(
         &call.clone().only(|name| !["jobid", "chdir"].contains(&name) && super::COMMAND.follows(name)),
     );

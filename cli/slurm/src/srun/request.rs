@@ -35,7 +35,7 @@ pub enum Stream {
     All,
     None,
     One(u32),
-    /// With patterns.
+    /// A file name, which may contain patterns.
     File(String),
 }
 
@@ -89,7 +89,7 @@ fn count(call: &Call, name: &str) -> Result<Option<u32>, String> {
     Ok(number(call, name)?.map(NonZeroU32::get))
 }
 
-/// The least and the most of `--nodes`: `2` or `2-4`.
+/// Parses the minimum and maximum of `--nodes`: `2` or `2-4`.
 pub fn node_range(text: &str) -> Result<(u32, u32), String> {
     let (least, most) = text.split_once('-').unwrap_or((text, text));
     let (least, most): (NonZeroU32, NonZeroU32) = (parse("nodes", least)?, parse("nodes", most)?);

@@ -8,14 +8,14 @@ use libc::{SIGINT, SIGKILL, SIGTERM};
 /// Within this time a second Ctrl-C ends the step.
 const AGAIN_WITHIN_MS: u64 = 1_000;
 
-/// When a step ends before its tasks do.
+/// The rules for ending a step early.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rules {
     pub ends_on_failure: bool,
     /// One Ctrl-C is enough.
     pub ends_at_once: bool,
     pub limit_ms: Option<u64>,
-    /// Counted from the end of the first task.
+    /// How long the other tasks may run after the first task has ended.
     pub patience_ms: Option<u64>,
     /// The only task is another `srun`, which applies the rules and prints the messages.
     pub is_relay: bool,
@@ -65,9 +65,9 @@ pub struct Course {
     tasks: Vec<Task>,
     end: StepEnd,
     pub over_memory: Option<OverMemory>,
-    /// The exit that ended the step. The tasks that `srun` ends in turn do not hide it.
+    /// The exit that ended the step. The exits of tasks that `srun` then kills do not replace it.
     verdict: Option<Exit>,
-    /// The first rank that has ended although the ranks of MPI would need it.
+    /// The first rank that exited while the other MPI ranks still need it.
     deserter: Option<usize>,
     first_end_ms: Option<u64>,
     interrupted_ms: Option<u64>,
@@ -194,7 +194,7 @@ impl Course {
         }
     }
 
-    /// The first Ctrl-C asks, the second one ends, and a third one kills.
+    /// The first Ctrl-C only prints a message, the second ends the tasks, and the third kills them.
     fn interrupt(&mut self, now_ms: u64) {
         let is_again = self.interrupted_ms.replace(now_ms).is_some_and(|at| now_ms - at < AGAIN_WITHIN_MS);
         if self.is_ending {

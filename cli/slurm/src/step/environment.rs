@@ -1,4 +1,4 @@
-//! The surroundings that a step takes from its `srun`, and those that it takes from each machine.
+//! The environment of a step: the part that it inherits from `srun`, and the part that comes from each machine.
 
 use super::wire::Launch;
 use crate::order::variables::{OF_SRUN, TMPDIR, is_of_a_job, is_of_a_rank};
@@ -83,7 +83,7 @@ pub fn exported(exports: &[String]) -> Variables {
     std::env::vars_os().filter(|(name, _)| passes(name)).chain(set).collect()
 }
 
-/// Gives this thread the surroundings of a launch, for its tasks to inherit. Returns their variables.
+/// Applies a launch's process settings to this thread, for its tasks to inherit. Returns their variables.
 pub fn enter(launch: &Launch) -> Variables {
     umask(Mode::from_bits_truncate(launch.umask));
     for (limit, wanted) in &launch.limits {

@@ -100,7 +100,7 @@ impl Launcher {
                     Effect::Signal(signal) => (signal, true),
                     Effect::SignalOthers(signal) => (signal, false),
                     Effect::Say(text) => {
-                        // In one piece, as tasks write to the same file.
+                        // Write the line in one call, because tasks write to the same file.
                         let line = format!("srun: {text}{}\n", if raw.is_some() { "\r" } else { "" });
                         let _ = io::stderr().write_all(line.as_bytes());
                         continue;

@@ -28,7 +28,7 @@ pub enum Gpus {
     PerTask(u32),
 }
 
-/// Each group of so many tasks on a node sees the next so many of the step's GPUs.
+/// Binds each group of consecutive tasks on a node to the next group of the step's GPUs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Binding {
     pub tasks: u32,
@@ -40,7 +40,7 @@ pub struct Binding {
 pub enum Distribution {
     #[default]
     Block,
-    /// So many ranks to each node in turn.
+    /// Blocks of this many ranks go to the nodes in turn.
     Plane(NonZeroU32),
     /// The list of hosts names the node of each rank.
     Arbitrary,
@@ -49,7 +49,7 @@ pub enum Distribution {
 impl FromStr for Distribution {
     type Err = String;
 
-    /// The parts behind the first concern sockets and cores, and change only the speed.
+    /// Reads only the first level. The levels for sockets and cores affect only speed.
     fn from_str(text: &str) -> Result<Distribution, String> {
         match text.to_lowercase().split([':', ',']).next().unwrap_or_default() {
             "" | "*" | "block" | "pack" | "nopack" => Some(Distribution::Block),
@@ -69,7 +69,7 @@ pub struct Demand {
     pub tasks: Option<u32>,
     pub tasks_per_node: Option<u32>,
     pub tasks_per_gpu: Option<u32>,
-    /// The least and the most.
+    /// The minimum and maximum number of nodes.
     pub nodes: Option<(u32, u32)>,
     pub hosts: Vec<String>,
     pub except: Vec<String>,

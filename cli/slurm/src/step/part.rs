@@ -30,7 +30,7 @@ const FILES_PER_TASK: u64 = 8;
 const KILLED: u8 = 128 + 9;
 const MARK_WITHIN: Duration = Duration::from_millis(300);
 
-/// `lote slurm part [HASH]`, whose standard input is the socket to the launcher. With a hash it takes only the launch that has it.
+/// `lote slurm part [HASH]`, whose standard input is the socket to the launcher. With a hash, it accepts only the matching launch.
 pub fn main(hash: Option<&str>) -> anyhow::Result<()> {
     // The signal that ends a job must not end this process, which carries the last output of the tasks.
     Signals::hold();
@@ -98,7 +98,7 @@ pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads the keeper's mark. Where the kernel kills, the keeper notices a moment later.
+/// Reads the keeper's out-of-memory marker. After a kill by the kernel, the marker appears a moment later.
 fn over_memory() -> Option<OverMemory> {
     thread::sleep(MARK_WITHIN);
     let mark = PathBuf::from(environment::variable(super::job::DIRECTORY)?).join(OverMemory::FILE);

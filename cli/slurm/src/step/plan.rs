@@ -1,4 +1,4 @@
-//! Turns a step that has its place into the launch of each part. Pure.
+//! Builds the launch of each part of a step whose nodes are chosen. Pure.
 
 use super::job::{FIRST_AGENT, Job};
 use super::layout::{Claim, counts};
@@ -22,7 +22,7 @@ pub struct Plan<'a> {
     pub claims: &'a [Claim],
     /// The program and the words of each rank.
     pub commands: Vec<(PathBuf, Vec<String>)>,
-    /// The surroundings of all parts.
+    /// The settings that all parts share.
     pub template: Launch,
     /// The size of the launcher's terminal, if that is its input.
     pub terminal: Option<TerminalSize>,
@@ -90,7 +90,7 @@ impl Plan<'_> {
     fn task(&self, rank: u32, local: usize) -> Task {
         let (request, claim) = (self.request, &self.claims[self.parts[rank as usize] as usize]);
         let (program, command) = self.commands[rank as usize].clone();
-        // These may name variables of the machine, which the part would replace.
+        // Set explicit exports per task, because the part would overwrite those that name variables of the machine.
         let exports = request.exports.iter().filter_map(|export| export.split_once('='));
         let own = [("SLURM_PROCID", rank.to_string()), ("SLURM_LOCALID", local.to_string())];
         let variables = exports.map(|(name, value)| (name, value.to_owned())).chain(own);
@@ -103,7 +103,7 @@ impl Plan<'_> {
             ..Task::default()
         };
         match self.terminal.filter(|_| request.wants_terminal) {
-            // The steps that are typed there hand out the GPUs of all tasks.
+            // The terminal gets the GPUs of all tasks, so that steps started from it can use them.
             Some(size) if rank == 0 => Task {
                 terminal: Some(size),
                 input: Route::Launcher,

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
-/// The beginning of a line waits so long for its end, so that the lines of several tasks do not mix.
+/// How long a partial line is held back, so that the lines of several tasks do not mix.
 const LINE_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 /// Often only rank 0 reads. It can be so many pieces of input ahead of the others.
 const PIECES_AHEAD_MAX: usize = 256;
-/// More than a pipe holds. A daemon that a task has left may write on for ever.
+/// Enough reads to empty a pipe. The limit exists because a daemon that a task left behind may write forever.
 const READS_AFTER_END_MAX: u32 = 256;
 
 /// A copy of this process's standard output or error.
@@ -84,7 +84,7 @@ pub fn copy(
         let is_ready =
             rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&from, PollFlags::IN)], Some(&LINE_WITHIN)))?
                 > 0;
-        // A terminal ends with an error.
+        // A terminal reports its end as a read error.
         let length = if is_ready { from.read(&mut block).unwrap_or(0) } else { 0 };
         held.extend_from_slice(&block[..length]);
         let is_over = (length == 0 && (is_ready || late_reads > 0)) || late_reads > READS_AFTER_END_MAX;

@@ -77,7 +77,7 @@ pub fn wait(child: &Child) -> StepEnd {
 /// The signals that `srun` passes on or acts upon. With `TTIN` held, an `srun` in the background has no input, and is not stopped.
 const HELD: &str = "HUP INT QUIT USR1 USR2 ALRM TERM CHLD URG XCPU VTALRM PROF IO PWR WINCH TTIN";
 
-/// Signals that wait until they are asked for.
+/// Blocked signals, which stay pending until they are read.
 #[derive(Debug)]
 pub struct Signals(libc::sigset_t);
 
@@ -92,7 +92,7 @@ impl Signals {
                 libc::sigaddset(set.as_mut_ptr(), signal);
             }
             libc::pthread_sigmask(libc::SIG_BLOCK, set.as_ptr(), std::ptr::null_mut());
-            // Tasks would inherit that a signal is ignored.
+            // Reset the signals, because tasks would inherit an ignored disposition.
             for signal in signals {
                 libc::signal(signal, libc::SIG_DFL);
             }

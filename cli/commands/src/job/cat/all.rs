@@ -9,10 +9,10 @@ use futures::{StreamExt, stream};
 use lote_api::tasks::{TaskRow, TaskStatus};
 use std::io::{self, BufWriter, Write};
 
-/// The outputs that are fetched ahead, and the most bytes of each. A longer output is streamed when its turn comes.
+/// How many outputs are prefetched, and the size limit of each. A longer output is streamed when its turn comes.
 const AHEAD: usize = 16;
 const AHEAD_BYTES: usize = 64 * 1_024;
-/// The unreadable outputs that are explained one by one.
+/// At most this many unreadable outputs get their own message.
 const EXPLAINED_MAX: usize = 5;
 
 pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {

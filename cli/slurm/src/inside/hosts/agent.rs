@@ -10,11 +10,11 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::process::Command;
 use std::time::Duration;
 
-/// After a connection that failed.
+/// The pause after a failure to accept a connection.
 const PAUSE: Duration = Duration::from_secs(1);
 const CONNECT_WITHIN: Duration = Duration::from_secs(30);
 
-/// Has an agent start a part that takes this launch, and no other.
+/// Asks an agent to start a part that accepts only this launch.
 pub fn connect(agent: impl ToSocketAddrs, launch: &Launch) -> anyhow::Result<OwnedFd> {
     let address = agent.to_socket_addrs()?.next().context("the machine has no address")?;
     let stream = TcpStream::connect_timeout(&address, CONNECT_WITHIN)
@@ -32,7 +32,7 @@ pub fn serve() -> anyhow::Result<()> {
     loop {
         let (stream, from) = match listener.accept() {
             Ok(asked) => asked,
-            // Such as too many open files: later steps may find some closed.
+            // The error may be transient, such as too many open files, so keep serving.
             Err(error) => {
                 eprintln!(
                     "lote: a request for a step could not be accepted; trying again in a second: {error}"

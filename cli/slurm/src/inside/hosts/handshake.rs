@@ -9,12 +9,12 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 const LINE_MAX: u64 = 4_096;
-/// For what is said before a step begins.
+/// Timeout of the handshake.
 const WITHIN: Duration = Duration::from_secs(30);
-/// Given to each attempt, the same on all of its hosts, and shown to no reader of the job.
+/// The variable with the attempt's secret. All of the attempt's hosts have it, and readers of the job cannot see it.
 const TOKEN: &str = "AZ_BATCH_AUTHENTICATION_TOKEN";
 
-/// The key of this job's conversations.
+/// The key with which this job's hosts sign their requests.
 pub fn key() -> anyhow::Result<[u8; 32]> {
     let token = std::env::var(TOKEN).with_context(|| format!("the job has no {TOKEN}"))?;
     Ok(blake3::derive_key("lote slurm: hosts of one job", token.as_bytes()))
@@ -33,7 +33,7 @@ fn line(from: &TcpStream) -> anyhow::Result<String> {
     Ok(line)
 }
 
-/// Asks a host for something.
+/// Sends a signed request to a host.
 pub fn ask(stream: &TcpStream, key: &[u8; 32], wish: &impl Serialize) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(WITHIN))?;
@@ -45,7 +45,7 @@ pub fn ask(stream: &TcpStream, key: &[u8; 32], wish: &impl Serialize) -> anyhow:
     Ok(())
 }
 
-/// Hears what another host asks for; an error if it does not know the key.
+/// Reads another host's request, and fails if its signature is wrong.
 pub fn hear<T: DeserializeOwned>(stream: &TcpStream, key: &[u8; 32]) -> anyhow::Result<T> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(WITHIN))?;
@@ -53,7 +53,7 @@ pub fn hear<T: DeserializeOwned>(stream: &TcpStream, key: &[u8; 32]) -> anyhow::
     (&mut &*stream).write_all(format!("{nonce}\n").as_bytes())?;
     let said = line(stream)?;
     let (hash, body) = said.split_once(' ').context("no signature")?;
-    // This comparison takes the same time for all.
+    // This comparison runs in constant time.
     ensure!(blake3::Hash::from_hex(hash)? == sign(key, &nonce, body), "the signature is wrong");
     stream.set_read_timeout(None)?;
     Ok(serde_json::from_str(body)?)

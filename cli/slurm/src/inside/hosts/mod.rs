@@ -1,7 +1,7 @@
-//! Jobs on several hosts: each has a process that starts parts of steps there, and the first knows where the others are.
+//! Multi-host jobs: each host runs an agent that starts parts of steps, and the first host knows the agents' addresses.
 //!
-//! `lote slurm gather` is the coordination command of such a job's task (`docs/development/decisions/0016`): what it leaves running lives until
-//! the task ends.
+//! `lote slurm gather` is the coordination command of such a job's task (`docs/development/decisions/0016`). Its background processes live
+//! until the task ends.
 
 mod agent;
 mod handshake;
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 const GATHER: &str = "gather";
 pub const AGENT: &str = "agent";
 const FILE: &str = "slurm-hosts.json";
-/// Hosts may be busy with files of the task.
+/// Long, because hosts may still be downloading the task's files.
 const GATHERED_WITHIN: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
@@ -38,7 +38,7 @@ fn file() -> Option<PathBuf> {
     Some(PathBuf::from(std::env::var_os("AZ_BATCH_TASK_SHARED_DIR")?).join(FILE))
 }
 
-/// All hosts of this job, the one where its script runs first; none if it has one alone.
+/// All hosts of this job, starting with the one that runs the script; empty for a single-host job.
 pub fn members() -> Vec<Member> {
     let text = file().and_then(|path| std::fs::read(path).ok());
     text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
@@ -138,7 +138,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let node = |host: &str| Node { host: host.to_owned(), ..Node::default() };
-        // Once all hosts have come, nothing more is heard, so the stranger comes before the last one.
+        // The listener stops once all hosts have connected, so the stranger connects before the last host.
         let others = std::thread::spawn(move || {
             for (key, host, port) in [(1, "n3", 3_u16), (2, "stranger", 9), (1, "n1", 1)] {
                 handshake::ask(&TcpStream::connect(address).unwrap(), &[key; 32], &(node(host), port))

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// All ranks of a step, as one part sees them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct World {
-    /// Differs between steps.
+    /// A name that is unique to the step.
     pub name: String,
     /// The part of each rank, and the host of each part.
     pub parts: Vec<u32>,

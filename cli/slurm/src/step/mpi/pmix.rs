@@ -16,7 +16,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 
 const LIBRARY: &str = "libpmix.so.2";
-/// Names another library.
+/// This variable overrides the library's path.
 const VARIABLE: &str = "LOTE_PMIX";
 
 type Status = c_int;
@@ -139,7 +139,7 @@ impl Server {
         LAUNCHER.get_or_init(|| Arc::clone(launcher));
         std::fs::create_dir_all(folder)?;
         let folder = folder.to_string_lossy();
-        // Later versions have longer tables.
+        // Oversized, because later versions of PMIx have more callbacks.
         let callbacks = Box::leak(Box::new([null(); 128]));
         callbacks[..4].copy_from_slice(&[
             on_connected as *const (),
