@@ -1,11 +1,11 @@
-//! What decides in a coordinator: an input and the time go in, decisions come out.
+//! The decision logic of a coordinator: an input and the time go in, decisions come out.
 //!
 //! * [`state`]: the replicated state machine. Commands of the log go in.
 //! * [`scheduling`]: which task goes where, and which host carries which node.
 //! * [`autoscale`]: the language of formulas.
-//! * [`leader`]: what only the coordinator decides that leads: sessions and leases of hosts, what is due.
+//! * [`leader`]: the decisions that only the leader makes: sessions and leases of hosts, and due work.
 //!
-//! Whoever acts on it is in `lote-coordinator`; the simulator drives the same code.
+//! The I/O code that carries out the decisions is in `lote-coordinator`; the simulator drives the same code.
 
 pub mod autoscale;
 pub mod leader;

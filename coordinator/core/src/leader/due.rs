@@ -1,15 +1,15 @@
-//! What the state waits for somebody to say: that a deadline has passed, that a retry is due, that long work goes on.
+//! Commands that the leader must propose on its own: for passed deadlines, due retries, and the next slices of long operations.
 
 use crate::state::command::Condition;
 use crate::state::keys::CLUSTER;
 use crate::state::{Action, Cluster, ClusterVersion, Deadline};
 use lote_types::model::{AccountId, JobKey, Timestamp};
 
-/// Retries that are due together travel in one command, at most so many. So do other commands of one look.
+/// Most retries in one command, and most other commands from one check.
 const TOGETHER_MAX: usize = 500;
 
-/// Commands to be proposed now. Those of [`Action::Continue`] are a slice of long work each: the next one is due once the
-/// last was applied, so that other traffic passes in between.
+/// Returns the commands to propose now. Each [`Action::Continue`] runs one slice of a long operation. The next slice is due only after that
+/// one is applied, so that other commands get a turn.
 pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
     let mut commands: Vec<(AccountId, Action)> =
         cluster.cursors().map(|cursor| (CLUSTER, Action::Continue { cursor })).collect();
@@ -43,7 +43,7 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
     commands
 }
 
-/// Those on which this cluster version acts. Before version 10 a job does not forget its start, and would start each time it is held.
+/// The deadlines that apply at this cluster version. Before version 10 a job keeps its start time, which would undo every later hold.
 fn deadlines(cluster: &Cluster) -> impl Iterator<Item = (Timestamp, Deadline)> {
     let starts_jobs = cluster.version() >= ClusterVersion::V10;
     cluster

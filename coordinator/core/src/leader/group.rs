@@ -1,4 +1,4 @@
-//! The tasks of one pool on their way to its nodes: when a plan is made, and what has to be known first.
+//! Drives the dispatcher of one pool: decides when to plan, and which task inputs to look up first.
 //!
 //! Wake-ups are coalesced: however many arrive, one plan is made.
 
@@ -8,19 +8,19 @@ use crate::scheduling::{Decision, Dispatcher};
 use crate::state::Cluster;
 use lote_types::model::{NodeKey, PoolKey, TaskKey};
 
-/// Assignments under way at once; more would only queue behind them.
+/// Assignments in flight at once; more would only queue behind them.
 const ASSIGNMENTS_MAX: usize = 8;
 
-/// Each plan reads every machine, so the next plan waits one millisecond for each so many machines.
+/// Each plan reads every machine, so the next plan waits one millisecond per this many machines.
 const MACHINES_PER_PAUSE_MS: u64 = 50;
 
-/// What is to be done.
+/// The caller's next action.
 #[derive(Debug, PartialEq)]
 pub enum Plan {
-    /// The large files that these tasks take are to be looked up and told to [`Group::on_found`].
+    /// Look up the large input files of these tasks, and pass them to [`Group::on_found`].
     LookUp(Vec<TaskKey>),
-    /// To be carried out in this order; those that are proposed ([`Decision::command`]) are answered with
-    /// [`Group::on_answer`], whatever came of them. Hosts hear of it by way of the state's events.
+    /// Carry out these decisions in order. After proposing a decision ([`Decision::command`]), call [`Group::on_answer`] whatever the
+    /// result. Hosts learn of the change through the state's events.
     Do {
         decisions: Vec<Decision>,
         /// [`Group::on_look_again`] is due in [`Group::LOOK_AGAIN_MS`].
@@ -41,7 +41,7 @@ pub struct Group {
 }
 
 impl Group {
-    /// When to look again who could be put back, while somebody waits for room.
+    /// Interval between checks for tasks to preempt, while any task waits for room.
     pub const LOOK_AGAIN_MS: u64 = 1_000;
 
     pub fn new(pool: PoolKey) -> Group {
@@ -56,7 +56,7 @@ impl Group {
         }
     }
 
-    /// Something may be dispatchable. Whether [`Group::plan`] is to be called soon: it is not if that is due already.
+    /// Notes that tasks may be dispatchable. Returns true if the caller must schedule [`Group::plan`], false if a plan is already due.
     pub fn wake(&mut self) -> bool {
         !std::mem::replace(&mut self.is_plan_due, true)
     }
@@ -66,22 +66,22 @@ impl Group {
         self.next_plan_ms.saturating_sub(now.ms)
     }
 
-    /// How much a node wants to hold in all.
+    /// Records how many task slots a node wants filled in total.
     pub fn on_ask(&mut self, node: NodeKey, slots: u32) {
         self.dispatcher.on_ask(node, slots);
     }
 
-    /// A node can take more than before.
+    /// Notes that a node can take more tasks than before.
     pub fn on_node_changed(&mut self, node: NodeKey) {
         self.dispatcher.on_node_changed(node);
     }
 
-    /// A node takes nothing any more, or nothing until its host comes back.
+    /// Notes that a node takes no more tasks, either permanently or until its host reconnects.
     pub fn on_node_gone(&mut self, node: NodeKey) {
         self.dispatcher.on_node_gone(node);
     }
 
-    /// `None`: an answer that is awaited plans again.
+    /// Returns `None` if the plan must wait for a pending answer, which will trigger a new plan.
     pub fn plan(&mut self, now: Now, cluster: &Cluster, holders: &impl Holders) -> Option<Plan> {
         self.is_plan_due = false;
         if self.assignments >= ASSIGNMENTS_MAX || self.is_looking_up {
@@ -95,7 +95,7 @@ impl Group {
         Some(self.decide(now, cluster, holders))
     }
 
-    /// The large files that tasks take. Tasks that came meanwhile do not put the plan off.
+    /// Records the tasks' large input files. Tasks that arrived during the lookup do not delay the plan.
     pub fn on_found(
         &mut self,
         now: Now,
@@ -119,12 +119,12 @@ impl Group {
         Plan::Do { decisions, is_to_look_again }
     }
 
-    /// The group is to be woken then, as after each answer.
+    /// The caller must wake the group after this call, as after each answer.
     pub fn on_look_again(&mut self) {
         self.is_to_look_again = false;
     }
 
-    /// A decision was proposed, taken or not: what is lost is decided anew.
+    /// Handles the end of a proposal, accepted or not. The next plan makes up for a lost decision.
     pub fn on_answer(&mut self, decision: &Decision) {
         match decision {
             Decision::Assign { node, tasks } => {
@@ -139,12 +139,12 @@ impl Group {
         }
     }
 
-    /// Nodes that said how much they take.
+    /// The number of nodes that have requested tasks.
     pub fn nodes(&self) -> usize {
         self.dispatcher.asks().count()
     }
 
-    /// Assignments proposed and not answered.
+    /// The number of assignments that are proposed and not yet answered.
     pub fn assignments(&self) -> usize {
         self.assignments
     }

@@ -6,7 +6,7 @@
 //! 4. End the attempts that the host no longer has.
 //!
 //! Before 2 and 4 the handshake checks that the host has not said hello again: a later inventory makes this one worthless.
-//! [`super::Hosts::on_welcomed`] then sends what was decided between the comparison and the opening of the session.
+//! [`super::Hosts::on_welcomed`] then sends the decisions made between the comparison and the opening of the session.
 
 use super::returning::{Reconciliation, resumed, taken_back};
 use crate::state::{Action, Cluster, Outcome, Refusal, Reply, keys};
@@ -14,7 +14,7 @@ use lote_types::model::{AccountId, BootId, HostKey, Timestamp};
 use lote_types::protocol::host::Hello;
 use std::collections::VecDeque;
 
-/// What the caller of [`Handshake::next`] has to do.
+/// The next action for the caller of [`Handshake::next`].
 #[derive(Debug, PartialEq)]
 pub enum Request {
     /// Call [`super::Hosts::on_hello`]. If that returns a session, ping it. Answer with [`Response::IsCopied`].
@@ -71,7 +71,7 @@ enum Stage {
     Over,
 }
 
-/// One host's way from its `Hello` to a welcome or a rejection.
+/// The state of one host's handshake, from its `Hello` to a welcome or a rejection.
 #[derive(Debug)]
 pub struct Handshake {
     peer: String,

@@ -66,7 +66,7 @@ pub enum Proposal {
         host: HostKey,
         is_again: bool,
     },
-    /// The same, but the leader still waits for the tasks that outlive the lease.
+    /// Like `HostLost`, but the leader still waits for the tasks that outlive the lease.
     LeaseExpired {
         host: HostKey,
         is_again: bool,
@@ -148,7 +148,7 @@ pub struct Hosts {
     ticked_ms: u64,
     /// The lease in the coordinator's settings.
     configured_ms: u64,
-    /// The change of the lease that this leader has seen last.
+    /// The latest revision of the lease setting that this leader has seen.
     revision: u32,
     /// When all leases from before that change have run out.
     settled_ms: Option<u64>,
@@ -351,13 +351,13 @@ impl Hosts {
             Proposal::LeaseSettled { .. } => Vec::new(),
             Proposal::HostLost { host, .. } => {
                 self.losing.remove(host);
-                // The host may have reconnected meanwhile and have a new lease.
+                // The host may have reconnected by now and have a new lease.
                 if self.leases.lost(now.ms).contains(host) {
                     self.leases.remove(*host);
                 }
                 Vec::new()
             }
-            // The host may have reconnected meanwhile, so that its `HostJoined` was applied before this `HostUnknown`. Closing the session
+            // The host may have reconnected by now, so that its `HostJoined` was applied before this `HostUnknown`. Closing the session
             // makes the host join again.
             Proposal::HostUnknown { host } => self.end_unless_joined(cluster, *host).into_iter().collect(),
             Proposal::Allocate(allocations) => {

@@ -12,7 +12,7 @@ pub(super) const ATTEMPTS_PER_COMMAND: usize = 300;
 
 /// Size limit in bytes for an attempt's raw JSON details (`others`), so that the details of all attempts fit into one command.
 const RESULT_BYTES_MAX: usize = 600;
-/// Size limit for details that list a job's steps. Those get a command of their own.
+/// Size limit for details that list a job's steps. Such details get a command of their own.
 const LARGE_RESULT_BYTES_MAX: usize = RESULT_BYTES_MAX + steps::REPORTED_BYTES_MAX as usize;
 
 /// How the leader handles a message from a host.

@@ -46,7 +46,7 @@ pub(super) fn resumed(cluster: &Cluster, host: HostKey, hello: &Hello) -> Vec<(A
     commands
 }
 
-/// What to propose for an attempt that the host no longer has.
+/// How to record the end of an attempt that the host no longer has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MissingEnd {
     /// The attempt was recalled before it started; record it as recalled.

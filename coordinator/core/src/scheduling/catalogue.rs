@@ -1,13 +1,12 @@
-//! The size catalogue: what a node of a vmSize takes from its host (`pools-and-nodes.md` §1).
+//! The size catalogue: the cores and memory that a node of a vmSize takes from its host (`pools-and-nodes.md` §1).
 //!
-//! Any name is a size. Names are compared without case; what is not listed takes the entry `*`. Programs written for
-//! the cloud carry cloud names, so the common ones are here with the cores and memory the cloud gives them. Others may
-//! name the cores: `3cores`.
+//! Every name is a valid size. Names are case-insensitive, and an unlisted name gets the entry `*`. The common cloud sizes are listed with
+//! their real cores and memory, because programs written for the cloud use them. A name may also state the cores: `3cores`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// What a node takes.
+/// The cores and memory that a node takes from its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Size {
     pub cores: u32,
@@ -18,7 +17,7 @@ pub struct Size {
 pub const ANY: &str = "*";
 const DEFAULT: Size = Size { cores: 1, memory_mib: 1_024 };
 
-/// Name, cores, memory in MiB. The state counts by the cores what people used, so they stay as they are.
+/// Name, cores, memory in MiB. Do not change the cores: the state computes each user's usage from them.
 const COMMON: [(&str, u32, u64); 30] = [
     ("standard_a1_v2", 1, 2_048),
     ("standard_a2_v2", 2, 4_096),
@@ -67,12 +66,12 @@ impl Default for Catalogue {
     }
 }
 
-/// The name of a size with so many cores, and the memory of the entry `*`.
+/// The name of a size with this many cores, and the memory of the entry `*`.
 pub fn of_cores(cores: u32) -> String {
     format!("{cores}cores")
 }
 
-/// The cores of such a name.
+/// Parses the number of cores from a name such as `3cores`.
 pub fn named_cores(name: &str) -> Option<u32> {
     let digits = name.to_ascii_lowercase().strip_suffix("cores")?.to_owned();
     let cores = digits.parse().ok()?;
@@ -96,12 +95,12 @@ impl Catalogue {
         self.sizes.keys().map(String::as_str).filter(|name| *name != ANY)
     }
 
-    /// Whether the name means a size of its own.
+    /// Whether the name has its own size, instead of falling back to the entry `*`.
     pub fn lists(&self, name: &str) -> bool {
         self.sizes.contains_key(&name.to_ascii_lowercase()) || named_cores(name).is_some()
     }
 
-    /// The entry of a name, in any case. Every size takes at least one core.
+    /// Looks up a size by name, ignoring case. Every size takes at least one core.
     pub fn size(&self, name: &str) -> Size {
         let size = self.sizes.get(&name.to_ascii_lowercase()).copied().unwrap_or_else(|| {
             let any = self.sizes.get(ANY).copied().unwrap_or(DEFAULT);

@@ -154,7 +154,7 @@ pub struct Dispatcher {
     /// Earliest time of the next check for tasks to preempt.
     next_preemption: Option<Timestamp>,
     wants_room: bool,
-    /// Earliest time of the next check for tasks whose claims waiting tasks need.
+    /// Earliest time of the next check for running tasks whose resources are needed by waiting tasks.
     next_clearing: Option<Timestamp>,
     /// Earliest time of the next search for room for job managers, and whether a manager was waiting at the last search.
     next_eviction: Option<Timestamp>,
@@ -335,7 +335,7 @@ impl Dispatcher {
         decisions
     }
 
-    /// Deals out the slots of a pool of Azure's sizes.
+    /// Assigns tasks to free slots in a pool whose nodes have an Azure VM size.
     fn plan_slots(
         &mut self,
         now: Timestamp,
@@ -503,7 +503,7 @@ impl Dispatcher {
         };
         let Some(node) = node else {
             if start.is_some() && !self.flights.is_empty() {
-                // Another task took the slots that the planner counted on. Its answer brings a new plan.
+                // Another task took the slots that the planner counted on. The answer to that assignment triggers a new plan.
                 round.is_over = true;
                 return;
             }

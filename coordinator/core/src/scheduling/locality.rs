@@ -1,4 +1,4 @@
-//! What the dispatcher of a pool is told of nodes that are near to its tasks.
+//! Computes the locality hints for a pool's dispatcher: which nodes already hold the input of its tasks.
 //!
 //! Nothing is looked up while no host is known to hold anything large, so a pool whose tasks take no files pays nothing.
 
@@ -10,22 +10,22 @@ use lote_types::model::{NodeKey, PoolKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Tasks whose inputs are known in advance.
+/// Most upcoming tasks whose inputs are looked up in advance.
 const UPCOMING_MAX: usize = 512;
-/// How long a ranking is good: hosts receive more all the time.
+/// How long a ranking is cached. It soon goes stale, because hosts keep receiving files.
 const RANKED_FOR_MS: u64 = 500;
-/// How long the nodes of hosts are taken to be the same while their number is.
+/// How long the map from hosts to nodes is cached while the number of nodes is unchanged.
 const NODES_FOR_MS: u64 = 5_000;
 
-/// Who holds large contents, as far as is known.
+/// Tells which hosts are known to hold which large files.
 pub trait Holders {
-    /// Whether nothing is known of any.
+    /// Whether no host is known to hold a large file.
     fn is_empty(&self) -> bool;
-    /// Some of the hosts that hold something of a content, by peer id, and how many bytes.
+    /// Returns some of the hosts that hold part of a file, as peer id and number of bytes held.
     fn of(&self, content: ChunkId) -> Vec<(String, u64)>;
 }
 
-/// The large files that tasks take.
+/// The large input files of each task.
 pub type TaskInputs = Vec<(TaskKey, Arc<[Input]>)>;
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub struct Locality {
     ranked: BTreeMap<Arc<[Input]>, Arc<[NodeKey]>>,
     ranked_at: Option<Timestamp>,
     nodes: NodesOfHosts,
-    /// When, and how many they were.
+    /// When the nodes were last listed, and how many there were.
     nodes_at: Option<(Timestamp, u32)>,
 }
 
@@ -52,7 +52,7 @@ impl Locality {
         }
     }
 
-    /// Upcoming tasks of which it has to be [`learned`](Locality::learn) first what they take.
+    /// Returns the upcoming tasks whose inputs still have to be [`learned`](Locality::learn).
     pub fn unknown(
         &mut self,
         dispatcher: &Dispatcher,
@@ -78,7 +78,7 @@ impl Locality {
         self.known.extend(found);
     }
 
-    /// The nodes near to the tasks that are known.
+    /// Ranks the nodes by locality for each task whose inputs are known.
     pub fn near(&mut self, now: Timestamp, cluster: &Cluster, holders: &impl Holders) -> NodesByLocality {
         if self.known.values().all(|inputs| inputs.is_empty()) {
             return NodesByLocality::default();

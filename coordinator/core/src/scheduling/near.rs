@@ -1,8 +1,7 @@
-//! Which nodes are near to a task: those whose hosts hold most of its input. Pure.
+//! Ranks nodes by data locality: a node is *near* a task if its host holds much of the task's input. Does no I/O.
 //!
-//! What tasks take and who holds how much of it is found elsewhere (`pools/inputs.rs`, `data/plan.rs`); it is ranked here,
-//! and the dispatcher is told the outcome as [`NodesByLocality`]. All of it is a hint: a task never waits for a near node, and where
-//! nothing is known of its input it goes where the fill type sends it.
+//! `pools/inputs.rs` finds the tasks' inputs, and `data/plan.rs` the hosts that hold them. The dispatcher gets the ranking as
+//! [`NodesByLocality`]. It is only a hint: a task never waits for a near node, and the fill type places a task whose input is unknown.
 
 use crate::state::Cluster;
 use lote_types::content::ChunkId;
@@ -11,9 +10,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Nodes that are remembered as near to a task.
+/// Most near nodes that are kept per task.
 pub const NEAR_MAX: usize = 64;
-/// Holders of one content that are looked at.
+/// Most holders of one file that the ranking considers.
 pub const HOLDERS_MAX: usize = 256;
 
 /// A file that a task takes as input.
@@ -45,8 +44,7 @@ impl NodesOfHosts {
         NodesOfHosts(nodes)
     }
 
-    /// Nodes whose hosts hold something of `inputs`, those that hold most first. `holders` says who holds how much of a
-    /// content.
+    /// Returns the nodes whose hosts hold part of `inputs`, most bytes first. `holders` returns the bytes of a file that each host holds.
     pub fn rank<H>(&self, inputs: &[Input], holders: impl Fn(ChunkId) -> H) -> Vec<Held>
     where
         H: IntoIterator<Item = (String, u64)>,

@@ -35,7 +35,7 @@ pub struct AttemptLaunch {
     grant: Grant,
     /// How often the task has started before.
     restarts: u32,
-    /// `None` for a worker of a release.
+    /// `None` for a worker of an older release.
     assignment: Option<Box<Assignment>>,
     /// The job's order, if `scontrol update` has changed its size.
     resized: Option<Box<Order>>,
@@ -209,7 +209,7 @@ fn assignment(cluster: &Cluster, task: &TaskRecord, node: NodeKey, restarts: u32
     }))
 }
 
-/// What holds for all attempts of a job on a node; `None` if the node's worker cannot read it.
+/// The assignment data shared by all attempts of a job on a node; `None` if the node's worker cannot read it.
 fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assignment> {
     let node = cluster.node(node).filter(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL))?;
     let (spec, pool, owner) = (&cluster.job(job)?.spec, &cluster.pool(node.pool)?.spec, cluster.owner(job));

@@ -34,7 +34,7 @@ use lote_types::model::{AttemptRef, JobKey, NodeKey, PoolKey, TaskKey, Timestamp
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the dispatcher of one pool knows beyond the replicated state.
+/// The local state of one pool's dispatcher, which the replicated state lacks.
 pub struct LocalView<'a> {
     pub pool: PoolKey,
     /// The free slots of one of its nodes; `None` if the node asks for no tasks.
@@ -54,7 +54,7 @@ pub struct Start {
     pub task: TaskKey,
     /// One node for each machine that the task needs, the primary first.
     pub nodes: Vec<NodeKey>,
-    /// The slots that it takes on each.
+    /// The slots that the task takes on each node.
     pub slots: u16,
 }
 
@@ -67,7 +67,7 @@ pub struct Plan {
     pub has_waiting: bool,
 }
 
-/// What a run of the planner is for.
+/// Why the planner runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     /// Reservations are worked out only once a later task finds room, so a full cluster costs little.
@@ -93,7 +93,7 @@ pub fn make_room(now: Timestamp, cluster: &Cluster, local: &LocalView) -> BTreeM
 struct Deferred<'a> {
     turn: Turn,
     tasks: TaskLine<'a>,
-    /// The time limit of the first of them, or its estimate.
+    /// The time limit of the first of these tasks, or its estimated run time.
     takes_ms: u64,
 }
 

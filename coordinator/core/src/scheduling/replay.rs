@@ -1,4 +1,4 @@
-//! Replays a job log through the state machine and the dispatcher that ship, from event to event.
+//! Replays a job log through the production state machine and dispatcher, from event to event.
 //!
 //! There are no hosts, no network and no heartbeats: a task starts the moment it is assigned, and ends after its recorded run time. So
 //! a year of a real cluster takes seconds.
@@ -34,7 +34,7 @@ pub struct LoggedJob {
     pub submit_ms: u64,
     pub run_ms: u64,
     pub limit_ms: Option<u64>,
-    /// What the job had in all, on however many machines.
+    /// The job's total resources, summed over its machines.
     pub resources: Resources,
 }
 

@@ -1,7 +1,7 @@
 //! Accounts and their keys.
 //!
-//! An account has one key or two, either of which is good, so that programs can change from one to the other with no pause. The newest
-//! comes first: it signs what the service itself gives out.
+//! An account has one or two keys. Both are valid, so that programs can rotate keys without downtime. The newest key comes first, and the
+//! service signs with it.
 
 pub mod access;
 pub(super) mod applications;
@@ -32,7 +32,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// One that has nothing any more. The first is the operator's, and stays.
+    /// Removes an empty account. The first account belongs to the operator and cannot be removed.
     pub(super) fn remove_account(&mut self, step: &mut Step, name: &str) -> Reply {
         let refuse =
             |why: String| Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why));

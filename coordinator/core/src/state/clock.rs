@@ -12,7 +12,7 @@ use super::version::ClusterVersion;
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// A longer time between two commands is a leap, and it counts for deletions once this much more has passed.
+/// A longer gap between two commands is a clock leap. Deletions ignore the leap until this much more time has passed.
 pub const LEAP_MS: u64 = 86_400_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub(super) struct ClockCorrection {
 }
 
 impl Cluster {
-    /// What a leader adds to its wall clock for the stamp of an entry.
+    /// The offset that a leader adds to its wall clock when it stamps an entry.
     pub fn clock_offset_ms(&self) -> i64 {
         self.correction.offset_ms
     }

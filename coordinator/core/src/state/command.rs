@@ -631,7 +631,7 @@ pub enum Action {
     LeaseExpired {
         host: HostKey,
     },
-    /// A host has returned with attempts that were given up. Those whose tasks still wait count as running again.
+    /// A host has returned with attempts that were given up. The attempts whose tasks still wait count as running again.
     Resume {
         node: NodeKey,
         boot: BootId,

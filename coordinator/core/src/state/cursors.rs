@@ -127,7 +127,7 @@ impl Cluster {
 
     /// Runs a slice; keeps the cursor if the budget ended first.
     pub(super) fn advance(&mut self, step: &mut Step, mut record: CursorRecord) {
-        // Writing rows takes the time, and new tasks of an array have no rows.
+        // Slices limit the time spent on writing rows. New tasks of an array have no rows, so they are exempt.
         if record.work != Work::Array {
             step.budget = step.budget.min(SLICE_MAX);
         }

@@ -1,4 +1,4 @@
-//! A hash over everything the state holds, records and indexes: two clusters with the same digest behave alike.
+//! A hash over everything the state holds, records and indexes: two clusters with the same digest behave identically.
 //!
 //! Used by tests, the simulator and `lote inspect`; it walks the whole state. It omits the jobs' round-robin numbers (turns), which are
 //! only fairness hints and are reset when the state is loaded.

@@ -377,7 +377,7 @@ impl Job {
         }
     }
 
-    /// Frees what the emptied indexes of an ended job still hold. A coordinator keeps many more ended jobs than others.
+    /// Frees the memory of an ended job's empty indexes. That matters because most stored jobs have ended.
     pub fn release_room(&mut self) {
         if self.ready.is_empty() {
             self.ready = BTreeMap::new();
@@ -417,7 +417,7 @@ impl Job {
         self.held.is_empty() && self.open_subtasks.is_empty()
     }
 
-    /// What a task of this job needs of its node.
+    /// The requirements that a task of this job has for its node.
     pub fn needs(&self, task: &TaskRecord) -> Needs {
         let is_manager = self.manager.is_some_and(|manager| manager.task == task.key);
         let manager = self.record.spec.manager.as_deref().filter(|_| is_manager);

@@ -1,4 +1,4 @@
-//! A set of integers as its maximal runs: as many entries as there are gaps, whatever it holds.
+//! A set of integers, stored as runs of consecutive numbers. Its size depends only on the number of gaps.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Intervals(BTreeMap<i32, i32>);
 
-/// What one number did to the runs.
+/// How inserting a number changed the runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Grown {
     /// The run that holds the number now.
     pub run: (i32, i32),
-    /// The start of a run that became part of it.
+    /// The start of another run that was merged into `run`.
     pub swallowed: Option<i32>,
 }
 
@@ -25,7 +25,7 @@ impl Intervals {
         self.run_of(number).is_some()
     }
 
-    /// Puts a number in; `None` if it was there.
+    /// Inserts a number; returns `None` if the set already has it.
     pub fn insert(&mut self, number: i32) -> Option<Grown> {
         if self.contains(number) {
             return None;
@@ -41,7 +41,7 @@ impl Intervals {
         Some(Grown { run, swallowed })
     }
 
-    /// Takes a stored run back; an error if it is none or meets another.
+    /// Loads a stored run. Fails if the run is empty, or touches or overlaps another run.
     pub fn load(&mut self, start: i32, end: i32) -> Result<(), String> {
         let meets =
             |other: (&i32, &i32)| *other.0 <= end.saturating_add(1) && *other.1 >= start.saturating_sub(1);
@@ -90,7 +90,7 @@ mod tests {
                     }
                     rows.insert(grown.run.0, grown.run.1);
                 }
-                // What was told is enough to keep rows by.
+                // The reported changes are enough to keep the stored rows equal to the set.
                 prop_assert_eq!(&rows, &set.0);
             }
             for start in -13..13 {

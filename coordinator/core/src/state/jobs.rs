@@ -89,7 +89,7 @@ fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 5] {
 }
 
 impl JobRecord {
-    /// Why the job ended, for callers who may not read it: a reason that a user has written becomes the usual one.
+    /// Why the job ended, for callers who may not read it: a reason that a user has written is replaced by the default reason.
     pub fn public_reason(&self) -> Option<String> {
         let own = [
             REASON_WALL_CLOCK,

@@ -253,7 +253,7 @@ impl Cluster {
                 | keys::Table::Result
                 | keys::Table::SpentEntries
                 | keys::Table::Applied => {}
-                // Only the releases have these tables, and `released.read` has taken their rows.
+                // Only older releases have these tables, and `released.read` has taken their rows.
                 keys::Table::PoolCold
                 | keys::Table::PoolExtras
                 | keys::Table::JobCold

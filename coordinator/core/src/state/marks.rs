@@ -1,11 +1,11 @@
-//! What an apply has to look at again: a set of few things, in order.
+//! A small ordered set, for the records that a command must recheck.
 
 use smallvec::SmallVec;
 
-/// A set that is emptied from its least on. Most have one or two things, or none, and then take no memory of their own.
+/// A set that is drained in ascending order. Most sets have at most two items, and need no heap allocation.
 #[derive(Debug)]
 pub(super) struct Marks<T> {
-    /// The least is the last.
+    /// The items in descending order.
     falling: SmallVec<[T; 4]>,
 }
 
@@ -26,7 +26,7 @@ impl<T: Ord> Marks<T> {
         }
     }
 
-    /// Returns whether the thing was there.
+    /// Returns whether the set contained the item.
     pub fn remove(&mut self, thing: &T) -> bool {
         self.find(thing).map(|at| self.falling.remove(at)).is_ok()
     }

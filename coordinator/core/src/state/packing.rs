@@ -1,14 +1,14 @@
-//! How neighbours are kept in few bytes: each as what differs from the one before.
+//! Delta encoding: stores each value as its difference from the previous value.
 
 use smallvec::SmallVec;
 
-/// A name, or a row.
+/// The bytes of a name or a row.
 pub type Text = SmallVec<[u8; 128]>;
 
-/// Equal or different bytes that follow one another and are told with one byte.
+/// The longest run of equal or differing bytes that one header byte can describe.
 const RUN_MAX: usize = 15;
 
-/// Small numbers take one byte.
+/// Writes a variable-length integer; small numbers take one byte.
 pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -17,7 +17,7 @@ pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// What [`put_number`] wrote.
+/// Reads a number that [`put_number`] wrote.
 pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {
@@ -31,7 +31,7 @@ pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// A number as what it is more or less than another.
+/// Writes `number` as its signed difference from `before`.
 pub(super) fn put_difference(out: &mut Vec<u8>, before: u64, number: u64) {
     let difference = number.wrapping_sub(before).cast_signed();
     put_number(out, ((difference << 1) ^ (difference >> 63)).cast_unsigned());
@@ -43,7 +43,7 @@ pub(super) fn take_difference(bytes: &mut &[u8], before: u64) -> Option<u64> {
     Some(before.wrapping_add((difference >> 1) ^ (difference & 1).wrapping_neg()))
 }
 
-/// The length of a text, then runs of bytes that are as in the one before, each with those behind it that are not.
+/// Writes the length of `text`, then alternating runs: a count of bytes that match `before`, and the differing bytes that follow.
 pub fn put_text(out: &mut Vec<u8>, before: &[u8], text: &[u8]) {
     put_number(out, text.len() as u64);
     let difference = |at: usize| text[at] ^ before.get(at).copied().unwrap_or(0);
@@ -61,7 +61,7 @@ pub fn put_text(out: &mut Vec<u8>, before: &[u8], text: &[u8]) {
     }
 }
 
-/// Makes the text before the one that [`put_text`] wrote.
+/// Reads a text that [`put_text`] wrote. `text` must hold the previous text, and is updated in place.
 pub fn take_text(bytes: &mut &[u8], text: &mut Text) -> Option<()> {
     let length = usize::try_from(take_number(bytes)?).ok();
     let length = length.filter(|length| *length <= bytes.len().saturating_mul(RUN_MAX))?;

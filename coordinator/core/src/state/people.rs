@@ -76,12 +76,12 @@ impl ComputeAmount {
     }
 }
 
-/// What tasks hold, as the per-user limits and the fair-share order count it.
+/// The resources that tasks hold, as counted for the per-user limits and the fair-share order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Work {
     pub amount: ComputeAmount,
     pub memory_mib: u64,
-    /// Like `amount`, but a task counts as its share of the machine's memory, in cores, if that is more. This decides turns alone.
+    /// Like `amount`, but a task counts as its share of the machine's memory, in cores, if that is more. Used only for fair share.
     pub charged: ComputeAmount,
 }
 
@@ -163,7 +163,7 @@ impl Cluster {
 
     /// The resources that a task of `slots` slots holds, or would hold, on a node.
     pub(super) fn work_on(&self, job: &Job, node: &Node, slots: u16) -> Work {
-        // The default key is no task, so the result does not depend on memory that grew.
+        // The default key matches no task, so the result ignores any task's raised memory limit.
         let claim = self
             .claimed_on(job, TaskKey::default(), Needs::of(slots), node)
             .filter(|_| self.has_new_claims(job));

@@ -1,4 +1,4 @@
-//! What the planner reads of the state: the pools whose tasks claim machines, their nodes, their waiting tasks, and how long tasks take.
+//! The planner's view of the state: the pools whose tasks claim machines, their nodes, their waiting tasks, and how long tasks take.
 
 use super::cluster::Cluster;
 use super::index::{Job, Needs, Node, ShownState, TaskIndexEntry};
@@ -35,15 +35,15 @@ pub struct PlannedNode<'a> {
 pub struct WaitingTask<'a> {
     pub record: &'a TaskRecord,
     pub needs: Needs,
-    /// The number of machines that it needs at the same time.
+    /// The number of machines that the task needs at the same time.
     pub machines: u16,
     pub size: ClaimSize,
     pub limits: &'a [String],
     pub owner: &'a Person,
     pub is_preemptible: bool,
-    /// Whether every job of the same shape lacks room if this task does, given as many slots and machines.
+    /// Whether this task represents its shape: if it does not fit, no job of that shape that needs as many slots and machines fits.
     pub is_typical: bool,
-    /// Whether it ran out of memory before, and asks for more than the other tasks of its job.
+    /// Whether the task ran out of memory before, and asks for more than the other tasks of its job.
     pub has_grown: bool,
     job: &'a Job,
 }
@@ -65,7 +65,7 @@ impl WaitingTask<'_> {
 }
 
 impl Cluster {
-    /// The pools in which tasks wait that claim resources: all tasks of a pool of machines, and those with a demand elsewhere.
+    /// The pools whose waiting tasks claim resources. In a pool of machines all tasks do; in other pools, only tasks with a demand.
     pub fn planned_pools(&self) -> impl Iterator<Item = ReadyPool<'_>> {
         self.accounts.keys().flat_map(|account| self.planned_pools_of(*account))
     }
@@ -95,8 +95,8 @@ impl Cluster {
         }
     }
 
-    /// How long a task of the job will probably run, if it has no time limit: as long as the job's longest task, ended or running.
-    /// Until one has ended it takes at least as long as the longer of its owner's last two tasks.
+    /// How long a task of the job will probably run, if it has no time limit: as long as the job's longest task, ended or running. Until a
+    /// task has ended, the estimate is at least the longer of its owner's last two tasks.
     pub fn estimate_ms(&self, job: JobKey, now: Timestamp) -> u64 {
         let Some(job) = self.jobs.get(&job) else { return FIRST_ESTIMATE_MS };
         let running =
@@ -126,7 +126,7 @@ impl TaskRecord {
 }
 
 impl<'a> ReadyPool<'a> {
-    /// Whether tasks wait here that claim resources.
+    /// Whether this pool has waiting tasks that claim resources.
     pub fn is_planned(&self) -> bool {
         self.queue().is_some_and(|queue| self.pool.spec.follows_machines || queue.demands > 0)
     }
@@ -179,7 +179,7 @@ impl<'a> ReadyPool<'a> {
             && self.allows_task(task, node.record.key, &HeldResources::default())
     }
 
-    /// What the task would add to its owner's holdings, with `node` as its first node.
+    /// The resources that the task would count against its owner, with `node` as its first node.
     pub fn task_work(&self, task: &WaitingTask, node: NodeKey) -> Work {
         let Some(node) = self.cluster.nodes.get(node) else { return Work::default() };
         self.cluster.work_on(task.job, node, task.needs.slots(node.record.slots)).times(task.machines.into())

@@ -1,4 +1,4 @@
-//! What apply answers.
+//! The state machine's replies to commands.
 
 use super::blobs::leases::LeaseCode;
 use lote_types::model::{AttemptRef, HostKey, NodeKey, TaskId, Timestamp};
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The answer to one command. A refusal changed nothing.
 pub type Reply = Result<Outcome, Refusal>;
 
-/// Version of a record: changes with every change a client may compare. Shown as `0x…`.
+/// A record's version, which changes with every update that clients may check by ETag. Shown as `0x…`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version {
     pub etag: u64,
@@ -21,10 +21,10 @@ impl Version {
     }
 }
 
-/// A change that was made.
+/// The result of a successful command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Nothing worth telling.
+    /// The command succeeded and has no result.
     Done,
     /// A record was made or changed.
     Record(Version),
@@ -44,19 +44,19 @@ pub enum Outcome {
     MemberAdmitted {
         member: Option<u64>,
     },
-    /// A lease was changed; one that was broken ends after so many seconds.
+    /// A lease was changed. For a broken lease, the reply has the seconds until it ends.
     Leased {
         version: Version,
         seconds: u32,
     },
 }
 
-/// Why nothing was changed.
+/// Why a command was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{code:?}: {detail}")]
 pub struct Refusal {
     pub code: RefusalCode,
-    /// More than the code says, in a sentence; may be empty.
+    /// A sentence that explains the code; may be empty.
     pub detail: String,
     /// Names and values for the error body.
     pub values: Vec<(String, String)>,
@@ -86,7 +86,7 @@ impl From<RefusalCode> for Refusal {
     }
 }
 
-/// Codes that depend on state, named exactly as on the wire (`docs/reference/errors.md`). Grows only at the end.
+/// Codes that depend on state, named exactly as on the wire (`docs/reference/errors.md`). Add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RefusalCode {
     AccountNotFound,
@@ -112,7 +112,7 @@ pub enum RefusalCode {
     ConditionNotMet,
     PoolQuotaReached,
     ActiveJobAndScheduleQuotaReached,
-    /// A report or assignment that no longer fits; nobody outside sees it.
+    /// The report or assignment is outdated. Clients never see this code.
     Fenced,
     ContainerNotFound,
     ContainerAlreadyExists,
@@ -128,12 +128,12 @@ pub enum RefusalCode {
     JobScheduleBeingTerminated,
     JobScheduleBeingDeleted,
     JobScheduleCompleted,
-    /// The name of a new job is a schedule's.
+    /// A schedule already has the new job's name.
     JobScheduleWithSameIdExists,
-    /// The name of a new schedule is a job's.
+    /// A job already has the new schedule's name.
     JobWithSameIdExists,
-    /// It was meant for the leadership of another term than the one in which it entered the log. Its proposer is told
-    /// that there is no quorum, as whoever is fenced before; nobody outside sees it.
+    /// The command entered the log in another term than the term it was proposed for. Its proposer gets a "no quorum" error, as if it had
+    /// been fenced before proposing. Clients never see this code.
     OtherTerm,
     TaskIdSameAsJobPreparationTask,
     TaskIdSameAsJobReleaseTask,
@@ -150,20 +150,20 @@ pub enum RefusalCode {
     CertificateExists,
     CertificateNotFound,
     CertificateStateActive,
-    /// A job that a new one was to wait for has ended otherwise than that needs it; the detail is how.
+    /// A new job depends on a job that has already ended with the wrong outcome; the detail gives that outcome.
     JobDependencyFailed,
     Lease(LeaseCode),
     /// A person has reached a quota, or was removed; the detail says which.
     PersonalLimitReached,
 }
 
-/// Why somebody does not become a member, stay one, or get in as one. Grows only at the end.
+/// Why a membership change or a member's connection is refused. Add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MembershipCode {
     /// The state belongs to another cluster.
     ClusterMismatch,
     TokenExists,
-    /// No such token, or its secret is another: which of the two is nobody's business.
+    /// The token does not exist, or the secret is wrong. One code covers both, so that callers cannot probe for tokens.
     TokenNotFound,
     TokenRevoked,
     TokenExpired,
@@ -179,18 +179,18 @@ pub enum MembershipCode {
     HostNotAdmitted,
     /// The identity was admitted on another machine.
     HostIdentityCopied,
-    /// The number of a coordinator that founds was another's.
+    /// The founding coordinator's number was already used by another coordinator.
     MemberNumberGiven,
-    /// The cluster version is held where it is.
+    /// Upgrades of the cluster version are on hold.
     VersionHeld,
     /// Not every coordinator supports the cluster version.
     VersionNotSupported,
     /// Another coordinator is on its way out.
     CoordinatorLeaving,
-    /// Those who would stay are no majority of Raft's voters.
+    /// The remaining coordinators would not be a majority of Raft's voters.
     NoMajority,
-    /// It cannot have left: it still votes.
+    /// The coordinator cannot finish leaving, because it is still a Raft voter.
     CoordinatorVotes,
-    /// A worker that is on its way out.
+    /// The worker is being removed.
     MemberLeaving,
 }

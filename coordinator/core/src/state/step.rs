@@ -33,7 +33,7 @@ pub(super) struct Step<'a> {
     pub managers: Marks<JobKey>,
     /// Jobs with a newly satisfied dependency that tasks wait for.
     pub deliveries: Marks<JobKey>,
-    /// Tasks whose gate must be checked, and jobs for all of whose tasks it must (`jobs::gates`).
+    /// Tasks whose gate must be checked, and jobs in which every task's gate must be checked (`jobs::gates`).
     pub gates: Marks<TaskKey>,
     pub gated_jobs: Marks<JobKey>,
     pub schedules: Marks<ScheduleKey>,

@@ -1,6 +1,5 @@
-//! Records by the keys that were counted up for them. Such keys never come back, so the records are kept in dense leaves on
-//! dense pages, and a list has the pages: about eight bytes a record beside itself, where a tree of single records would
-//! spend sixty, and few comparisons to find one.
+//! A compact map for records with sequential keys. Keys are never reused, so records sit in dense leaves on dense pages, and a list holds
+//! the pages. The overhead is about eight bytes per record, against sixty in a B-tree, and a lookup takes few comparisons.
 
 use lote_types::model::{NodeKey, TaskKey};
 use std::borrow::Borrow;
@@ -8,7 +7,7 @@ use std::marker::PhantomData;
 
 const SLOTS: usize = 64;
 
-/// A key that is counted up.
+/// A key that comes from a counter.
 pub(super) trait Counted: Copy {
     fn number(self) -> u64;
 }
@@ -25,7 +24,7 @@ impl Counted for NodeKey {
     }
 }
 
-/// Things by the last digit of their numbers.
+/// A fixed array of entries, indexed by the low bits of their numbers.
 #[derive(Debug, Clone)]
 struct Slots<T> {
     used: usize,
@@ -39,7 +38,7 @@ impl<T> Default for Slots<T> {
 }
 
 impl<T> Slots<T> {
-    /// The one that was there.
+    /// Removes and returns the entry at index `at`.
     fn take(&mut self, at: usize) -> Option<Box<T>> {
         let taken = self.slots[at].take()?;
         self.used -= 1;
@@ -51,13 +50,13 @@ impl<T> Slots<T> {
     }
 }
 
-/// So many leaves.
+/// A page is an array of leaves.
 type Page<T> = Box<Slots<Slots<T>>>;
 
 /// Records by their keys.
 #[derive(Debug, Clone)]
 pub(super) struct Numbered<K, T> {
-    /// With their numbers, in that order. New ones come at the end.
+    /// The pages with their numbers, in ascending order. New pages are appended.
     pages: Vec<(u64, Page<T>)>,
     len: usize,
     keys: PhantomData<K>,
@@ -80,7 +79,7 @@ impl<K: Counted, T> Numbered<K, T> {
         self.len
     }
 
-    /// Where a page is, or would be. Mostly none is missing between the first and the last.
+    /// Returns a page's index, or its insertion point. Page numbers usually have no gaps.
     fn find(&self, page: u64) -> Result<usize, usize> {
         let first = self.pages.first().map_or(0, |(number, _)| *number);
         let at = page.wrapping_sub(first) as usize;
@@ -107,7 +106,7 @@ impl<K: Counted, T> Numbered<K, T> {
         self.get(key).is_some()
     }
 
-    /// Puts a record in; one of the same key is replaced.
+    /// Inserts a record, replacing any record with the same key.
     pub fn insert(&mut self, key: K, record: T) {
         let (number, leaf, slot) = split(&key);
         let at = self.find(number).unwrap_or_else(|at| {
@@ -146,7 +145,7 @@ impl<K: Counted, T> Numbered<K, T> {
         self.pages.iter().flat_map(|(_, page)| page.iter()).flat_map(Slots::iter)
     }
 
-    /// Those of this key's page, from its first record on, and of all later ones.
+    /// The records from the start of this key's page onwards.
     pub fn since_page_of(&self, key: K) -> impl Iterator<Item = &T> {
         let at = self.find(split(&key).0).unwrap_or_else(|at| at);
         let pages = self.pages.get(at..).unwrap_or_default();

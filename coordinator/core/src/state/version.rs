@@ -37,8 +37,8 @@ impl ClusterVersion {
     /// Adds: account keys, access tokens and certificates; worker maintenance; job dependencies; task requests for a share of a
     /// machine or of a limit; error lines of failed tasks; peak memory; node deallocation.
     pub const V9: ClusterVersion = ClusterVersion(9);
-    /// Adds: specs as JSON text, in one row with their record; jobs made whole; people, with their turns, shares and usage; the audit
-    /// log; retention of jobs; pools with a node on each machine; the load of machines; leases of blobs.
+    /// Adds: specs as JSON text, in one row with their record; atomic creation of jobs with their tasks; people, with their turns, shares
+    /// and usage; the audit log; retention of jobs; pools with a node on each machine; the load of machines; leases of blobs.
     pub const V10: ClusterVersion = ClusterVersion(10);
     /// Adds the commands and rules of all builds after release 8974e15. Its log is not recorded yet, so two such builds must not
     /// share a cluster.

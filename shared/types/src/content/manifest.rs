@@ -1,15 +1,15 @@
-//! [`Manifest`]: what must be known of a file to read and verify all of it.
+//! [`Manifest`]: the data needed to read and verify a whole file.
 
 use super::tree::{CHUNK, ChunkId};
 use serde::{Deserialize, Serialize};
 
-/// Highest depth that is written or read: 64 million GiB.
+/// Maximum depth of a chunk list; enough for 64 million GiB.
 pub const DEPTH_MAX: u8 = 3;
 
 /// A file's length and where its bytes are. At most 75 bytes encoded, whatever the file's size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Bytes.
+    /// The file's length in bytes.
     pub length: u64,
     /// Plain BLAKE3 of the file, except for [`Tree::Composed`], where it names the top node of the list.
     pub root: ChunkId,
@@ -28,7 +28,7 @@ pub enum Tree {
 }
 
 impl Manifest {
-    /// The manifest of no bytes.
+    /// The manifest of an empty file.
     pub fn empty() -> Manifest {
         Manifest { length: 0, root: ChunkId(*blake3::hash(b"").as_bytes()), tree: Tree::Chunk }
     }
@@ -50,7 +50,7 @@ impl Manifest {
         }
     }
 
-    /// What can be said without looking at chunks; for manifests from a network.
+    /// Checks the manifest's consistency without reading chunks. Use it for manifests received over the network.
     pub fn is_plausible(&self) -> bool {
         match self.tree {
             Tree::Chunk => self.length <= CHUNK as u64 && (self.length > 0 || *self == Manifest::empty()),

@@ -1,4 +1,4 @@
-//! What names the bytes of a file; how they lie on a disk is for `lote_shared::chunks`. Pure.
+//! Content addressing: the hashes that identify a file's bytes. Does no I/O; `lote_shared::chunks` stores the bytes on disk.
 
 pub mod manifest;
 pub mod tree;

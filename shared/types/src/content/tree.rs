@@ -1,9 +1,8 @@
-//! Values of units and chunks, and folding them: BLAKE3's tree cut at 64 KiB and 1 MiB. Pure.
+//! Computes and combines the hashes of units (64 KiB) and chunks (1 MiB), which are subtrees of BLAKE3's hash tree. Does no I/O.
 //!
-//! BLAKE3 hashes a file as a binary tree whose left side is always a full power of two. Both sizes are powers of
-//! two, so every unit and every chunk is one subtree, and the value of a larger part is the fold of the values of
-//! its parts. The topmost fold of a file carries a mark ("root"), which is why a chunk that is a whole file is
-//! valued differently from the same bytes inside a longer one.
+//! BLAKE3 hashes a file as a binary tree whose left side is always a full power of two. Both sizes are powers of two, so every unit and
+//! every chunk is one subtree, and the hash of a larger part is computed (folded) from the hashes of its parts. BLAKE3 flags the topmost
+//! node as the root, so a chunk that is a whole file hashes differently from the same bytes inside a longer file.
 
 use blake3::hazmat::{HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root};
 use serde::{Deserialize, Serialize};
@@ -15,7 +14,7 @@ pub const UNIT: usize = 64 * 1024;
 /// Bytes that are stored together.
 pub const CHUNK: usize = 1024 * 1024;
 
-/// A value of the tree: the name of a chunk, the content id of a file, or an inner value.
+/// A hash in the tree: a chunk's id, a file's content id, or an inner node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ChunkId(pub [u8; 32]);
 
@@ -31,7 +30,7 @@ impl fmt::Debug for ChunkId {
     }
 }
 
-/// Not 64 hexadecimal digits.
+/// The text is not 64 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a chunk id has 64 lower-case hexadecimal digits")]
 pub struct InvalidId;
@@ -47,20 +46,20 @@ impl FromStr for ChunkId {
     }
 }
 
-/// Where bytes lie in their file.
+/// The position of a chunk in its file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
-    /// They are the whole file.
+    /// The chunk is the whole file.
     Whole,
-    /// They start at this offset, a multiple of [`CHUNK`], of a longer file.
+    /// The chunk starts at this offset, a multiple of [`CHUNK`], of a longer file.
     Part { offset: u64 },
 }
 
-/// Largest offset of a chunk; far above any file, and far below what the hash can count.
+/// Largest offset of a chunk; far above any file, and far below BLAKE3's limit.
 pub const OFFSET_MAX: u64 = 1 << 52;
 
 impl Position {
-    /// Whether a chunk can lie there.
+    /// Whether a chunk can start at this position.
     pub fn is_valid(self) -> bool {
         match self {
             Position::Whole => true,
@@ -69,18 +68,18 @@ impl Position {
     }
 }
 
-/// The value of one unit, number `index` of a chunk at `position`. `only`: the chunk has no other unit.
+/// The hash of one unit, number `index` of a chunk at `position`. `only`: the chunk has no other unit.
 pub fn unit_value(unit: &[u8], position: Position, index: usize, only: bool) -> ChunkId {
     debug_assert!(unit.len() <= UNIT && position.is_valid());
     let start = (index * UNIT) as u64;
     let offset = match position {
-        // Without a sibling the unit is the top of the tree; an empty file has no other value than that.
+        // A file's only unit is the root of the tree. The same holds for an empty file.
         Position::Whole if only || unit.is_empty() => return ChunkId(*blake3::hash(unit).as_bytes()),
         Position::Whole => start,
         Position::Part { offset } => offset + start,
     };
     if unit.is_empty() {
-        // No part of a file is empty. A value that nothing has keeps this function total.
+        // A part of a file is never empty. Return a hash that matches nothing, instead of panicking.
         return ChunkId([0; 32]);
     }
     let mut hasher = blake3::Hasher::new();
@@ -88,7 +87,7 @@ pub fn unit_value(unit: &[u8], position: Position, index: usize, only: bool) -> 
     ChunkId(hasher.finalize_non_root())
 }
 
-/// The values of all units of a chunk, at least one.
+/// The hashes of a chunk's units; never empty.
 pub fn unit_values(chunk: &[u8], position: Position) -> Vec<ChunkId> {
     let only = chunk.len() <= UNIT;
     if chunk.is_empty() {
@@ -98,7 +97,7 @@ pub fn unit_values(chunk: &[u8], position: Position) -> Vec<ChunkId> {
     units.map(|(index, unit)| unit_value(unit, position, index, only)).collect()
 }
 
-/// Folds the values of a chunk's units to the chunk's name.
+/// Combines the hashes of a chunk's units into the chunk's id.
 pub fn fold_units(values: &[ChunkId], position: Position) -> Option<ChunkId> {
     let mut folder = Folder::default();
     values.iter().for_each(|value| folder.push(*value));
@@ -108,25 +107,25 @@ pub fn fold_units(values: &[ChunkId], position: Position) -> Option<ChunkId> {
     }
 }
 
-/// The name of a chunk.
+/// Hashes a chunk to get its id.
 pub fn chunk_id(chunk: &[u8], position: Position) -> ChunkId {
     let values = unit_values(chunk, position);
     // `unit_values` gives at least one value, so there is something to fold.
     fold_units(&values, position).unwrap_or(ChunkId([0; 32]))
 }
 
-/// Folds the values of equal neighbours, given from left to right, in O(log n) memory. All but the last must have
-/// the same power-of-two size.
+/// Combines the hashes of adjacent subtrees, given from left to right, in O(log n) memory. All but the last must have the same power-of-two
+/// size.
 #[derive(Debug, Default, Clone)]
 pub struct Folder {
-    /// Values of finished subtrees, largest first.
+    /// Hashes of finished subtrees, largest first.
     stack: Vec<ChunkId>,
     count: u64,
 }
 
 impl Folder {
     pub fn push(&mut self, value: ChunkId) {
-        // Merging waits for the next value, because the topmost merge is a different one.
+        // Merge only when the next hash arrives, because the final merge needs the root flag.
         while self.stack.len() as u32 > self.count.count_ones() {
             self.merge(false);
         }
@@ -143,7 +142,7 @@ impl Folder {
         }));
     }
 
-    /// The value of everything pushed as a whole file. A single value must have been made as a whole already.
+    /// The hash of all pushed subtrees as a whole file. If only one was pushed, it must already be a root hash.
     pub fn root(mut self) -> Option<ChunkId> {
         while self.stack.len() > 1 {
             self.merge(self.stack.len() == 2);
@@ -151,7 +150,7 @@ impl Folder {
         self.stack.pop()
     }
 
-    /// The value of everything pushed as a part of a longer file.
+    /// The hash of all pushed subtrees as a part of a longer file.
     pub fn inner(mut self) -> Option<ChunkId> {
         while self.stack.len() > 1 {
             self.merge(false);

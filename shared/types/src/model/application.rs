@@ -4,11 +4,11 @@ use super::ids::{ApplicationId, PackageVersion};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A package that a pool or a task is to have.
+/// A reference to a package that a pool or task needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PackageReference {
     pub application: ApplicationId,
-    /// `None`: the application's default version, as it is when the package is laid down on a node.
+    /// `None`: the application's default version at the time when the package is installed on a node.
     pub version: Option<PackageVersion>,
 }
 
@@ -22,7 +22,7 @@ impl fmt::Display for PackageReference {
 }
 
 impl PackageReference {
-    /// The names of the variable that tells where it lies: as the ids are written, and in lower case if that differs.
+    /// The names of the environment variable with the package's path: with the ids as written, and in lower case if that differs.
     pub fn variables(&self) -> Vec<String> {
         let ids = match &self.version {
             Some(version) => format!("{}_{version}", self.application),
@@ -38,7 +38,7 @@ impl PackageReference {
     }
 }
 
-/// Where a version of an application lies below a node's root.
+/// The directory of an application version, relative to a node's root.
 pub fn package_directory(application: &ApplicationId, version: &PackageVersion) -> String {
     format!("applications/{}/{}", application.folded(), version.folded())
 }

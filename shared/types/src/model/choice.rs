@@ -3,28 +3,28 @@
 use super::node::HostCapacity;
 use serde::{Deserialize, Serialize};
 
-/// The member `hosts` of a job. What is empty allows all.
+/// A job's `hosts` property. An empty list restricts nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostChoice {
-    /// The names of those that will do.
+    /// The names of the allowed hosts.
     pub names: Vec<String>,
     pub except: Vec<String>,
-    /// A host needs each of them. `a|b`: one of these two.
+    /// A host must have all these labels. `a|b` means either label.
     pub labels: Vec<String>,
 }
 
-/// Labels with this beginning are Lote's own.
+/// Labels with this prefix are reserved for Lote.
 const OWN: &str = "lote.";
 
 impl HostCapacity {
-    /// What operators say of a host with `--label`: `fast`, or `gpu=a100`.
+    /// The labels that an operator has set with `--label`, such as `fast` or `gpu=a100`.
     pub fn said(&self) -> impl Iterator<Item = String> + use<'_> {
         let said = self.labels.iter().filter(|(name, _)| !name.starts_with(OWN));
         said.map(|(name, value)| if value.is_empty() { name.clone() } else { format!("{name}={value}") })
     }
 
-    /// Adds such a label.
+    /// Adds an operator's label.
     pub fn say(&mut self, text: &str) -> Result<(), String> {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
         let is_word =

@@ -4,11 +4,11 @@ use super::resources::Resources;
 use crate::spec::is_default;
 use serde::{Deserialize, Serialize};
 
-/// What each task of a job asks for. A task on several machines asks for this on each.
+/// The resources that each task of a job requests. For a multi-node task the amounts are per machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Demand {
     pub resources: Resources,
-    /// A task that ran out of memory starts again with this many times as much; below 2 it fails.
+    /// The factor by which a task's memory grows when it restarts after running out of memory. Below 2 the task fails instead.
     pub memory_growth: u8,
     /// The task takes one unit of each of these named limits.
     pub limits: Vec<String>,

@@ -1,17 +1,16 @@
-//! What ties a task to others: what it waits for, and what its end means for those that wait and for its job
-//! (`jobs-and-tasks.md` §6).
+//! Task dependencies, and the exit conditions that decide how a task's end affects its dependents and its job (`jobs-and-tasks.md` §6).
 
 use super::ids::TaskId;
 use serde::{Deserialize, Serialize};
 
-/// Tasks whose id is the decimal form of an integer, leading zeros aside; both ends included.
+/// An inclusive range of numeric task ids. Leading zeros in ids are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TaskIdRange {
     pub start: i32,
     pub end: i32,
 }
 
-/// `dependsOn`: all of it must be satisfied before the task may start.
+/// `dependsOn`: all entries must be satisfied before the task may start.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DependsOn {
     pub ids: Vec<TaskId>,
@@ -32,7 +31,7 @@ impl DependsOn {
     }
 }
 
-/// What the end of a task does to those that depend on it.
+/// The effect of a task's end on its dependent tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DependencyAction {
     Satisfy,
@@ -49,7 +48,7 @@ impl DependencyAction {
     }
 }
 
-/// What the end of a task does to its job; where two meet, the later in this order wins.
+/// The effect of a task's end on its job. If two actions apply, the later variant wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ExitJobAction {
     None,
@@ -68,14 +67,14 @@ impl ExitJobAction {
     }
 }
 
-/// Absent members fall back to what §6.2 says of the kind of end.
+/// The actions to take when a task ends. An absent field gets the default of §6.2 for that kind of end.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ExitOptions {
     pub job: Option<ExitJobAction>,
     pub dependency: Option<DependencyAction>,
 }
 
-/// Exit codes and what they mean, both ends included.
+/// An inclusive range of exit codes, and the actions for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ExitCodeRange {
     pub start: i32,
@@ -94,7 +93,7 @@ pub struct ExitConditions {
 }
 
 impl ExitConditions {
-    /// Every options member there is.
+    /// The exit options of all conditions.
     pub fn options(&self) -> impl Iterator<Item = &ExitOptions> {
         let codes = self.codes.iter().map(|(_, options)| options);
         let ranges = self.ranges.iter().map(|range| &range.options);
@@ -103,7 +102,7 @@ impl ExitConditions {
     }
 }
 
-/// Both, as they are stored: apply decides by them, reads show them.
+/// A task's stored dependencies and exit conditions. The state machine acts on them, and the API returns them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TaskTies {
     pub depends_on: DependsOn,
@@ -111,7 +110,7 @@ pub struct TaskTies {
 }
 
 impl TaskTies {
-    /// Whether the task is like any other.
+    /// Whether the task has neither dependencies nor exit conditions.
     pub fn is_empty(&self) -> bool {
         self.depends_on.is_empty() && self.exit_conditions.is_none()
     }

@@ -20,12 +20,10 @@ impl Span {
     /// No limit.
     pub const UNLIMITED: Span = Span(i64::MAX);
 
-    /// So many whole milliseconds.
     pub const fn from_ms(ms: i64) -> Span {
         Span(ms.saturating_mul(TICKS_PER_MS))
     }
 
-    /// So many whole seconds.
     pub const fn from_secs(seconds: i64) -> Span {
         Span(seconds.saturating_mul(TICKS_PER_SECOND))
     }

@@ -1,4 +1,4 @@
-//! What a job does when a machine fails, and why a task started again.
+//! How a job reacts when a machine fails, and why a task started again.
 
 use super::owner::Owner;
 use super::task::FailureInfo;
@@ -11,13 +11,13 @@ use std::str::FromStr;
 /// The first version of the hosts' protocol whose workers let tasks outlive a lease, and say why they ended an attempt.
 pub const FAULTS_PROTOCOL: u32 = 11;
 
-/// What a running task does when its worker's lease expires.
+/// The behaviour of a running task when its worker's lease expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum IfCutOff {
-    /// It is ended, so two runs of it never live at once.
+    /// The task is ended, so that it never runs twice at the same time.
     Stop,
-    /// It keeps running, and reports later.
+    /// The task keeps running, and reports later.
     Run,
 }
 
@@ -33,7 +33,7 @@ impl FromStr for IfCutOff {
     }
 }
 
-/// How a job differs from one of the Batch interface when a machine fails. Since cluster version 11.
+/// A job's rules for machine failures, where they differ from Azure Batch. Since cluster version 11.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FaultRules {
@@ -64,7 +64,7 @@ pub enum RestartCause {
     LeaseExpired,
     WorkerStopped,
     PrologFailed,
-    /// Also stands for a word of a later build.
+    /// Also the fallback for a cause that only a newer build knows.
     #[serde(other)]
     Unknown,
 }
@@ -102,7 +102,7 @@ impl fmt::Display for RestartCause {
     }
 }
 
-/// What the leader tells a worker about an attempt, in addition to what the user submitted.
+/// The details of an attempt that the leader sends to a worker in addition to the user's spec.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Assignment {
@@ -115,7 +115,7 @@ pub struct Assignment {
     /// How often the task has started before.
     #[serde(skip_serializing_if = "is_default")]
     pub restarts: u32,
-    /// Why the run before ended.
+    /// Why the previous run ended.
     #[serde(skip_serializing_if = "is_default")]
     pub cause: Option<RestartCause>,
     #[serde(skip_serializing_if = "is_default")]
@@ -137,10 +137,10 @@ pub struct Assignment {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum VisibleGpus {
-    /// As in Azure.
+    /// All GPUs of the machine, as in Azure.
     #[default]
     All,
-    /// Those that no task holds when it starts.
+    /// The GPUs that no other task holds when this task starts.
     Free,
     /// The task is fenced: it sees only the GPUs that it has asked for.
     Nothing,
@@ -157,12 +157,12 @@ pub struct SetupFailure {
     pub lack: SetupLack,
 }
 
-/// What a process could not reach.
+/// The resource that a process could not access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetupLack {
     Program,
-    /// Its folder, input or output.
+    /// The task's folder, input or output.
     Path,
-    /// Its folder, in which a task has run on this machine before.
+    /// The task's folder, in which a task has run on this machine before.
     KnownFolder,
 }

@@ -1,11 +1,11 @@
-//! What a worker reports about its machine whenever it changes. Samples are not part of it, so the log stays small.
+//! The condition of a worker's machine, reported whenever it changes. It excludes load samples, to keep the log small.
 
 use super::ids::TaskKey;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostCondition {
-    /// The kernel holds tasks to their memory and cores. Otherwise the keeper measures their memory, and sets their affinity.
+    /// The kernel enforces tasks' memory and core limits. Otherwise the keeper measures their memory, and sets their affinity.
     pub has_kernel_limits: bool,
     /// The kernel refuses a fenced task the GPUs that it has not asked for.
     pub has_gpu_filter: bool,
@@ -13,7 +13,7 @@ pub struct HostCondition {
     pub has_old_keeper: bool,
     /// The GPUs that can be handed out.
     pub usable_gpus: u32,
-    /// By the worker's name of the GPU.
+    /// The problems of GPUs, each with the worker's name for the GPU.
     pub gpu_troubles: Vec<(String, GpuTrouble)>,
 }
 

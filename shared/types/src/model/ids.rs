@@ -1,9 +1,8 @@
 //! Identifiers.
 //!
-//! Two kinds. *Names* are what users choose (`PoolId`, `JobId`, `TaskId`): 1–64 characters, case kept, compared
-//! without case (spec `jobs-and-tasks.md` §1.1). *Keys* are what the replicated state counts up when a record is
-//! made (`PoolKey`, `JobKey`, …): small integers, never used again, so that a re-used name is never confused with
-//! its predecessor.
+//! There are two kinds. Users choose *names* (`PoolId`, `JobId`, `TaskId`): 1–64 characters, case kept, compared without case (spec
+//! `jobs-and-tasks.md` §1.1). The replicated state assigns sequential *keys* to new records (`PoolKey`, `JobKey`, …): small integers, never
+//! used again, so that a re-used name is never confused with its predecessor.
 
 use serde::{Deserialize, Serialize};
 use smol_str::{SmolStr, format_smolstr};
@@ -28,7 +27,7 @@ pub enum InvalidName {
 
 const NAME_LENGTH_MAX: usize = 64;
 
-/// What a schedule adds to its own name for its jobs: `:job-` and a number.
+/// Maximum length of the suffix that a schedule adds to its name for its jobs: `:job-` and a number.
 const RUN_LENGTH_MAX: usize = 15;
 
 fn check_name(text: &str, also_allowed: &[char]) -> Result<(), InvalidName> {
@@ -40,7 +39,7 @@ fn check_name(text: &str, also_allowed: &[char]) -> Result<(), InvalidName> {
     }
     let allowed = |c: &char| c.is_ascii_alphanumeric() || *c == '-' || *c == '_' || also_allowed.contains(c);
     match text.chars().find(|c| !allowed(c)) {
-        // What stands for a directory is no name.
+        // Refuse a leading dot, because `.` and `..` are special in paths.
         None if text.starts_with('.') => {
             Err(InvalidName::Character { name: text.to_owned(), character: '.' })
         }
@@ -49,18 +48,18 @@ fn check_name(text: &str, also_allowed: &[char]) -> Result<(), InvalidName> {
     }
 }
 
-/// How a text begins, as a number that stands to others as the texts do, as far as their first eight bytes say.
+/// Packs a text's first eight bytes into an integer that sorts like the text.
 pub fn beginning_of(text: &str) -> u64 {
     let mut beginning = [0; 8];
     beginning.iter_mut().zip(text.bytes()).for_each(|(place, byte)| *place = byte);
     u64::from_be_bytes(beginning)
 }
 
-/// Eight bytes with their ASCII letters in lower case, to be compared as one.
+/// Converts the ASCII letters in eight packed bytes to lower case, so that they can be compared as one integer.
 fn lower_eight(text: u64) -> u64 {
     const EACH: u64 = 0x0101_0101_0101_0101;
     const HIGHEST: u64 = EACH * 0x80;
-    // Without its highest bit no sum of a byte reaches the next one; that bit then says "from this letter on".
+    // Clear each byte's top bit, so that additions cannot carry into the next byte. That bit then shows if the byte reaches a letter.
     let low = text & !HIGHEST;
     let from_a = low + EACH * (0x80 - u64::from(b'A'));
     let beyond_z = low + EACH * (0x7f - u64::from(b'Z'));
@@ -95,13 +94,13 @@ macro_rules! define_name {
         pub struct $name(SmolStr);
 
         impl $name {
-            /// Checks and takes a name as the user wrote it.
+            /// Validates a name, keeping the user's spelling.
             pub fn new(text: &str) -> Result<Self, InvalidName> {
                 check_name(text, $also)?;
                 Ok(Self(text.into()))
             }
 
-            /// Takes a name that was checked before.
+            /// Wraps a name that was validated earlier.
             pub fn stored(text: &str) -> Self {
                 Self(text.into())
             }
@@ -111,8 +110,8 @@ macro_rules! define_name {
                 &self.0
             }
 
-            /// Its first eight characters as they are compared, so that most comparisons are those of two numbers: of two
-            /// names the one with the smaller beginning is the first; where these are the same the names decide.
+            /// The first eight characters as an integer sort key, which makes most comparisons fast. If two keys are equal, compare the
+            /// full names.
             pub fn beginning(&self) -> u64 {
                 lower_eight(beginning_of(&self.0))
             }
@@ -197,19 +196,19 @@ impl JobId {
         JobId(format!("{schedule}:job-{number}").into())
     }
 
-    /// The schedule that made it.
+    /// The schedule that created this job, if any.
     pub fn schedule(&self) -> Option<ScheduleId> {
         ScheduleId::new(self.0.split_once(':')?.0).ok()
     }
 }
 
 impl TaskId {
-    /// The id that a number is in its shortest form.
+    /// The id for a number, without leading zeros.
     pub fn of_number(number: u32) -> TaskId {
         TaskId(format_smolstr!("{number}"))
     }
 
-    /// The integer that the id is the decimal form of, leading zeros aside; such ids are what ranges address.
+    /// Parses the id as a decimal integer, ignoring leading zeros. Dependency ranges match such ids.
     pub fn number(&self) -> Option<i32> {
         self.as_str().parse().ok()
     }
@@ -243,54 +242,51 @@ define_key!(
     AccountId, u32
 );
 define_key!(
-    /// A pool's record.
+    /// Identifies a pool's record.
     PoolKey, u32
 );
 define_key!(
-    /// A job's record.
+    /// Identifies a job's record.
     JobKey, u32
 );
 define_key!(
-    /// A job schedule's record.
+    /// Identifies a job schedule's record.
     ScheduleKey, u32
 );
 define_key!(
-    /// A task's record; rises in the order of adding over all jobs.
+    /// Identifies a task's record. Keys increase in creation order, across all jobs.
     TaskKey, u64
 );
 define_key!(
-    /// A node's record.
+    /// Identifies a node's record.
     NodeKey, u32
 );
 define_key!(
-    /// A joined machine's record.
+    /// Identifies a host's record.
     HostKey, u32
 );
 define_key!(
-    /// Which run of a task this is. 0 = never placed; the first attempt is 1. Fences everything said about a run.
+    /// Which run of a task this is. 0 = never placed; the first attempt is 1. Messages carry this number, so that stale messages are
+    /// detected.
     Attempt, u32
 );
 define_key!(
-    /// Drawn anew each time a worker's keeper starts with nothing running; tells a restart of the worker process
-    /// (same boot) from a loss of its tasks (another boot).
+    /// A random id, renewed whenever a worker's keeper starts with no running tasks. It distinguishes a restart of the worker process (same
+    /// id) from a loss of its tasks (new id).
     BootId, u64
 );
 
-/// One run of one task: what reports, kills and recalls name.
+/// Identifies one run of one task in reports, kills and recalls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttemptRef {
-    /// The task.
     pub task: TaskKey,
-    /// Which of its runs.
     pub attempt: Attempt,
 }
 
-/// Who wrote something: an attempt, and the node it was given to.
+/// The writer of an output: an attempt and its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Producer {
-    /// Where it ran.
     pub node: NodeKey,
-    /// Which run of which task.
     pub attempt: AttemptRef,
 }
 

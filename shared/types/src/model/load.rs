@@ -1,8 +1,8 @@
-//! How much of a worker's machine is in use, by all that runs there.
+//! The load of a worker's machine, including processes outside Lote.
 
 use serde::{Deserialize, Serialize};
 
-/// A change by so many hundredths is worth telling.
+/// The smallest change, in percent, that a worker reports.
 const STEP_PERCENT: u32 = 5;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,15 +24,15 @@ impl Part {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineLoad {
-    /// Of its processors, over about a minute.
+    /// CPU usage, averaged over about a minute.
     pub cpu_percent: u32,
     pub memory: Part,
-    /// The one that tasks write to.
+    /// The usage of the disk that tasks write to.
     pub disk: Part,
 }
 
 impl MachineLoad {
-    /// Whether people would see the difference.
+    /// Whether the load differs enough from `known` to be reported.
     pub fn differs(&self, known: &MachineLoad) -> bool {
         self.cpu_percent.abs_diff(known.cpu_percent) >= STEP_PERCENT
             || self.memory.differs(known.memory)

@@ -1,10 +1,10 @@
-//! Who belongs to a cluster, as both sides name it.
+//! Membership types shared by coordinators and workers.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// What a member is: it keeps the state, or it runs tasks.
+/// A member's role: a coordinator keeps the state, and a worker runs tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberRole {
@@ -29,7 +29,7 @@ impl fmt::Display for MemberRole {
     }
 }
 
-/// A text that names nothing of the kind.
+/// The text is not a valid role or token id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotAName {
     #[error("`{0}` is no role; a member is a `coordinator` or a `worker`")]
@@ -47,7 +47,7 @@ impl FromStr for MemberRole {
     }
 }
 
-/// Names a join token, for people and in the list of them; it is no secret.
+/// The public id of a join token, as shown in lists. It is not a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TokenId(pub u64);
 

@@ -6,13 +6,13 @@ use std::fmt;
 
 /// A user name together with a user id.
 ///
-/// The releases stored only the name. So a name alone stands for the first user id that signed in under it, which the cluster records, and
-/// only later users of that name carry their id.
+/// Older releases stored only the name. So a name alone stands for the first user id that signed in under it, which the cluster records,
+/// and only later users of that name carry their id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Owner {
     pub name: String,
-    /// The user id, unless it is the first one of this name.
+    /// The user id; `None` for the first user who signed in under this name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub later_id: Option<u32>,
 }

@@ -48,7 +48,7 @@ pub enum JobOrder {
     CreationTime,
 }
 
-/// What happens to running tasks when a node leaves (spec §6.2).
+/// How to treat running tasks when a node leaves (spec §6.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeallocationOption {
     Requeue,

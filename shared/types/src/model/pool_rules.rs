@@ -12,7 +12,7 @@ pub struct PoolRules {
     /// Jobs that name no pool go to this one. At most one pool of an account has this set.
     #[serde(skip_serializing_if = "is_default")]
     pub is_default: bool,
-    /// The time limit of tasks that name none, in seconds.
+    /// The time limit of tasks that set no limit, in seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub default_time_s: Option<u32>,
     /// The longest time limit that a new task may have, in seconds.
@@ -24,7 +24,7 @@ pub struct PoolRules {
     /// How long a job waits until it is overdue, in seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub overdue_s: Option<u32>,
-    /// What the tasks of new jobs do without a lease, unless the job has its own option.
+    /// How the tasks of new jobs react to an expired lease, unless the job has its own option.
     #[serde(skip_serializing_if = "is_default")]
     pub if_cut_off: Option<IfCutOff>,
     /// How long the leader waits for a silent machine whose tasks outlive the lease, in seconds.
@@ -56,7 +56,7 @@ impl PoolRules {
         default.map_or(asked, |seconds| Span::from_secs(seconds.into()))
     }
 
-    /// The longest time limit in milliseconds, if `limit` is above it.
+    /// Returns the pool's maximum time limit in milliseconds if `limit` exceeds it.
     pub fn exceeded_by(&self, limit: Span) -> Option<u64> {
         let max_ms = u64::from(self.max_time_s?) * 1_000;
         limit.as_limit_ms().is_none_or(|ms| ms > max_ms).then_some(max_ms)

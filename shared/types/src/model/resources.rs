@@ -1,15 +1,15 @@
-//! What tasks ask for beyond slots: cores, memory and GPUs of their machine, and limits that all jobs share.
+//! The resources that tasks request beyond slots: cores, memory and GPUs of their machine, and limits that all jobs share.
 //!
-//! Slots divide nodes, which need not be what a machine has: `lote up` offers 64 cores to pools by size, whatever is there. Only what
-//! tasks ask for here is held to the machine.
+//! Slots divide nodes, whose sizes need not match the hardware: `lote up` offers 64 cores to sized pools on any machine. Only the resources
+//! requested here are checked against the real machine.
 
 use super::node::HostCapacity;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The label by which hosts say what their machine has, and that they know [`Grant`].
+/// The host label that reports the machine's resources. It also shows that the host supports [`Grant`].
 pub const MACHINE_LABEL: &str = "lote.machine";
-/// The label by which hosts say the driver's name of their GPUs' model.
+/// The host label that reports the GPU model, as the driver names it.
 pub const GPU_MODEL_LABEL: &str = "lote.gpu";
 /// The label by which an operator names the type of a host's GPUs. It overrides the driver's name.
 const GPU_TYPE_LABEL: &str = "gpu";
@@ -57,7 +57,7 @@ impl Resources {
         }
     }
 
-    /// Describes the resources that `needs` lacks if only these are there. An amount of zero is named too: "0 GPUs".
+    /// Describes each amount of `self` that is less than `needs`. An amount of zero is named too: "0 GPUs".
     pub fn short_of(&self, needs: &Resources) -> String {
         let parts = [
             (needs.cores > self.cores).then(|| counted(self.cores, "core")),
@@ -84,7 +84,7 @@ impl fmt::Display for Mib {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             mib if mib < 1_024 => write!(f, "{mib} MiB"),
-            // Upwards: what is over a limit must not look like it.
+            // Round up, so that an amount above a limit never looks equal to the limit.
             mib => match mib.saturating_mul(10).div_ceil(1_024) {
                 tenths if tenths % 10 == 0 => write!(f, "{} GiB", tenths / 10),
                 tenths => write!(f, "{}.{} GiB", tenths / 10, tenths % 10),
@@ -113,18 +113,18 @@ impl fmt::Display for Resources {
     }
 }
 
-/// What an attempt is given of its machine.
+/// The machine resources granted to an attempt.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub resources: Resources,
-    /// Should it take more memory, the task begins anew with more, so that this was not its last attempt.
+    /// Whether the task restarts with more memory if this attempt exceeds its limit.
     pub has_more_to_come: bool,
 }
 
-/// What a host says of its machine, which it may share with other hosts.
+/// A machine as its host reports it. Several hosts may share one machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
-    /// Stands for the machine.
+    /// Identifies the machine.
     pub id: String,
     pub has: Resources,
 }
@@ -145,7 +145,7 @@ impl Machine {
         (MACHINE_LABEL.to_owned(), format!("{cores} {memory_mib} {gpus} {}", self.id))
     }
 
-    /// `None`: the host is of a build that knows nothing of it.
+    /// Returns `None` if the host's build is too old to report its machine.
     pub fn of(host: &HostCapacity) -> Option<Machine> {
         let (_, said) = host.labels.iter().find(|(name, _)| name == MACHINE_LABEL)?;
         let mut parts = said.splitn(4, ' ');

@@ -3,19 +3,19 @@
 use super::others::Others;
 use serde::{Deserialize, Serialize};
 
-/// Stands for the name of the host in paths.
+/// The placeholder for the host name in paths.
 const HOST: &str = "%N";
 
-/// Member `outputTo` of a task: files of the user whom the task runs as. A stream without a path stays in the task's directory.
+/// A task's `outputTo` property: files of the user whom the task runs as. A stream without a path stays in the task's directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OutputTo {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stdout: Option<String>,
-    /// May be the same file.
+    /// May be the same file as `stdout`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stderr: Option<String>,
-    /// Keeps what the files have; otherwise each attempt begins with empty ones.
+    /// Whether to append to the files; otherwise each attempt truncates them.
     pub append: bool,
 }
 
@@ -26,13 +26,13 @@ impl OutputTo {
         others.get::<OutputTo>(OutputTo::MEMBER).filter(|to| to.paths().next().is_some())
     }
 
-    /// Each file once.
+    /// The output paths, without duplicates.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         let stderr = self.stderr.as_ref().filter(|stderr| self.stdout.as_ref() != Some(*stderr));
         self.stdout.iter().chain(stderr).map(String::as_str)
     }
 
-    /// Where each stream goes, for people.
+    /// Describes for display where each stream goes.
     pub fn said(&self) -> String {
         match (&self.stdout, &self.stderr) {
             (Some(stdout), Some(stderr)) if stdout == stderr => format!("its output goes to {stdout}"),
@@ -45,14 +45,14 @@ impl OutputTo {
         }
     }
 
-    /// The same with other paths.
+    /// Applies `change` to each path.
     #[must_use]
     pub fn map(self, change: impl Fn(String) -> String) -> OutputTo {
         let OutputTo { stdout, stderr, append } = self;
         OutputTo { stdout: stdout.map(&change), stderr: stderr.map(&change), append }
     }
 
-    /// As it is on a host of this name.
+    /// Replaces the host placeholder in the paths with this host name.
     #[must_use]
     pub fn on(self, host: &str) -> OutputTo {
         self.map(|path| path.replace(HOST, host))

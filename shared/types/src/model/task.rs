@@ -206,7 +206,7 @@ impl AttemptOutcome {
         )
     }
 
-    /// The outcome as the releases know it.
+    /// Converts the outcome to a variant that older releases know.
     #[must_use]
     pub fn without_causes(self) -> AttemptOutcome {
         match self {

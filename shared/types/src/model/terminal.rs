@@ -10,7 +10,7 @@ pub struct TerminalSize {
     pub columns: u16,
 }
 
-/// The member [`Terminal::MEMBER`] of a task.
+/// The property [`Terminal::MEMBER`] of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terminal {
     #[serde(flatten)]

@@ -12,7 +12,7 @@ impl Timestamp {
     /// The latest time that can be written.
     pub const MAX: Timestamp = Timestamp(253_402_207_200_999);
 
-    /// This time moved on by so many milliseconds.
+    /// Returns this time plus `ms` milliseconds.
     pub fn plus_ms(self, ms: u64) -> Timestamp {
         Timestamp(self.0.saturating_add(ms).min(Self::MAX.0))
     }
@@ -41,8 +41,8 @@ impl Timestamp {
         self.to_jiff().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()
     }
 
-    /// Reads ISO 8601 in UTC or with an offset, or RFC 1123. What is earlier or later than can be written is the first or the
-    /// last time that can: the languages' own words for "never" are such.
+    /// Reads ISO 8601 in UTC or with an offset, or RFC 1123. Times outside the supported range are clamped, because client languages use
+    /// such extreme values for "never".
     pub fn parse(text: &str) -> Option<Timestamp> {
         let text = text.trim();
         let exact = text

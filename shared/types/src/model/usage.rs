@@ -1,17 +1,17 @@
-//! What processes used of a machine (`jobs-and-tasks.md` §11).
+//! The resource usage of processes (`jobs-and-tasks.md` §11).
 
 use serde::{Deserialize, Serialize};
 
-/// Of the processes of an attempt, or of many together.
+/// The resource usage of one attempt's processes, or the sum over many attempts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// Time of processors, in their own code and in the kernel's.
+    /// CPU time in user mode, then in kernel mode.
     pub user_ms: u64,
     pub kernel_ms: u64,
-    /// Calls that read and wrote, whatever it was.
+    /// The numbers of read and write calls, on any kind of file.
     pub reads: u64,
     pub writes: u64,
-    /// What came from disks and what is to go there.
+    /// The bytes read from disks, then the bytes written or queued for writing.
     pub read_bytes: u64,
     pub written_bytes: u64,
 }
@@ -34,10 +34,10 @@ impl Usage {
 /// A task that ran this long is worth comparing with what it asked for, so its worker reports its usage at once.
 pub const NOTABLE_RUN_MS: u64 = 1_000;
 
-/// The member of an attempt's result that has the mean load of its GPUs.
+/// The property of an attempt's result that has the mean load of its GPUs.
 pub const GPU_PERCENT: &str = "gpuPercent";
 
-/// What a running task uses on one machine at this moment. A worker measures it on request; it is never stored.
+/// A running task's current resource usage on one machine. A worker measures it on request; it is never stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LiveUse {

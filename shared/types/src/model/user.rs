@@ -59,7 +59,7 @@ impl Person {
     /// The lowest user id of a regular user; lower ids are system accounts.
     pub const FIRST_USER: u32 = 1_000;
 
-    /// Refuses a user who is no person, or whom the machine's directory does not know now.
+    /// Refuses a system account, or a user whom the machine's user database cannot resolve now.
     pub fn check(id: u32, name: &str) -> Result<(), String> {
         if id < Person::FIRST_USER {
             return Err(format!("user id {id} is none of a person; those begin at {}", Person::FIRST_USER));

@@ -1,4 +1,4 @@
-//! Signals, and the one that warns a task before its time is over.
+//! Signal names, and the signal that warns a task before its time limit.
 
 use super::others::Others;
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ pub fn signal_number(text: &str) -> Option<i32> {
     known.map(|(number, _)| number)
 }
 
-/// The member of an attempt's result that has the signal which ended its main process.
+/// The property of an attempt's result that has the signal which ended its main process.
 pub const ENDING_SIGNAL: &str = "signal";
 
 /// The processes of a task that get a signal.
@@ -33,20 +33,20 @@ pub enum SignalTarget {
     Step(u64),
 }
 
-/// Member `warnBefore` of a task: a signal before its wall clock ends.
+/// A task's `warnBefore` property: a signal that is sent before the time limit expires.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WarnBefore {
     pub signal: String,
     pub seconds: u32,
-    /// To the process that the command line starts, and none below it.
+    /// Whether only the task's main process gets the signal, and not its children.
     #[serde(default)]
     pub shell_only: bool,
 }
 
 impl WarnBefore {
     pub const MEMBER: &str = "warnBefore";
-    /// As Slurm has it.
+    /// The same maximum as in Slurm.
     pub const SECONDS_MAX: u32 = 65_535;
 
     pub fn of(others: &Others) -> Option<WarnBefore> {

@@ -1,7 +1,6 @@
-//! What a coordinator says of its build: it is asked by opening a stream of `Protocol::Build`, and answers with one frame.
+//! Reports a coordinator's build: a peer opens a `Protocol::Build` stream, and the coordinator answers with one frame.
 //!
-//! These two are the oldest things that builds of different versions have to understand of each other, so they do not
-//! change: whatever else is to be said gets a protocol of its own.
+//! All builds must understand this protocol and its message, so neither may change. Any new information needs its own protocol.
 
 use serde::{Deserialize, Serialize};
 

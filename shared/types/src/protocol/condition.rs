@@ -1,32 +1,32 @@
-//! The health of a coordinator by its own account: it answers each stream of `Protocol::Condition` with one frame.
+//! Reports a coordinator's health: the coordinator answers each stream of `Protocol::Condition` with one frame.
 //!
-//! A build without this protocol says nothing of itself, which is no trouble. The message keeps its shape.
+//! A build without this protocol reports nothing, which does not count as a fault. The message format must not change.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
-    /// Its disk is full: it writes nothing, and takes part in no decision that has to be written.
+    /// Set if the coordinator's disk is full. It then writes nothing, and takes no part in decisions that need a write.
     pub full: Option<FullDisk>,
-    /// Its disk has no room for content, so it refuses uploads.
+    /// The coordinator's disk has no room for content, so it refuses uploads.
     pub refuses_content: bool,
-    /// How far its clock is ahead of the median of the voters at least, in milliseconds; negative if it is behind.
+    /// A lower bound on how far the coordinator's clock is ahead of the voters' median, in milliseconds; negative if it is behind.
     pub clock_off_ms: i64,
     pub copies: Copies,
 }
 
-/// A disk without room for the log. The path and the file are for the operator's eyes.
+/// A disk without room for the log. Only operators may see the path and the file name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FullDisk {
     pub folder: String,
     pub free_mib: u64,
-    /// The largest file there that is none of the cluster's own, and its size.
+    /// The largest file on the disk that does not belong to the cluster, and its size.
     pub largest: Option<String>,
 }
 
 impl FullDisk {
-    /// What the operator has to know.
+    /// The full description, for operators.
     pub fn details(&self) -> String {
         let largest = self
             .largest
@@ -41,7 +41,7 @@ impl FullDisk {
     }
 }
 
-/// For everybody: it names no file.
+/// The description for all users, which names no file.
 impl fmt::Display for FullDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
@@ -53,12 +53,12 @@ impl fmt::Display for FullDisk {
     }
 }
 
-/// What a coordinator's passes of repair have found out about the copies of files.
+/// The state of file replication, as found by a coordinator's repair passes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copies {
-    /// Those who kept chunks then, as one number; what was found out for others says nothing.
+    /// A fingerprint of the coordinators that stored chunks at the time. The findings are valid only for that set.
     pub keepers: u64,
-    /// A pass that began after they had become the keepers has ended, and nothing was missing.
+    /// Whether a complete pass with this set of coordinators found no copy missing.
     pub are_whole: bool,
     /// Chunks with fewer copies than there should be, and those that no coordinator has.
     pub missing: u64,

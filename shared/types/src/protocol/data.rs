@@ -1,12 +1,12 @@
-//! `/lote/data/1`: content between members: what a URL of our own storage names, and chunks by name.
+//! `/lote/data/1`: transfers content between members. It resolves URLs of the cluster's own storage, and moves chunks by id.
 //!
 //! The caller writes one [`Request`] frame at a time, or several ahead; the other side answers each in order with one
 //! [`Response`] frame. Where a frame announces bytes they follow it raw. A chunk's bytes are preceded by its trailer
 //! (`chunks::seal`), whose unit values fold to the chunk's name, so every 64 KiB are verified as they arrive.
 //!
-//! Who may what: a URL carries its own credentials, which are checked exactly as over HTTP. Chunks are given to any
-//! member that knows their name; the name is 256 bits that only the manifest tells. Only a coordinator may have chunks
-//! kept without committing anything, and is answered only from what is here: it asks the others itself.
+//! Access control: a URL carries its own credentials, which are checked exactly as over HTTP. Any member that knows a chunk's id may fetch
+//! it; only the manifest reveals that 256-bit id. Only a coordinator may store chunks without a commit. A coordinator is served from the
+//! local store only, because it asks the other coordinators itself.
 //!
 //! Frames: length of four bytes, big-endian, then the codec's bytes; length 0 ends the conversation.
 
@@ -25,22 +25,22 @@ pub const LIST_MAX: u32 = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// What does this URL name? Needs the right to read.
+    /// Looks up the blob at this URL. Needs read permission.
     Resolve { url: String },
     /// The blobs of a container, by name from `from` on; needs the right to list.
     List { url: String, prefix: String, from: String, max: u32 },
-    /// A chunk, please.
+    /// Fetches a chunk.
     Chunk { id: ChunkId },
-    /// Which of these do you have? Those you have stay for a while.
+    /// Asks which of these chunks the receiver has. Chunks that it has are protected from garbage collection for a while.
     Have { ids: Vec<ChunkId> },
-    /// Here is a chunk; `length` raw bytes follow.
+    /// Uploads a chunk; `length` raw bytes follow.
     Put { id: ChunkId, length: u32, trailer: Vec<u8> },
-    /// The blob at this URL is now this; needs the right to write. All chunks of the manifest must be there.
+    /// Sets the content of the blob at this URL; needs the right to write. All chunks of the manifest must be there.
     Commit { url: String, manifest: Manifest, headers: BlobHeaders, metadata: Vec<(String, String)> },
-    /// Put what this conversation gave, and what it was told to have, on stable storage. For coordinators: what a
-    /// worker gives becomes durable with its `Commit`, which needs a signature.
+    /// Makes durable the chunks that this stream has uploaded or found with `Have`. Only for coordinators: a worker's chunks become durable
+    /// with its `Commit`, which needs a signature.
     Keep,
-    /// As `Commit`, but an output of this attempt of the caller's: taken only as long as a report of it would be.
+    /// Like `Commit`, for an output of one of the caller's attempts. Accepted only while a report of that attempt would be.
     Output {
         producer: Producer,
         url: String,
@@ -56,7 +56,7 @@ pub enum Request {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
     Resolved(Blob),
-    /// `next` is the name at which to go on.
+    /// One page of blobs. `next` is the name at which the next page starts.
     Entries {
         blobs: Vec<(String, Blob)>,
         next: Option<String>,
@@ -66,9 +66,9 @@ pub enum Response {
         length: u32,
         trailer: Vec<u8>,
     },
-    /// In the order asked.
+    /// Whether each chunk is present, in the order of the request.
     Have(Vec<bool>),
-    /// Taken; durable after the next `Commit`.
+    /// The chunk was accepted. It becomes durable with the next `Commit`.
     Stored,
     Committed {
         etag: String,
@@ -77,7 +77,7 @@ pub enum Response {
     Kept,
 }
 
-/// A blob as a node needs it.
+/// The properties of a blob that a node needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blob {
     pub manifest: Manifest,
@@ -96,7 +96,7 @@ pub struct BlobHeaders {
     pub content_md5: Option<[u8; 16]>,
 }
 
-/// Why a request was refused; the conversation goes on, except after a `Put` whose bytes do not fit.
+/// Why a request was refused; the stream stays usable, except after a `Put` whose bytes do not fit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
     #[error("the URL is not one of this storage")]
@@ -111,7 +111,7 @@ pub enum Error {
     Missing(ChunkId),
     #[error("the request makes no sense: {0}")]
     Invalid(String),
-    /// Worth another try.
+    /// A temporary failure; the caller may retry.
     #[error("busy: {0}")]
     Busy(String),
     #[error("failed: {0}")]

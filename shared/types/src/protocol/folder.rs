@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The first version of the hosts' protocol with these requests.
 pub const FOLDER_PROTOCOL: u32 = 11;
-/// Begins the name of the file by which hosts recognise the submitter's folder.
+/// The name prefix of the marker file by which hosts recognise the submitter's folder.
 pub const MARKER_PREFIX: &str = ".lote-look-";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,13 +57,13 @@ pub fn marker_name(marker: u64) -> String {
 pub struct Delivery {
     pub written: Tally,
     pub removed: Tally,
-    /// Files that had changed in the folder too, with the place of the task's versions.
+    /// Files that had changed in the folder too, with the path where the task's versions were saved.
     pub conflicts: Tally,
-    /// New files of the home folder, with their place.
+    /// New files in the home folder, with the path where they were saved.
     pub from_home: Tally,
     /// Files that a task deleted, and that stay because they had changed in the folder.
     pub kept: Tally,
-    /// Other trees that a task changed in vain.
+    /// A task's changes to other trees, which are discarded.
     pub dropped: Tally,
 }
 
@@ -72,7 +72,7 @@ pub struct Delivery {
 pub struct Tally(pub u64, pub String);
 
 impl Tally {
-    /// Longer paths count as their folder, so that a stored delivery is small.
+    /// A longer path is shortened to its folder, to keep a stored delivery small.
     const PATH_MAX: usize = 200;
 
     pub fn add(&mut self, count: u64, path: &str) {

@@ -130,7 +130,7 @@ pub struct TaskLaunch {
     pub spec: TaskSpec,
 }
 
-/// What an attempt runs: the whole task, or one command of a multi-instance task.
+/// The part of a task that an attempt runs: the whole task, or one command of a multi-instance task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
     /// The whole task; the usual case.
@@ -203,7 +203,7 @@ pub enum LeaderMessage {
     Trust(String),
     /// The answer to [`HostMessage::HaveJobsEnded`]: these jobs have ended, and their release tasks have run.
     JobsEnded { node: NodeKey, jobs: Vec<SmolStr> },
-    /// The same answer, which also says which of the jobs are from Slurm's commands. Since protocol 11.
+    /// Like `JobsEnded`, but also says which of the jobs are from Slurm's commands. Since protocol 11.
     SlurmJobsEnded { node: NodeKey, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr> },
 }
 
@@ -291,12 +291,12 @@ pub enum HostMessage {
     HaveJobsEnded { node: NodeKey, jobs: Vec<SmolStr> },
     /// The machine's health check, prolog or epilog has failed, so it is to be drained. Since protocol 11.
     Failed { reason: String },
-    /// Sent after a welcome, when it changes, and once a minute. Since protocol 11.
+    /// The machine's condition. Sent after a welcome, when it changes, and once a minute. Since protocol 11.
     Condition(HostCondition),
 }
 
 impl HostMessage {
-    /// Replaces the outcomes that the releases do not know; see [`AttemptOutcome::without_causes`].
+    /// Replaces the outcomes that older releases do not know; see [`AttemptOutcome::without_causes`].
     #[must_use]
     pub fn without_causes(mut self) -> HostMessage {
         if let HostMessage::Report { attempts, .. } = &mut self {

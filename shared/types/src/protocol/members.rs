@@ -1,14 +1,13 @@
-//! Who belongs to the cluster and where each can be reached, as members tell it to one another.
+//! The list of members and their addresses that members exchange.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Members of one list that are looked at; a cluster has fewer.
+/// Most members that are read from one list; no cluster has more.
 pub const MEMBERS_MAX: usize = 10_000;
-/// Addresses of one member that are looked at.
+/// Most addresses that are read per member.
 pub const ADDRESSES_MAX: usize = 16;
 
-/// What a member of the cluster is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
     Coordinator,
@@ -24,7 +23,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// A member as it is told to others.
+/// One entry of the member list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// libp2p peer id, as text.

@@ -1,11 +1,11 @@
-//! What travels between hosts and coordinators, and the rules that bound it.
+//! The messages between hosts and coordinators, and their limits.
 //!
 //! * [`build`]: which build a coordinator is, and what it supports.
-//! * [`condition`]: what is wrong with a coordinator, and what it knows of the copies of files.
-//! * [`codec`]: bincode with a format byte, a schema version and a size limit. The only door to bincode.
+//! * [`condition`]: a coordinator's health, and the state of file replication.
+//! * [`codec`]: bincode with a format byte, a schema version and a size limit. The only entry point to bincode.
 //! * [`host`]: the messages of a host's session with the leader.
-//! * [`members`]: who belongs to the cluster, as members tell one another.
-//! * [`people`]: what a worker asks for the users of its machine.
+//! * [`members`]: the member list that members exchange.
+//! * [`people`]: a worker's requests on behalf of the users of its machine.
 //! * [`session`]: numbering, acknowledgement and resend of those messages; a pure state machine.
 //! * [`data`]: content of our own storage, chunk by chunk.
 //! * [`swarm`]: content from host to host, and the plan of who pulls from whom.

@@ -1,8 +1,8 @@
-//! What a worker asks a coordinator for a user of its machine, who has shown up at its local socket: one frame each way on a stream of
+//! A worker's request to a coordinator on behalf of a user who connected to the worker's local socket: one frame each way on a stream of
 //! `Protocol::People`.
 //!
-//! The wish and the answer are JSON (`lote_shared::pass`), which the worker passes on unread: so programs and coordinators can learn
-//! more without it.
+//! The request and the answer are JSON (`lote_shared::pass`), which the worker passes on unread. So clients and coordinators can add fields
+//! without a worker upgrade.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub struct Request {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     Granted(String),
-    /// Why not, for people.
+    /// The request is refused; the text is a human-readable reason.
     Refused(String),
 }
 
@@ -26,7 +26,7 @@ mod tests {
     use super::*;
     use crate::protocol::codec;
 
-    /// Members of different builds talk to each other.
+    /// The encoding must not change, because members of different builds talk to each other.
     #[test]
     fn the_messages_keep_their_form() {
         let request = Request { user: 1_001, name: "ann".to_owned(), wish: "x".to_owned() };

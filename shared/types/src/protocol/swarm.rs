@@ -1,10 +1,10 @@
-//! `/lote/swarm/1`: hosts bring content to each other.
+//! `/lote/swarm/1`: peer-to-peer distribution of content between hosts.
 //!
-//! Two kinds of conversation, told apart by the first request. With a coordinator a host speaks about one content: it
-//! says that it wants it ([`Request::Want`]) and is told from whom to pull, best first; it says how far it is and which
-//! source failed, and is told anew. With any holder, hosts and coordinators alike, it asks for chunks by name
-//! ([`Request::Pull`]), several ahead; they are answered in order. A holder that is still receiving a chunk passes on
-//! each unit as it has verified it, and says every [`MARK_EVERY`] that it lives while it has nothing to pass on.
+//! The first request selects one of two kinds of stream. On the first kind, a host asks a coordinator for one file ([`Request::Want`]) and
+//! gets a list of sources, best first; it then reports its progress and failed sources, and gets new lists. On the second kind, it asks any
+//! holder, host or coordinator, for chunks by id ([`Request::Pull`]), several ahead; they are answered in order. A holder that is still
+//! receiving a chunk passes on each unit as it has verified it, and sends a keep-alive every [`MARK_EVERY`] while it has nothing to pass
+//! on.
 //!
 //! ```text
 //!  Pull ─►  [Waiting …] Chunk { length, trailer }  then for each unit of 64 KiB: [0 …] 1 and its bytes
@@ -16,52 +16,52 @@ use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Smaller contents come from the coordinator, one by one or in bundles: nobody plans who pulls them from whom.
+/// The minimum size for peer-to-peer transfer. Smaller files come straight from the coordinator, singly or in bundles.
 pub const LEAST: u64 = 256 * 1024;
 /// While a source has no data ready, it tells the downloading host at this interval to keep waiting.
 pub const MARK_EVERY: Duration = Duration::from_millis(200);
-/// Before the bytes of a unit.
+/// The marker byte that precedes a unit's bytes.
 pub const UNIT_FOLLOWS: u8 = 1;
-/// In place of a unit: wait.
+/// The keep-alive byte that is sent while no unit is ready.
 pub const WAIT: u8 = 0;
 /// Most sources of one answer.
 pub const SOURCES_MAX: usize = 8;
 /// Most addresses of one host.
 pub const ADDRESSES_MAX: usize = 8;
-/// Longest address that is looked at.
+/// Maximum accepted length of an address.
 pub const ADDRESS_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// The host needs this content and holds so many bytes of it; it can be reached at these multiaddresses.
+    /// The host needs this content and holds `have` bytes of it; it can be reached at these multiaddresses.
     Want { content: ChunkId, length: u64, have: u64, addresses: Vec<String> },
-    /// It holds so many bytes by now. Not answered.
+    /// Reports how many bytes the host has by now. Gets no answer.
     Progress { have: u64 },
-    /// A source is no good; answered with others.
+    /// Reports a failed source. The answer lists other sources.
     Failed { source: Option<String>, why: Trouble },
-    /// It holds all of it. Not answered, and the end of the conversation.
+    /// The host has the whole content. Gets no answer, and ends the stream.
     Done,
-    /// A chunk, please.
+    /// Fetches a chunk.
     Pull { id: ChunkId },
 }
 
-/// What is wrong with a source.
+/// Why a source failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trouble {
-    /// Cannot be reached, broke off, or fell silent.
+    /// The source is unreachable, closed the stream, or fell silent.
     Dead,
-    /// Lives, but has had nothing to pass on for long.
+    /// The source responds, but has had no data to send for a long time.
     Slow,
-    /// Does not hold the content.
+    /// The source does not hold the content.
     Missing,
-    /// Sent bytes that do not belong to the name.
+    /// The source sent bytes that do not match the chunk's hash.
     Lying,
 }
 
 /// Where to pull from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Source {
-    /// The coordinator that says so.
+    /// The coordinator that sent this list.
     Coordinator,
     Host {
         peer: String,

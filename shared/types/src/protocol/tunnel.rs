@@ -1,12 +1,12 @@
 //! Bytes to and from a task, through a substream of its host's connection: the task's terminal, a new process in it, or a port of its machine.
 //!
-//! The caller writes one [`Request`] frame, and the host answers with one [`Answer`] frame. After [`Answer::Open`] both write
-//! [`Frame`]s. An end mark of the host says that nothing more will come.
+//! The caller writes one [`Request`] frame, and the host answers with one [`Answer`] frame. After [`Answer::Open`] both write [`Frame`]s.
+//! The host sends an end mark when it has no more data.
 
 use crate::model::{AttemptRef, NodeKey, TerminalSize};
 use serde::{Deserialize, Serialize};
 
-/// Bytes of one frame at most.
+/// Most bytes in one frame.
 pub const BLOCK_MAX: usize = 32 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub struct Request {
 pub enum To {
     Terminal {
         size: TerminalSize,
-        /// What the terminal wrote after so many bytes; `None`: what it shows now.
+        /// The byte offset from which to send the terminal's output; `None`: start with its current screen.
         after: Option<u64>,
     },
     /// A TCP port of the machine's own address.
@@ -31,9 +31,9 @@ pub enum To {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The terminal wrote so many bytes before those that follow; 0 for a port.
+    /// The tunnel is open. `from` is the offset of the following bytes in the terminal's output; 0 for a port.
     Open { from: u64 },
-    /// Why not, for people.
+    /// The request is refused; the text is a human-readable reason.
     Refused(String),
 }
 
@@ -43,8 +43,8 @@ pub enum Frame {
     Size(TerminalSize),
     /// The caller will write no more, and still reads.
     End,
-    /// So many bytes of the terminal were shown. What was not may be asked for again, so the terminal waits before too much of that
-    /// gathers.
+    /// Acknowledges that this many bytes of terminal output were shown. Unacknowledged output may be requested again, so the terminal
+    /// blocks before too much of it accumulates.
     Seen(u64),
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use crate::model::{Attempt, TaskKey};
     use crate::protocol::codec;
 
-    /// Members of different builds talk to each other.
+    /// The encoding must not change, because members of different builds talk to each other.
     #[test]
     fn the_messages_keep_their_form() {
         let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();

@@ -15,7 +15,7 @@ const AWAITED_MAX: usize = 2_000;
 const SYSTEM_FOLDERS: [&str; 12] =
     ["bin", "boot", "dev", "etc", "lib", "lib32", "lib64", "proc", "run", "sbin", "sys", "usr"];
 
-/// The folders that come along with a job, as they were at its submission.
+/// The folders that are sent with a job, as they were at its submission.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Snapshot {

@@ -55,13 +55,13 @@ pub struct JobSpec {
     /// The job whose tasks this job runs again, and of which it counts as a part. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry_of: Option<JobKey>,
-    /// This further run was submitted with `--resume`, so its specs are its own and no copies.
+    /// This run was submitted with `--resume`, so its specs are new instead of copied from the earlier run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_resumed: bool,
     /// The options of a job from Slurm's commands; read them with [`JobSpec::slurm_order`]. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,
-    /// Set if the job's folder comes along. Since cluster version 11.
+    /// Set if the job's folder is sent with the job. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshot: Option<Box<Snapshot>>,
     /// The job's submitter is still adding tasks, so none starts yet. Since cluster version 11.
@@ -78,7 +78,7 @@ pub struct JobSpec {
 stored_as_text!(JobSpec);
 
 impl JobSpec {
-    /// The member of `others` in which the releases keep the owner's name.
+    /// The property of `others` in which older releases keep the owner's name.
     pub const OWNER: &str = "owner";
 
     /// `None`: the account itself owns the job.

@@ -88,7 +88,7 @@ pub struct JobPatch {
     pub slurm: Option<Box<Order>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub display_name: Option<String>,
-    /// Only while no task of the job is on a node.
+    /// May change only while no task of the job is on a node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Box<Demand>>,
     /// Raw JSON properties, merged into the job's one by one: see [`Others::merge`].

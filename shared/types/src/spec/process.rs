@@ -1,6 +1,6 @@
 //! How the process of a task starts, if `lote` or `sbatch` submitted the task: its folder, script, umask, limits and output files.
 //!
-//! From cluster version 11 on. Workers and keepers of the releases get a shell line that does the same ([`crate::versions::process`]).
+//! From cluster version 11 on. Workers and keepers of older releases get a shell line that does the same ([`crate::versions::process`]).
 
 use super::folder::SameFolder;
 use super::is_default;
@@ -16,7 +16,7 @@ pub const FOLDER_VARIABLE: &str = "LOTE_SUBMIT_DIR";
 pub const SCRIPT_FILE: &str = "lote-script";
 pub const INPUT_FILE: &str = "lote-stdin";
 pub const SUMS_FILE: &str = "lote-sums";
-/// The files of `--folder` as one tree. A single file of the same name takes the place of the tree's.
+/// The files of `--folder` as one tree. A separately sent file overrides the tree's file of the same name.
 pub const TREE_FILE: &str = ".lote-tree";
 /// The first version of the hosts' protocol whose workers read a [`Process`].
 pub const PROCESS_PROTOCOL: u32 = 11;
@@ -69,7 +69,8 @@ pub struct Process {
     pub mails_about: Option<Box<Order>>,
 }
 
-/// What the task's command line starts. For a script, the first word is only its name, and the other words are its arguments.
+/// The kind of program that the task's command line starts. For a script, the first word is only its name, and the other words are its
+/// arguments.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Start {
@@ -140,7 +141,7 @@ impl Limit {
 }
 
 impl Process {
-    /// Maximum length of [`Process::text`] in bytes. It has to fit into one variable for the workers of the releases.
+    /// Maximum length of [`Process::text`] in bytes. It has to fit into one variable for workers of older releases.
     pub const TEXT_MAX: usize = 100_000;
 
     /// The output files of the task `id`, as absolute paths in which only `%N`, the host, is left to replace.
@@ -161,7 +162,7 @@ impl Process {
             .filter_map(|(name, value)| Some(EnvironmentSetting { name: name.into(), value: value? }))
     }
 
-    /// Refuses what no worker could do, with the reason.
+    /// Refuses settings that no worker could apply, and gives the reason.
     pub fn check(&self) -> Result<(), String> {
         let ensure = |holds: bool, why: &str| if holds { Ok(()) } else { Err(why.to_owned()) };
         let is_path = |path: &str| !path.is_empty() && path.len() <= PATH_MAX && !path.contains('\0');
@@ -199,7 +200,7 @@ impl Process {
     }
 }
 
-/// Begins the names of the variables in which bash exports functions.
+/// The name prefix of the variables in which bash exports functions.
 pub const FUNCTION_PREFIX: &str = "BASH_FUNC_";
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 /// The variable of a task that has its [`Order`] as JSON.
 pub const VARIABLE: &str = "LOTE_SLURM";
 
-/// Numbers and texts are those that `sbatch` was given; what was not asked for is absent.
+/// The Slurm options of a job, as given to `sbatch`. Options that were not given are absent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Order {
@@ -27,9 +27,9 @@ pub struct Order {
     pub partition: String,
     pub submit_host: String,
     pub submit_dir: String,
-    /// Where it runs.
+    /// The job's working directory.
     pub work_dir: String,
-    /// The script with its arguments, for people.
+    /// The script with its arguments, for display.
     pub command: String,
     /// File names with the patterns `%N`, `%a`, `%A` and `%j` as they were given.
     pub stdout: String,
@@ -44,7 +44,7 @@ pub struct Order {
     pub ntasks_per_node: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpus_per_task: Option<u32>,
-    /// Of the whole job: tasks by cores.
+    /// The job's total cores: the number of tasks times the cores per task.
     pub cpus: u32,
     /// The job has all cores and GPUs of its machines, whatever their numbers.
     #[serde(skip_serializing_if = "super::is_default")]
@@ -98,7 +98,7 @@ pub struct RareOptions {
 }
 
 impl RareOptions {
-    /// Whether the job has an option that release 8974e15 refused, and that its workers would pass over.
+    /// Whether the job has an option that release 8974e15 refused, and that its workers would ignore.
     pub fn needs_version_11(&self) -> bool {
         self.stdin.is_some() || self.ntasks_per_gpu.is_some()
     }
@@ -154,7 +154,7 @@ impl Order {
         self.index(task).map_or_else(|| self.number.to_string(), |index| format!("{}_{index}", self.number))
     }
 
-    /// What Slurm's commands show for a job that they did not submit.
+    /// The options that Slurm's commands show for a job that they did not submit.
     pub fn of_other_job(resources: Resources) -> Order {
         let gpus = Some(resources.gpus).filter(|gpus| *gpus > 0);
         Order { cpus: resources.cores.max(1), nodes: 1, gpus, ..Order::default() }
@@ -199,7 +199,7 @@ pub struct Array {
     pub max: u64,
     pub step: u64,
     pub count: u64,
-    /// `%8` of `0-99%8`.
+    /// The limit on tasks that run at once: 8 in `0-99%8`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub most: Option<u32>,
     /// The number of the task `min`; the others follow by their indexes. The cluster sets it, from version 11 on.
@@ -207,7 +207,7 @@ pub struct Array {
     pub first_number: u64,
 }
 
-/// The numbers that tasks of arrays get. Programs keep `SLURM_JOB_ID` in 32 bits with a sign.
+/// The numbers that tasks of arrays get. Programs keep `SLURM_JOB_ID` in a signed 32-bit integer.
 pub const ELEMENT_NUMBERS: Range<u64> = 1 << 30..1 << 31;
 
 impl Array {
@@ -240,7 +240,7 @@ pub fn job_of(number: u64) -> (u64, Option<u64>) {
     }
 }
 
-/// The value of `%a` in a job that is no array.
+/// The value of `%a` in a job that is not an array.
 const NO_INDEX: u64 = 4_294_967_294;
 
 /// Replaces the patterns in a name from `--output` or `--error`, except `%N`: the host is known only where the job runs.

@@ -48,7 +48,7 @@ impl StartConditions {
     }
 }
 
-/// The tasks of a job that a person holds.
+/// The tasks of a job that a user has put on hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Hold {
@@ -154,16 +154,16 @@ impl From<JobEnd> for Until {
     }
 }
 
-/// What becomes of a job or task whose dependencies can no longer be met.
+/// How to handle a job or task whose dependencies can no longer be met.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum IfNever {
-    /// It is skipped.
+    /// The job or task is skipped.
     #[default]
     Skip,
     /// Like `Skip`, but a new job is refused if it would be skipped at once.
     Refuse,
-    /// It goes on waiting, for a retry of the other job or for other dependencies.
+    /// The job or task keeps waiting, for a retry of the other job or for other dependencies.
     Wait,
 }
 
@@ -171,7 +171,7 @@ pub enum IfNever {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "camelCase")]
 pub enum StartChange {
-    /// Holds these tasks; the whole job if the list is empty. Running tasks go on.
+    /// Holds these tasks; the whole job if the list is empty. Running tasks continue.
     Hold(Vec<TaskId>),
     /// Lifts the hold of these tasks; of the whole job if the list is empty.
     Release(Vec<TaskId>),

@@ -83,7 +83,7 @@ impl TaskSpec {
         }
     }
 
-    /// Tells a task from Slurm's commands the number of its job, and the first of the numbers that the tasks of its array have.
+    /// Sets the job number and the first array element number in a task submitted by a Slurm command.
     pub fn set_slurm_numbers(&mut self, job: u64, first_element: u64) {
         if let Some(order) = self.process.as_mut().and_then(|process| process.slurm.as_mut()) {
             order.number = job;
@@ -107,7 +107,7 @@ impl TaskSpec {
         self.assignment.as_ref().is_some_and(|assignment| assignment.outlives_lease)
     }
 
-    /// What is appended to the names of the output files of the run before, to keep them. `None` in a task's first run.
+    /// The suffix under which the previous run's output files are kept. `None` in a task's first run.
     pub fn earlier_output_suffix(&self) -> Option<String> {
         let restarts = self.assignment.as_ref()?.restarts;
         (restarts > 0).then(|| format!(".run{restarts}"))

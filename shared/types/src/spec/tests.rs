@@ -44,7 +44,7 @@ pub fn plain_task() -> TaskSpec {
     TaskSpec::new(TaskId::new("t").unwrap(), "true".into())
 }
 
-/// These have every member of cluster version 10. Add later members in a test of their own: the text of these is pinned.
+/// These fixtures set every field of cluster version 10. Their text is pinned, so test later fields separately.
 pub fn full_task() -> TaskSpec {
     let destination = ContainerDestination {
         url: "http://h/o".into(),
@@ -153,7 +153,7 @@ pub fn full_schedule() -> ScheduleSpec {
     ScheduleSpec { display_name: Some("S".into()), metadata: metadata(), ..plain }
 }
 
-/// The text inside bincode, after a check that it is read back as the same.
+/// Returns the JSON text inside the bincode encoding, after checking that the value survives a round trip.
 fn text<T: Serialize + DeserializeOwned + PartialEq + Debug>(spec: &T) -> String {
     let bytes = codec::encode(2, spec).unwrap();
     assert_eq!(codec::decode::<T>(2, &bytes, codec::LIMIT_DEFAULT).unwrap(), *spec);

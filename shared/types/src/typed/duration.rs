@@ -19,7 +19,7 @@ impl FromStr for Seconds {
     }
 }
 
-/// As it is typed: `1h30m`.
+/// Formats the duration as users type it: `1h30m`.
 impl Display for Seconds {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Seconds(mut rest) = *self;
@@ -61,7 +61,7 @@ fn of_units(text: &str) -> Option<u64> {
     Some(sum)
 }
 
-/// `01:30:00`, `1-12:00:00`. Two numbers would be hours and minutes to some, minutes and seconds to others.
+/// Parses `01:30:00` or `1-12:00:00`. Two numbers alone are ambiguous: hours and minutes, or minutes and seconds.
 fn of_clock(text: &str) -> Option<u64> {
     let (days, time) = text.split_once('-').unwrap_or(("0", text));
     let parts = time.split(':').map(number).collect::<Option<Vec<u64>>>()?;

@@ -1,4 +1,4 @@
-//! Names of hosts as Slurm joins them: `n[01-03,7],login`. Pure.
+//! Slurm's compact host lists, such as `n[01-03,7],login`. Does no I/O.
 
 const HOSTS_MAX: usize = 100_000;
 /// Limits for one name: each pair of brackets is a level of recursion, and leading zeros are repeated for every host.
@@ -7,7 +7,7 @@ const DIGITS_MAX: usize = 64;
 /// The longest name that DNS allows.
 const NAME_MAX: usize = 253;
 
-/// All names; `None`: it cannot be read, or names too many.
+/// Expands a list to all its names; `None` if the list is invalid or names too many hosts.
 pub fn expand(list: &str) -> Option<Vec<String>> {
     let mut hosts = Vec::new();
     let (mut begin, mut depth) = (0, 0_u32);
@@ -62,7 +62,7 @@ fn split_number(host: &str) -> (&str, &str) {
     if number.len() <= DIGITS_MAX && number.parse::<u64>().is_ok() { (stem, number) } else { (host, "") }
 }
 
-/// Sorts the names, and folds them.
+/// Sorts the names, and writes them as a compact list.
 pub fn join(mut hosts: Vec<String>) -> String {
     hosts.sort_by(|one, other| sort_key(one).cmp(&sort_key(other)));
     hosts.dedup();

@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-/// One list, and the command without it.
+/// A command template, and the list of values to run it with.
 #[derive(Debug, PartialEq, Eq)]
 pub struct List {
     pub command: Vec<String>,
     /// The values of each task, one from each source or column.
     pub entries: Vec<Vec<String>>,
-    /// `{}` alone stands for something, as in earlier releases.
+    /// Whether `{}` is the only placeholder, as in earlier releases.
     pub is_plain: bool,
 }
 
@@ -55,7 +55,7 @@ enum Piece<'a> {
     Text(&'a str),
     /// `{#}`
     Number,
-    /// `{}`, `{2}`, `{-1}`, `{.}`, `{2/.}`: of which value, and what of it.
+    /// `{}`, `{2}`, `{-1}`, `{.}`, `{2/.}`: the column of the value, and the modifier that selects a part of it.
     Value(Option<isize>, &'a str),
 }
 
@@ -94,7 +94,7 @@ fn marked(text: &str) -> Option<(Piece<'_>, usize)> {
     Some((piece, inside.len() + 2))
 }
 
-/// The mark that a text begins with, such as `{}` or `{/.}`.
+/// The placeholder that a text begins with, such as `{}` or `{/.}`.
 pub(super) fn mark(text: &str) -> Option<&str> {
     marked(text).map(|(_, length)| &text[..length])
 }
@@ -119,7 +119,7 @@ fn part_of(value: &str, part: &str) -> String {
     }
 }
 
-/// The words that a word becomes: more than one only if it stands for several values and for nothing else.
+/// Expands the placeholders in a word. Returns several words only if the word is a lone placeholder for several values.
 fn filled(word: &str, values: &[String], number: usize) -> Vec<String> {
     let parts = |part: &str| values.iter().map(|value| part_of(value, part)).collect::<Vec<String>>();
     let all: Vec<Piece<'_>> = pieces(word).collect();

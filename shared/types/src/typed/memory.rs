@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-/// As people write it: `4G`, `1.5GiB`, `500M`; a number alone is MiB.
+/// An amount of memory as users write it: `4G`, `1.5GiB`, `500M`; a number alone is MiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Memory {
     mib: u64,

@@ -1,4 +1,4 @@
-//! What people type, in commands and in forms, and how it is read.
+//! Parsers for the values that users type in commands and forms.
 
 pub mod duration;
 pub mod hostlist;

@@ -1,9 +1,9 @@
-//! Times to come.
+//! Parses future points in time.
 
 use super::duration::Seconds;
 use crate::model::Timestamp;
 
-/// A day or a time in UTC or with an offset, or how long from now.
+/// Parses a date or time (in UTC or with an offset), or a duration from now.
 pub fn coming(text: &str, now: Timestamp) -> Result<Timestamp, String> {
     let from_now = || {
         let Seconds(seconds) = text.parse().ok()?;

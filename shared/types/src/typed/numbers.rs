@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
-/// Tasks of one job.
+/// Most tasks per job.
 const TASKS_MAX: u64 = 10_000_000;
 
 /// Most digits of a number that is written with leading zeros.
 const WIDTH_MAX: usize = 64;
 
-/// Before the step of a range: `1-9:2` as Slurm has it, `1-9x2` as renderers do.
+/// The separators before a range's step: `1-9:2` as in Slurm, `1-9x2` as in renderers.
 const STEP: [char; 2] = [':', 'x'];
 
 /// Numbers from the first to the last, in steps.
@@ -46,14 +46,14 @@ impl FromStr for Range {
         match range {
             Range { step: 0, .. } => Err("the step must be at least 1".to_owned()),
             Range { first, last, .. } if first > last => Err(format!("{first} comes after {last}")),
-            // Ids of tasks are integers for ranges of dependencies.
+            // Task ids must fit into an `i32`, so that dependency ranges can name them.
             Range { last, .. } if last > i32::MAX as u64 => Err(format!("{last} is above {}", i32::MAX)),
             range => Ok(range),
         }
     }
 }
 
-/// The range and its step. What follows no number is a part of the range that is wrong.
+/// Splits a text into range and step. A separator that follows no digit stays in the range, which then fails to parse.
 fn parts(text: &str) -> (&str, &str) {
     let found =
         text.split_once(STEP).filter(|(range, _)| range.trim_end().ends_with(|c: char| c.is_ascii_digit()));
@@ -64,7 +64,7 @@ fn parts(text: &str) -> (&str, &str) {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Numbers {
     ranges: Vec<Range>,
-    /// Digits that each has at least, for those who write zeros before them.
+    /// The minimum number of digits, if the user wrote leading zeros.
     width: usize,
 }
 
@@ -95,7 +95,7 @@ impl Numbers {
         &self.ranges
     }
 
-    /// The highest one.
+    /// The highest number.
     pub fn last(&self) -> u64 {
         self.ranges.last().map_or(0, |range| range.highest())
     }

@@ -1,6 +1,6 @@
 //! Names of files with patterns, as Slurm's commands take them: `%j`, `%4a`. Pure.
 
-/// Leading zeros of one number.
+/// The maximum width to which a number is padded with zeros.
 const WIDTH_MAX: usize = 10;
 
 /// Puts values in the place of patterns; those without a value stay. Numbers are as wide as the pattern says. `\\` at the start turns

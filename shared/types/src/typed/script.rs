@@ -1,4 +1,4 @@
-//! Scripts that run once for each value of a list. A value stays text, whatever a shell would make of it.
+//! Scripts that run once for each value of a list. Values are passed literally, so the shell never interprets them.
 
 use super::{lists, shell};
 
@@ -71,7 +71,7 @@ impl Place {
         matches!(self, Place::Words | Place::DoubleQuotes)
     }
 
-    /// The place behind `letter`, which follows the text `before`.
+    /// The quoting context after `letter`, which follows the text `before`.
     fn after(self, before: &str, letter: char) -> Place {
         match (self, letter) {
             (Place::Words, '\'') => Place::SingleQuotes,
@@ -101,7 +101,7 @@ mod tests {
 
     const VALUE: &str = "in/it's  $0; echo \"*\".csv";
 
-    /// What a real shell writes for [`VALUE`].
+    /// The output of a real shell for [`VALUE`].
     fn written(script: &str) -> String {
         let values = vec![VALUE.to_owned()];
         let command = with_arguments(script, &values).unwrap();

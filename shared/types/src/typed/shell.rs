@@ -1,6 +1,6 @@
 //! Commands as people type them, and as nodes run them.
 
-/// The command line of a task. Nodes know quotes and nothing else of a shell: what has more gets one.
+/// Builds a task's command line. Nodes understand only quotes, so a command with other shell syntax is wrapped in a shell.
 pub fn line(command: &str) -> String {
     match needs_shell(command) {
         true => shell_words::join(["/bin/sh", "-c", command]),
@@ -28,7 +28,7 @@ pub fn typed(words: &[String]) -> String {
     }
 }
 
-/// A command for people to paste into a shell, which sees more than nodes do: `{a,b}` and `!`.
+/// Quotes a command for pasting into a shell, which also interprets `{a,b}` and `!`, unlike nodes.
 pub fn pasted(words: &[String]) -> String {
     let quoted = |word: &String| match is_plain(word) {
         true => word.clone(),
@@ -44,8 +44,8 @@ pub(super) fn is_plain(word: &str) -> bool {
     !word.is_empty() && !word.starts_with(['=', '%']) && rest.chars().all(is_known)
 }
 
-/// Whether a shell would see more than words, as in `A; B`, `A > file`, `A *.csv` or `"$HOME"/x`. Those who call a shell themselves have its
-/// variables in quotes, which are for that one.
+/// Whether the command uses shell syntax, as in `A; B`, `A > file`, `A *.csv` or `"$HOME"/x`. If the command itself starts a shell, its
+/// quoted variables are left to that shell.
 pub fn needs_shell(command: &str) -> bool {
     let program = command.split_whitespace().next().unwrap_or_default();
     let is_shell = ["sh", "bash", "dash"].contains(&program.rsplit('/').next().unwrap_or_default());

@@ -305,7 +305,7 @@ impl SchedulePatch {
     }
 }
 
-/// A [`Demand`] as the releases encode it in bincode.
+/// A [`Demand`] as older releases encode it in bincode.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceRequest {
     pub resources: Resources,
@@ -319,7 +319,7 @@ impl From<ResourceRequest> for Demand {
     }
 }
 
-/// Drops what the releases cannot store: see [`Demand::is_released`].
+/// Drops the fields that older releases cannot store: see [`Demand::is_released`].
 impl From<Demand> for ResourceRequest {
     fn from(Demand { resources, memory_growth, limits, .. }: Demand) -> ResourceRequest {
         ResourceRequest { resources, memory_growth, limits }

@@ -1,7 +1,7 @@
-//! A task's [`Process`] in the form of the releases: a shell line around the command, and variables.
+//! A task's [`Process`] in the form of older releases: a shell line around the command, and variables.
 //!
-//! This is the only converter. The leader uses it for workers of a release, a worker for a keeper of a release, and a coordinator for
-//! tasks that it stores below cluster version 11.
+//! This is the only converter. The leader uses it for older workers, a worker for an older keeper, and a coordinator for tasks that it
+//! stores below cluster version 11.
 
 use crate::model::{EnvironmentSetting, OutputTo};
 use crate::spec::TaskSpec;
@@ -135,7 +135,7 @@ fn ulimit(limit: Limit, value: Option<u64>) -> String {
     format!("{{ ulimit -S -{option} {value} || ulimit -S {otherwise}; }} 2>/dev/null; ")
 }
 
-/// Moves the process and the assignment into `others`, for a worker's record of a running attempt, which has the format of the releases.
+/// Moves the process and the assignment into `others`, for a worker's record of a running attempt, which has the format of older releases.
 pub(super) fn save(task: &mut TaskSpec) {
     if let Some(assignment) = task.assignment.take() {
         task.others.set(SAVED_ASSIGNMENT, serde_json::to_value(assignment).unwrap_or_default());

@@ -5,7 +5,7 @@ use crate::spec::slurm::Order;
 use crate::spec::{JobPatch, JobSpec};
 use std::borrow::Cow;
 
-/// The name of the item.
+/// The name of the metadata item.
 pub const METADATA: &str = "slurm";
 
 pub fn metadata_item(order: &Order) -> MetadataItem {

@@ -455,7 +455,7 @@ fn a_deallocated_node_gives_its_room_to_others_and_keeps_its_place() {
     let name = rig.w.node(node).id.clone();
     rig.w.run(node, task);
     assert_eq!(code(rig.w.change_node(node, NodeChange::Start)), RefusalCode::OperationNotValidOnNode);
-    // Of two requests the stronger one wins: deallocate beats reboot.
+    // The stronger of two requests wins: deallocate beats reboot.
     rig.w.change_node(node, NodeChange::Deallocate(DeallocationOption::TaskCompletion)).unwrap();
     rig.w.change_node(node, NodeChange::Reboot(DeallocationOption::TaskCompletion)).unwrap();
     assert_eq!(rig.w.node(node).state, NodeState::Running);

@@ -1,6 +1,6 @@
 //! Carries out the planner's decisions for one pool.
 //!
-//! In a pool of machines the plan is all there is to do. In a pool of Azure's sizes the tasks that claim resources still take their
+//! In a pool of machines the dispatcher only follows the plan. In a pool of Azure's sizes the tasks that claim resources still take their
 //! turns for slots with the other tasks, and the plan says which of them may start, and where.
 
 use super::{CHUNK_MAX, Decision, Dispatcher, IN_FLIGHT_MAX};
@@ -52,7 +52,7 @@ impl Dispatcher {
             return Plan::default();
         }
         let mut plan = self.with_local_view(cluster, |local| planner::plan(now, cluster, local));
-        // A start in another pool may change what this pool can do, and no event says so.
+        // A start in another pool may change this pool's plan, and no event reports that.
         self.lacks |= plan.has_waiting || plan.starts.iter().any(|start| start.pool != self.pool);
         plan.starts.retain(|start| start.pool == self.pool);
         plan

@@ -1,32 +1,30 @@
-//! Asking tasks back from nodes that hold more than they can run, while others have free slots.
+//! Recalls prefetched tasks from overloaded nodes while other nodes have free slots.
 //!
-//! A node's prefetch follows the tasks it saw. One that saw very short ones asks for many, and may then hold long ones
-//! that idle nodes could run. So when nothing is left to give out, attempts beyond a node's slots go back, youngest
-//! first, as far as others have room.
+//! A node sizes its prefetch by its recent tasks. After very short tasks it asks for many, and may then queue long tasks that idle nodes
+//! could run. So when no task is left to assign, attempts beyond a node's slots are recalled, youngest first, while other nodes have room.
 //!
-//! This cannot go to and fro: a node keeps as many slots' worth as it has slots, so it has none free when the task is
-//! given out again, and free slots go first; whoever takes it has the slots to start it. And only what waited for
-//! [`REBALANCE_MS`] at its node is asked back, so a task moves at most once in that time, and short tasks, of which a
-//! node rightly holds many, are left alone.
+//! Tasks cannot bounce between nodes: a node keeps enough tasks to fill its slots, and free slots are filled first, so a recalled task goes
+//! to a node that can start it. Only attempts that have waited for [`REBALANCE_MS`] are recalled, so a task moves at most once in that
+//! time, and queues of short tasks are left alone.
 
 use super::{Decision, Dispatcher, RECALL_MAX, SpareSlots, beyond_slots};
 use crate::state::{Cluster, TaskPlace};
 use lote_types::model::{AttemptRef, NodeKey, Timestamp};
 use std::collections::BTreeMap;
 
-/// How long an attempt must have waited at its node, and how far apart two looks are.
+/// How long an attempt must have waited on its node before a recall; also the interval between checks.
 pub(super) const REBALANCE_MS: u64 = 1_000;
 
 /// Slots that could start something now, by node.
 struct Free(BTreeMap<NodeKey, u32>);
 
 impl Free {
-    /// What a node can start of what it wants.
+    /// The number of slots that a node both asks for and has free.
     fn of(room: &SpareSlots) -> u32 {
         u32::try_from(room.free).unwrap_or(0).min(room.wants)
     }
 
-    /// Takes slots of one node, the one with the most free; whether there was one.
+    /// Takes `slots` slots from the node with the most free slots. Returns false if no node has enough.
     fn take(&mut self, slots: u16) -> bool {
         let best = self.0.iter_mut().max_by_key(|(_, free)| **free);
         let Some((_, free)) = best.filter(|(_, free)| **free >= u32::from(slots)) else { return false };
@@ -36,7 +34,7 @@ impl Free {
 }
 
 impl Dispatcher {
-    /// To be asked when nothing was given out and nothing is in flight.
+    /// Call this only when the step assigned no task and no proposal is in flight.
     pub(super) fn rebalance(&mut self, now: Timestamp, cluster: &Cluster, decisions: &mut Vec<Decision>) {
         if self.crowded.is_empty() || self.rebalanced.is_some_and(|at| now.since_ms(at) < REBALANCE_MS) {
             return;
@@ -58,7 +56,7 @@ impl Dispatcher {
     }
 }
 
-/// Whether an attempt has waited at its node for long enough to be asked back.
+/// Whether an attempt has waited at its node for long enough to be recalled.
 pub(super) fn has_waited(now: Timestamp, cluster: &Cluster, attempt: AttemptRef) -> bool {
     let place = cluster.task(attempt.task).map(|task| task.place);
     matches!(place, Some(TaskPlace::Assigned { at, .. }) if now.since_ms(at) >= REBALANCE_MS)

@@ -9,7 +9,7 @@ use crate::state::{Cluster, held_slots_max};
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 
-/// The successors on one node.
+/// The tasks that were sent ahead to one node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Successors {
     job: JobKey,

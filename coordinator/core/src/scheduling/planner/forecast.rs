@@ -62,7 +62,7 @@ impl Forecast {
         )
     }
 
-    /// Says why a task of `job` waits, with what the plan adds to the state's `reason`.
+    /// Says why a task of `job` waits, adding the plan's details to the state's `reason`.
     pub fn explain(&self, cluster: &Cluster, job: JobKey, reason: &WaitReason) -> String {
         match (reason, self.reservation(job)) {
             (WaitReason::InLine, _) if self.starting.contains(&job) => WaitReason::Dispatching.to_string(),
@@ -97,7 +97,7 @@ impl Forecast {
         reservations.iter().filter(|reservation| reservation.start.is_none()).filter_map(describe).collect()
     }
 
-    /// Says for what the room in the job's pool is kept.
+    /// Explains why resources in the job's pool are reserved.
     fn kept_room(&self, cluster: &Cluster, job: JobKey) -> Option<String> {
         let job = cluster.job(job)?;
         let pool = cluster.pool_by_id(job.account, &job.spec.pool)?.key;

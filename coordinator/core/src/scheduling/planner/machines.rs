@@ -1,6 +1,6 @@
 //! The machines during one plan: what is free on each, and which of them fits a task best.
 //!
-//! A *site* is a node of a pool. Sites of several pools share a machine, which has one account for them all.
+//! A *site* is a node of a pool. Sites of several pools share a machine, and draw on the same free resources.
 
 use super::LocalView;
 use super::order::{ShapeKey, Turn};
@@ -35,7 +35,7 @@ pub(super) struct Machine<'a> {
 pub(super) struct ReservedRoom {
     /// The index of the reservation.
     pub reservation: usize,
-    /// What will be free even after the reserving task has started.
+    /// The resources that will be free even after the reserving task has started.
     pub spare: Resources,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct ReservedRoom {
 struct Rank {
     /// The machine is reserved, or has a drain planned.
     is_restricted: bool,
-    /// The task names another node, or ran on another one before.
+    /// The task prefers another node: it names that node, or ran there before.
     is_unwished: bool,
     is_unprepared: bool,
     /// The task needs no GPU, and the machine has some.
@@ -109,7 +109,7 @@ impl<'a> Machines<'a> {
         all
     }
 
-    /// Whether a plan can come to any result. In a pool of Azure's sizes even the lack of slots is one.
+    /// Whether planning is worthwhile. In a pool of Azure's sizes, even finding that slots are lacking is a useful result.
     pub fn has_room(&self) -> bool {
         self.has_sized_pool || self.pools.iter().any(|(_, open)| !open.is_empty())
     }

@@ -18,7 +18,7 @@ const MISSES_MAX: usize = 1_000;
 /// First round-robin number that a plan gives to jobs; greater than all such numbers in the state.
 const LOCAL_TURN: u64 = 1 << 63;
 
-/// The jobs of one priority, from first to last.
+/// The classes of jobs within one priority, in the order in which they are served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Overdue { since: Timestamp },
@@ -42,7 +42,7 @@ struct Entry {
     is_new: bool,
 }
 
-/// Identifies tasks for which the same machines will do.
+/// Identifies tasks that can run on the same set of machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ShapeKey {
     Group(usize),
@@ -63,7 +63,7 @@ pub(super) struct Turn {
     entry: Entry,
 }
 
-/// What came of a turn.
+/// The outcome of a job's turn.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Verdict {
     Started {
@@ -78,7 +78,7 @@ pub(super) enum Verdict {
     Finished,
 }
 
-/// Jobs of one user and pool that ask for the same, or all jobs of a pool that orders them by age.
+/// Jobs of one user and pool that request the same resources, or all jobs of a pool that orders them by age.
 struct Group<'a> {
     view: ReadyPool<'a>,
     jobs: Box<dyn Iterator<Item = ReadyJob> + 'a>,
@@ -105,7 +105,7 @@ pub(super) struct Order<'a> {
     groups: Vec<Group<'a>>,
     accounts: BTreeMap<AccountId, BTreeSet<UserRank>>,
     served: u64,
-    /// The holdings of a user whom the order does not know.
+    /// Empty resources, returned for a user who is not in the order.
     nothing: HeldResources,
 }
 
@@ -191,7 +191,7 @@ impl<'a> Order<'a> {
         });
     }
 
-    /// Puts a user who has jobs left among the users of the account.
+    /// Puts a user who has jobs left into the account's queue of users.
     fn line_up(&mut self, index: usize) {
         let user = &self.users[index];
         if let Some(first) = user.jobs.first().filter(|_| user.misses < MISSES_MAX) {
@@ -265,7 +265,7 @@ impl<'a> Order<'a> {
         lacking.any(|(slots, machines)| *slots <= task.needs.slots && *machines <= task.machines)
     }
 
-    /// What the task's owner holds, with the starts of this plan.
+    /// The resources that the task's owner holds, including the tasks that this plan starts.
     pub fn held(&self, task: &WaitingTask<'a>) -> &HeldResources {
         let user = self.by_name.get(&(task.record.account, task.owner));
         user.map_or(&self.nothing, |user| &self.users[*user].held)

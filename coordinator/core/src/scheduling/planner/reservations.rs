@@ -30,7 +30,7 @@ pub struct Reservation {
     pub hosts: Vec<HostKey>,
     /// The task's claim on each of `hosts`.
     pub claims: Vec<Resources>,
-    /// When all of them have room; `None` if the job is overdue and waits for a task without a time limit.
+    /// When all reserved machines have room; `None` if the job is overdue and waits for a task without a time limit.
     pub start: Option<Timestamp>,
     /// Whether `start` depends on estimates, because tasks in the way have no time limit.
     pub is_estimate: bool,
@@ -42,7 +42,7 @@ pub struct Reservation {
 #[derive(Default)]
 pub(super) struct Reservations<'a> {
     pub made: Vec<Reservation>,
-    /// The tasks that made them.
+    /// The tasks that made the reservations.
     makers: Vec<WaitingTask<'a>>,
     /// Tasks that fit nowhere and have not tried to reserve yet, in order.
     blocked: Vec<(Turn, WaitingTask<'a>)>,
@@ -71,16 +71,16 @@ struct Candidate {
     site: SiteIndex,
     timeline: Timeline,
     opening: Opening,
-    /// What the task still lacks there once all claims with a known end are given back: GPUs, cores, memory.
+    /// The resources that the task still lacks there once all claims with a known end are given back: GPUs, cores, memory.
     missing: (u32, u32, u64),
 }
 
 /// Why a task may start in reserved room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Leave {
-    /// It is gone before the reserving task starts.
+    /// The task leaves the machine before the reserving task starts.
     Passing,
-    /// It uses what the reserving task leaves over.
+    /// The task uses only resources that the reserving task does not need.
     Spare,
 }
 
@@ -111,7 +111,7 @@ impl<'a> Planner<'a> {
             return;
         };
         candidates.retain(|candidate| (candidate.opening.at, candidate.missing) <= last);
-        // Of the machines that are free in time, take those that are free last and are smallest. The others can do more until then.
+        // Among the machines that are free in time, reserve the latest and smallest. The others can run more tasks until then.
         candidates.sort_by_key(|candidate| {
             let has = self.machines.node(candidate.site).has;
             (Reverse((candidate.opening.at, candidate.missing)), has.gpus, has.cores, has.memory_mib)
@@ -224,7 +224,8 @@ impl<'a> Planner<'a> {
         task.claim(self.machines.node(site)).fit_in(&room.spare).then_some(Leave::Spare)
     }
 
-    /// Whether the task's job has a task on the reserved machines. Until one has ended, its estimate is a guess, so it risks only one.
+    /// Whether the task's job has a task on the reserved machines. The job's estimate is a guess until a task has ended, so only one task
+    /// may be backfilled.
     fn has_task_there(&self, task: &WaitingTask, reservation: &Reservation) -> bool {
         let job = task.record.job;
         let has_claim =
@@ -233,7 +234,7 @@ impl<'a> Planner<'a> {
             || reservation.hosts.iter().any(has_claim)
     }
 
-    /// Takes what a task that outlasts the reservations uses from their spare room.
+    /// Subtracts a task's claim from the spare room of the reservations that the task outlasts.
     pub(super) fn use_reserved_room(&mut self, task: &WaitingTask, sites: &[SiteIndex]) {
         for &site in sites {
             let (leave, claim) = (self.leave(task, site), task.claim(self.machines.node(site)));
@@ -250,7 +251,7 @@ pub(super) fn end_by_limit(task: &TaskRecord, started: Timestamp) -> Option<Time
     task.constraints.max_wall_clock.as_limit_ms().map(|ms| started.plus_ms(ms))
 }
 
-/// A task that has outlived its estimate takes as long again as it has run.
+/// A task that has outlived its estimate is expected to take as long again as it has run.
 pub(super) fn end_by_estimate(started: Timestamp, estimate_ms: u64, now: Timestamp) -> Timestamp {
     let ran_ms = now.since_ms(started);
     if ran_ms < estimate_ms { started.plus_ms(estimate_ms) } else { now.plus_ms(ran_ms) }

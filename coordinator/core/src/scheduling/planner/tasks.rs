@@ -7,7 +7,7 @@ use lote_types::model::{JobKey, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
 
-/// Most tasks of one job that a plan passes one by one, because they need more than the job's other tasks.
+/// Most tasks of one job that a plan skips one by one, because they need more than the job's other tasks.
 const PASSED_MAX: usize = 64;
 
 /// Ready tasks of one job that need the same number of slots, or its multi-node tasks.
@@ -55,7 +55,7 @@ pub(super) struct ReadyTasks<'a> {
 }
 
 impl<'a> ReadyTasks<'a> {
-    /// The job's oldest task that this plan has neither started nor passed.
+    /// The job's oldest task that this plan has neither started nor skipped.
     pub fn next(&mut self, cluster: &Cluster, view: &ReadyPool<'a>, job: JobKey) -> Option<WaitingTask<'a>> {
         if self.taken.is_at_parallel_limit(view, job) {
             return None;
@@ -106,7 +106,7 @@ impl<'a> ReadyTasks<'a> {
         found.unwrap_or_else(|| TaskLine::new(std::iter::empty()))
     }
 
-    /// Passes a task that has to wait, and with it the tasks of its job that need the same.
+    /// Skips a task that has to wait, and all tasks of its job with the same needs.
     pub fn pass(&mut self, task: &WaitingTask) {
         let mut line = self.set_aside(task);
         let Some(tasks) = self.jobs.get_mut(&task.record.job) else { return };

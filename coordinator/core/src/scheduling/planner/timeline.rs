@@ -1,4 +1,4 @@
-//! The future of one machine: when it has how much free, if no further task starts there.
+//! Predicts the free resources of one machine over time, assuming that no further task starts there.
 
 use lote_types::model::{Resources, TaskKey, Timestamp};
 
@@ -13,11 +13,11 @@ pub(super) struct Release {
     pub resources: Resources,
 }
 
-/// The first moment at which a machine has enough free.
+/// The first moment at which a machine has enough free resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Opening {
     pub at: Timestamp,
-    /// Whether it depends on an estimate.
+    /// Whether this time depends on an estimate.
     pub is_estimate: bool,
     /// The task that has to end last.
     pub after: Option<TaskKey>,
@@ -36,7 +36,7 @@ impl Timeline {
         Timeline { has, releases }
     }
 
-    /// What is free at a time. Claims whose end is not known are never given back.
+    /// The resources that are free at `at`. Claims whose end is not known are never given back.
     pub fn free_at(&self, at: Timestamp) -> Resources {
         let held = self.releases.iter().filter(|release| release.at > at || release.at == Timestamp::MAX);
         held.fold(self.has, |free, release| free.minus(&release.resources))
@@ -44,7 +44,7 @@ impl Timeline {
 
     /// When the machine first has `needs` free, from `now` on. The machine must be large enough.
     pub fn opening(&self, now: Timestamp, needs: &Resources) -> Opening {
-        // From the last end backwards: a claim may stay for as long as it leaves enough.
+        // Walk the claims from the latest end backwards: a claim need not end first if enough stays free without it.
         let mut free = self.has;
         let (mut last, mut is_estimate) = (None, false);
         for release in self.releases.iter().rev() {

@@ -11,11 +11,11 @@ use crate::state::step::Step;
 use lote_types::model::{AccountId, ApplicationId, PackageReference, PackageVersion};
 use std::collections::BTreeSet;
 
-/// Applications of one account.
+/// Most applications per account.
 pub const APPLICATIONS_MAX: usize = 200;
-/// Packages of one application.
+/// Most packages per application.
 pub const PACKAGES_MAX: usize = 40;
-/// References of one pool or task.
+/// Most package references per pool or task.
 pub const REFERENCES_MAX: usize = 10;
 
 fn bad_references(why: String) -> Refusal {
@@ -143,7 +143,7 @@ impl Cluster {
         record.version = self.next_version(step);
         let version = record.version;
         step.put(keys::application(record.account, &record.id), &record);
-        // Its account was found before.
+        // Cannot fail: the account was found above.
         let _ = self.enter_application(record);
         Outcome::Record(version)
     }
@@ -155,7 +155,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Refuses references to what is not there, to the same thing twice, and to too many.
+    /// Refuses package references that are unknown, duplicated or too many.
     pub(in crate::state) fn check_packages(
         &self,
         account: AccountId,

@@ -1,7 +1,7 @@
 //! The audit log: who changed what, for [`KEPT_MS`].
 //!
-//! A change comes with who asked for it ([`Action::By`]) and is noted with it, so neither is there without the other. Equal changes that
-//! follow one another share a row, which counts them.
+//! A command names its requester ([`Action::By`]), so the change and its audit row are written atomically. Consecutive equal changes share
+//! one row with a count.
 
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::Action;
@@ -13,15 +13,15 @@ use std::collections::VecDeque;
 
 /// 90 days.
 pub const KEPT_MS: u64 = 90 * 24 * 60 * 60 * 1000;
-/// Rows of all accounts together; of more the oldest go.
+/// Most rows of all accounts together. Beyond that, the oldest rows are deleted.
 pub const KEPT_MAX: usize = 100_000;
-/// Rows that one change removes at most, so that it stays a small one.
+/// Most old rows that one change deletes, to keep each command cheap.
 const FORGET_MAX: usize = 4;
 
-/// Who asks for a change. Grows only at the end.
+/// The requester of a change. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Agent {
-    /// Holds a key of the account.
+    /// A caller who has a key of the account.
     Key,
     /// A user of the machines, by name.
     Person(String),
@@ -31,17 +31,17 @@ pub enum Agent {
     Task(String),
 }
 
-/// A change in words that its proposer chose.
+/// The description of a change, as worded by its proposer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditedChange {
     pub agent: Agent,
-    /// As `delete job`.
+    /// For example `delete job`.
     pub action: String,
-    /// The name of what was changed.
+    /// The name of the changed object.
     pub object: String,
 }
 
-/// A row.
+/// One row of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Noted {
     pub account: AccountId,
@@ -51,7 +51,7 @@ pub struct Noted {
     pub count: u32,
 }
 
-/// What of the log is in memory: the latest row, and where and when the others are.
+/// The in-memory part of the audit log: the latest row, and the numbers and times of all rows.
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct AuditLog {
     /// Number and last time of each row, the oldest first.
@@ -69,14 +69,14 @@ impl AuditLog {
         self.rows.is_empty()
     }
 
-    /// Everything there is, for the digest.
+    /// Returns all contents, for the digest.
     pub fn parts(&self) -> (&VecDeque<(u64, Timestamp)>, &Option<Noted>) {
         (&self.rows, &self.latest)
     }
 }
 
 impl Action {
-    /// The change itself, without who asks for it.
+    /// Returns the action without the wrapper that names its requester.
     pub fn bare(&self) -> &Action {
         match self {
             Action::By { action, .. } => action,
@@ -105,7 +105,7 @@ impl Cluster {
             log.rows.pop_front();
             step.delete(keys::audit(number));
         }
-        // Without rows the latest one may have gone as well.
+        // If all rows have expired, the last row number is unknown, so continue from the log index.
         let number = log.rows.back().map_or(step.index, |(number, _)| (*number).max(step.index)) + 1;
         let noted = Noted { account, deed: deed.clone(), first: now, last: now, count: 1 };
         step.put(keys::audit(number), &noted);

@@ -11,7 +11,7 @@ use lote_types::content::Manifest;
 use lote_types::model::{AccountId, Timestamp};
 use std::collections::BTreeMap;
 
-/// Where rows go: the account and the batch of the entry.
+/// The destination of row writes: the account, and the batch of the current log entry.
 pub(super) struct Rows<'a> {
     pub account: AccountId,
     pub batch: &'a mut Batch,
@@ -156,7 +156,7 @@ impl Space {
         }
     }
 
-    /// Refuses a change of what somebody else has leased.
+    /// Refuses a change to a blob or container that another client has leased.
     fn check_lease(
         &mut self,
         now: Timestamp,
@@ -178,7 +178,7 @@ impl Space {
             }
             _ => return Ok(()),
         };
-        // Whoever changes what is not there hears of that.
+        // The action itself reports a missing container.
         let Ok((_, container)) = self.container_mut(container) else { return Ok(()) };
         let (lease, kind) = match blob {
             Some(blob) => (container.blobs.get(blob.as_str()).and_then(Blob::lease), Leased::Blob),
@@ -229,7 +229,7 @@ impl Space {
     }
 
     fn draw(&mut self) -> u64 {
-        // 0 is no key and no generation.
+        // Skip 0, which means "no key" and "no generation".
         self.next = self.next.max(1).saturating_add(1);
         self.next
     }
@@ -312,7 +312,7 @@ impl Space {
         let (old_key, created) = (old.map(|old| old.key), old.map_or(now, |old| old.created));
         let old_version = old.map(|old| old.version);
         let had_extras = old.is_some_and(|old| !old.extras.is_empty());
-        // A write by its holder leaves it; after any other there is none.
+        // An active lease survives its holder's write. Any other write clears the lease.
         let lease = old.and_then(Blob::lease).filter(|lease| lease.is_active(now)).copied();
         let staged = container.staged.get(name).copied();
         condition.check_blob(old_version)?;
@@ -399,14 +399,14 @@ impl Space {
     ) -> Reply {
         let found = self.container_mut(container)?.1.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
         condition.check_blob(Some(found.version))?;
-        // A refusal uses up no number.
+        // Take the version only after the checks, so that a refusal does not advance the counter.
         let version = self.new_version(now);
         let (container_key, container) = self.container_mut(container)?;
         let mut had_lease = false;
         let changed = container.blobs.change(name, |blob| {
             edit(blob);
             blob.version = version;
-            // Its holder cannot renew it after somebody else has written.
+            // An expired lease cannot be renewed after another client has written the blob.
             had_lease = blob.lease().is_some_and(|lease| !lease.is_active(now));
             if had_lease {
                 blob.set_lease(None);

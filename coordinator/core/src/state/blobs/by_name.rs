@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 
-/// Reads as a map does.
+/// Dereferences to a map for reading.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct ByName {
     blobs: BTreeMap<Box<str>, Blob>,
-    /// Wraps on overflow, so that removals restore it.
+    /// The sum of the blobs' lengths. Wraps on overflow, so that removals restore the right sum.
     bytes: u64,
 }
 
@@ -21,7 +21,7 @@ impl Deref for ByName {
     }
 }
 
-/// The hash of a state has the map alone.
+/// Prints only the map, so that the sum stays out of the state hash.
 impl fmt::Debug for ByName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.blobs.fmt(f)
@@ -38,7 +38,7 @@ impl ByName {
         self.bytes = self.bytes.wrapping_add(came).wrapping_sub(went);
     }
 
-    /// Gives the one that was there.
+    /// Returns the replaced blob, if any.
     pub fn insert(&mut self, name: Box<str>, blob: Blob) -> Option<Blob> {
         let came = blob.content.length;
         let went = self.blobs.insert(name, blob);
@@ -57,7 +57,7 @@ impl ByName {
         Some((name, blob))
     }
 
-    /// Changes the one of this name, and gives it.
+    /// Changes the blob with this name, and returns it.
     pub fn change(&mut self, name: &str, change: impl FnOnce(&mut Blob)) -> Option<&Blob> {
         let blob = self.blobs.get_mut(name)?;
         let before = blob.content.length;

@@ -1,5 +1,5 @@
-//! Leases of blobs and containers (`blob-wire.md`): until one ends, only requests that name it may write. Judged by the time of the
-//! entry, so that all coordinators agree, also after a change of leader.
+//! Leases of blobs and containers (`blob-wire.md`): while a lease is active, only requests with its id may write. Expiry is checked against
+//! the log entry's time, so that all coordinators agree, also after a change of leader.
 
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     pub id: u128,
-    /// How long it lasts from each renewal on; `None`: until it is released or broken.
+    /// How long the lease lasts after each renewal; `None`: until it is released or broken.
     pub seconds: Option<u32>,
-    /// `None`: it does not end by itself.
+    /// `None`: the lease never expires.
     pub ends: Option<Timestamp>,
-    /// It cannot be renewed, and is over when it ends.
+    /// A broken lease cannot be renewed, but stays active until `ends`.
     pub is_broken: bool,
 }
 
@@ -23,10 +23,10 @@ pub enum LeaseState {
     Broken,
 }
 
-/// What is asked of a lease. Grows only at the end.
+/// An operation on a lease. Add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseChange {
-    /// The id is drawn by the proposer, if the client has none.
+    /// The proposer generates the id if the client sent none.
     Acquire {
         id: u128,
         seconds: Option<u32>,
@@ -41,13 +41,13 @@ pub enum LeaseChange {
     Release {
         id: u128,
     },
-    /// It ends after so many seconds, or when it would have ended anyway; at once if it would not.
+    /// Ends the lease after the given seconds or at its expiry, whichever comes first. Without either, the lease ends at once.
     Break {
         after: Option<u32>,
     },
 }
 
-/// Why a lease stands in the way. Named as on the wire. Grows only at the end.
+/// Why a lease blocks a request. The names match the API's error codes. Add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LeaseCode {
     AlreadyPresent,
@@ -79,19 +79,19 @@ impl Lease {
         }
     }
 
-    /// Whether it keeps others from writing.
+    /// Whether the lease keeps other clients from writing.
     pub fn is_active(&self, now: Timestamp) -> bool {
         matches!(self.state(now), LeaseState::Leased | LeaseState::Breaking)
     }
 
-    /// Whole seconds until it ends by itself.
+    /// Whole seconds until the lease expires.
     fn left(&self, now: Timestamp) -> Option<u32> {
         let ends = self.ends?;
         Some(u32::try_from(ends.since_ms(now).div_ceil(1_000)).unwrap_or(u32::MAX))
     }
 }
 
-/// What becomes of a lease, and the seconds after which one that is broken ends.
+/// Returns the lease after the change and, for a broken lease, the seconds until it ends.
 pub(super) fn change(
     lease: Option<Lease>,
     change: LeaseChange,
@@ -114,7 +114,7 @@ pub(super) fn change(
             if lease.is_broken {
                 return Err(LeaseCode::IsBrokenAndCannotBeRenewed);
             }
-            // One that has expired is still there, so nobody has written since.
+            // An expired lease may be renewed: any write since its expiry would have removed it.
             Lease::of(id, lease.seconds, now)
         }
         LeaseChange::Change { id, to } => {
@@ -141,14 +141,14 @@ pub(super) fn change(
     Ok((Some(next), 0))
 }
 
-/// What a request is about.
+/// The kind of object that a request targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leased {
     Blob,
     Container,
 }
 
-/// Whether a request that names this lease, or none, may go on. Reads, and changes of a container's properties, need not name one.
+/// Checks a request's lease id, if any, against the lease. Reads and changes of a container's properties need no lease id.
 pub fn check(
     lease: Option<&Lease>,
     named: Option<u128>,

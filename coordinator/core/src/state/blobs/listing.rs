@@ -12,7 +12,7 @@ const FIRST_VISIBLE: &str = "$";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Item<'a> {
     Blob(&'a str, &'a Blob),
-    /// All blobs whose names go on after the delimiter, as one.
+    /// A virtual directory: stands for all blobs whose names continue after the delimiter.
     Prefix(&'a str),
 }
 
@@ -78,7 +78,7 @@ impl Blobs {
         page
     }
 
-    /// Wanted blobs of one container or of all that are `seen`, from a container and a name on. The page ends after `max`
+    /// Finds matching blobs in one container or in all `seen` containers, starting at a container and blob name. The page ends after `max`
     /// blobs, or when `is_over` returns true, which is asked before each blob. The next page starts at `CONTAINER/NAME`.
     pub fn search(
         &self,
@@ -110,8 +110,8 @@ impl Blobs {
         page
     }
 
-    /// Blobs of a container with this prefix, from `marker` on (which is itself listed). With a delimiter, names
-    /// that contain it after the prefix are listed as one up to there; what they stand for is skipped, not walked.
+    /// Blobs of a container with this prefix, from `marker` on (which is itself listed). With a delimiter, names that contain it after the
+    /// prefix are grouped into one prefix entry; the listing skips those blobs without reading them.
     pub fn list_blobs(
         &self,
         account: AccountId,
@@ -157,7 +157,7 @@ fn after_prefix(prefix: &str) -> Option<String> {
     let mut text = prefix.to_owned();
     while let Some(last) = text.pop() {
         let next = match last {
-            // Surrogates are no characters.
+            // Skip the surrogate code points, which are not valid characters.
             '\u{D7FF}' => Some('\u{E000}'),
             last => char::from_u32(last as u32 + 1),
         };

@@ -1,8 +1,8 @@
-//! Going through everything that is referred to, a bounded page at a time. For the upkeep of chunks.
+//! Lists all referenced content in bounded pages, for the garbage collection and repair of chunks.
 //!
-//! The state changes between pages. Content that is committed from staged blocks is not missed: an account's blocks come
-//! before its blobs. A blob that is composed from its own committed blocks stays in its place. Whatever else gives old
-//! content a new name must have its chunks adopted first, which makes them too young for the collector.
+//! The state changes between pages. Content that is committed from staged blocks is not missed: an account's blocks come before its blobs.
+//! A blob that is composed from its own committed blocks stays in its place. Any other operation that gives old content a new name must
+//! have its chunks adopted first, which makes them too young for the collector.
 
 use super::{Blobs, COPIES_DEFAULT, Space};
 use lote_types::content::Manifest;
@@ -11,15 +11,15 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Where the next page begins; the default is the beginning of all.
+/// Where the next page begins; the default is the first page.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ManifestCursor {
     /// `None` before the first account.
     account: Option<AccountId>,
     stage: Stage,
-    /// The set or container to go on with.
+    /// The block set or container at which to continue.
     key: u64,
-    /// The block or blob of it that was last seen.
+    /// The last listed block or blob of that set or container.
     after: Option<Box<str>>,
 }
 
@@ -30,28 +30,28 @@ enum Stage {
     Blobs,
 }
 
-/// Content that is referred to.
+/// Content that a blob or a staged block refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Referred {
     pub content: Manifest,
     pub account: AccountId,
     pub container: Arc<str>,
-    /// The blob that it belongs to, or that its block was staged for.
+    /// The name of the blob that has this content, or for which the block was staged.
     pub blob: Arc<str>,
-    /// On how many coordinators it is to lie, if there are so many.
+    /// How many coordinators should store the content, if the cluster has that many.
     pub copies: u8,
 }
 
-/// What a page has room for.
+/// The page being filled, with its remaining capacity.
 struct Page {
     left: usize,
-    /// What the account asks for.
+    /// The number of copies that the account requests.
     copies: u8,
     found: Vec<Referred>,
 }
 
 impl Blobs {
-    /// The manifests from this place on, after looking at about `max` records, and where to go on if there are more.
+    /// Returns the manifests of about `max` records starting at `from`, and the cursor of the next page if there is one.
     pub fn manifests(&self, from: &ManifestCursor, max: usize) -> (Vec<Referred>, Option<ManifestCursor>) {
         let mut page = Page { left: max, copies: COPIES_DEFAULT, found: Vec::new() };
         let mut from = from.clone();
@@ -96,8 +96,8 @@ impl Space {
 }
 
 impl Page {
-    /// Takes what there is room for from one set or container; where to go on if that was not all. `names` are those of
-    /// the container and, of a set, of its blob.
+    /// Fills the page from one block set or container, and returns a cursor if entries remain. `names` has the container's name and, for a
+    /// block set, the blob's name.
     fn take<T>(
         &mut self,
         key: u64,
@@ -116,7 +116,7 @@ impl Page {
         let bound = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         for (name, record) in records.range::<str, _>((bound, Bound::Unbounded)) {
             if self.left == 0 {
-                // The name of the one before: what a page has seen stays behind it, whatever is added meanwhile.
+                // The cursor stores the last listed name, so it stays valid when entries are added between pages.
                 return Some(ManifestCursor { account: from.account, stage: from.stage, key, after });
             }
             self.left -= 1;

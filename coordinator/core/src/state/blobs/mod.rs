@@ -1,21 +1,21 @@
 //! Containers, blobs and staged blocks: the part of the state behind the Blob interface.
 //!
-//! Bytes are not here but in the chunk store; a record carries the [`Manifest`] that finds them. Whoever proposes
-//! an action has made the chunks durable first, so an applied action is an acknowledged one.
+//! Bytes are not here but in the chunk store; a record carries the [`Manifest`] that finds them. The proposer makes the chunks durable
+//! first, so an action can be acknowledged as soon as it is applied.
 //!
 //! ```text
 //!   account ─► container (by name) ─► blob (by name, ordered for listing)
 //!                   └─────────────► set of staged blocks (by blob name) ─► block (by id)
 //! ```
 //!
-//! *Long work is detached, then swept.* Deleting a container or committing a block list takes one step: the
-//! container loses its name, the set its blob. What is detached is seen by nobody and goes away by
-//! [`BlobAction::Sweep`], at most [`SWEEP_MAX`] rows a time. Sets nobody added to for [`STAGED_MAX_AGE_MS`] are
-//! detached by the same action.
+//! *Long work is detached, then swept.* Deleting a container or committing a block list takes one step: the container loses its name, the
+//! set its blob. Detached records are invisible, and [`BlobAction::Sweep`] removes them, at most [`SWEEP_MAX`] rows at a time. The same
+//! action detaches sets that got no new block for [`STAGED_MAX_AGE_MS`].
 //!
-//! Rows: `Container` `[]` the account's counter, one byte the account's number of copies if it says one, or the properties of its service if it sets any, `[container]` a container, `[container][0]` its policies if it has any, `[container][1]` its lease if it has one;
-//! `Blob` `[blob]`, `[blob][0]` its extras if it has any; `Block` `[set]` the head of a set, `[set][n]` its blocks. Keys are counted and never used again, so a container of an old name is never
-//! confused with its predecessor.
+//! Rows: `Container` `[]` the account's counter, one byte the account's number of copies if it sets one, or the properties of its service
+//! if it sets any, `[container]` a container, `[container][0]` its policies if it has any, `[container][1]` its lease if it has one; `Blob`
+//! `[blob]`, `[blob][0]` its extras if it has any; `Block` `[set]` the head of a set, `[set][n]` its blocks. Keys are counted and never
+//! used again, so a container of an old name is never confused with its predecessor.
 
 mod apply;
 mod by_name;
@@ -47,14 +47,14 @@ pub const SWEEP_MAX: usize = 900;
 pub const STAGED_MAX_AGE_MS: u64 = 7 * 24 * 3600 * 1000;
 /// Most staged blocks of one blob.
 pub const STAGED_MAX: usize = 100_000;
-/// Coordinators that hold the content of an account that does not say otherwise, if there are so many.
+/// Default number of coordinators that store an account's content, if the cluster has that many.
 pub const COPIES_DEFAULT: u8 = 2;
-/// The most that an account may ask for.
+/// Most copies that an account may request.
 pub const COPIES_MAX: u8 = 9;
 
-/// What follows account and table in the key of the account's number of copies.
+/// The key suffix of the row with the account's number of copies.
 const ACCOUNT_ROW: u8 = 1;
-/// The same for the properties of its service.
+/// The key suffix of the row with the account's Blob service properties.
 const SERVICE_ROW: u8 = 2;
 
 /// Changes to containers and blobs. Grows only at the end.
@@ -85,7 +85,7 @@ pub enum BlobAction {
         /// Set when the content was composed from staged or committed blocks.
         composed: Option<Composed>,
     },
-    /// Stages a block; one of the same id is replaced.
+    /// Stages a block, replacing any block with the same id.
     Stage {
         container: String,
         blob: String,
@@ -110,7 +110,7 @@ pub enum BlobAction {
         condition: Condition,
         headers: Headers,
     },
-    /// The next slice of removing what is detached or too old, in the command's account.
+    /// Removes the next batch of detached or expired records in the command's account.
     Sweep,
     /// Replaces the stored access policies of a container.
     ContainerPolicies {
@@ -118,7 +118,7 @@ pub enum BlobAction {
         condition: Condition,
         policies: Vec<AccessPolicy>,
     },
-    /// As `Put` without `composed`, of a blob that is more than its record says.
+    /// Like `Put` without `composed`, for a blob with extra properties, such as an append blob or a copy.
     PutWith {
         container: String,
         blob: String,
@@ -134,10 +134,10 @@ pub enum BlobAction {
         blob: String,
         condition: Condition,
         base: u64,
-        /// Of the whole blob, as composed by the proposer.
+        /// The content of the whole blob after the append, as composed by the proposer.
         content: Manifest,
     },
-    /// On how many coordinators the account's content is to lie, 1 to [`COPIES_MAX`].
+    /// Sets how many coordinators store the account's content, 1 to [`COPIES_MAX`].
     Copies {
         copies: u8,
     },
@@ -148,13 +148,13 @@ pub enum BlobAction {
         condition: Condition,
         change: LeaseChange,
     },
-    /// A change by a request that names a lease.
+    /// Wraps an action whose request carries a lease id.
     Holding {
         lease: u128,
         #[serde(deserialize_with = "lote_types::protocol::codec::nested")]
         action: Box<BlobAction>,
     },
-    /// Sets parts of the service's properties by their names. What they say is the interface's.
+    /// Sets Blob service properties by name. Only the API layer interprets their values.
     Service {
         parts: Vec<(String, String)>,
     },
@@ -172,7 +172,7 @@ pub enum BlobAction {
 }
 
 impl BlobAction {
-    /// The cluster version from which on this may be proposed ([`super::Action::since`]).
+    /// The first cluster version that allows this action ([`super::Action::since`]).
     pub fn since(&self) -> ClusterVersion {
         match self {
             BlobAction::ContainerCreate { .. }
@@ -198,7 +198,7 @@ impl BlobAction {
         }
     }
 
-    /// What the state refers to once this is applied.
+    /// The content that the state refers to once this action is applied.
     pub fn contents(&self) -> Vec<Manifest> {
         match self {
             BlobAction::Put { content, composed, .. } => {
@@ -224,8 +224,8 @@ impl BlobAction {
     }
 }
 
-/// What a block list was composed from; a commit of anything else is refused as [`RefusalCode::Fenced`], and the
-/// proposer composes again.
+/// The versions of the blocks from which a block list was composed. If they have changed, the commit is refused as [`RefusalCode::Fenced`],
+/// and the proposer composes again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Composed {
     /// [`BlockSet::generation`], 0 if nothing was staged.
@@ -241,7 +241,7 @@ pub struct Composed {
 pub(super) struct Space {
     /// The next key, ETag or generation. Stored, so that it never repeats.
     next: u64,
-    /// On how many coordinators its content is to lie, if it says so.
+    /// How many coordinators should store the account's content; `None` for the default.
     copies: Option<u8>,
     service: BTreeMap<String, String>,
     containers: BTreeMap<u64, Container>,
@@ -261,7 +261,7 @@ pub struct Blobs {
 }
 
 impl Blobs {
-    /// Total and bounded: touches at most [`SWEEP_MAX`] rows and a few.
+    /// Applies an action. Never panics, and touches at most a few more than [`SWEEP_MAX`] rows.
     pub fn apply(
         &mut self,
         stamp: Stamp,
@@ -271,15 +271,14 @@ impl Blobs {
     ) -> Reply {
         let space = self.spaces.entry(account).or_default();
         let reply = space.apply(account, stamp.now, action, batch);
-        // An account that never had anything leaves no trace, here as in the rows.
+        // An account that never stored anything has no rows, so it must have no entry in memory either.
         if space.next == 0 && space.copies.is_none() && space.service.is_empty() {
             self.spaces.remove(&account);
         }
         reply
     }
 
-    /// Takes one hot row of this part back into memory. `key` is what follows account and table. Rows must come in
-    /// key order.
+    /// Loads one hot row of blob storage. `key` is the part of the row key after account and table. Rows must come in key order.
     pub fn load(&mut self, account: AccountId, table: Table, key: &[u8], value: &[u8]) -> Result<(), String> {
         let space = self.spaces.entry(account).or_default();
         let (numbers, rest) = key.as_chunks::<8>();
@@ -316,7 +315,7 @@ impl Blobs {
         }
     }
 
-    /// On how many coordinators the content of an account is to lie, if there are so many.
+    /// How many coordinators should store an account's content, if the cluster has that many.
     pub fn copies(&self, account: AccountId) -> u8 {
         self.spaces.get(&account).and_then(|space| space.copies).unwrap_or(COPIES_DEFAULT)
     }
@@ -375,8 +374,8 @@ impl Blobs {
         self.spaces.values().map(live).fold(0, u64::saturating_add)
     }
 
-    /// Calls `each` for every manifest that is referred to. For whoever has the state for itself; the upkeep of chunks
-    /// goes by [`Blobs::manifests`].
+    /// Calls `each` for every manifest that is referred to. Only for callers that may block the state; chunk maintenance uses
+    /// [`Blobs::manifests`].
     pub fn for_each_manifest(&self, mut each: impl FnMut(&Manifest)) {
         for space in self.spaces.values() {
             let blocks = space.sets.values().flat_map(|set| set.blocks.values());

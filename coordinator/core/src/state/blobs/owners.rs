@@ -1,6 +1,7 @@
 //! Which person owns a container, and how much each person stores.
 //!
-//! A container's row cannot gain a field, so its owner is kept in its metadata, under names with a capital that no request can set.
+//! A container's row cannot gain a field, so its owner is kept in its metadata, under names with a capital letter, which no request can
+//! set.
 
 use super::{BlobAction, Blobs, BlockSet, Container, Metadata};
 use lote_types::model::{AccountId, Owner};
@@ -17,7 +18,7 @@ impl Container {
         self.value(NAME)
     }
 
-    /// `None`: the account itself.
+    /// The container's owner; `None` if it belongs to the account itself.
     pub fn owner(&self) -> Option<Owner> {
         let later_id = self.value(LATER_ID).and_then(|id| id.parse().ok());
         Some(Owner { name: self.owner_name()?.to_owned(), later_id })
@@ -53,7 +54,7 @@ impl Blobs {
         all.filter(move |container| container.owner_name() == Some(person))
     }
 
-    /// The bytes of the blobs and staged blocks in those containers.
+    /// The bytes of the blobs and staged blocks in this user's containers.
     pub fn bytes_of(&self, account: AccountId, person: &str) -> u64 {
         let Some(space) = self.spaces.get(&account) else { return 0 };
         let lengths = self.containers_of(account, person).flat_map(|container| {

@@ -1,4 +1,4 @@
-//! Records in memory and their rows in the store. Both hold the same; a row adds the names that lead to it.
+//! Records in memory and their rows in the store. A row has the same data as its record, plus the names by which the record is looked up.
 
 use super::super::reply::Version;
 use super::by_name::ByName;
@@ -30,7 +30,7 @@ pub struct Headers {
     pub content_md5: Option<[u8; 16]>,
 }
 
-/// A stored access policy: what signatures that name it allow, and until when.
+/// A stored access policy: the permissions and expiry of the shared access signatures that refer to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessPolicy {
     pub id: String,
@@ -39,19 +39,19 @@ pub struct AccessPolicy {
     pub permissions: Option<String>,
 }
 
-/// What a blob is beyond its record. Grows only at the end.
+/// An optional property of a blob that its main row lacks. Add new variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlobExtra {
-    /// It is an append blob, of so many blocks.
+    /// The blob is an append blob with this many blocks.
     Append {
         blocks: u32,
     },
-    /// It came to be as a copy.
+    /// The blob was created by a copy.
     Copied(Copied),
     Lease(Lease),
 }
 
-/// Of a copy that is complete.
+/// The details of a completed copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
     pub id: String,
@@ -84,7 +84,7 @@ pub struct Blob {
     pub blocks: Option<Box<Manifest>>,
     pub metadata: Box<[(String, String)]>,
     pub(super) content_md5: Option<[u8; 16]>,
-    /// All headers but the MD5, which nearly every blob has and most have alone.
+    /// All headers except the MD5. They are kept apart because most blobs have only the MD5.
     pub(super) other_headers: Option<Box<Headers>>,
     pub(super) extras: Box<[BlobExtra]>,
 }
@@ -96,7 +96,7 @@ impl Blob {
         headers
     }
 
-    /// Blocks of an append blob; `None` if it is a block blob.
+    /// The number of blocks of an append blob; `None` if it is a block blob.
     pub fn appended(&self) -> Option<u32> {
         self.extras.iter().find_map(|extra| match extra {
             BlobExtra::Append { blocks } => Some(*blocks),
@@ -104,7 +104,7 @@ impl Blob {
         })
     }
 
-    /// The copy that made it, if one did.
+    /// The copy operation that created the blob, if any.
     pub fn copied(&self) -> Option<&Copied> {
         self.extras.iter().find_map(|extra| match extra {
             BlobExtra::Copied(copied) => Some(copied),
@@ -172,7 +172,7 @@ pub struct BlobRow {
     pub headers: Headers,
 }
 
-/// What a blob is beyond its record.
+/// The row with a blob's optional properties.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ExtrasRow {
     pub container: u64,
@@ -186,7 +186,7 @@ pub struct SetRow {
     pub blob: Box<str>,
     pub generation: u64,
     pub last: Timestamp,
-    /// No blob name leads to it any more.
+    /// Whether the set is detached from its blob name.
     pub dead: bool,
 }
 
@@ -196,7 +196,7 @@ pub struct BlockRow {
     pub content: Manifest,
 }
 
-/// What is stored as one value.
+/// A type that is stored as the value of one row.
 pub trait Row: Serialize + DeserializeOwned {}
 
 impl Row for ContainerRow {}
@@ -206,9 +206,9 @@ impl Row for BlockRow {}
 /// The policies of a container.
 impl Row for Vec<AccessPolicy> {}
 impl Row for ExtrasRow {}
-/// That of a container.
+/// The lease of a container.
 impl Row for Lease {}
-/// The counter.
+/// The account's counter for keys, ETags and generations.
 impl Row for u64 {}
 /// The account's number of copies.
 impl Row for u8 {}

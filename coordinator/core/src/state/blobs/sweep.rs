@@ -1,4 +1,4 @@
-//! Removing what is detached or too old, a bounded slice at a time.
+//! Removes detached and expired records in bounded batches.
 
 use super::super::keys::Table;
 use super::apply::Rows;
@@ -26,7 +26,7 @@ impl Space {
         !self.dead_sets.is_empty() || !self.dead_containers.is_empty() || self.expired(now).is_some()
     }
 
-    /// Whether there is more to do.
+    /// Removes one batch of rows. Returns whether more remain.
     pub(super) fn sweep(&mut self, now: Timestamp, rows: &mut Rows) -> bool {
         for _ in 0..SWEEP_MAX {
             if let Some(set) = self.dead_sets.first().copied() {
@@ -42,7 +42,7 @@ impl Space {
         self.has_work(now)
     }
 
-    /// One row of a detached set: a block, or at the end its head.
+    /// Removes one row of a detached set: a block, or at the end its head.
     fn sweep_set(&mut self, key: u64, rows: &mut Rows) {
         let block = self.sets.get_mut(&key).and_then(|set| set.blocks.pop_first());
         match block {
@@ -55,7 +55,7 @@ impl Space {
         }
     }
 
-    /// One row of a deleted container: a set, a blob, or at the end the container.
+    /// Removes one row of a deleted container: a set, a blob, or at the end the container.
     fn sweep_container(&mut self, key: u64, rows: &mut Rows) {
         let Some(container) = self.containers.get_mut(&key) else {
             self.dead_containers.remove(&key);

@@ -1,4 +1,4 @@
-//! Actions one by one, and random ones against a simple model and a reload.
+//! Tests each blob action, and checks random sequences against a simple model and a reloaded state.
 
 use super::leases::LeaseChange;
 use super::*;
@@ -193,7 +193,7 @@ fn a_commit_takes_exactly_what_it_was_composed_from() {
     assert_eq!(rig.code(stage("c", "b", "AAAAAA==", 2)), Err(RefusalCode::InvalidBlobOrBlock));
     assert_eq!(rig.blobs.blob(ACCOUNT, "c", "b"), Err(RefusalCode::BlobNotFound));
     let generation = rig.blobs.staged(ACCOUNT, "c", "b").unwrap().unwrap().generation;
-    // A block that is staged meanwhile fences the commit, also one of a known id.
+    // Staging a block after the list was composed fences the commit, even if the block's id is not new.
     rig.apply(stage("c", "b", "AAAB", 3)).unwrap();
     assert_eq!(rig.code(commit("c", "b", generation)), Err(RefusalCode::Fenced));
     let set = rig.blobs.staged(ACCOUNT, "c", "b").unwrap().unwrap();
@@ -350,7 +350,7 @@ fn any_action() -> impl Strategy<Value = BlobAction> {
     })
 }
 
-/// None, one or two.
+/// Returns zero, one or two policies.
 fn policies(n: u64) -> Vec<AccessPolicy> {
     let policy = |n: u64| AccessPolicy {
         id: format!("p{n}"),
@@ -404,7 +404,7 @@ fn an_append_is_fenced_by_what_it_was_composed_from() {
     let blob = rig.blobs.blob(ACCOUNT, "c", "b").unwrap();
     assert_eq!((blob.appended(), blob.content), (Some(2), manifest(6)));
     assert_eq!(rig.reloaded(), rig.blobs);
-    // In the place of it comes a block blob, to which nothing is appended.
+    // A block blob replaces the append blob, and refuses appends.
     let Ok(Outcome::Blob(plain)) = rig.apply(put("c", "b", 1)) else { panic!() };
     assert_eq!(rig.code(append(plain, 9)), Err(RefusalCode::Fenced));
     assert_eq!(rig.blobs.blob(ACCOUNT, "c", "b").unwrap().appended(), None);
@@ -428,7 +428,7 @@ proptest! {
         }
         for name in ["c", "d"] {
             let action = Box::new(drop_container(name));
-            // One of the two, whether it is leased or not.
+            // Delete both with and without the lease id, because the container may or may not be leased.
             let _ = rig.apply(BlobAction::Holding { lease: 7, action });
             let _ = rig.apply(drop_container(name));
         }
@@ -462,7 +462,7 @@ fn encode_block() -> Vec<u8> {
     records::encode(&BlockRow { id: "AA==".into(), content: manifest(1) })
 }
 
-/// What lies on disks of older versions must stay readable: these texts may be added to, never changed.
+/// Rows written by older versions must stay readable: add new cases, but never change these bytes.
 #[test]
 fn rows_have_these_bytes() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();

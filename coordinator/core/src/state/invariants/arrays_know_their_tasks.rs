@@ -1,5 +1,5 @@
-//! A task of an array that has no row is as it was added, every stretch of an array counts the tasks it has, and none is left
-//! without any: whoever loads the rows finds what was there.
+//! Checks that arrays can be rebuilt from their rows: a task without its own row is unchanged since it was added, and every segment
+//! (stretch) of an array has the right task count and is not empty.
 
 use super::super::command::CursorKey;
 use super::{Cluster, PreviousState};

@@ -1,5 +1,5 @@
-//! A completed task stays as it is until somebody reactivates or deletes it, which shows in its version
-//! (`task-execution.md` §15.5): no late report, lost node or cursor reopens a closed record.
+//! A completed task stays as it is until a user reactivates or deletes it, which shows in its version (`task-execution.md` §15.5): no late
+//! report, lost node or cursor reopens a closed record.
 
 use super::super::cluster::Cluster;
 use super::super::records::TaskPlace;

@@ -21,7 +21,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
     for task in tasks {
         let (key, state) = (&task.key, task.place.state());
         while queued.next_if(|queued| queued < key).is_some() {}
-        // What is in the queue waits for nodes, and which it waits for is a long story.
+        // A queued task waits for nodes. Skip its exact reason, which is expensive to compute.
         if task.place == TaskPlace::Ready && queued.peek() == Some(key) {
             continue;
         }

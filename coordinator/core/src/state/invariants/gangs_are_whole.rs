@@ -1,9 +1,8 @@
-//! A task that needs several nodes has all of them or none, each once; its own command is given out only when the
-//! coordination command has returned on every one of them; and nothing of an earlier attempt is left when the next begins
-//! (`task-execution.md` §13).
+//! A multi-node task has either all its nodes, each once, or no node. Its main command is assigned only after the coordination command has
+//! returned on every node. An attempt begins only when nothing of the previous attempt is left (`task-execution.md` §13).
 //!
-//! Not a violation: subtasks that have ended while the task still runs. What a coordination command left running may end,
-//! and while the primary is asked to give the task back another node may be gone already.
+//! Not a violation: subtasks that have ended while the task still runs. Processes that a coordination command left running may end, and
+//! while the primary is asked to give the task back another node may be gone already.
 
 use super::super::cluster::Cluster;
 use super::super::records::{SubtaskPlace, SubtaskRecord, TaskPlace};

@@ -1,7 +1,6 @@
-//! A coordinator has a number, nobody else has, no two have the same, it stays while the coordinator does (one that
-//! founds alone after a recovery gets a new one), and a number that was given is never given again: replication would
-//! take a newcomer for somebody who voted before.
-//! Members and tokens stay within their bounds.
+//! Only coordinators have member numbers. Each number is unique and stable, except that a coordinator gets a new number when it refounds
+//! the cluster after a recovery. Numbers are never reused, or Raft would mistake a new member for an earlier voter. The counts of members
+//! and tokens stay within their limits.
 
 use super::super::cluster::Cluster;
 use super::super::members::{COORDINATORS_MAX, MEMBERS_MAX, TOKENS_MAX};
@@ -23,7 +22,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
         ensure(number <= last, || format!("{peer} has number {number}, the last given is {last}"))?;
         match before.numbers.get(peer) {
             Some(old) if *old == number => {}
-            // Removed and admitted again between two looks, it has a new one.
+            // A coordinator that was removed and readmitted between two checks has a new number.
             Some(_) if !before.every_step => {}
             Some(old) => {
                 let alone = cluster.coordinators().count() == 1 && number > before.last_number;

@@ -1,5 +1,5 @@
-//! At most one node holds a task, a preparation or a release, and the next attempt is given out only when nobody holds the one before
-//! (`task-execution.md` §15.2). What is said here of records the simulator says of processes.
+//! At most one node holds a task, a preparation or a release, and the next attempt is assigned only when no node holds the previous attempt
+//! (`task-execution.md` §15.2). This file checks the records; the simulator checks the same for processes.
 //!
 //! Not a violation: an attempt of a *deleted* task that its node has not ended yet; a task added under the same name is
 //! another task.
@@ -19,7 +19,7 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
             }
         }
     }
-    // Most tasks are held by nobody.
+    // Most tasks are on no node.
     for task in tasks.iter().filter(|task| task.held_by.is_some()) {
         let holder = holders.remove(&task.key);
         ensure(holder == task.held_by, || {

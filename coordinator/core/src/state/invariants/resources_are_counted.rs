@@ -1,5 +1,5 @@
-//! What tasks have of machines and of limits is what their jobs ask for, and no machine is promised twice; groups of failed tasks have
-//! the tasks that failed.
+//! Checks that tasks hold the machine resources and named limits that their jobs request, that no machine is overcommitted, and that the
+//! failure groups match the failed tasks.
 
 use super::super::cluster::Cluster;
 use super::{PreviousState, ensure};
@@ -11,7 +11,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
     ensure(found_by_people == expected, || {
         format!("people have {found_by_people:?}, by the tasks {expected:?}")
     })?;
-    // A machine may have less than before when its worker is started anew; not in a world of one command after the other.
+    // A restarted worker may report a smaller machine. That does not happen in the tests that check after every command.
     if before.every_step
         && let Some(host) = cluster.hosts.keys().find(|host| cluster.is_overcommitted(**host))
     {

@@ -1,5 +1,5 @@
-//! Once a job is terminating, completed or being deleted, no task of it is given out or starts (`jobs-and-tasks.md`
-//! §3.1); nor while it is disabled.
+//! Once a job is terminating, completed or being deleted, none of its tasks is assigned or starts (`jobs-and-tasks.md` §3.1). The same
+//! holds while the job is disabled.
 
 use super::super::records::TaskPlace;
 use super::{Observation, ensure};

@@ -1,7 +1,7 @@
 //! The numbers by which Slurm's commands know jobs and the tasks of arrays.
 //!
-//! An array takes a run of [`ELEMENT_NUMBERS`] from a counter. The counter starts again at its end, and then passes over the arrays that
-//! have not ended.
+//! An array takes a range of [`ELEMENT_NUMBERS`] from a counter. The counter wraps around, and then skips the ranges of arrays that have
+//! not ended.
 
 use crate::state::cluster::Cluster;
 use crate::state::command::TaskAdd;
@@ -20,9 +20,9 @@ const COUNT: u64 = ELEMENT_NUMBERS.end - ELEMENT_NUMBERS.start;
 
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct ElementNumbers {
-    /// How many numbers the counter has given or passed over, in all its rounds.
+    /// How many numbers the counter has allocated or skipped, across all wraparounds.
     pub counted: u64,
-    /// The end of each run and its job, by the run's start. Of runs that overlap it has only the latest. No rule reads it.
+    /// Maps the start of each range to its end and its job. If ranges overlap, only the latest is kept. No command depends on this map.
     runs: BTreeMap<u64, (u64, JobKey)>,
 }
 
@@ -53,7 +53,7 @@ impl ElementNumbers {
     }
 }
 
-/// The first place of the counter from `from` on at which `span` numbers are free. `taken` has the ends of runs by their starts.
+/// The first counter value, starting at `from`, at which `span` numbers are free. `taken` maps the starts of used ranges to their ends.
 fn free_place(from: u64, span: u64, taken: &BTreeMap<u64, u64>) -> Option<u64> {
     let mut place = from;
     while place < from + COUNT {
@@ -69,7 +69,8 @@ fn free_place(from: u64, span: u64, taken: &BTreeMap<u64, u64>) -> Option<u64> {
 }
 
 impl Cluster {
-    /// Gives a new array its run. A retry keeps the run of its job, and an array that finds no room keeps the long numbers.
+    /// Allocates a range of numbers for a new array. A retry keeps the range of its job, and an array that finds no room keeps the long
+    /// numbers.
     pub(super) fn give_element_numbers(&mut self, step: &mut Step, spec: &mut JobSpec) {
         let array = spec.slurm.as_mut().and_then(|order| order.array.as_mut());
         let Some(array) = array.filter(|_| spec.retry_of.is_none()) else { return };
@@ -91,7 +92,7 @@ impl Cluster {
         step.put(keys::element_numbers(), &self.element_numbers.counted);
     }
 
-    /// Tells a task from Slurm's commands the numbers of its job, which its submission could not know.
+    /// Adds the job's numbers to a task submitted by a Slurm command. They were not known at submission.
     pub(in crate::state) fn with_slurm_numbers<'t>(
         &self,
         job: JobKey,
@@ -106,7 +107,7 @@ impl Cluster {
         task
     }
 
-    /// The job that has this number, or else the array of which a task has it.
+    /// The job with this number, or else the array that has a task with this number.
     pub fn job_by_slurm_number(&self, number: u64) -> Option<JobKey> {
         let job = u32::try_from(number).ok().map(JobKey).filter(|job| self.jobs.contains_key(job));
         let run =
@@ -122,7 +123,7 @@ mod tests {
     use crate::state::testing::*;
     use lote_types::spec::slurm::{Array, Order};
 
-    /// Submits an array with the indexes from 1 to `max`; returns its run as offsets.
+    /// Submits an array with the indexes from 1 to `max`; returns its range of numbers as offsets.
     fn submit(w: &mut World, id: &str, max: u64) -> Option<Range<u64>> {
         let order = Order {
             array: Some(Array { min: 1, max, first_number: 7, ..Array::default() }),

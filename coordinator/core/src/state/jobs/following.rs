@@ -1,7 +1,7 @@
 //! Job dependencies: which jobs wait for which, and whether a dependency is met.
 //!
-//! A dependency that is met stays met, as the other job may be deleted before the rest end. One that has failed is judged anew each time,
-//! as a retry may repair the other job. `start` acts on the verdicts.
+//! A dependency that is met stays met, as the other job may be deleted before the rest end. A failed dependency is evaluated again each
+//! time, as a retry may repair the other job. `start` acts on the verdicts.
 //!
 //! Before cluster version 11 the awaited jobs are in the job's record instead, and a job that was made then keeps them there. Such a job
 //! is enabled once all have ended as required, and terminated as soon as one ends otherwise.
@@ -78,7 +78,7 @@ fn invalid(why: impl Into<String>) -> Refusal {
     Refusal::new(RefusalCode::InvalidPropertyValue).because(why.into())
 }
 
-/// The dependencies that the commands of the releases name.
+/// Converts dependencies from the form used in the commands of older releases.
 pub(super) fn on_ends(others: &[(JobId, JobEnd)]) -> Vec<JobDependency> {
     others.iter().map(|(id, end)| JobDependency::new(OtherJob::Id(id.clone()), (*end).into())).collect()
 }
@@ -242,7 +242,7 @@ impl Cluster {
         [job].into_iter().chain(self.job(job).and_then(|job| job.spec.retry_of))
     }
 
-    /// Has the followers of a job checked, because it has ended or its outcome has changed.
+    /// Marks a job's followers for a recheck, because the job has ended or its outcome has changed.
     pub(in crate::state) fn tell_of_end(&self, step: &mut Step, job: JobKey) {
         for job in self.followed(job) {
             step.jobs.extend(self.followers.of(job));
@@ -250,14 +250,14 @@ impl Cluster {
         }
     }
 
-    /// Has the followers checked that wait for the start of a job, if none of its tasks waits any more.
+    /// Marks the followers that wait for a job's start for a recheck, once none of the job's tasks is waiting.
     pub(in crate::state) fn tell_of_start(&self, step: &mut Step, job: JobKey) {
         if self.job(job).is_some_and(|job| self.latest_counts(job).active == 0) {
             step.jobs.extend(self.followers.with(job, Interest::Start));
         }
     }
 
-    /// Has the followers checked that wait for this task, or for the start of its job.
+    /// Marks the followers that wait for this task, or for the start of its job, for a recheck.
     pub(in crate::state) fn tell_of_task(&self, step: &mut Step, job: JobKey, id: &TaskId) {
         for job in self.followed(job) {
             step.jobs.extend(self.followers.with(job, Interest::Task(id.clone())));
@@ -273,7 +273,7 @@ impl Cluster {
         }
     }
 
-    /// Has the followers of a job checked because one of its tasks was deleted, which may change the job's outcome.
+    /// Marks a job's followers for a recheck because one of its tasks was deleted, which may change the job's outcome.
     pub(in crate::state) fn tell_of_removal(&self, step: &mut Step, job: JobKey, id: &TaskId) {
         match self.job(job).filter(|_| step.version >= ClusterVersion::V11).map(|job| job.state) {
             None | Some(JobState::Deleting) => {}
@@ -331,15 +331,15 @@ impl Cluster {
         }
     }
 
-    /// If the dependencies as a whole can no longer be met, one that has failed.
+    /// Returns a failed dependency if the dependencies as a whole can no longer be met.
     pub(in crate::state) fn never_met<'a>(&self, start: &'a StartConditions) -> Option<&'a JobDependency> {
         let has_failed = |dependency: &JobDependency| self.verdict(dependency) == Some(false);
         let failed = start.after.iter().find(|dependency| has_failed(dependency));
         failed.filter(|_| !start.after_any || start.after.iter().all(has_failed))
     }
 
-    /// If a dependency was met or a singleton has another job to wait for: the dependencies to store, and the outcomes of those met.
-    /// None are left to store once the job's need is met.
+    /// Returns the dependencies to store and the outcomes of the met dependencies, if a dependency was met or a singleton now waits for
+    /// another job. The list to store is empty once the job need not wait any longer.
     pub(in crate::state) fn progress(
         &self,
         job: &JobRecord,

@@ -24,7 +24,7 @@ pub(in crate::state) enum Gate<'a> {
 impl Cluster {
     pub(in crate::state) fn gate<'a>(&self, start: &'a StartConditions, task: &TaskRecord) -> Gate<'a> {
         let mut gate = Gate::Open;
-        // A task that has started once has had its turn, whatever becomes of its counterpart.
+        // A task that has already started once no longer depends on its counterpart in the other job.
         for dependency in start.unmet().filter(|on| on.until == Until::Each && task.started.is_none()) {
             let other = dependency.found.unwrap_or_default();
             let is_deleted = self.job(other).is_none_or(|job| job.state == JobState::Deleting);
@@ -97,7 +97,7 @@ impl Cluster {
         self.advance(step, CursorRecord { key: CursorKey::Gates(job), position: 0, work: Work::Gates });
     }
 
-    /// Starts that cursor now if this command has asked for it, rather than at the command's end.
+    /// Starts the cursor of `regate` now if this command has asked for it, rather than at the command's end.
     pub(super) fn regate_now(&mut self, step: &mut Step, job: JobKey) {
         if step.gated_jobs.remove(&job) {
             self.regate(step, job);

@@ -29,7 +29,7 @@ impl Cluster {
         let Some((job, due)) = self.job(key).and_then(|job| Some((job, job.empty_grace_until?))) else {
             return;
         };
-        // Each renewal writes the job's row, so most steps make none.
+        // Each renewal writes the job's row, so most steps skip the renewal.
         if !job.spec.is_partial || due.since_ms(step.now) < PARTIAL_MS / 2 {
             let due = job.spec.is_partial.then(|| step.now.plus_ms(PARTIAL_MS));
             self.change_job(step, key, |record| record.empty_grace_until = due);

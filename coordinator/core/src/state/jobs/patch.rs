@@ -63,7 +63,7 @@ impl Cluster {
         people::keep_owner(&record.spec, &mut spec);
         let changes_auto_pool = spec.auto_pool != record.spec.auto_pool;
         if let Some(request) = &patch.request {
-            // A task's claim is given back by the job's demand, which must be the one that it was taken by.
+            // A task's resources are released according to the job's demand, so the demand must not change while tasks hold any.
             if self.jobs.get(&key).is_some_and(|job| job.used_slots > 0 || job.record.counts.completed() > 0)
             {
                 return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)

@@ -1,7 +1,7 @@
 //! Retries that belong to their job (since cluster version 11).
 //!
-//! In Azure's interface a completed job stays completed, so a retry is a job of its own whose spec names the first job. The first job
-//! and its retries are the job's *runs*. Of the tasks with one id, the one in the latest run counts, and the others are *superseded*.
+//! In Azure's interface a completed job stays completed, so a retry is a job of its own whose spec names the first job. The first job and
+//! its retries are the job's *runs*. Among tasks with the same id, the task in the latest run counts, and the others are *superseded*.
 //! Dependencies and Lote's own views go by the tasks that count. All of this is derived from the records, and none of it is stored.
 
 use super::following::REASON_SKIPPED;
@@ -15,10 +15,10 @@ use lote_types::model::{AccountId, JobKey, JobState, TaskId, TaskKey};
 use lote_types::spec::Until;
 use std::borrow::Cow;
 
-/// Most retries of one job. Each look at a task asks all of them.
+/// Most retries of one job. Each task lookup searches all retries.
 pub const RETRIES_MAX: usize = 100;
 
-/// The tasks of a job that a later run has too.
+/// The tasks of a job that a later retry has replaced.
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct Superseded {
     pub tasks: TaskSet,
@@ -77,7 +77,7 @@ impl Cluster {
         [job].into_iter().chain(retries).filter_map(|run| self.jobs.get(&run)).map(Box::as_ref)
     }
 
-    /// A job and its retries, the oldest first. A retry that is asked for by itself has only itself.
+    /// A job and its retries, the oldest first. If `job` is itself a retry, returns only that job.
     pub fn runs(&self, job: JobKey) -> impl DoubleEndedIterator<Item = &JobRecord> {
         self.run_jobs(job).map(|run| &run.record)
     }
@@ -97,7 +97,7 @@ impl Cluster {
             return Cow::Borrowed(job);
         };
         let run = self.current_run(first);
-        // A retry of some tasks does not make up for those that a cancelled or skipped run has left.
+        // A retry of some tasks does not make up for the tasks that a cancelled or skipped run left unfinished.
         let has_left_tasks = |run: &&Job| run.record.counts.active > run.superseded.counts.active;
         let ended_by = self.run_jobs(job.key).rev().find(has_left_tasks).map_or(run, |run| &run.record);
         Cow::Owned(JobRecord {
@@ -138,7 +138,7 @@ impl Cluster {
         })
     }
 
-    /// The task that counts for `job` in the place of this one.
+    /// The latest run of this task among `job` and its retries.
     pub fn latest_of<'a>(&'a self, job: JobKey, task: &'a TaskRecord) -> &'a TaskRecord {
         if self.is_superseded(task) { self.latest_task(job, &task.id).unwrap_or(task) } else { task }
     }

@@ -4,8 +4,8 @@
 //! keeps the job disabled while one blocks it, and skips the job if its dependencies can no longer be met. `following` judges the
 //! dependencies, and `gates` applies the conditions that concern single tasks.
 //!
-//! A job without that field is under the rules of the releases, where all three are the one state `disabled`. It gets the field at the
-//! first change of a condition.
+//! A job without that field is under the rules of older releases, which represent all three conditions by the state `disabled`. It gets the
+//! field at the first change of a condition.
 
 use super::following::REASON_SKIPPED;
 use crate::state::cluster::Cluster;
@@ -20,7 +20,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Most tasks that are held or released apart from their job. Their ids are in the job's row.
+/// Most tasks that are held or released individually. Their ids are in the job's row.
 pub const HELD_APART_MAX: usize = 1_000;
 
 /// The start condition that keeps a task from starting.
@@ -86,7 +86,7 @@ pub(super) fn check_hold(hold: &Hold) -> Result<(), Refusal> {
 }
 
 impl Cluster {
-    /// The conditions that keep a job from starting, also for a job of a release. A job that has ended has none.
+    /// The conditions that keep a job from starting, also for a job created by an older release. A job that has ended has none.
     pub fn start_conditions<'a>(&self, job: &'a JobRecord) -> Cow<'a, StartConditions> {
         match job.spec.start.as_deref() {
             Some(start) if job.takes_tasks().is_ok() => Cow::Borrowed(start),
@@ -176,7 +176,7 @@ impl Cluster {
         })
     }
 
-    /// Sets a job's conditions, and removes the forms that the releases had for them.
+    /// Sets a job's conditions, and removes their equivalents in the format of older releases.
     pub(super) fn adopt_start(&mut self, step: &mut Step, key: JobKey, start: StartConditions) {
         self.set_awaited(step, key, Vec::new());
         self.forget_start(step, key);
@@ -215,7 +215,7 @@ impl Cluster {
         }
     }
 
-    /// Has the job's conditions checked because its begin time has come. Refused if that time has not come.
+    /// Triggers a check of the job's conditions because its begin time has come. Refused if that time has not come.
     pub(in crate::state) fn begin_job(&mut self, step: &mut Step, key: JobKey) -> Reply {
         if self.job(key).and_then(JobRecord::begins_at).is_none_or(|at| at > step.now) {
             return Err(RefusalCode::Fenced.into());

@@ -1,9 +1,8 @@
-//! How long tasks ran and waited (`jobs-and-tasks.md` §11): kept as sums per job that move with every task, so that
-//! nobody who asks has to look at them all.
+//! How long tasks ran and waited (`jobs-and-tasks.md` §11). Each task change updates its job's totals, so that queries need not scan the
+//! tasks.
 //!
-//! Of a task that runs only its start is counted, together with all others that run: what they have taken so far is a
-//! subtraction away. Earlier attempts of a task are the one part that its record does not have; they have a row of
-//! their own, which most tasks never get.
+//! For running tasks, the totals hold the count and the sum of the start times; the elapsed time follows by subtraction. A task's record
+//! lacks the time of its earlier attempts. That time has a separate row, which most tasks never need.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -11,21 +10,21 @@ use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::step::Step;
 use lote_types::model::{JobKey, TaskKey, TaskState, Timestamp};
 
-/// Of one task, or of many together.
+/// The run and wait times of one task, or their sums over many tasks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Times {
-    /// Attempts that have ended took so long.
+    /// The total duration of ended attempts.
     pub took_ms: u64,
-    /// Tasks that run, and the sum of their starts.
+    /// The number of running tasks, and the sum of their start times.
     pub running: u64,
     pub running_since: u128,
-    /// From the adding of each task to its latest start.
+    /// The total time from each task's creation to its latest start.
     pub waited_ms: u64,
     pub retries: u64,
 }
 
 impl Times {
-    /// Of a task without its earlier attempts.
+    /// The times of a task, without its earlier attempts.
     pub(in crate::state) fn of(task: &TaskRecord) -> Times {
         let ran_to_its_end = task.previous_state.is_some_and(|(state, _)| state == TaskState::Running);
         let mut times = Times { retries: task.retry_count.into(), ..Times::default() };
@@ -57,7 +56,7 @@ impl Times {
         self.retries = self.retries.saturating_sub(other.retries);
     }
 
-    /// The time of all attempts, those that run included.
+    /// The total duration of all attempts, including running attempts.
     pub fn wall_ms(&self, now: Timestamp) -> u64 {
         let running = (u128::from(now.0) * u128::from(self.running)).saturating_sub(self.running_since);
         self.took_ms.saturating_add(u64::try_from(running).unwrap_or(u64::MAX))
@@ -65,7 +64,7 @@ impl Times {
 }
 
 impl Cluster {
-    /// Notes how long an attempt took after which its task goes on.
+    /// Records the duration of an attempt whose task will run again.
     pub(in crate::state) fn note_past_time(&mut self, step: &mut Step, key: TaskKey, took_ms: u64) {
         if took_ms == 0 {
             return;
@@ -78,7 +77,7 @@ impl Cluster {
         job.times.took_ms = job.times.took_ms.saturating_add(took_ms);
     }
 
-    /// The latest attempt, which was given up, has a result after all and is counted with that.
+    /// Undoes `note_past_time` for an abandoned attempt whose result arrived after all, so that its time is not counted twice.
     pub(in crate::state) fn take_back_past_time(&mut self, step: &mut Step, key: TaskKey) {
         let Some(task) = self.tasks.get(key) else { return };
         let ran = task.previous_state.is_some_and(|(state, _)| state == TaskState::Running);
@@ -92,7 +91,7 @@ impl Cluster {
         job.times.took_ms = job.times.took_ms.saturating_sub(took_ms);
     }
 
-    /// Takes what [`Cluster::note_past_time`] wrote back into memory; of a task that is not there it is nothing.
+    /// Loads a row that [`Cluster::note_past_time`] wrote; no-op if the task does not exist.
     pub(in crate::state) fn load_past_time(&mut self, key: TaskKey, took_ms: u64) {
         let job = self.tasks.get(key).map(|task| task.job);
         if let Some(job) = job.and_then(|job| self.jobs.get_mut(&job)) {
@@ -109,7 +108,7 @@ impl Cluster {
         }
     }
 
-    /// Of a task, all its attempts included.
+    /// The times of a task, including all its attempts.
     pub fn task_times(&self, task: &TaskRecord) -> Times {
         let mut times = Times::of(task);
         let past = self.jobs.get(&task.job).and_then(|job| job.past_times.get(&task.key)).copied();
@@ -117,7 +116,7 @@ impl Cluster {
         times
     }
 
-    /// Of the tasks that a job has now.
+    /// The total times of a job's existing tasks.
     pub fn job_times(&self, job: JobKey) -> Times {
         self.jobs.get(&job).map(|job| job.times).unwrap_or_default()
     }

@@ -1,9 +1,9 @@
-//! When a schedule makes jobs (`jobs-and-tasks.md` §10.3). Slots lie on a grid that starts at an anchor; each may be
-//! served in its window, at most once, and what was missed is never made up for.
+//! When a schedule makes jobs (`jobs-and-tasks.md` §10.3). Run times (slots) recur at a fixed interval from an anchor time. Each slot
+//! creates at most one job, within its start window. Missed slots are skipped.
 
 use lote_types::model::{Recurrence, Timestamp};
 
-/// A schedule's times, as far as they follow from what it is and when it last made a job.
+/// Computes a schedule's run times from its spec and the slot of its latest job.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::state) struct Timetable {
     pub recurrence: Recurrence,
@@ -12,12 +12,12 @@ pub(in crate::state) struct Timetable {
     pub served: Option<Timestamp>,
 }
 
-/// What a moment means.
+/// The status of a schedule at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::state) struct Moment {
     /// The slot a job may be made for now.
     pub due: Option<Timestamp>,
-    /// When that may change by the time alone; `None` = never again.
+    /// The next time at which `due` may change without any command; `None`: never.
     pub next: Option<Timestamp>,
 }
 
@@ -52,7 +52,7 @@ impl Timetable {
         self.served.is_some_and(|served| slot <= served)
     }
 
-    /// Whether a slot that begins then can be served at all.
+    /// Whether a slot at this time may create a job at all.
     fn is_allowed(&self, slot: Timestamp) -> bool {
         self.recurrence.not_after.is_none_or(|last| slot <= last)
     }
@@ -65,7 +65,7 @@ impl Timetable {
             !self.is_served(*slot) && self.is_allowed(now) && closes.is_none_or(|closes| now < closes)
         });
         let next = next.filter(|next| self.is_allowed(*next));
-        // A slot that is open and waits for something else closes by itself.
+        // A due slot that cannot create its job yet expires when its window ends.
         let ends = due.and_then(|_| {
             let last = self.recurrence.not_after.map(|last| last.plus_ms(1));
             [closes, last].into_iter().flatten().min()
@@ -151,7 +151,7 @@ mod tests {
         table.recurrence.not_before = Some(at(5));
         assert_eq!(table.at(at(22)), Moment { due: None, next: Some(at(25)) }, "the slot at 15 is before 20");
         assert_eq!(table.at(at(25)).due, Some(at(25)));
-        // The schedule was replaced by one without recurrence: there was a job already.
+        // The schedule loses its recurrence. It has already created a job, so it creates no more.
         table.recurrence = Recurrence::default();
         assert!(table.at(at(30)).is_over());
     }

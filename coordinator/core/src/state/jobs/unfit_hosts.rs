@@ -34,11 +34,11 @@ pub struct StartFailure {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::state) struct UnfitHosts {
     hosts: BTreeMap<HostKey, StartFailure>,
-    /// A task could start nowhere. Until one succeeds, the others fail where they are.
+    /// Whether a task failed to start on every host tried. Until a task succeeds, the job's other tasks fail without trying other hosts.
     has_failed_everywhere: bool,
 }
 
-/// What kept an attempt from starting, if another machine may have it.
+/// Returns the missing prerequisite that kept an attempt from starting, if another machine may have it.
 fn lack_of(outcome: &AttemptOutcome) -> Option<(SetupLack, &str)> {
     match outcome {
         AttemptOutcome::SetupFailed(failure) => Some((failure.lack, &failure.reason)),
@@ -171,7 +171,7 @@ impl Cluster {
         }
     }
 
-    /// Gives a host back to all jobs, after it has restarted or an operator has resumed it.
+    /// Lets all jobs use a host again, after it has restarted or an operator has resumed it.
     pub(in crate::state) fn forget_unfit_host(&mut self, step: &mut Step, host: HostKey) {
         let jobs = self.unfit_hosts.iter().filter(|(_, unfit)| unfit.hosts.contains_key(&host));
         for job in jobs.map(|(job, _)| *job).collect::<Vec<_>>() {

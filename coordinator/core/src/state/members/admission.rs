@@ -1,10 +1,10 @@
-//! Who is to become a member, and by which token.
+//! Requests to join the cluster, and the join tokens that they present.
 
 use crate::state::records::Endpoints;
 use lote_types::model::{MemberRole, TokenId};
 use serde::{Deserialize, Serialize};
 
-/// What a caller knows of a token.
+/// The join token that a caller presents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenClaim {
     pub token: TokenId,
@@ -12,20 +12,20 @@ pub struct TokenClaim {
     pub secret_hash: [u8; 32],
 }
 
-/// Who is to become a member.
+/// A peer that asks to become a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
     /// libp2p peer id, as text.
     pub peer: String,
     pub role: MemberRole,
-    /// For people.
+    /// A name for display.
     pub name: String,
-    /// Multiaddresses at which it listens; empty for one that only dials.
+    /// The multiaddresses on which the peer listens; empty if it only dials out.
     pub addresses: Vec<String>,
-    /// Where a coordinator serves; `None` leaves what is known.
+    /// A coordinator's service endpoints; `None` keeps the stored endpoints.
     pub endpoints: Option<Endpoints>,
-    /// Hash that stands for the machine; empty = unknown, then any will do.
+    /// A hash that identifies the machine. If it is empty, the machine is unknown and any machine matches.
     pub machine: String,
-    /// The coordinator whose place a new one takes: peer id, member number, or name.
+    /// The coordinator that this peer replaces: peer id, member number, or name.
     pub replaces: Option<String>,
 }

@@ -1,16 +1,14 @@
-//! How a worker goes, so that nothing it runs is ever run twice at once.
+//! Removes a worker from the cluster without ever running one of its tasks twice at the same time.
 //!
-//! A host that is *draining* gets no node any more and is to give up those it has: their tasks are ended and go back to
-//! the queue, as with any node that is taken away with `requeue` (`pools-and-nodes.md` §6.3), and the pools fill up
-//! elsewhere. Each node that its host has wiped is its word that nothing runs there. After the last one the member is
-//! gone, decided here and by nobody who would have to live so long. A host that does not answer gives its nodes up when
-//! its lease is over, as any lost one.
+//! A *draining* host gets no new nodes and gives up its current nodes. Their tasks are ended and requeued, as for any node removed with
+//! `requeue` (`pools-and-nodes.md` §6.3), and the pools refill on other hosts. By wiping a node, the host confirms that nothing runs there.
+//! After the last node the state machine itself removes the member, so no caller has to stay alive until then. A host that does not answer
+//! loses its nodes when its lease expires, like any lost host.
 //!
-//! *Forced*, the member is gone and cut off at once. Its tasks wait for the end of the lease all the same: until then
-//! they may still run there.
+//! A *forced* removal disconnects the member at once. Its tasks still wait for the lease to expire, as they may be running until then.
 //!
-//! In *maintenance* it gets no node either, but stays a member and keeps those it has: they are offline once their tasks have
-//! ended, and take tasks again afterwards.
+//! A host in *maintenance* gets no new nodes either, but stays a member and keeps its nodes: they are offline once their tasks have ended,
+//! and take tasks again afterwards.
 
 use super::refuse;
 use crate::state::cluster::{Cluster, Event};
@@ -21,11 +19,11 @@ use crate::state::step::Step;
 use lote_types::model::{DeallocationOption, HostKey, MemberRole, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// What is to become of a host that gets no nodes. The first two were once a truth value, and are stored as it was.
+/// Why a host gets no nodes. The first two variants replaced a boolean and keep its encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Aim {
     Leaves,
-    /// It is no member any more.
+    /// The host is no longer a member.
     IsOut,
     Stays,
 }
@@ -43,7 +41,7 @@ impl Cluster {
         self.membership.draining.contains_key(&host)
     }
 
-    /// Whether it gets no nodes, but stays a member.
+    /// Whether the host gets no nodes, but stays a member.
     pub fn is_in_maintenance(&self, host: HostKey) -> bool {
         self.membership.draining.get(&host).is_some_and(|draining| draining.aim == Aim::Stays)
     }
@@ -60,7 +58,7 @@ impl Cluster {
         Ok(member)
     }
 
-    /// Begins or ends maintenance. Its nodes stay, with the files of their tasks.
+    /// Begins or ends maintenance. The host's nodes stay, with the files of their tasks.
     pub(in crate::state) fn maintain_host(&mut self, step: &mut Step, peer: &str, begins: bool) -> Reply {
         let name = self.worker(peer)?.name.clone();
         let host = self.peers.get(peer).and_then(|key| Some((*key, self.hosts.get(key)?.nodes.clone())));
@@ -83,7 +81,7 @@ impl Cluster {
         }
         step.event(Event::HostsChanged);
         for node in nodes {
-            // One that leaves, or is as it should be, is left alone.
+            // Ignore the refusal for a node that is leaving or is already in the requested state.
             let _ = match begins {
                 true => self.disable_scheduling(step, node, DeallocationOption::TaskCompletion),
                 false => self.enable_scheduling(step, node),
@@ -107,7 +105,7 @@ impl Cluster {
             if let Some(pool) = self.nodes.get(node).map(|node| node.record.pool) {
                 self.refill_pool(step, pool);
             }
-            // The node is there.
+            // Cannot fail: the node exists.
             let _ = self.revoke_node(step, node, DeallocationOption::Requeue);
         }
     }
@@ -125,7 +123,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// A node of this host is gone: after its last one a host that is draining is no member any more.
+    /// Called after a host's node was removed. Removes a draining host from the cluster once its last node is gone.
     pub(in crate::state) fn after_node(&mut self, step: &mut Step, host: HostKey) {
         let Some(draining) = self.membership.draining.get(&host).copied().filter(|it| it.aim != Aim::Stays)
         else {
@@ -138,7 +136,7 @@ impl Cluster {
         };
         let peer = record.peer.clone();
         self.forget_draining(step, host);
-        // One that was forced out may have been admitted anew by now.
+        // A worker that was removed by force may have rejoined by now.
         if draining.aim != Aim::IsOut {
             self.drop_member(step, &peer);
         }

@@ -21,7 +21,7 @@ pub(in crate::state) struct LeaseSetting {
     revision: u32,
 }
 
-/// The lease as the leader has to see it.
+/// The lease lengths that the leader must respect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseTerms {
     /// The length of new leases.

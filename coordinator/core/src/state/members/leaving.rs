@@ -1,11 +1,10 @@
-//! How a coordinator goes: in two steps, so that nobody is cut off while its vote counts
+//! Removes a coordinator in two steps, so that it is not disconnected while its vote counts
 //! (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 2).
 //!
-//! First it is *leaving*: still a member that is heard, but no longer wanted, so the leader takes it out of Raft. When
-//! Raft no longer knows it the leader says [`Action::CoordinatorLeft`], and only then is its record gone and everybody
-//! closes the door. Both are judged here, on apply, against Raft's voters as of this entry: so two removals that are
-//! asked of two coordinators at once cannot both look good, and a leader that dies in between leaves a row from which
-//! the next one goes on.
+//! First the coordinator is *leaving*: it is still a connected member, and the leader removes it from Raft. Then the leader proposes
+//! [`Action::CoordinatorLeft`], which deletes the record, and all members refuse its connections. Both steps are checked on apply, against
+//! Raft's voters as of that entry. So two concurrent removals through different coordinators cannot both pass, and if the leader dies
+//! between the steps, the next leader continues from the stored row.
 //!
 //! [`Action::CoordinatorLeft`]: crate::state::command::Action::CoordinatorLeft
 
@@ -18,7 +17,7 @@ use crate::state::step::Step;
 use lote_types::model::MemberRole;
 use std::collections::BTreeSet;
 
-/// What may be asked.
+/// Queries.
 impl Cluster {
     /// Whether this coordinator is on its way out.
     pub fn is_leaving(&self, peer: &str) -> bool {
@@ -35,21 +34,21 @@ impl Cluster {
         self.coordinators().filter(|member| !self.is_leaving(&member.peer))
     }
 
-    /// For the one who applies: who votes from this entry on, two sets while that changes. It is no row of the state,
-    /// since replication keeps it beside the rows, as of the same entry.
+    /// Sets Raft's voters from this entry on; there are two sets during a membership change. The state has no row for them, because the
+    /// replication layer stores them next to the rows, as of the same entry.
     pub fn set_voters(&mut self, voters: Vec<BTreeSet<u64>>) {
         self.voters = voters;
     }
 
     fn votes(&self, member: &MemberRecord) -> bool {
-        // Without Raft there is nobody who could be asked; then everybody counts.
+        // Without Raft there is no voter list, so every coordinator counts as a voter.
         self.voters.is_empty()
             || self.voters.iter().any(|set| member.member.is_some_and(|id| set.contains(&id)))
     }
 }
 
 impl Cluster {
-    /// Begins the removal of a coordinator. Asked again it changes nothing.
+    /// Begins the removal of a coordinator. Idempotent.
     pub(in crate::state) fn leave_coordinator(&mut self, step: &mut Step, peer: &str) -> Reply {
         let known = self.membership.members.get(peer).filter(|member| member.role == MemberRole::Coordinator);
         if known.is_none() {
@@ -69,9 +68,8 @@ impl Cluster {
         }
     }
 
-    /// Whether this coordinator may begin to leave. One voter goes at a time, and those who stay have to be a majority
-    /// of all who vote: what they hold is then all there is, whatever becomes of the one that goes. `is_replaced`:
-    /// another one comes for it.
+    /// Whether this coordinator may begin to leave. Voters leave one at a time, and the remaining voters must be a majority, so that they
+    /// hold all committed entries without the leaver. `is_replaced`: a new coordinator takes its place.
     pub(in crate::state) fn check_leave(&self, peer: &str, is_replaced: bool) -> Result<(), Refusal> {
         if self.is_leaving(peer) {
             return Ok(());
@@ -101,7 +99,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends the removal: Raft no longer knows it, says the leader.
+    /// Completes the removal, after the leader has taken the coordinator out of Raft.
     pub(in crate::state) fn coordinator_left(&mut self, step: &mut Step, peer: &str) -> Reply {
         let leaving = self.leaving().find(|member| member.peer == peer);
         let Some(member) = leaving else {

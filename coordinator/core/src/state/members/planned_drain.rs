@@ -41,7 +41,7 @@ impl Cluster {
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
         let reason = if reason.is_empty() { NO_REASON } else { reason };
-        // A host that is drained for later takes tasks until then.
+        // A host whose drain is planned for later takes tasks until then.
         let has_begun = at <= step.now;
         self.maintain_host(step, peer, has_begun)?;
         let host = self.peers.get(peer).copied().ok_or(RefusalCode::Fenced)?;

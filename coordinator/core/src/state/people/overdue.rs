@@ -1,6 +1,6 @@
 //! Overdue jobs: a user's longest-waiting job comes before the fair-share order once it has waited too long.
 //!
-//! That holds for one task a user and hour. Without this limit, 10 000 old jobs would all come before a newcomer's first.
+//! This applies to one task per user and hour. Without this limit, 10 000 old jobs would all come before a newcomer's first.
 
 use super::Person;
 use crate::state::cluster::Cluster;
@@ -77,7 +77,7 @@ impl Cluster {
             .min()
     }
 
-    /// Starts the owner's hour if the job, which is about to start a task, is overdue.
+    /// Starts the owner's one-hour cooldown if the job, which is about to start a task, is overdue.
     pub(in crate::state) fn note_overdue_start(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let account = job.record.account;

@@ -1,4 +1,4 @@
-//! Quotas: how much one person may queue, store and keep open, so that no person uses up what all need.
+//! Quotas: how much one person may queue, store and keep open, so that no person exhausts shared resources.
 //!
 //! Operators set them like the limits of [`super::shares`]. A task beyond such a limit waits; a request beyond a quota is refused.
 
@@ -39,7 +39,7 @@ impl Quota {
         }
     }
 
-    /// The value until an operator sets one; `None` is any amount.
+    /// The quota that applies until an operator sets it; `None` means unlimited.
     pub fn by_default(self) -> Option<u32> {
         match self {
             Quota::OpenJobs => Some(JOBS_ACTIVE_MAX),
@@ -50,7 +50,7 @@ impl Quota {
     }
 }
 
-/// What one person has in an account's queue. Derived from the records.
+/// One person's open jobs and waiting tasks in an account. Derived from the records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Queued {
     pub jobs: u32,
@@ -93,7 +93,7 @@ impl Account {
 }
 
 impl Cluster {
-    /// The quota that a limit's name stands for. A named limit keeps its meaning, because the releases allowed every name.
+    /// The quota that a limit's name stands for. A named limit keeps its meaning, because older releases allowed every name.
     pub fn quota_named(&self, name: &str) -> Option<Quota> {
         let quota = Quota::ALL.into_iter().find(|quota| quota.name() == name)?;
         (self.version() >= ClusterVersion::V11 && self.limits().all(|(known, ..)| known != name))

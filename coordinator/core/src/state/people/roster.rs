@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub const PEOPLE_MAX: usize = 100_000;
 
-/// What the cluster knows about a user name.
+/// The cluster's record of a user name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PersonRecord {
     /// See [`Owner`].

@@ -1,7 +1,7 @@
 //! Claims: how much of a machine a task holds. A claim is computed from the job's spec, so none is stored.
 //!
-//! A task claims its resources on its own node, and a multi-node task through its subtasks, which live longest there. Jobs
-//! that were made before cluster version 11 keep the rules of the releases to their end.
+//! A task claims its resources on its own node, and a multi-node task through its subtasks, which live longest there. Jobs that were made
+//! before cluster version 11 keep the rules of older releases until they end.
 
 use super::resources::{Claim, TakenResources};
 use crate::state::cluster::Cluster;
@@ -34,7 +34,7 @@ impl ClaimSize {
 }
 
 impl Cluster {
-    /// Notes from which job on the rules of cluster version 11 apply.
+    /// Records the last job under the old rules; later jobs use the claim rules of cluster version 11.
     pub(in crate::state) fn begin_new_claims(&mut self, step: &mut Step) {
         if self.supplies.last_released_job.is_none() {
             self.supplies.last_released_job = Some(self.meta.last_job);
@@ -131,7 +131,7 @@ impl Cluster {
         }
     }
 
-    /// Records what a host says of its machine. Claims and charges depend on the machine's size, so they are counted again if it changed.
+    /// Records the machine that a host reports. Claims and charges depend on the machine's size, so they are counted again if it changed.
     pub(in crate::state) fn change_machine(&mut self, host: HostKey, capacity: &HostCapacity) {
         let has_changed = self.supplies.machines.get(&host) != Machine::of(capacity).as_ref();
         let nodes: Vec<_> = self.nodes_on_host(host).filter(|_| has_changed).map(|node| node.key).collect();
@@ -167,7 +167,7 @@ impl Cluster {
         count(self, true);
     }
 
-    /// Whether the node's GPUs have the type that the job asks for. Where no machine of the pool knows its type, any GPU does.
+    /// Whether the node's GPUs have the type that the job asks for. Where no machine of the pool knows its type, any GPU matches.
     pub(in crate::state) fn has_gpu_type(&self, job: &Job, node: &Node) -> bool {
         let Some(wanted) = job.request().and_then(|demand| demand.gpu_type.as_deref()) else { return true };
         match self.host(node.record.host).and_then(|host| host.capacity.gpu_type()) {

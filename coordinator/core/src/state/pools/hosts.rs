@@ -10,7 +10,7 @@ use crate::state::step::Step;
 use lote_types::model::{BootId, HostCapacity, HostCondition, HostKey, Machine, MachineLoad, NodeKey};
 use lote_types::protocol::host::PROTOCOL_LABEL;
 
-/// What a host says of itself.
+/// The details that a host reports when it joins.
 pub(in crate::state) struct Seen<'a> {
     pub peer: &'a str,
     pub name: &'a str,
@@ -21,8 +21,8 @@ pub(in crate::state) struct Seen<'a> {
 }
 
 impl Cluster {
-    /// A host joined or came back. With another boot id nothing it had runs any more: its attempts go back to the
-    /// queue, uncounted, and its nodes start again.
+    /// Handles a host that joined or reconnected. A new boot id means that its processes are gone: its attempts are requeued without
+    /// counting as retries, and its nodes restart.
     pub(in crate::state) fn join_host(&mut self, step: &mut Step, seen: &Seen) -> Reply {
         let key = match self.peers.get(seen.peer) {
             Some(key) => *key,
@@ -86,7 +86,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// The lease is over: what ran there runs elsewhere; its nodes are unusable until it returns.
+    /// Handles a host's expired lease: its tasks run elsewhere, and its nodes are unusable until it returns.
     pub(in crate::state) fn host_lost(&mut self, step: &mut Step, key: HostKey) -> Reply {
         if self.move_host(step, key, HostState::Unknown, HostState::Lost).is_err() {
             self.move_host(step, key, HostState::Joined, HostState::Lost)?;
@@ -98,7 +98,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// How much of its machine is in use.
+    /// Records the load of a host's machine.
     pub(in crate::state) fn load_host(&mut self, step: &mut Step, key: HostKey, load: MachineLoad) -> Reply {
         let host = self.hosts.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
         host.load = Some(load);
@@ -106,7 +106,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// The same, as its worker said last; `None` if it did not, or is not heard of any more.
+    /// The load that the host last reported; `None` if it reported no load or no longer answers.
     pub fn machine_load(&self, key: HostKey) -> Option<MachineLoad> {
         let host = self.hosts.get(&key).filter(|host| host.record.state == HostState::Joined)?;
         host.load

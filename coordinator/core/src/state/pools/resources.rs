@@ -147,7 +147,7 @@ impl ResourceAccounting {
         hosts.into_iter().flatten().copied()
     }
 
-    /// What a host offers of its machine; nothing if it does not report its machine.
+    /// The machine resources that a host offers; zero if it does not report its machine.
     pub fn has(&self, host: HostKey) -> Resources {
         self.machines.get(&host).map(|machine| machine.has).unwrap_or_default()
     }

@@ -36,7 +36,7 @@ fn check_rules(rules: &PoolRules) -> Result<(), Refusal> {
 }
 
 impl Cluster {
-    /// Changes a pool's rules. A pool that becomes the default replaces the one that was.
+    /// Changes a pool's rules. A pool that becomes the default replaces the previous default.
     pub(in crate::state) fn set_pool_rules(
         &mut self,
         step: &mut Step,
@@ -64,7 +64,7 @@ impl Cluster {
         step.event(Event::PoolChanged(key));
     }
 
-    /// The pool for jobs that name none: the one that an operator chose, or else the oldest that a user made.
+    /// The pool for jobs that name no pool: the operator's choice, or else the oldest pool that a user created.
     pub fn default_pool(&self, account: AccountId) -> Option<&PoolRecord> {
         let pools = self.pools(account, None).filter(|pool| pool.state == PoolState::Active);
         pools.min_by_key(|pool| {
@@ -78,7 +78,7 @@ impl Cluster {
             .unwrap_or_default()
     }
 
-    /// Refuses a new task whose time limit is above the longest of its pool.
+    /// Refuses a new task whose time limit exceeds its pool's maximum.
     pub(in crate::state) fn check_time_limit(&self, job: &Job, asked: Span) -> Result<(), Refusal> {
         let rules = self.rules_of(job);
         let limit = rules.time_limit(asked);

@@ -1,8 +1,8 @@
 //! Successors: tasks that wait on a full node of a pool of machines, and take over the claim of a task that ends there.
 //!
 //! Without them every start of a short task waits for a round trip to the leader. A node starts a task only when a slot is free, so
-//! successors are safe where any tasks that fill its slots fit the machine: tasks of one job, with one core each, that have the
-//! machine to themselves. The machine's account counts successors too, which only keeps other tasks away until they are recalled.
+//! successors are safe where any tasks that fill its slots fit the machine: tasks of one job, with one core each, that have the machine to
+//! themselves. The machine's claims include successors too, which only keeps other tasks away until they are recalled.
 
 use super::resources::TakenResources;
 use crate::state::cluster::Cluster;
@@ -34,7 +34,7 @@ impl Cluster {
             && node.held.iter().all(|held| job.held.contains(held))
     }
 
-    /// The most that the tasks on a host's machine can use at one time. Successors do not count.
+    /// The most resources that the tasks on a host's machine can use at one time. Successors do not count.
     pub fn peak_claims(&self, host: HostKey) -> Resources {
         let nodes = self.supplies.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
         nodes.fold(Resources::default(), |sum, node| {
@@ -60,7 +60,8 @@ impl Cluster {
 }
 
 impl ReadyPool<'_> {
-    /// Whether the task and others like it may wait on the node, if the owner gets `count` more of them than the state knows.
+    /// Whether the task and others like it may wait on the node, assuming that their owner gets `count` more such tasks than the state
+    /// shows.
     pub fn takes_successors(&self, task: TaskKey, node: NodeKey, count: u16) -> bool {
         let cluster = self.cluster;
         let (Some(record), Some(found)) = (cluster.tasks.get(task), cluster.nodes.get(node)) else {

@@ -1,4 +1,4 @@
-//! An application and its packages as apply sees them.
+//! The records of an application and its packages.
 
 use super::super::reply::Version;
 use lote_types::model::{AccountId, ApplicationId, PackageVersion, Timestamp};
@@ -31,7 +31,7 @@ impl ApplicationRecord {
         self.packages.iter().find(|package| package.version == *version)
     }
 
-    /// The package that a reference means now.
+    /// Resolves a version to its package; `None` selects the current default version.
     pub fn meant(&self, version: Option<&PackageVersion>) -> Option<&PackageRecord> {
         self.package(version.or(self.default_version.as_ref())?)
     }

@@ -6,18 +6,18 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountRecord {
     pub name: String,
-    /// Decoded shared keys; either is good.
+    /// The decoded shared keys; each of them is valid.
     pub keys: Vec<Vec<u8>>,
 }
 
-/// What the state knows of a host's connection. Leases are the leader's soft state.
+/// The replicated state of a host's connection. Leases exist only in the leader's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostState {
-    /// A session with the leader.
+    /// The host has a session with the leader.
     Joined,
-    /// Not heard of; its attempts may still run.
+    /// The host is silent; its attempts may still run.
     Unknown,
-    /// Its lease is over; nothing of it runs any more.
+    /// The host's lease has expired, and the state has given up its attempts.
     Lost,
 }
 

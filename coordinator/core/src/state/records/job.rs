@@ -43,7 +43,7 @@ pub struct JobRecord {
     pub awaited: Vec<AwaitedJob>,
     /// The job's preparation directories have been removed on all nodes up to this key.
     pub preparations_removed: Option<NodeKey>,
-    /// What to do with running tasks while the job is being disabled.
+    /// How to treat running tasks while the job is being disabled.
     pub disable_tasks: Option<DisableTasks>,
     /// Until when the job waits for tasks: for its first if it was created with `terminatejob`, or for its next if it is partial.
     pub empty_grace_until: Option<Timestamp>,

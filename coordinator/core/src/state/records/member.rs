@@ -1,40 +1,40 @@
-//! Members, join tokens, and what the cluster is.
+//! The records of members, join tokens and cluster settings.
 
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 
-/// Where a coordinator serves clients and newcomers.
+/// The addresses at which a coordinator serves clients and joining machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoints {
     /// URLs without a final slash.
     pub batch: String,
     pub blob: String,
-    /// `host:port` of the join port; `None` where nobody can join.
+    /// `host:port` of the join port; `None` if this coordinator accepts no joins.
     pub join: Option<String>,
 }
 
-/// Somebody who belongs to the cluster.
+/// A coordinator or worker of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberRecord {
     /// libp2p peer id, as text.
     pub peer: String,
     pub role: MemberRole,
-    /// For people; need not be unique.
+    /// A name for display; need not be unique.
     pub name: String,
-    /// Multiaddresses at which it listens; empty for one that only dials.
+    /// The multiaddresses on which the member listens; empty if it only dials out.
     pub addresses: Vec<String>,
-    /// Where a coordinator serves; `None` until it has said so, and of workers.
+    /// A coordinator's service endpoints; `None` for a worker, and until the coordinator has reported them.
     pub endpoints: Option<Endpoints>,
-    /// A coordinator's number in replication. Never given twice.
+    /// A coordinator's Raft id. Never reused.
     pub member: Option<u64>,
-    /// Hash that stands for the machine it was admitted on; empty = any.
+    /// A hash that identifies the machine on which the member was admitted; empty matches any machine.
     pub machine: String,
     pub admitted: Timestamp,
-    /// What it was admitted with; `None` = by the operator.
+    /// The join token that admitted the member; `None` if the operator admitted it directly.
     pub token: Option<TokenId>,
 }
 
-/// Leave to become a member.
+/// A join token, which lets machines become members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
     pub id: TokenId,
@@ -45,18 +45,18 @@ pub struct TokenRecord {
     pub expires: Timestamp,
     pub uses_left: u32,
     pub revoked: bool,
-    /// For people.
+    /// A free-text note for display.
     pub note: String,
 }
 
 impl TokenRecord {
-    /// Whether somebody new could join by it.
+    /// Whether the token can still admit a new member.
     pub fn is_good(&self, now: Timestamp) -> bool {
         !self.revoked && now < self.expires && self.uses_left > 0
     }
 }
 
-/// What all members agree on.
+/// The settings that all members share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSettings {
     /// A UUID, as text.

@@ -1,4 +1,4 @@
-//! The hot records: everything apply reads, in memory and compact, one concept a file.
+//! The in-memory (hot) records that commands read, one concept per file.
 
 mod application;
 mod chore;

@@ -1,4 +1,4 @@
-//! A node as apply sees it.
+//! The node record of the state machine.
 
 use lote_types::model::{
     AccountId, DeallocationOption, HostKey, NodeError, NodeKey, NodeState, PoolKey, SchedulingState,
@@ -24,18 +24,18 @@ pub struct NodeRecord {
     pub host: HostKey,
     pub dedicated: bool,
     pub slots: u16,
-    /// What the API shows; derived on every change from `phase`, the host's state, scheduling and what runs.
+    /// The state that the API shows. Derived on every change from `phase`, the host's state, the scheduling state and the node's load.
     pub state: NodeState,
     pub state_changed: Timestamp,
     pub phase: Option<NodePhase>,
     pub scheduling: SchedulingState,
-    /// Set once the node is to go, with what happens to its tasks.
+    /// Set once the node must leave. The option decides what happens to its tasks.
     pub leaving: Option<DeallocationOption>,
     pub allocated: Timestamp,
     pub booted: Option<Timestamp>,
     pub start_task: Option<StartTaskInfo>,
     pub errors: Vec<NodeError>,
-    /// Attempts that started here.
+    /// The number of attempts that have started on this node.
     pub tasks_run: u32,
     pub tasks_succeeded: u32,
     pub recent: VecDeque<RecentTask>,

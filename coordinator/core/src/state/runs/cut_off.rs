@@ -1,7 +1,7 @@
 //! Tasks that keep running when their worker is cut off from the coordinators (`task-execution.md` §15).
 //!
-//! When the lease expires, the state gives up only the other tasks. It gives these up after the pool's wait, although they may still run.
-//! If the host then returns before such a task is assigned again, the old attempt continues; otherwise the host ends it.
+//! When the lease expires, the state gives up only the other tasks. It gives up the surviving tasks after the pool's wait, although they
+//! may still run. If the host then returns before such a task is assigned again, the old attempt continues; otherwise the host ends it.
 
 use crate::state::cluster::Cluster;
 use crate::state::cursors::NodeWork;
@@ -13,7 +13,7 @@ use crate::state::tasks::task_events::TaskEventKind;
 use lote_types::model::{AttemptRef, BootId, FAULTS_PROTOCOL, HostKey, JobState, NodeKey, TaskKey};
 
 impl Cluster {
-    /// Whether the latest attempt of this task or subtask keeps running on `node` without a lease. A worker of a release ends it.
+    /// Whether the latest attempt of this task or subtask keeps running on `node` without a lease. Workers of older releases always end it.
     pub fn outlives_lease(&self, key: TaskKey, node: NodeKey) -> bool {
         let run = self.latest_run(key).filter(|run| run.kind != super::RunKind::Chore);
         run.and_then(|run| self.job(run.job)).is_some_and(|job| job.spec.faults.outlives_lease)

@@ -132,7 +132,7 @@ mod tests {
             (upload_failed(3), SATISFY, TERMINATE),
             (exited(0), BLOCK, DISABLE),
             (upload_failed(0), BLOCK, DISABLE),
-            // Of overlapping ranges, the first in the list wins.
+            // If ranges overlap, the first in the list wins.
             (exited(10), BLOCK, NONE),
             (exited(20), BLOCK, NONE),
             (upload_failed(15), BLOCK, NONE),

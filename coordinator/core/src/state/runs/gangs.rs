@@ -186,8 +186,8 @@ impl Cluster {
         node.load.tasks() == 0 && node.load.closing == 0 && node.subtasks.is_empty()
     }
 
-    /// Keeps those of `nodes` that can take a part of the multi-node task now, together with the nodes kept before them. In a pool of
-    /// machines the task shares its nodes with other tasks; in other pools the nodes must be empty, and may share a machine.
+    /// Filters `nodes` in order, keeping each node that can run a subtask now in addition to the nodes already kept. In a pool of machines
+    /// the task shares its nodes with other tasks; in other pools the nodes must be empty, and may share a machine.
     pub fn gang_nodes(
         &self,
         task: TaskKey,
@@ -223,7 +223,7 @@ impl Cluster {
         let none = Ok(Outcome::Assigned(Vec::new()));
         let mut nodes = nodes.to_vec();
         if self.is_of_slurm(key) {
-            // Scripts take the first name of the sorted list for the machine of the script and of rank 0.
+            // Scripts assume that the first name in the sorted host list is the machine that runs the script and rank 0.
             nodes.sort_by_key(|node| Some(hostlist::sort_key(&self.host(self.node(*node)?.host)?.name)));
         }
         let nodes = &nodes[..];

@@ -7,10 +7,10 @@ use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{DeallocationOption, NodeKey, RestartCause, TaskKey};
 
-/// What a change of a node means for the runs that it holds.
+/// The effect of a node change on the node's runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// The node stays after all, and its runs go on.
+    /// The node stays after all, and its runs continue.
     Unchanged,
     /// A user's action on the node says what happens to the runs.
     Chosen(DeallocationOption),

@@ -136,7 +136,7 @@ impl Cluster {
             Some(
                 TaskPlace::Preparing { .. } | TaskPlace::Coordinating { .. } | TaskPlace::Running { .. },
             ) => self.end_task(step, key, end),
-            // It may be running, and its output is to say that it was cancelled.
+            // The task may already be running, and its output must then show that it was cancelled.
             Some(TaskPlace::Assigned { .. }) if end == FinalEnd::Ended && self.is_of_slurm(key) => {
                 self.end_task(step, key, end)
             }

@@ -22,9 +22,9 @@ pub(in crate::state) struct Restarts {
     attempt: Attempt,
     cause: RestartCause,
     ended: Timestamp,
-    /// The cause before that one, which counts again if that attempt is resumed.
+    /// The cause of the previous restart. It is restored if `attempt` is resumed.
     cause_before: RestartCause,
-    /// The ledger has a resumed attempt up to this time already.
+    /// The usage ledger has already charged a resumed attempt up to this time.
     charged_until: Timestamp,
 }
 
@@ -115,7 +115,7 @@ impl Cluster {
         self.job(task.job).is_some_and(|job| job.spec.faults.runs_once)
     }
 
-    /// Completes a task that would start again, and must not.
+    /// Fails an interrupted task that must not run twice.
     pub(super) fn fail_interrupted(
         &mut self,
         step: &mut Step,

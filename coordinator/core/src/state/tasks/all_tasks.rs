@@ -1,7 +1,7 @@
-//! The records of all tasks. A cluster has few that are open and many that have ended, so these are packed: they take a few dozen
-//! bytes instead of hundreds. Readers do not notice; a change unpacks the task's group.
+//! The records of all tasks. Most tasks in a cluster have ended, so ended tasks are packed: they take a few dozen bytes instead of
+//! hundreds. Readers do not notice; a change unpacks the task's group.
 //!
-//! What is packed when is no part of the state: coordinators may differ in it.
+//! Packing is not part of the replicated state: coordinators may pack different tasks at different times.
 
 use super::packed::{GROUP_TASKS, Group, Packed};
 use crate::state::records::{TaskPlace, TaskRecord};
@@ -10,7 +10,7 @@ use lote_types::model::TaskKey;
 use std::borrow::Borrow;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Groups that may stay unpacked after a look at them.
+/// Most groups that may stay unpacked after being read.
 const OPENED_MAX: usize = 256;
 
 impl Counted for Group {
@@ -19,7 +19,7 @@ impl Counted for Group {
     }
 }
 
-/// Groups that were unpacked to be looked at.
+/// Groups that were unpacked for reading.
 #[derive(Debug, Default)]
 struct Opened(Mutex<Vec<Group>>);
 
@@ -40,7 +40,7 @@ pub(in crate::state) struct Tasks {
     loose: Numbered<TaskKey, TaskRecord>,
     packed: Numbered<Group, Packed>,
     packed_tasks: usize,
-    /// Groups that may have something to pack.
+    /// Groups that may have ended tasks to pack.
     changed: Vec<Group>,
     opened: Opened,
 }
@@ -75,7 +75,7 @@ impl Tasks {
         self.opened.groups().push(group);
     }
 
-    /// A record to be changed. [`Tasks::changed`] is to be called afterwards.
+    /// Returns a record for modification. The caller must call [`Tasks::changed`] afterwards.
     pub fn get_mut(&mut self, key: TaskKey) -> Option<&mut TaskRecord> {
         self.unpack(key);
         self.loose.get_mut(key)
@@ -97,7 +97,7 @@ impl Tasks {
         self.loose.insert(key, record);
     }
 
-    /// Takes a record in that was stored. They come in the order of their keys, one account's after the other's.
+    /// Loads a stored record. Records arrive account by account, in key order.
     pub fn load(&mut self, record: TaskRecord) {
         let key = record.key;
         self.insert(key, record);
@@ -112,7 +112,7 @@ impl Tasks {
             self.changed(key);
             return Some(removed);
         }
-        // The others of its group stay packed.
+        // The group's other tasks stay packed.
         let removed = self.get(key)?.clone();
         let group = Group::of(key);
         self.packed_tasks -= 1;
@@ -122,7 +122,7 @@ impl Tasks {
         Some(Box::new(removed))
     }
 
-    /// A task may have ended: it is packed soon.
+    /// Notes that a task may have ended, so that it is packed soon.
     pub fn changed(&mut self, key: TaskKey) {
         let group = Group::of(key);
         if self.changed.last() != Some(&group) {
@@ -130,7 +130,7 @@ impl Tasks {
         }
     }
 
-    /// Packs what has ended, and what was unpacked to be looked at. `newest`: the last task that was added.
+    /// Packs ended tasks, and the groups that were unpacked for reading. `newest`: the last task that was added.
     pub fn tidy(&mut self, newest: TaskKey) {
         while let Some(group) = self.changed.pop() {
             self.pack(group, group < Group::of(newest));
@@ -140,7 +140,7 @@ impl Tasks {
         }
     }
 
-    /// Whether more is unpacked than should stay so.
+    /// Whether too many groups are unpacked.
     pub fn has_many_open(&self) -> bool {
         self.opened.groups().len() > OPENED_MAX
     }
@@ -153,8 +153,7 @@ impl Tasks {
         }
     }
 
-    /// Packs the ended tasks of a group together with those that are packed: when many have ended, or all of one that gets no
-    /// more.
+    /// Adds a group's ended tasks to its packed tasks, once they make up half a group or all tasks of a full group have ended.
     fn pack(&mut self, group: Group, is_full: bool) {
         let here = || group.keys().filter_map(|key| self.loose.get(key));
         let ended = here().filter(|task| has_ended(task)).count();
@@ -166,7 +165,7 @@ impl Tasks {
         let before = self.packed.get(group);
         records.extend(before.into_iter().flat_map(Packed::unpack));
         records.sort_unstable_by_key(|task| task.key);
-        // One that cannot be packed stays as it is.
+        // If encoding fails, the group stays as it is.
         let Ok(packed) = Packed::new(group, &records) else { return };
         for record in &records {
             self.loose.remove(record.key);
@@ -175,7 +174,7 @@ impl Tasks {
         self.packed.insert(group, packed);
     }
 
-    /// Those that have not ended, in the order of their keys; `None` if that would be a look at more than so many.
+    /// The unfinished tasks in key order; `None` if finding them would read more than `most` records.
     pub fn open(&self, most: usize) -> Option<impl Iterator<Item = &TaskRecord>> {
         let is_open = |task: &&TaskRecord| !matches!(task.place, TaskPlace::Completed { .. });
         (self.loose.len() <= most).then(|| self.loose.values().filter(is_open))

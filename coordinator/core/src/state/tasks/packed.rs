@@ -1,4 +1,4 @@
-//! Tasks that have ended, in a few dozen bytes each: their rows, each as what differs from the one before.
+//! Compresses ended tasks to a few dozen bytes each, by storing each row as its difference from the previous row.
 
 use crate::state::packing::{Text, put_text, take_text};
 use crate::state::records::TaskRecord;
@@ -7,10 +7,10 @@ use lote_types::model::{TaskId, TaskKey};
 use lote_types::protocol::codec;
 use std::sync::OnceLock;
 
-/// Tasks whose keys follow one another and that are packed together. Tests have few tasks.
+/// The number of consecutive task keys that are packed together. It is smaller in tests, which have few tasks.
 pub(super) const GROUP_TASKS: u64 = if cfg!(test) { 4 } else { 64 };
 
-/// A group by its number.
+/// The number of a group of consecutive task keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Group(pub u64);
 
@@ -25,16 +25,16 @@ impl Group {
     }
 }
 
-/// Some tasks of a group.
+/// The packed tasks of one group.
 #[derive(Debug, Clone)]
 pub(super) struct Packed {
     pub group: Group,
-    /// A bit for each of its tasks that was packed, ...
+    /// One bit for each task of the group that was packed.
     packed: u64,
-    /// ... and for each that was not removed since.
+    /// One bit for each packed task that has not been removed.
     has: u64,
     bytes: Box<[u8]>,
-    /// The records, unpacked by a look at them.
+    /// A cache of the unpacked records, filled by the first read.
     records: OnceLock<Box<[TaskRecord]>>,
 }
 
@@ -46,7 +46,7 @@ impl Packed {
     /// `records` are in the order of their keys.
     pub fn new(group: Group, records: &[TaskRecord]) -> Result<Packed, codec::Error> {
         let (mut bytes, mut has) = (Vec::with_capacity(records.len() * 64), 0);
-        // A name that is longer than the one before would move all that follows it.
+        // Encode names separately: a longer name would shift the rest of the row and spoil the delta.
         let (mut name, mut row, unnamed) = (Text::new(), Text::new(), TaskId::of_number(0));
         for record in records {
             has |= bit(record.key);
@@ -65,7 +65,7 @@ impl Packed {
         self.has & bit(task) != 0
     }
 
-    /// Forgets a task. Whether others are left.
+    /// Removes a task. Returns whether other tasks remain.
     pub fn remove(&mut self, task: TaskKey) -> bool {
         self.has &= !bit(task);
         self.has != 0
@@ -88,7 +88,7 @@ impl Packed {
         std::iter::from_fn(next).collect()
     }
 
-    /// The records, which stay unpacked until [`Packed::close`]. `is_first` is called if they were not.
+    /// The records, which stay unpacked until [`Packed::close`]. `is_first` is called if this call unpacks them.
     pub fn open(&self, is_first: impl FnOnce()) -> impl Iterator<Item = &TaskRecord> {
         self.records(is_first).iter().filter(|record| self.has(record.key))
     }

@@ -1,5 +1,5 @@
-//! Sets of tasks: those of a job that may start, and those that nodes have. Keys are counted up, so neighbours share a word of
-//! 64 bits; new ones come at the end, and the first are given out first.
+//! A sparse bit set of tasks, used for a job's ready tasks and a node's tasks. Keys are sequential, so neighbours share a 64-bit word. New
+//! tasks are added at the back, and assigned from the front.
 
 use lote_types::model::TaskKey;
 use std::collections::{VecDeque, vec_deque};
@@ -7,10 +7,10 @@ use std::fmt;
 
 const BITS: u64 = 64;
 
-/// A set of tasks in the order of adding.
+/// A set of tasks in creation order.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct TaskSet {
-    /// Numbers of the words that have a task, in order, and a bit for each task.
+    /// The non-empty words in order, each as its number and one bit per task.
     words: VecDeque<(u64, u64)>,
     len: usize,
 }
@@ -20,7 +20,7 @@ fn split(task: TaskKey) -> (u64, u64) {
 }
 
 impl TaskSet {
-    /// Where a word is, or would be.
+    /// Returns a word's index, or its insertion point.
     fn find(&self, word: u64) -> Result<usize, usize> {
         match (self.words.front(), self.words.back()) {
             (_, Some((last, _))) if *last == word => Ok(self.words.len() - 1),
@@ -54,7 +54,7 @@ impl TaskSet {
         if *word == 0 {
             self.words.remove(at);
         }
-        // Every ended job has several empty sets.
+        // Free the buffer, because every ended job keeps several empty sets.
         if self.words.is_empty() {
             self.words = VecDeque::new();
         }
@@ -82,7 +82,7 @@ impl TaskSet {
         Iter { words: self.words.iter(), number: 0, word: 0, left: self.len }
     }
 
-    /// Those after this one.
+    /// The tasks whose keys are greater than `task`.
     pub fn after(&self, task: TaskKey) -> impl Iterator<Item = TaskKey> {
         let (number, _) = split(task);
         let words = self.words.range(self.find(number).unwrap_or_else(|at| at)..);
@@ -105,12 +105,12 @@ impl FromIterator<TaskKey> for TaskSet {
     }
 }
 
-/// Goes through a [`TaskSet`].
+/// An iterator over a [`TaskSet`].
 #[derive(Debug, Clone)]
 pub struct Iter<'a> {
     words: vec_deque::Iter<'a, (u64, u64)>,
     number: u64,
-    /// What is left of this word.
+    /// The bits of the current word that have not been visited yet.
     word: u64,
     left: usize,
 }

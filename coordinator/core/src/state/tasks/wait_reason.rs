@@ -14,25 +14,25 @@ pub enum WaitReason {
     },
     /// A start condition of its job is not met.
     Start(Obstacle),
-    /// Its retry is due then.
+    /// The task's retry is due at `until`.
     Backoff {
         until: Timestamp,
     },
-    /// It depends on another task, of which this is known.
+    /// The task waits for another task; `state` is that task's state, if known.
     Dependency {
         on: Dependency,
         state: Option<TaskState>,
     },
-    /// Older than a task may be to start.
+    /// The task has exceeded the maximum age for starting.
     TooOld,
-    /// Its node has not confirmed that the run before has ended.
+    /// The task's node has not confirmed the end of the previous attempt.
     PreviousRunEnding {
         node: NodeKey,
     },
     ParallelLimit {
         limit: i32,
     },
-    /// A node has it and will start it.
+    /// The task is assigned to a node, which will start it.
     Assigned {
         node: NodeKey,
     },
@@ -43,14 +43,14 @@ pub enum WaitReason {
     /// None of the pool's nodes takes tasks now.
     NoReadyNode {
         nodes: u32,
-        /// How many of them were taken out of scheduling.
+        /// The number of nodes with scheduling disabled.
         disabled: u32,
-        /// How many of them failed in their start task, or cannot be used for another reason.
+        /// The number of nodes whose start task failed, or that are unusable for another reason.
         failed: u32,
-        /// How many the pool is being resized to, while it is.
+        /// The target number of nodes, while the pool is resizing.
         resizing_to: Option<u32>,
     },
-    /// No node of the pool has that many slots.
+    /// The task needs more slots than any node of the pool has.
     TooLarge {
         needs: u16,
         largest: u16,
@@ -59,47 +59,47 @@ pub enum WaitReason {
         needs: u16,
         free: u32,
     },
-    /// Its job is partial: the submitter is still adding tasks.
+    /// The job is partial: the submitter is still adding tasks.
     Submitting,
-    /// Its job's manager comes first.
+    /// The job's manager task must start first.
     Manager,
-    /// The preparation of its job runs there.
+    /// The job's preparation task is still running on the task's node.
     Preparing {
         node: NodeKey,
     },
-    /// The preparation of its job failed on every node that could take it.
+    /// The job's preparation task failed on every node that could take the task.
     PreparationFailed {
         nodes: u32,
     },
-    /// It is a manager that runs alone, or not on nodes of low priority, and there is no such node.
+    /// The task is a job manager that needs an empty or a dedicated node, and there is no such node.
     NoNodeForManager,
     /// Tasks that need several nodes need a pool whose nodes may talk to each other.
     NoInterNodeCommunication,
-    /// They take whole nodes, of one slot each.
+    /// Multi-node tasks take whole nodes, so the pool must have one slot per node.
     SlotsForGangs {
         slots: u16,
     },
-    /// The pool has not so many that could be given to it.
+    /// The pool has fewer suitable nodes than the task needs.
     TooFewNodes {
         needs: u16,
         nodes: u16,
     },
-    /// It has, but so many of them are not empty at the same time.
+    /// The pool has enough nodes, but too few are empty at the same time.
     NoEmptyNodes {
         needs: u16,
         empty: u16,
     },
-    /// So many tasks of all jobs have one of this limit, and no more may.
+    /// All units of this named limit are in use, counted across all jobs.
     Limit {
         name: String,
         most: u32,
     },
-    /// The task would take its owner above what one person may have.
+    /// The task would exceed a per-user limit of its owner.
     Share {
         share: Share,
         owner: Option<String>,
     },
-    /// What it asks for no machine of its pool has.
+    /// The task requests more resources than any machine of its pool has.
     MachineTooSmall {
         needs: Resources,
         has: Resources,
@@ -119,22 +119,22 @@ pub enum WaitReason {
     },
     /// A machine has room. Only the planner knows whether the task may use it (`scheduling::Forecast`).
     InLine,
-    /// Workers of earlier builds do not say what their machines have.
+    /// The workers are too old to report their machines' resources.
     MachineUnknown,
-    /// Its job may use certain hosts alone, and none of them takes tasks.
+    /// The job is restricted to certain hosts, and none of them accepts tasks.
     NoChosenHost,
-    /// The workers that it could use are too old to run it as it asks.
+    /// The available workers are too old for the task's options.
     OldWorkers,
     /// No machine that the job may use can mount its snapshot.
     NoMounts,
-    /// Its job could not start on the hosts that take tasks now.
+    /// The job could not start on the hosts that take tasks now.
     CannotStart,
-    /// It will be given out next.
+    /// The task is about to be assigned.
     Dispatching,
 }
 
 impl WaitReason {
-    /// Whether its task starts only after a person has changed something.
+    /// Whether the task cannot start until a user or operator intervenes.
     pub fn needs_a_change(&self) -> bool {
         match self {
             WaitReason::Dependency { state, .. } => *state == Some(TaskState::Completed),

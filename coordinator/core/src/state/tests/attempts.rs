@@ -96,7 +96,7 @@ fn the_time_of_the_latest_retry_is_that_of_its_start() {
         let given = w.assign(node, &[a])[0];
         w.pass_ms(300);
         let began = w.now;
-        // A short one is told with its end.
+        // A short attempt reports its start together with its end.
         w.report(node, given, true, is_short.then(killed));
         assert_eq!((w.record(a).last_retry, w.record(a).started), (Some(began), Some(began)));
         if !is_short {
@@ -116,7 +116,7 @@ fn a_short_attempt_is_told_in_one_report() {
     let given = w.assign(node, &[a])[0];
     let assigned = w.now;
     w.pass_ms(100);
-    // Times outside [assigned, now] are brought inside.
+    // Times outside [assigned, now] are clamped to that range.
     let end = AttemptEnd { at: w.now.plus_ms(5_000), outcome: exited(0) };
     let report = AttemptReport { attempt: given, started: Some(Timestamp(5)), end: Some(end) };
     w.ok(Action::Report { node, attempts: vec![report] });
@@ -141,7 +141,7 @@ fn a_start_and_an_end_told_apart_in_one_report_belong_together() {
         started: None,
         end: Some(AttemptEnd { at: w.now, outcome: exited(0) }),
     };
-    // The slot of the first is used by the second within the same report, in whatever order they are told.
+    // The second attempt reuses the first attempt's slot within one report, whatever the order of the entries.
     w.ok(Action::Report { node, attempts: vec![start(given[0]), start(given[1]), end] });
     assert_eq!((w.record(a).place, w.record(a).started), (SUCCEEDED, Some(began)));
     assert_eq!(w.record(b).place, TaskPlace::Running { node });
@@ -186,7 +186,7 @@ fn spec_e_f1_a_lost_host_recovers_without_counting() {
     let again = w.run(other, a);
     assert!(again.attempt > run.attempt);
     assert!(w.assign(node, &[b]).is_empty(), "an unusable node takes nothing");
-    // The host is back with the old result: fenced.
+    // The host returns with the old result, which is rejected as outdated.
     let host = w.node(node).host;
     w.join("p-host-0", 4, 1);
     assert_eq!(w.cluster.host(host).unwrap().state, crate::state::HostState::Joined);
@@ -208,7 +208,7 @@ fn a_result_that_comes_before_the_next_attempt_is_taken() {
     assert_eq!(w.record(a).place, SUCCEEDED);
 }
 
-/// The hosts end what they run when their lease is over; that is seen by `tests/cluster/test_lost_hosts.py`.
+/// Hosts kill their tasks when their lease expires; `tests/cluster/test_lost_hosts.py` tests that part.
 #[test]
 fn spec_e_f3_a_result_of_before_the_partition_changes_nothing() {
     let (mut w, node, other) = two_nodes();
@@ -231,7 +231,7 @@ fn spec_e_f4_an_end_that_nobody_heard_of_does_not_count() {
     let (mut w, node, other) = two_nodes();
     let a = w.task("j", "a");
     w.run(node, a);
-    // It exits with 0, and its machine dies with the word of it: it comes back with another boot.
+    // The task exits with 0, but its machine dies before reporting that, and returns with a new boot id.
     w.pass_ms(1_000);
     w.join("p-host-0", 4, 2);
     assert_eq!((w.record(a).place, w.record(a).retry_count), (TaskPlace::Ready, 0));
@@ -302,7 +302,7 @@ fn spec_e_f8_a_terminate_wins_over_a_later_success() {
     w.pass_ms(1_000);
     w.exit(node, run, 0);
     assert_eq!(w.record(a), &TaskRecord { ending: None, ..closed });
-    // Nor does it end the task that was reactivated meanwhile.
+    // The old attempt's report does not end the reactivated task either.
     w.reactivate("j", "a").unwrap();
     let run = w.run(node, a);
     w.terminate_task("j", "a").unwrap();

@@ -1,4 +1,4 @@
-//! Outputs are taken from the attempt whose end would count, and from no other (`docs/development/decisions/0007`).
+//! Only an attempt whose result would still be accepted may write outputs (`docs/development/decisions/0007`).
 
 use crate::state::blobs::{BlobAction, Headers};
 use crate::state::command::{Action, TaskAdd};
@@ -25,7 +25,7 @@ impl Outputs {
         Outputs { w, nodes, written: 0 }
     }
 
-    /// Has a new content written as the output of an attempt by the host of this node.
+    /// Writes new content as an attempt's output, on behalf of the host `peer`.
     fn write_as(&mut self, node: NodeKey, attempt: AttemptRef, peer: &str) -> Result<(), RefusalCode> {
         self.written += 1;
         let content =
@@ -61,7 +61,7 @@ impl Outputs {
         self.w.cluster.host(host).unwrap().peer.clone()
     }
 
-    /// Length of what is there, which tells who wrote it.
+    /// The length of the stored blob, which identifies its writer.
     fn content(&self) -> Option<u64> {
         self.w.cluster.blobs().blob(ACCOUNT, "cont", "out").ok().map(|blob| blob.content.length)
     }
@@ -83,7 +83,7 @@ fn an_attempt_whose_host_was_lost_does_not_replace_the_output_of_the_next() {
     let lost = o.w.run(first, task);
     assert_eq!(o.write(first, lost), Ok(()));
     o.lose_host_of(first);
-    // As with its report: it counts until somebody else has the task.
+    // Like its report, a lost attempt's output is accepted until the task is assigned again.
     assert_eq!(o.write(first, lost), Ok(()));
     let current = o.w.run(second, task);
     assert_eq!(o.write(first, lost), FENCED);

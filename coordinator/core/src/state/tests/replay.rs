@@ -20,7 +20,7 @@ fn the_same_key_answers_as_before_without_applying() {
     assert_eq!(w.rows, rows);
     let Outcome::TasksAdded(results) = first else { panic!("no results") };
     assert_eq!(results.iter().filter(|(_, result)| result.is_ok()).count(), 2);
-    // So does a replica that was rebuilt from its rows.
+    // A replica that was rebuilt from its rows gives the same reply.
     let mut reloaded = w.reload();
     let stamp = w.log.last().unwrap().0;
     let again = reloaded.apply(stamp, &add(77_000, &["a", "b", "c"]), &mut Batch::default());

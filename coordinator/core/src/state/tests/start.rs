@@ -244,7 +244,7 @@ fn one_task_of_a_large_held_array_is_released() {
     assert_eq!(state(&w, "j"), JobState::Disabled, "until every other task is at its gate");
     w.obey();
     assert_eq!((is_ready(&w, "j", "2"), why(&w, "j", "700").as_str()), (true, "it is held"));
-    // A task that is held while it runs goes on, and does not start again.
+    // A task that is held while it runs keeps running, and does not start again.
     let attempt = start(&mut w, "j", "2");
     change(&mut w, "j", StartChange::Hold(vec![task_id("2")])).unwrap();
     change(&mut w, "j", StartChange::Release(vec![task_id("3")])).unwrap();

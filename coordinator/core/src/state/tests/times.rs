@@ -1,4 +1,4 @@
-//! Sums of times (`jobs-and-tasks.md` §11).
+//! Totals of tasks' run and wait times (`jobs-and-tasks.md` §11).
 
 use crate::state::command::{Action, Condition, TaskAdd};
 use crate::state::testing::*;
@@ -35,7 +35,7 @@ fn all_attempts_count_and_waiting_ends_with_the_latest_start() {
     assert_eq!(seconds(&w), (20, 28, 1));
     let of_a = w.cluster.task_times(w.record(a));
     assert_eq!((of_a.wall_ms(w.now), of_a.waited_ms), (15_000, 14_000));
-    // A second life does not forget the first, and a deleted task takes its times along.
+    // A reactivated task keeps its earlier run time, and a deleted task's times leave the totals.
     w.reactivate("j", "b").unwrap();
     assert_eq!(seconds(&w).0, 20);
     w.ok(Action::TaskDelete { job: job_id("j"), task: task_id("a"), condition: Condition::default() });

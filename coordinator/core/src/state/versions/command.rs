@@ -237,7 +237,7 @@ fn add_tasks(job: JobId, tasks: Vec<TaskAdd>) -> released::Action {
     }
 }
 
-/// Whether one of the tasks has a member that the releases keep in a list of extras.
+/// Whether one of the tasks has a field that older releases keep in a list of extras.
 pub fn has_extras(tasks: &[TaskAdd]) -> bool {
     tasks.iter().map(|task| &task.spec).any(|spec| {
         spec.has_token

@@ -169,7 +169,7 @@ fn the_largest_commands_of_the_release_still_fit() {
         let bytes = command.encode(ClusterVersion::V10).unwrap();
         assert_eq!(Command::decode(&bytes).unwrap(), command);
     }
-    // The released form would lose a member of this one.
+    // The old format would lose a field of this spec.
     let spec = PoolSpec { follows_machines: true, display_name: Some(text), ..pool_spec("p", 0, 1) };
     let refused = command(Action::PoolAdd { spec: Box::new(spec) }).encode(ClusterVersion::V10);
     assert!(matches!(refused, Err(codec::Error::TooLarge { .. })), "{refused:?}");

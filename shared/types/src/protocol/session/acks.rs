@@ -1,12 +1,12 @@
-//! When the other side hears what it may forget.
+//! Decides when to send acknowledgements, which let the peer drop its copies of messages.
 
-/// A level is told so long after it rose, ...
+/// The longest delay before a durable message is acknowledged.
 const ACK_AFTER_MS: u64 = 250;
-/// ... or at once when so many messages wait for it.
+/// An acknowledgement is sent at once when this many messages await it.
 const ACK_AT_COUNT: u64 = 512;
 
-/// Gathers acknowledgements, so that a busy side sends a few a second instead of one for each message. Nothing waits for
-/// them but memory at the other end.
+/// Gathers acknowledgements, so that a busy side sends a few a second instead of one for each message. The delay only costs memory at the
+/// peer.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Acks {
     level: u64,
@@ -15,7 +15,7 @@ pub struct Acks {
 }
 
 impl Acks {
-    /// Everything up to `level` is durable.
+    /// Records that all messages up to number `level` are durable.
     pub fn rose(&mut self, now_ms: u64, level: u64) {
         if level <= self.level {
             return;
@@ -29,12 +29,12 @@ impl Acks {
         }
     }
 
-    /// When [`Acks::take`] is wanted; `None` = the other side knows everything.
+    /// When [`Acks::take`] is next due; `None` if all durable messages are acknowledged.
     pub fn due_ms(&self) -> Option<u64> {
         (self.level > self.told).then_some(self.due_ms)
     }
 
-    /// The level to tell, if it is time.
+    /// Returns the message number to acknowledge, if an acknowledgement is due.
     pub fn take(&mut self, now_ms: u64) -> Option<u64> {
         self.due_ms().filter(|due_ms| *due_ms <= now_ms)?;
         self.told = self.level;

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Accept {
     New,
-    /// It was resent after a reconnect and is here already.
+    /// The message was resent after a reconnect, and had already arrived.
     Duplicate,
 }
 
-/// Numbers of one direction, at its receiving end.
+/// Tracks the sequence numbers of incoming messages.
 ///
 /// Two levels: everything up to `received` has arrived; everything up to `durable` is settled, so that the sender
 /// may forget it. Messages become durable in any order.
@@ -19,7 +19,7 @@ pub enum Accept {
 pub struct Inbox {
     received: u64,
     durable: u64,
-    /// Durable numbers beyond a hole: all in `durable + 2 ..= received`.
+    /// Durable numbers after a gap: all in `durable + 2 ..= received`.
     ahead: BTreeSet<u64>,
     held_max: u64,
 }
@@ -29,7 +29,7 @@ impl Inbox {
         Self { received: 0, durable: 0, ahead: BTreeSet::new(), held_max: limits.messages_max.max(1) as u64 }
     }
 
-    /// An arriving message's number. `New` counts as received from here on.
+    /// Checks an arriving message's number, and records a `New` message as received.
     pub fn accept(&mut self, number: u64) -> Result<Accept, Error> {
         let expected = self.received + 1;
         if number == 0 || number > expected {
@@ -46,14 +46,13 @@ impl Inbox {
         Ok(Accept::New)
     }
 
-    /// The effect of a received message is durable. Returns the level to acknowledge if it rose. Saying it twice
-    /// changes nothing.
+    /// Marks a received message's effect as durable. Returns the new level to acknowledge, if the level rose. Idempotent.
     pub fn durable(&mut self, number: u64) -> Result<Option<u64>, Error> {
         if number > self.received {
             return Err(Error::DurableBeforeReceived { number, received: self.received });
         }
         let before = self.durable;
-        // Mostly they settle in the order in which they came.
+        // Messages usually become durable in their order of arrival.
         if number == self.durable + 1 {
             self.durable = number;
         } else if number > self.durable {
@@ -71,7 +70,7 @@ impl Inbox {
         self.received
     }
 
-    /// Everything up to this number is durable: what an acknowledgement says.
+    /// All messages up to this number are durable. Acknowledgements carry this number.
     pub fn durable_level(&self) -> u64 {
         self.durable
     }

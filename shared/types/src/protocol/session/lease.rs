@@ -1,7 +1,7 @@
 //! The arithmetic of leases (architecture, hosts and leases; spec `pools-and-nodes.md` §7.2, §9.5).
 //!
-//! What must hold: **when a leader counts a host as lost, the host's own deadline has passed**, so that its tasks
-//! are dead before they are placed elsewhere. For one renewal, in real time:
+//! The invariant: **when a leader counts a host as lost, the host's own deadline has passed**, so that its tasks are dead before they are
+//! placed elsewhere. For one renewal, in real time:
 //!
 //! ```text
 //!   quorum confirmed ≤ leader answers        host sent the ping ≤ leader answers
@@ -12,13 +12,13 @@
 //!   lost     = q + lease × 1.1 + 1 s              (the leader's clock)
 //! ```
 //!
-//! The tenth is for clocks that run at different speeds. It also holds over an election: another leader is elected
-//! after `q`, and waits a lease and a tenth from there; the old one can grant nothing beyond `q + lease`.
+//! The extra tenth allows for clock drift. The invariant also holds across an election: another leader is elected after `q`, and waits a
+//! lease and a tenth from there; the old one can grant nothing beyond `q + lease`.
 //!
-//! All times are readings of the machine's own monotonic clock in milliseconds, passed in by the caller. They are
-//! never compared between machines. The host's must go on while the machine sleeps (boottime), or it would wake with a
-//! lease that is over elsewhere. The leader's need not: a leader that slept counts its hosts as lost later, and what
-//! it grants ends a lease after the ping was sent, which was before the quorum was asked, however long it slept between.
+//! All times are readings of the machine's own monotonic clock in milliseconds, passed in by the caller. They are never compared between
+//! machines. The host's clock must keep running during suspend (boottime), or the host would wake up trusting an expired lease. The
+//! leader's clock need not: a suspended leader only counts its hosts as lost later. Its grants still end one lease after the ping was sent,
+//! which was before the quorum was asked.
 
 use crate::model::HostKey;
 use crate::protocol::host::Lease;
@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 
 /// Added to lease × 1.1 before a host is lost.
 const GRACE_MS: u64 = 1_000;
-/// A session without a renewal is not given up before this.
+/// The minimum time that a host waits for a renewal before it abandons a session.
 const PATIENCE_MIN_MS: u64 = 3_000;
 
 /// How long after its last confirmed renewal a host may not be counted as lost.
@@ -34,16 +34,16 @@ pub fn lost_after_ms(lease_ms: u64) -> u64 {
     lease_ms.saturating_add(lease_ms.div_ceil(10)).saturating_add(GRACE_MS)
 }
 
-/// A host's side: until when it may let tasks run.
+/// The host's side of a lease: tracks until when the host may run tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaseClock {
-    /// Newest reading sent in a ping.
+    /// The latest clock reading that was sent in a ping.
     asked_ms: Option<u64>,
     deadline_ms: Option<u64>,
 }
 
 impl LeaseClock {
-    /// No lease yet.
+    /// Creates a clock without a lease.
     pub fn new() -> Self {
         Self::default()
     }
@@ -53,8 +53,8 @@ impl LeaseClock {
         self.asked_ms = self.asked_ms.max(Some(sent_ms));
     }
 
-    /// The answer to a ping. Returns whether the deadline moved: answers that are late or older than one that came
-    /// before do not move it, and one to a ping that was never sent is ignored.
+    /// Handles the answer to a ping, and returns whether the deadline moved. Late or outdated answers do not move it, and an answer to a
+    /// ping that was never sent is ignored.
     pub fn renewed(&mut self, lease: &Lease) -> bool {
         if Some(lease.sent_ms) > self.asked_ms {
             return false;
@@ -70,14 +70,14 @@ impl LeaseClock {
         self.deadline_ms
     }
 
-    /// What is left; 0 if it ran out or there never was a lease.
+    /// The remaining milliseconds of the lease; 0 if it has expired or was never granted.
     pub fn remaining(&self, now_ms: u64) -> u64 {
         self.deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now_ms))
     }
 
-    /// For how long a session may still go on without a renewal. When half a lease has passed since the last one, whoever
-    /// leads is not here any more, or is cut off from the others, whatever else it may say; and there has to be time left
-    /// to find another leader before the tasks must end. Short leases leave none: there a loaded machine gets a while.
+    /// How much longer the host keeps a session without a renewal. After half a lease without renewal, the coordinator no longer leads or
+    /// has lost its quorum, and the host needs the other half to find a new leader before its tasks must end. Short leases leave no time
+    /// for that; there a minimum wait allows for a busy machine.
     pub fn patience(&self, now_ms: u64, lease_ms: u64) -> u64 {
         let patience_ms = (lease_ms / 2).max(PATIENCE_MIN_MS);
         let renewed_ms = self.deadline_ms.map_or(now_ms, |deadline_ms| deadline_ms.saturating_sub(lease_ms));
@@ -90,7 +90,7 @@ impl LeaseClock {
     }
 }
 
-/// The leader's side: which hosts are silent or lost. Made anew with each leadership.
+/// The leader's side: which hosts are silent or lost. Rebuilt for each term.
 #[derive(Debug)]
 pub struct LeaseBook {
     lease_ms: u64,
@@ -100,14 +100,14 @@ pub struct LeaseBook {
 
 #[derive(Debug)]
 struct Entry {
-    /// When the host was last heard of.
+    /// When the host was last heard from.
     heard_ms: u64,
-    /// From here on it is lost; never moves backwards.
+    /// The time from which the host counts as lost; never decreases.
     lost_ms: u64,
 }
 
 impl LeaseBook {
-    /// A book at the time of election. `lease_ms` is the longest lease that may be in force.
+    /// Creates the book of a newly elected leader. `lease_ms` is the longest lease that may be in force.
     pub fn new(elected_ms: u64, lease_ms: u64) -> Self {
         Self { lease_ms, elected_ms, hosts: BTreeMap::new() }
     }
@@ -135,9 +135,8 @@ impl LeaseBook {
         self.hosts.entry(host).or_insert(Entry { heard_ms: from_ms, lost_ms });
     }
 
-    /// A ping of a host at `now_ms`. `quorum_ms` is when the last heartbeat round was *sent* that a quorum answered
-    /// (a lone coordinator: now). Returns the `lease_ms` to answer with; `None` if nothing can be granted, and then
-    /// the ping is not to be answered.
+    /// Handles a host's ping at `now_ms`. `quorum_ms` is when the last heartbeat round was *sent* that a quorum answered (a lone
+    /// coordinator: now). Returns the `lease_ms` to answer with; `None` if nothing can be granted, and then the ping is not to be answered.
     pub fn renew(&mut self, host: HostKey, now_ms: u64, quorum_ms: u64) -> Option<u64> {
         self.watch(host, now_ms);
         let quorum_ms = quorum_ms.min(now_ms);
@@ -157,7 +156,7 @@ impl LeaseBook {
         self.hosts_where(|entry| now_ms >= entry.lost_ms)
     }
 
-    /// Hosts that were not heard of for half a lease: shown as `unknown`.
+    /// Hosts that have been silent for half a lease: shown as `unknown`.
     pub fn silent(&self, now_ms: u64) -> Vec<HostKey> {
         self.hosts_where(|entry| now_ms.saturating_sub(entry.heard_ms) >= self.lease_ms / 2)
     }
@@ -167,7 +166,7 @@ impl LeaseBook {
         self.hosts.values().map(|entry| entry.lost_ms).filter(|lost_ms| *lost_ms > now_ms).min()
     }
 
-    /// For people: each host, how long it was not heard of, and how long until it is lost.
+    /// For display: each host, how long it has been silent, and the time until it counts as lost.
     pub fn facts(&self, now_ms: u64) -> impl Iterator<Item = (HostKey, u64, u64)> {
         self.hosts.iter().map(move |(host, entry)| {
             (*host, now_ms.saturating_sub(entry.heard_ms), entry.lost_ms.saturating_sub(now_ms))
@@ -224,7 +223,7 @@ mod tests {
             [1_000, 30_999, 31_000, 99_000].map(|now| clock.patience(now, LEASE_MS)),
             [30_000, 1, 0, 0]
         );
-        // A leader that has lost its quorum grants what is left, which does not count.
+        // A leader that has lost its quorum grants only the rest of the lease, which does not count as a renewal.
         clock.asked(25_000);
         clock.renewed(&lease(25_000, 37_000));
         assert_eq!(clock.patience(25_000, LEASE_MS), 7_000);
@@ -276,7 +275,7 @@ mod tests {
         // Counted from the quorum, whenever the host pinged.
         assert_eq!(book.lost(166_999), []);
         assert_eq!(book.lost(167_000), [host]);
-        // A quorum "in the future" is none: at most a whole lease from now.
+        // A quorum time in the future is clamped, so the grant is at most one lease from now.
         assert_eq!(book.renew(host, 180_000, 999_999), Some(LEASE_MS));
         assert_eq!(book.lost(247_000), [host]);
     }
@@ -305,12 +304,12 @@ mod tests {
     }
 
     proptest! {
-        /// The fence itself, with a change of leaders and clocks that differ by up to 3 % in speed and in zero.
+        /// Checks the lease invariant across a change of leader, with clocks that have different origins and drift by up to 3 %.
         #[test]
         fn a_lost_host_has_stopped_before(
             lease_ms in 300_u64..100_000,
             speeds in prop::array::uniform3(970_u64..=1_030),
-            // Real time of pings, delays of their way and of the answer's way, age of the quorum then.
+            // For each ping: its real time, the network delays of the ping and its answer, and the age of the quorum.
             pings in prop::collection::vec((0_u64..300_000, 0_u64..20_000, 0_u64..20_000, 0_u64..30_000), 1..12),
             elected_at in 0_u64..300_000,
         ) {

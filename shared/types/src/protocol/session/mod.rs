@@ -11,21 +11,18 @@
 //!     │ Message 7, 8, 9 ─►     ◄─ Message 3    ◄─ Ack 8  │
 //! ```
 //!
-//! **Within one session** each message is delivered once and in order: what is not acknowledged is sent again after
-//! a reconnect, what arrives again is dropped as a duplicate, and a gap is an error, since streams keep order.
-//! A message is acknowledged when its effect is durable, not when it arrives ([`Inbox::durable`]); what is in
-//! between is held by the receiving process, which is alive as long as the session is. One acknowledgement is sent for
-//! all that became durable within a moment ([`Acks`]).
+//! **Within one session** each message is delivered once and in order: unacknowledged messages are resent after a reconnect, duplicates are
+//! dropped, and a gap is an error, since streams keep order. A message is acknowledged when its effect is durable, not when it arrives
+//! ([`Inbox::durable`]); until then it is held by the receiving process, which is alive as long as the session is. One acknowledgement is
+//! sent for all that became durable within a moment ([`Acks`]).
 //!
-//! **When a side has lost its half** (its process ended, another coordinator leads) the session is over, and a new
-//! one with a new id begins with number 1 in both directions. Each side is handed back the messages that were not
-//! acknowledged; it may not know whether they had an effect, so it decides by the inventories of `Hello` and
-//! `Welcome` which of them to say again. Across sessions a message may thus have its effect twice, and must be
-//! harmless then: attempts and grants are fenced by their numbers.
+//! **When a side has lost its half** (its process ended, another coordinator leads) the session is over, and a new one with a new id begins
+//! with number 1 in both directions. Each side is handed back the messages that were not acknowledged; it may not know whether they had an
+//! effect, so it decides by the inventories of `Hello` and `Welcome` which of them to resend. Across sessions a message may thus have its
+//! effect twice, and must be harmless then: attempts and grants are fenced by their numbers.
 //!
-//! The accepting side draws the id, and only a pair that holds the same id goes on. So a handshake that breaks off
-//! in the middle leaves different ids behind, and the next one starts again; two halves that don't belong together
-//! are never joined.
+//! The accepting side draws the id, and a session continues only if both sides hold the same id. So a handshake that breaks off in the
+//! middle leaves different ids behind, and the next one starts again; two halves that don't belong together are never joined.
 
 mod acks;
 mod inbox;
@@ -48,31 +45,31 @@ pub struct SessionId(pub u64);
 /// The first frame of each side on a new stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resume {
-    /// The session whose half the sender holds.
+    /// The id of the sender's current session, if any.
     pub session: Option<SessionId>,
-    /// Everything up to this number is durable at the sender: an acknowledgement that may have been lost.
+    /// The sender has made all messages up to this number durable. This repeats an acknowledgement that may have been lost.
     pub durable: u64,
 }
 
-/// What became of a session on a new stream.
+/// Whether a session continues or restarts on a new stream.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Resumed<M> {
-    /// It goes on. Send an acknowledgement of [`Inbox::durable_level`], which may have risen since it was put into
-    /// the offer, and then [`Outbox::unacked`] again, in order.
+    /// The session continues. Send an acknowledgement of [`Inbox::durable_level`], which may have risen since it was put into the offer,
+    /// and then [`Outbox::unacked`] again, in order.
     Continued,
-    /// A new one began, with number 1 in both directions.
+    /// A new session began, with number 1 in both directions.
     Restarted {
-        /// What had been pushed and was not acknowledged, in order. It is no longer in the outbox.
+        /// The unacknowledged messages of the old session, in order. They are no longer in the outbox.
         unacknowledged: Vec<M>,
     },
 }
 
-/// What one side holds at most for the other; both sides have the same.
+/// Limits on the messages that one side buffers for the other. Both sides use the same limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Messages that are not acknowledged.
+    /// Most unacknowledged messages.
     pub messages_max: usize,
-    /// Their sizes together.
+    /// The maximum total size of unacknowledged messages.
     pub bytes_max: u64,
 }
 
@@ -116,13 +113,13 @@ impl<M> Session<M> {
         self.id
     }
 
-    /// What the side that opened the stream sends first.
+    /// The first frame of the side that opened the stream.
     pub fn offer(&self) -> Resume {
         Resume { session: self.id, durable: self.inbox.durable_level() }
     }
 
-    /// The accepting side's turn: decides, and returns the answer to send. `fresh` is a newly drawn id, used if a
-    /// new session begins.
+    /// Handles an offer on the accepting side: decides whether the session continues, and returns the answer to send. `fresh` is a newly
+    /// drawn id, used if a new session begins.
     pub fn on_offer(&mut self, offer: Resume, fresh: SessionId) -> Result<(Resume, Resumed<M>), Error> {
         let resumed = if self.id.is_some() && offer.session == self.id {
             self.go_on(offer.durable)?
@@ -132,7 +129,7 @@ impl<M> Session<M> {
         Ok((self.offer(), resumed))
     }
 
-    /// The opening side's turn.
+    /// Handles the answer on the side that opened the stream.
     pub fn on_answer(&mut self, answer: Resume) -> Result<Resumed<M>, Error> {
         match answer.session {
             None => {
@@ -144,7 +141,7 @@ impl<M> Session<M> {
         }
     }
 
-    /// Ends the session from this side, say after an [`Error`] of the boxes: the next stream starts a new one.
+    /// Ends the session from this side, say after an [`Error`] of the inbox or outbox: the next stream starts a new one.
     pub fn give_up(&mut self) {
         self.id = None;
     }

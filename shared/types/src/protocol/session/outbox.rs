@@ -1,4 +1,4 @@
-//! Messages on their way out, kept until the other side has them for good.
+//! Outgoing messages, kept until the peer acknowledges them as durable.
 
 use super::{Error, Limits};
 use std::collections::VecDeque;
@@ -19,12 +19,12 @@ struct Waiting<M> {
     size_bytes: u64,
 }
 
-/// The other side does not keep up; the message comes back.
+/// The outbox is full because the peer does not keep up. Holds the rejected message.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{messages} messages of {bytes} bytes wait for their acknowledgement")]
 pub struct Full<M> {
     pub message: M,
-    /// What waits already.
+    /// The number of messages already in the outbox.
     pub messages: usize,
     pub bytes: u64,
 }
@@ -34,9 +34,8 @@ impl<M> Outbox<M> {
         Self { waiting: VecDeque::new(), acknowledged: 0, bytes: 0, limits }
     }
 
-    /// Takes a message and returns its number, the one after the last. `size_bytes` is what it counts for against
-    /// the limit. An empty outbox takes any message, so that a large one cannot be stuck for ever; the frame limit
-    /// bounds it.
+    /// Queues a message and returns its sequence number. `size_bytes` counts against the size limit. An empty outbox takes any message, so
+    /// that a large one cannot be stuck for ever; the frame limit bounds it.
     pub fn push(&mut self, message: M, size_bytes: u64) -> Result<u64, Full<M>> {
         let fits = self.waiting.len() < self.limits.messages_max
             && self.bytes.saturating_add(size_bytes) <= self.limits.bytes_max;
@@ -48,7 +47,7 @@ impl<M> Outbox<M> {
         Ok(self.pushed())
     }
 
-    /// Drops everything up to this number. Levels that are old news change nothing.
+    /// Drops all messages up to this number. An outdated acknowledgement changes nothing.
     pub fn ack(&mut self, up_to: u64) -> Result<(), Error> {
         let pushed = self.pushed();
         if up_to > pushed {
@@ -62,14 +61,13 @@ impl<M> Outbox<M> {
         Ok(())
     }
 
-    /// What is not acknowledged, with numbers, in order: to be sent again after a reconnect.
+    /// The unacknowledged messages with their numbers, in order, for resending after a reconnect.
     pub fn unacked(&self) -> impl ExactSizeIterator<Item = (u64, &M)> {
         let first = self.acknowledged + 1;
         self.waiting.iter().enumerate().map(move |(index, waiting)| (first + index as u64, &waiting.message))
     }
 
-    /// One message by its number, while it is not acknowledged. A sender that goes through the numbers with this
-    /// sends each once without keeping copies.
+    /// Returns the unacknowledged message with this number, so that a sender can send each message once without copying it.
     pub fn get(&self, number: u64) -> Option<&M> {
         let index = number.checked_sub(self.acknowledged + 1)?;
         self.waiting.get(usize::try_from(index).ok()?).map(|waiting| &waiting.message)

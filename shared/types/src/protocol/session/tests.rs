@@ -1,4 +1,4 @@
-//! Both halves over a link that breaks.
+//! Tests both sides of a session over an unreliable link.
 
 use super::*;
 use proptest::prelude::*;
@@ -137,13 +137,13 @@ fn a_side_that_restarted_begins_with_one_again() {
     successor.outbox.push(20, 1).unwrap();
     assert_eq!(host.inbox.accept(1), Ok(Accept::New));
 
-    // The host's process is another.
+    // The host's process has restarted.
     let mut host = Session::new(LIMITS);
     assert_eq!(shake_hands(&mut host, &mut successor, 3), (restarted(&[]), restarted(&[20])));
     assert_eq!(host.outbox.push(30, 1), Ok(1));
     assert_eq!(successor.inbox.accept(1), Ok(Accept::New));
 
-    // The old leader comes back to power with its old half: nothing of it is used.
+    // The old leader is elected again, and its old session state is discarded.
     assert_eq!(shake_hands(&mut host, &mut leader, 4), (restarted(&[30]), restarted(&[20])));
     assert_eq!(leader.inbox.accept(1), Ok(Accept::New));
 }
@@ -175,7 +175,7 @@ fn lies_in_a_handshake_end_the_session() {
     assert_eq!(host.offer().session, None);
 }
 
-/// What travels on a stream.
+/// A frame on the simulated stream.
 #[derive(Debug, Clone, Copy)]
 enum Wire {
     Offer(Resume),
@@ -184,11 +184,11 @@ enum Wire {
     Ack(u64),
 }
 
-/// One side with its user: what it said, what it heard, what it still has to make durable.
+/// One side of the session, with the messages that it has sent, has received, and still has to make durable.
 #[derive(Debug)]
 struct Side {
     session: Session<u32>,
-    /// May speak on the current stream.
+    /// Whether this side may send on the current stream.
     ready: bool,
     said: u32,
     heard: Vec<u32>,
@@ -211,7 +211,7 @@ impl Side {
     }
 
     fn say(&mut self, out: &mut VecDeque<Wire>) {
-        // Before the first handshake there is no session to number for.
+        // Messages cannot be numbered before the first handshake creates a session.
         if self.session.id().is_none() {
             return;
         }
@@ -242,7 +242,7 @@ impl Side {
             }
             Resumed::Restarted { unacknowledged } => {
                 self.restarts += 1;
-                // What was still to be settled belonged to the old session's numbers.
+                // The pending numbers belonged to the old session.
                 self.undurable.clear();
                 for message in unacknowledged {
                     let number = self.session.outbox.push(message, 1).unwrap();
@@ -278,14 +278,14 @@ impl Side {
 enum Step {
     HostSays,
     LeaderSays,
-    /// The next thing on the way to the host or to the leader arrives.
+    /// The next frame in flight reaches the host or the leader.
     ToHost,
     ToLeader,
     HostSettles(usize),
     LeaderSettles(usize),
     /// The stream breaks, with everything on the way, and a new one is opened.
     Break,
-    /// Another coordinator leads: the leader's half is gone, what it made durable is not.
+    /// Another coordinator leads: the leader's session state is lost, but its durable messages remain.
     LeaderChanges,
 }
 
@@ -307,7 +307,7 @@ struct World {
     to_host: VecDeque<Wire>,
     to_leader: VecDeque<Wire>,
     fresh: u64,
-    /// By leaders that are gone.
+    /// The messages that earlier leaders made durable.
     durable_before: Vec<u32>,
 }
 
@@ -356,7 +356,7 @@ impl World {
         }
     }
 
-    /// The link stays up and everybody does their work.
+    /// Runs both sides over a stable link until no work is left.
     fn come_to_rest(&mut self) {
         for _ in 0..100 {
             for step in [Step::ToHost, Step::ToLeader, Step::HostSettles(0), Step::LeaderSettles(0)] {
@@ -366,8 +366,8 @@ impl World {
     }
 }
 
-/// The leader's half may start a session whose answer is lost; until both are in one, nothing is said by the host,
-/// and what the leader said is handed back. So the leader begins to speak only after the first handshake.
+/// The leader may start a session whose answer is lost. Until both sides share a session, the host sends nothing and the leader's messages
+/// are handed back. So the leader starts sending only after the first handshake.
 fn after_first_handshake() -> World {
     let mut world = World::new();
     world.step(Step::ToLeader);
@@ -393,7 +393,7 @@ proptest! {
         prop_assert_eq!((host.restarts, leader.restarts), (1, 1), "breaks alone never end a session");
     }
 
-    /// Every host message has its effect, whatever leaders come and go; and under one leader it has it once.
+    /// Every host message takes effect despite leader changes, and at most once under each leader.
     #[test]
     fn changes_of_leader_lose_nothing_of_the_hosts(
         steps in prop::collection::vec(

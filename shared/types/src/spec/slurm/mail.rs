@@ -46,7 +46,7 @@ impl Mail {
         }
     }
 
-    /// The input of `sendmail`. `subject` must hold no text of a user.
+    /// The input of `sendmail`. `subject` must not contain user input.
     pub fn message(&self, subject: &str, body: &str) -> String {
         let to = self.to.join(",\n ");
         format!(

@@ -11,7 +11,7 @@ pub const PIPE_END: &str = ".signals";
 /// The cluster stores the records of a log up to this size. A longer log is read from its machine.
 pub const REPORTED_BYTES_MAX: u64 = 48 << 10;
 
-/// The pipe of a running step. Its `srun` takes each byte for a signal to send to the step's tasks.
+/// The pipe of a running step. Its `srun` reads each byte as a signal number to send to the step's tasks.
 pub fn signal_pipe(step: u64) -> String {
     format!("{FOLDER}/{step}{PIPE_END}")
 }
@@ -22,7 +22,7 @@ pub fn signal_pipe(step: u64) -> String {
 pub struct StepRecord {
     pub number: u64,
     pub name: String,
-    /// A folded list.
+    /// The step's hosts in Slurm's compact form, such as `n[01-03]`.
     pub hosts: String,
     pub nodes: u32,
     pub tasks: u32,
@@ -37,12 +37,12 @@ pub struct StepRecord {
 #[serde(rename_all = "camelCase")]
 pub struct StepEnd {
     pub at: u64,
-    /// The worst among the tasks.
+    /// The worst exit status among the step's tasks.
     pub exit: Exit,
     pub cause: StepCause,
     pub user_ms: u64,
     pub kernel_ms: u64,
-    /// The processor time on the job's other machines, which the script's own lacks: in all, and in the kernel.
+    /// The total and the kernel CPU time on the job's other machines. The script's own usage does not include them.
     pub elsewhere_ms: (u64, u64),
     /// The peak memory of the largest process.
     pub peak_kib: u64,

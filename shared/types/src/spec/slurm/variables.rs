@@ -1,4 +1,4 @@
-//! The environment of a job, as Slurm has it. Some variables are there only if their option was given: programs take that for an answer.
+//! Slurm's environment variables for a job. Some are set only if their option was given, because programs test for their presence.
 
 use super::Order;
 use crate::typed::hostlist;
@@ -10,26 +10,26 @@ pub const TMPDIR: &str = "/tmp";
 /// The names that describe a job or a step begin with `SLURM_` and one of these. Others, such as `SLURM_TMPDIR`, are the user's.
 const OF_JOBS: &str = "ARRAY_ CLUSTER_NAME CPUS_ DISTRIBUTION GPUS GTIDS JOB LAUNCH_ LOCALID MEM_PER_ NNODES NODE NPROCS NTASKS \
                        OVERCOMMIT PROCID RESTART_COUNT SRUN_ STEP SUBMIT_ TASK";
-/// Begins the names of the variables that one `srun` leaves for another.
+/// The name prefix of the variables that one `srun` leaves for another.
 pub const OF_SRUN: &str = "LOTE_STEP_";
-/// Slurm gives a job without a limit a year.
+/// Slurm treats a job without a time limit as having one year.
 const LIMIT_S: u64 = 365 * 86_400;
 /// Defaults, which the user's own values replace. On one node `mpirun` needs no `srun`, which may be missing from the `PATH`.
 const USUAL: [(&str, &str); 3] = [("TMPDIR", TMPDIR), ("OMPI_MCA_plm", NO_SRUN), ("PRTE_MCA_plm", NO_SRUN)];
 const NO_SRUN: &str = "^slurm";
 
-/// What is known where the job runs.
+/// The facts that are known only on the machine where the job runs.
 #[derive(Debug, Clone, Default)]
 pub struct Here {
     pub host: String,
-    /// All of the job, this one first; none if it has one alone.
+    /// All hosts of the job, this host first; empty for a job on one host.
     pub hosts: Vec<String>,
     pub cluster: String,
     pub task: String,
-    /// How often it has begun before.
+    /// How often the task has started before.
     pub restarts: u64,
     pub gpus: Vec<String>,
-    /// The number of cores that the worker has given it.
+    /// The number of cores that the worker has given the task.
     pub cores: u32,
     pub now_s: u64,
     pub process: u32,
@@ -68,7 +68,7 @@ pub fn per_node(counts: &[u32]) -> String {
     written.collect::<Vec<_>>().join(",")
 }
 
-/// Whether a variable tells of a job, and so not of the next one.
+/// Whether a variable describes the current job, so that a new job must not inherit it.
 pub fn is_of_a_job(name: &str) -> bool {
     match name.strip_prefix("SLURM_") {
         Some(rest) => OF_JOBS.split(' ').any(|start| rest.starts_with(start)),
@@ -76,7 +76,7 @@ pub fn is_of_a_job(name: &str) -> bool {
     }
 }
 
-/// Whether a variable leads a rank of MPI to its process manager.
+/// Whether a variable tells an MPI rank how to reach its process manager.
 pub fn is_of_a_rank(name: &str) -> bool {
     name.starts_with("PMI_") || (name.starts_with("PMIX_") && !name.starts_with("PMIX_MCA_"))
 }

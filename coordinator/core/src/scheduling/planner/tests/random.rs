@@ -1,4 +1,4 @@
-//! The planner's promise under seeded random workloads.
+//! Tests with seeded random workloads that the planner keeps the start times that it promises.
 
 use super::lab::*;
 use crate::scheduling::tests::Dice;

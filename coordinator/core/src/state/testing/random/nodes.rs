@@ -1,11 +1,11 @@
-//! What is asked of single nodes, at random.
+//! Random operations on single nodes.
 
 use super::{OPTIONS, pick};
 use crate::state::Cluster;
 use crate::state::command::{Action, NodeChange};
 use lote_types::model::{NodeKey, NodeState, PoolId};
 
-/// Of a node by its name and its pool, if it is there.
+/// A random change of a node, addressed by its pool and name if the node exists.
 pub(super) fn change(cluster: &Cluster, pool: PoolId, node: NodeKey, b: u16, c: u16) -> Action {
     let name = cluster.node(node).map_or("none".to_owned(), |node| node.id.clone());
     let option = pick(&OPTIONS, c / 8);

@@ -1,4 +1,4 @@
-//! Pools that are scaled by a formula, or lose single nodes.
+//! Random actions that autoscale pools or remove single nodes.
 
 use super::{OPTIONS, pick};
 use crate::autoscale::Targets;
@@ -8,7 +8,7 @@ use crate::state::command::{Action, Condition};
 use crate::state::testing::ACCOUNT;
 use lote_types::model::*;
 
-/// Formulas come and go, and come to something.
+/// A random autoscale action, such as setting a formula, removing it, or applying its result.
 pub(super) fn action(cluster: &Cluster, pool: PoolId, condition: Condition, b: u16, c: u16) -> Action {
     let counts = |active| PoolCounts { active, ..PoolCounts::default() };
     let key = cluster.pool_by_id(ACCOUNT, &pool).map_or(PoolKey(9), |pool| pool.key);
