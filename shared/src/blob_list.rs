@@ -1,14 +1,14 @@
-//! Lists of Blob storage as its clients read them: a page of containers, or of a container's blobs.
+//! Parses Blob Storage listings for clients: a page of containers, or of a container's blobs.
 
 use percent_encoding::percent_decode_str;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::Event;
 
-/// Elements in one another; a list has five.
+/// The maximum nesting depth of XML elements; a valid listing has five levels.
 const DEPTH_MAX: usize = 16;
 
-/// A container, which has a name alone, or a blob.
+/// A blob, or a container, for which only the name is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Entry {
     pub name: String,
@@ -24,7 +24,7 @@ pub struct Page {
     pub next: Option<String>,
 }
 
-/// Why an answer is no list.
+/// Why a response is not a valid listing.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -80,7 +80,7 @@ pub fn read(xml: &str) -> Result<Page, Error> {
                         }
                         page.entries.push(std::mem::take(&mut entry));
                     }
-                    // A common beginning of names, of a list that was asked for with a delimiter.
+                    // A common name prefix, in a listing that was requested with a delimiter.
                     ["Blobs", _] => entry = Entry::default(),
                     ["NextMarker"] => {
                         page.next = Some(text.trim().to_owned()).filter(|next| !next.is_empty());

@@ -1,15 +1,15 @@
-//! Which files fill a disk.
+//! Finds the files that use the most disk space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// So many entries are looked at.
+/// The maximum number of directory entries to examine.
 const ENTRIES_MAX: usize = 1_000_000;
 const BLOCK: u64 = 512;
 
-/// A file with the room that it takes, which is less than its length where it has holes.
+/// A file and its disk usage, which is less than its length if the file is sparse.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Large {
     pub bytes: u64,

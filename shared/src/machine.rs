@@ -1,4 +1,4 @@
-//! Which machine this is, for telling a moved or copied identity from the machine that was admitted.
+//! Identifies this machine, to detect an identity that was moved or copied from the admitted machine.
 //!
 //! The id of the operating system is meant to stay private, so only a keyed hash of it leaves the machine.
 
@@ -9,7 +9,7 @@ const ID_FILE: &str = "/etc/machine-id";
 const ID_BYTES_MAX: u64 = 256;
 const CONTEXT: &str = "lote 2025 which machine a member was admitted on";
 
-/// 32 hexadecimal digits; empty where the system has no id (as in many containers), which then says nothing.
+/// Returns the hashed machine id as 32 hexadecimal digits; empty (unknown) if the system has no id, as in many containers.
 pub fn hash() -> String {
     let mut id = String::new();
     let read = File::open(ID_FILE).and_then(|file| file.take(ID_BYTES_MAX).read_to_string(&mut id));
@@ -28,7 +28,7 @@ pub fn with_name(hash: &str) -> String {
     hash_of(&format!("{hash} {}", std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default()))
 }
 
-/// Of the running kernel, which all containers of a machine share: for telling whether workers do where the system has no id.
+/// Identifies the running kernel, which all containers of a machine share. Shows whether workers without a machine id share a machine.
 pub fn kernel() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }

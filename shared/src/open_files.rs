@@ -1,19 +1,19 @@
-//! How many files, connections among them, a process may have open.
+//! The process's limit on open files and connections (`RLIMIT_NOFILE`).
 //!
-//! Most systems give 1 024 and allow many more. A server takes what is allowed; the tasks of a worker get what it was started with,
-//! as old programs go through all that could be open.
+//! The soft limit is usually 1 024, and the hard limit much higher. A server raises its soft limit. Tasks get the worker's original limit,
+//! because old programs loop over every possible descriptor.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::OnceLock;
 
 const ENOUGH: u64 = 1 << 20;
 const LEAST: u64 = 1_024;
-/// Tells a process that we start what we had.
+/// The variable that passes the original limit to a child process.
 pub const VARIABLE: &str = "LOTE_OPEN_FILES_BEFORE";
 
 static BEFORE: OnceLock<u64> = OnceLock::new();
 
-/// Takes as many as are allowed.
+/// Raises the soft limit as far as allowed.
 pub fn take_all() {
     let limit = getrlimit(Resource::Nofile);
     let (now, allowed) = (limit.current.unwrap_or(ENOUGH), limit.maximum.unwrap_or(ENOUGH));
@@ -23,12 +23,12 @@ pub fn take_all() {
     }
 }
 
-/// What there were before, for [`VARIABLE`]; `None` if nothing was changed.
+/// The original limit, for [`VARIABLE`]; `None` if nothing was changed.
 pub fn before() -> Option<String> {
     BEFORE.get().map(u64::to_string)
 }
 
-/// Gives back what a parent took.
+/// Restores the original limit, which the parent process raised.
 pub fn go_back() {
     let before = std::env::var(VARIABLE).ok().and_then(|before| before.parse().ok());
     if let Some(before) = before {
@@ -37,7 +37,7 @@ pub fn go_back() {
     }
 }
 
-/// How many there may be now.
+/// The current soft limit.
 pub fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(ENOUGH).max(LEAST)
 }

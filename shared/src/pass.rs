@@ -1,31 +1,31 @@
-//! What lets a person use a cluster under their own name, without a key of an account: a token, and where it is good.
+//! A pass lets a person use a cluster under their own name, without an account key. It holds a token and the addresses that accept it.
 //!
-//! A program asks a worker of its machine for one, at a local socket where the kernel says who asks. The worker passes that on to a
-//! coordinator (`protocol::people`), which believes those that an operator trusts.
+//! A program requests a pass from a local worker, over a socket on which the kernel identifies the caller. The worker forwards the request
+//! to a coordinator (`protocol::people`), which accepts it only from workers that an operator trusts.
 
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The name of a worker's socket for this, next to that of [`crate::voucher`].
+/// The name of a worker's socket for passes, next to that of [`crate::voucher`].
 pub fn socket_of_people(peer: &str) -> String {
     format!("{peer}{SOCKET_END}")
 }
 
 pub const SOCKET_END: &str = ".people";
-/// Longest wish, in bytes.
+/// The maximum size of a request, in bytes.
 pub const WISH_MAX: usize = 4 * 1024;
 /// Longest answer.
 pub const ANSWER_MAX: usize = 64 * 1024;
 
-/// What a program asks for, as JSON.
+/// A program's request, sent as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Wish {
-    /// A pass for some hours, for programs of this machine. `account`: another one than the first, if it lists the user.
+    /// A pass for some hours, for programs of this machine. `account`: an account other than the first, if it lists the user.
     Pass { account: Option<String> },
-    /// One that another machine can use as well, for so many seconds.
+    /// A pass that also works on other machines, valid for `seconds`.
     Login { account: Option<String>, seconds: u64 },
-    /// The end of all those.
+    /// Revokes all of the user's logins.
     Logout,
 }
 
@@ -38,9 +38,9 @@ pub struct Pass {
     pub cluster: String,
     pub token: String,
     pub expires: Timestamp,
-    /// The one that has made this comes first.
+    /// The coordinator that issued the pass comes first.
     pub coordinators: Vec<Interfaces>,
-    /// The SHA-256 hash, in hexadecimal digits, of the authority that HTTPS is served under; `None`: it is not.
+    /// The SHA-256 hash of the CA certificate for HTTPS, in hexadecimal; `None` without HTTPS.
     pub authority: Option<String>,
 }
 

@@ -1,14 +1,13 @@
-//! A file with the authorities that this machine believes in and the cluster's own.
+//! A CA bundle with this machine's trusted CAs and the cluster's CA.
 //!
-//! Most programs take the file that they are pointed to for all there are, so one with the cluster's authority alone would cut them off
-//! from every other site.
+//! Most programs trust only the bundle that they are pointed to, so the cluster's CA alone would cut them off from every other site.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// Larger files are no lists of authorities.
+/// The maximum plausible size of a CA bundle.
 const BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// Writes the file, for everybody to read. `authority` is in PEM.
@@ -19,7 +18,7 @@ pub fn write(path: &Path, authority: &str) -> io::Result<()> {
         Some(known) => String::from_utf8_lossy(&fs::read(known)?).into_owned(),
         None => String::new(),
     };
-    // Somebody's variables may name a list that has it already.
+    // The user's variables may point to a bundle that already has the cluster's CA.
     if !text.contains(authority.trim()) {
         if !text.is_empty() && !text.ends_with('\n') {
             text.push('\n');
@@ -32,7 +31,7 @@ pub fn write(path: &Path, authority: &str) -> io::Result<()> {
     fs::rename(new, path)
 }
 
-/// The variables by which programs find it: Python's requests, Node.js, and whatever uses OpenSSL or looks where it does (Go, .NET,
+/// The variables by which programs find the bundle: Python's requests, Node.js, and whatever uses OpenSSL or looks where it does (Go, .NET,
 /// Python's ssl, curl).
 pub fn variables(path: &Path) -> [(&'static str, String); 3] {
     ["REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "SSL_CERT_FILE"]

@@ -1,4 +1,4 @@
-//! One at a time by key: whoever needs the same thing as somebody else waits for whoever came first.
+//! Per-key locks: callers that need the same key run one at a time.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

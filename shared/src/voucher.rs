@@ -1,7 +1,7 @@
-//! A worker's word for who stands behind a request, so that its tasks run as that person.
+//! A voucher is a worker's signed statement of which user made a request, so that the request's tasks run as that user.
 //!
-//! Whoever submits asks a worker of the same machine, at a local socket where the kernel says who it is. The worker signs that with
-//! the request's hash; the coordinator believes the workers that are members of the cluster, and nobody else.
+//! The submitter asks a local worker, over a socket on which the kernel identifies the caller. The worker signs that identity together with
+//! the request's hash. The coordinator accepts vouchers only from workers that are members of the cluster.
 
 use crate::network::identity::{SigningError, verify};
 use crate::network::{Identity, PeerId};
@@ -16,14 +16,14 @@ pub fn socket_of_root(peer: &str) -> String {
     format!("{peer}.root")
 }
 
-/// How long a word is good.
+/// How long a voucher is valid.
 pub const VALID_MS: u64 = 5 * 60 * 1_000;
-/// Clocks of machines may differ by so much.
+/// The tolerated clock skew between machines.
 const AHEAD_MS: u64 = 60 * 1_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voucher {
-    /// Of the worker.
+    /// The peer id of the worker that signed.
     pub peer: String,
     pub public_key: Vec<u8>,
     pub person: Person,
@@ -31,7 +31,7 @@ pub struct Voucher {
     pub signature: Vec<u8>,
 }
 
-/// Why a voucher is good for nothing.
+/// Why a voucher is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     #[error("it is not signed by the worker that it names, or for another request")]
@@ -44,12 +44,12 @@ pub enum Refused {
 
 fn statement(person: &Person, until: Timestamp, request: &[u8; 32]) -> String {
     let Person { user, group, groups, name } = person;
-    // The name comes last, whatever is in it.
+    // The name comes last, so that its content cannot be mistaken for another field.
     format!("lote voucher 1\n{}\n{user} {group} {groups:?}\n{request:?}\n{name}", until.0)
 }
 
 impl Voucher {
-    /// `request`: the BLAKE3 hash of what is vouched for.
+    /// `request`: the BLAKE3 hash of the request.
     pub fn sign(
         identity: &Identity,
         person: Person,
@@ -62,8 +62,8 @@ impl Voucher {
         Ok(Voucher { peer, public_key, person, until, signature })
     }
 
-    /// Checks everything but whether the worker is a member. `is_alone`: no other machine can join the cluster, so its root is that of
-    /// all workers.
+    /// Checks everything but whether the worker is a member. `is_alone`: no other machine can join the cluster, so this machine's root user
+    /// is root on all workers.
     pub fn check(&self, now: Timestamp, request: &[u8], is_alone: bool) -> Result<(), Refused> {
         let text = statement(&self.person, self.until, blake3::hash(request).as_bytes());
         let is_signed = self

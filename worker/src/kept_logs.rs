@@ -1,4 +1,4 @@
-//! Copies of what tasks wrote, for a cluster that ends before its user has read them.
+//! Copies of task logs, for a cluster that ends before its user has read them.
 //!
 //! ```text
 //! <folder>/tasks/<job>/<task>/stdout.txt    of a job of a schedule: tasks/<schedule>/job-2/<task>
@@ -13,7 +13,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Copies the logs that lie in a directory; `place` is where it lies, or lay, below the root of its node.
+/// Copies the logs in a directory. `place` is the directory's original path below its node's root.
 pub fn keep(directory: &Path, place: &Path, node: &str, folder: &Path) {
     if let Err(error) = copy(directory, &folder.join(name(place, node))) {
         tracing::warn!(task = %place.display(), %error, "could not copy the logs of a task");
@@ -58,7 +58,7 @@ fn copy(directory: &Path, wanted: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a folder of this name, or with the first number that is free behind it.
+/// Creates a folder with this name, appending the first free number if the name is taken.
 fn make_free(wanted: &Path) -> io::Result<PathBuf> {
     fs::create_dir_all(wanted.parent().unwrap_or(wanted))?;
     let mut number = 1;

@@ -1,4 +1,4 @@
-//! Where things lie on a host and on a node (`files-and-storage.md` §1).
+//! The directory layout of a host and of a node (`files-and-storage.md` §1).
 //!
 //! ```text
 //! <data dir>/keeper/                 socket, exit records
@@ -6,7 +6,7 @@
 //! <data dir>/nodes/<node id>/root    AZ_BATCH_NODE_ROOT_DIR: applications fsmounts shared startup volatile workitems
 //! ```
 //!
-//! Whose all this is: [`crate::users::rights`].
+//! For ownership and permissions, see [`crate::users::rights`].
 
 use lote_shared::model::{JobId, TaskId, task_directory};
 use std::path::{Component, Path, PathBuf};
@@ -66,12 +66,12 @@ pub fn task_path(job_id: &str, task_id: &str) -> Option<String> {
     named.then(|| task_directory(&job, &task))
 }
 
-/// The path of a job's directory below its node's root, in which those of its tasks are.
+/// The path of a job's directory below its node's root. It contains the task directories.
 pub fn job_path(job_id: &str) -> Option<String> {
     Some(task_path(job_id, "any")?.rsplit_once('/')?.0.to_owned())
 }
 
-/// Where task directories are on their way out, beside the node's root.
+/// The directory, beside the node's root, that holds task directories until they are deleted.
 pub fn removed(root: &Path) -> PathBuf {
     root.with_file_name("removed")
 }

@@ -134,7 +134,7 @@ pub struct WorkerConfig {
     pub machine: String,
     /// The time between SIGTERM and SIGKILL when a task is ended.
     pub grace: Duration,
-    /// The same for jobs from Slurm's commands.
+    /// The grace period for jobs from Slurm's commands.
     pub slurm_grace_ms: u64,
     pub transfers: Limits,
     /// Rate limits for large transfers to and from other machines.

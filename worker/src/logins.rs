@@ -1,8 +1,8 @@
-//! People who may log in to a node for a while, by SSH.
+//! Temporary SSH logins to a node.
 //!
-//! They are users of the machine: its SSH server knows nobody else. So that needs the operator's leave (`--node-users`), and the machine's
-//! own list is where everything about them stands. The comment of each names its worker, its node and its end, so a worker that was
-//! started anew knows them, and removes nobody else's.
+//! The SSH server accepts only system users, so the worker creates them if the operator allows it (`--node-users`). The passwd database is
+//! the only record. Each user's comment field names its worker, node and expiry, so a restarted worker recognises its users and removes no
+//! others.
 
 use crate::clock::Clock;
 use crate::keeper::wire::Credentials;
@@ -31,18 +31,18 @@ pub struct Logins {
     /// The directories of its nodes, by their names.
     nodes: PathBuf,
     clock: Clock,
-    /// The machine's list is changed by one at a time.
+    /// Serialises changes to the passwd database.
     turn: Mutex<()>,
 }
 
-/// A line of the machine's list.
+/// An entry of the passwd database.
 #[derive(Debug, PartialEq, Eq)]
 struct PasswdEntry {
     name: String,
     user: u32,
     group: u32,
     home: PathBuf,
-    /// `None`: not one of ours.
+    /// The user's node and expiry; `None` if this worker did not create the user.
     ours: Option<(String, Timestamp)>,
 }
 
@@ -51,7 +51,7 @@ impl Logins {
         Arc::new(Logins { worker, nodes, clock: Clock::new(), turn: Mutex::new(()) })
     }
 
-    /// Does what is asked for the node with this root.
+    /// Carries out a login request for the node with this root.
     pub async fn carry_out(self: &Arc<Self>, root: &Path, login: Login) -> Result<(), Error> {
         let (this, root) = (Arc::clone(self), root.to_owned());
         let done = tokio::task::spawn_blocking(move || {
@@ -61,7 +61,7 @@ impl Logins {
         done.await.unwrap_or_else(|fault| Err(Error::Io(fault.to_string())))
     }
 
-    /// Removes those whose time is over, and those of nodes that are gone.
+    /// Removes expired users, and the users of deleted nodes.
     pub async fn remove_ended(self: &Arc<Self>) {
         let this = Arc::clone(self);
         let done = tokio::task::spawn_blocking(move || {
@@ -138,8 +138,7 @@ impl Logins {
             })?;
             options.extend(["--groups", administrators]);
         }
-        // The pool's group, which opens the node's root; it has no name on the machine until now. Where tasks run as the worker there
-        // is none.
+        // Register the pool's group, which gives access to the node's root. There is no such group if tasks run as the worker.
         if is_own(group) {
             run("groupadd", &["--non-unique", "--gid", &group.to_string()], &[name], None)?;
             options.extend(["--gid", name]);
@@ -178,7 +177,7 @@ impl Logins {
     }
 }
 
-/// Names that are a program's option, a path or another field of the list are none.
+/// Rejects names that could be read as an option, a path or another passwd field.
 fn check_name(name: &str) -> Result<(), Error> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     let begins = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
@@ -192,13 +191,13 @@ fn check_name(name: &str) -> Result<(), Error> {
     Err(Error::Refused(why))
 }
 
-/// As `useradd` wants it. It counts whole days, so this is for when no worker is there to remove the user in time.
+/// The expiry date for `useradd`. It counts whole days, so it is only a fallback if no worker removes the user in time.
 fn last_day(terms: &LoginTerms) -> String {
     let next = Timestamp(terms.expires.0.saturating_add(DAY_MS)).to_string();
     next.split('T').next().unwrap_or_default().to_owned()
 }
 
-/// Whether the node is gone for which somebody was added, or was made anew since, under the same name.
+/// Whether the user's node was deleted, or recreated under the same name after the user was added.
 fn is_of_before(known: &PasswdEntry, node: &Path) -> bool {
     let Ok(folder) = fs::metadata(node) else { return true };
     let home = fs::metadata(&known.home).and_then(|home| home.created());
@@ -206,7 +205,7 @@ fn is_of_before(known: &PasswdEntry, node: &Path) -> bool {
     matches!((folder.created(), home), (Ok(node), Ok(home)) if home < node)
 }
 
-/// Lets somebody in by these means, and by no others that they had before.
+/// Sets a user's login credentials, replacing any earlier ones.
 fn admit(known: &PasswdEntry, terms: &LoginTerms) -> io::Result<()> {
     if terms.password.as_ref().is_some_and(|password| password.contains('\n')) {
         return Err(io::Error::other("a password has no line breaks"));
@@ -215,7 +214,7 @@ fn admit(known: &PasswdEntry, terms: &LoginTerms) -> io::Result<()> {
         Some(password) => run("chpasswd", &[], &[], Some(&format!("{}:{password}\n", known.name)))?,
         None => run("usermod", &["--password", "*"], &[&known.name], None)?,
     }
-    // As the user, who may have laid links there.
+    // Write as the user, who may have created symlinks there.
     let credentials = Credentials { user: known.user, group: known.group, also: known.group };
     let folder = known.home.join(".ssh");
     acting_as(credentials, || {
@@ -231,7 +230,7 @@ fn admit(known: &PasswdEntry, terms: &LoginTerms) -> io::Result<()> {
     })?
 }
 
-/// Ends what they still run, and takes them from the list with their files.
+/// Kills a user's processes, and deletes the user and their files.
 fn remove(known: &PasswdEntry) -> io::Result<()> {
     for entry in fs::read_dir("/proc")?.flatten() {
         let process = entry.file_name().to_str().and_then(|name| name.parse().ok());
@@ -243,7 +242,7 @@ fn remove(known: &PasswdEntry) -> io::Result<()> {
     run("userdel", &["--force", "--remove"], &[&known.name], None)
 }
 
-/// Runs one of the machine's programs for users.
+/// Runs a user management program, such as `useradd`.
 fn run(program: &str, options: &[&str], names: &[&str], input: Option<&str>) -> io::Result<()> {
     let mut command = Command::new(program);
     command.args(options);

@@ -1,6 +1,6 @@
-//! Uploads what a node and its tasks wrote to their logs, for people who look into it elsewhere.
+//! Uploads the logs of a node and its tasks for diagnosis.
 //!
-//! The node's own log goes first, and what keeps it from its container is told to whoever asked. The others follow at their leisure.
+//! The node's own log is uploaded first, and an error there is returned to the caller. The other logs follow in the background.
 
 use crate::attempt::transfer::{Error as TransferError, Retries, Sink, retrying, shown};
 use crate::files::{NodeFiles, Served, in_memory};
@@ -14,12 +14,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Logs of one upload.
+/// The maximum number of log files in one upload.
 const FILES_MAX: usize = 10_000;
 const AT_ONCE: usize = 4;
-/// Whoever asked waits no longer than this for the first file; one that is on its way then may still arrive.
+/// How long the caller waits for the first file. The upload may still succeed after this timeout.
 const FIRST_WITHIN: Duration = Duration::from_secs(5);
-/// What tasks, and the worker for them, write beside their working directories.
+/// The log files in a task's directory.
 pub(crate) const NAMES: [&str; 4] = ["stdout.txt", "stderr.txt", "fileuploadout.txt", "fileuploaderr.txt"];
 
 /// Where logs go. Cheap to clone.
@@ -30,7 +30,7 @@ pub struct LogUploads {
 }
 
 impl LogUploads {
-    /// Begins an upload; how many files there are.
+    /// Starts an upload and returns the number of files.
     pub async fn begin(
         &self,
         served: &Served,
@@ -86,14 +86,14 @@ impl LogUploads {
     }
 }
 
-/// Tasks may have put anything in the place of their logs since these were found.
+/// Opens a log safely: a task may have replaced the file since it was listed.
 async fn open(node: &Served, name: &Path) -> io::Result<File> {
     let (packs, name) = (Arc::clone(&node.packs), name.to_string_lossy().into_owned());
     let opened = tokio::task::spawn_blocking(move || NodeFiles::open(&packs)?.open_file(&name)).await;
     Ok(opened.map_err(io::Error::other)?.map_err(io::Error::other)?.0)
 }
 
-/// The directories in these; all are named from a node's root.
+/// Returns the subdirectories of `directories`. All paths are relative to the node's root.
 fn below(root: &Path, directories: &[PathBuf]) -> Vec<PathBuf> {
     let below = directories.iter().flat_map(|directory| {
         let entries = fs::read_dir(root.join(directory)).into_iter().flatten().flatten();
@@ -107,22 +107,22 @@ fn jobs(root: &Path) -> Vec<PathBuf> {
     below(root, &below(root, &["workitems".into()]))
 }
 
-/// The directories below a node's root in which logs are, by their names from there.
+/// Returns the directories that hold logs, relative to the node's root.
 pub(crate) fn directories(root: &Path) -> Vec<PathBuf> {
     [vec!["startup".into()], below(root, &jobs(root))].concat()
 }
 
-/// The logs of a node that were written to in this time, by their names from its root.
+/// Returns the logs that were written to in this period, relative to the node's root.
 fn find(node: &Served, (from, until): (Timestamp, Timestamp)) -> Vec<PathBuf> {
     let Ok(files) = NodeFiles::open(&node.packs) else { return Vec::new() };
     let logs = |directory: PathBuf| NAMES.map(|name| directory.join(name));
     let is_wanted = |name: &PathBuf| {
         let Ok(log) = fs::symlink_metadata(node.root.join(name)) else { return false };
-        // What was begun later says nothing of this time; not every file system tells.
+        // Skip logs created after the period. Not every file system records the creation time.
         let begun = log.created().map_or(Timestamp(0), timestamp);
         log.is_file() && log.modified().map_or(Timestamp(0), timestamp) >= from && begun <= until
     };
-    // A pack does not say when a file was begun.
+    // A pack does not record creation times.
     let is_wanted_packed = |name: &PathBuf| {
         let log = files.properties(&name.to_string_lossy());
         log.is_ok_and(|log| !log.directory && (from..=until).contains(&log.modified))

@@ -1,6 +1,6 @@
-//! What this machine has, and which parts of it tasks have: a number each, cores, GPUs.
+//! This machine's resources, and their allocation to tasks: slot numbers, cores and GPUs.
 //!
-//! The leader sees to it that there is enough; here is decided which. Workers of one process share it.
+//! The leader ensures that enough is free; this module chooses the specific cores and GPUs. Workers in one process share the allocation.
 
 mod cores;
 mod driver;
@@ -21,14 +21,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The number of a task, from 1 up; no other that runs on the machine at the same time has it.
+/// The variable with a task's slot number, which starts at 1 and is unique among the machine's running tasks.
 const NUMBER: &str = "LOTE_SLOT";
-/// What it has for itself, by commas.
+/// The variable that lists a task's reserved cores, separated by commas.
 const CORES: &str = "LOTE_CORES";
 const CORE_COUNT: &str = "LOTE_CORE_COUNT";
 const GPUS: &str = "LOTE_GPUS";
 
-/// The name of a variable that is a setting, or `None` in a task, where it lists what the task has.
+/// Returns `variable`, or `None` inside a task, where the variable lists the task's resources and is not a setting.
 pub fn unless_in_task(variable: &'static str) -> Option<&'static str> {
     std::env::var_os(NUMBER).is_none().then_some(variable)
 }
@@ -38,7 +38,7 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 /// The task that has a seat, with its node.
 pub type Holder = (NodeKey, TaskKey);
 
-/// How often each part is in use.
+/// The current reservations of the machine's resources.
 #[derive(Debug, Default)]
 struct Parts {
     numbers: BTreeSet<u32>,
@@ -57,12 +57,12 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// This machine; `gpus`: so many, if they are not to be looked for, but only those that `CUDA_VISIBLE_DEVICES` names.
+    /// Detects this machine's resources. `gpus` overrides the number of GPUs, but `CUDA_VISIBLE_DEVICES` still restricts them.
     pub fn this(gpus: Option<u32>) -> Machine {
         let driver = Arc::new(Driver::find());
         let named = std::env::var(driver.variable()).ok();
         let gpus = Gpus::new(driver.cards(gpus.unwrap_or(0)), driver.is_amd(), named.as_deref(), gpus);
-        // A quota of processor time may be less.
+        // A CPU quota may allow fewer cores than the affinity mask.
         let usable = std::thread::available_parallelism().map_or(1, usize::from);
         let has = Resources {
             cores: u32::try_from(usable).unwrap_or(u32::MAX),
@@ -93,7 +93,7 @@ impl Machine {
         self.has
     }
 
-    /// No more than that of it, for tasks that ask.
+    /// Caps the cores and memory that the machine offers to tasks.
     #[must_use]
     pub fn offering(mut self, cores: u32, memory_mib: u64) -> Machine {
         self.has.cores = self.has.cores.min(cores);
@@ -124,7 +124,7 @@ impl Machine {
         self.parts.lock().shared_cores.subscribe()
     }
 
-    /// For a task that begins.
+    /// Reserves resources for a new task.
     pub fn seat(&self, holder: Holder, wanted: &Resources) -> Seat {
         let mut parts = self.parts.lock();
         let number = (1..).find(|number| !parts.numbers.contains(number)).unwrap_or(1);
@@ -152,7 +152,7 @@ impl Machine {
         self.parts.lock().shared.get(&(node, task))?.upgrade()
     }
 
-    /// For a task that an earlier worker began, by what that told it.
+    /// Restores the reservation of an adopted task from its environment variables.
     pub fn seat_again(&self, holder: Holder, environment: &[EnvironmentSetting]) -> Option<Seat> {
         let told = |name: &str| {
             environment.iter().rfind(|setting| setting.name == name).map(|setting| setting.value.as_str())
@@ -191,7 +191,7 @@ fn sample(driver: &Driver, parts: &Mutex<Parts>) {
     }
 }
 
-/// What a running task has; given back when this is dropped.
+/// The resources reserved for a running task; released on drop.
 #[derive(Debug)]
 pub struct Seat {
     machine: Machine,
@@ -206,7 +206,7 @@ pub struct Seat {
 }
 
 impl Seat {
-    /// As the task is told.
+    /// The environment variables that describe the reservation to the task.
     pub fn settings(&self) -> Vec<(&'static str, String)> {
         let mut settings = vec![(NUMBER, self.number.to_string())];
         if !self.cores.is_empty() {
@@ -232,7 +232,7 @@ impl Drop for Seat {
     }
 }
 
-/// All of this machine's memory; a gigabyte where it does not say.
+/// This machine's total memory; one gigabyte if unknown.
 pub fn memory_mib() -> u64 {
     let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
@@ -240,7 +240,7 @@ pub fn memory_mib() -> u64 {
     kib.map_or(1_024, |kib| kib / 1_024)
 }
 
-/// What the control groups allow that we run in: that of a container, or that of a service with `MemoryMax=`.
+/// The memory limit of the worker's control groups, set by a container or by a service's `MemoryMax=`.
 pub(crate) fn allowed_mib() -> u64 {
     let own = crate::keeper::control_group().unwrap_or_default();
     let groups = Path::new(own.trim_start_matches('/')).ancestors();

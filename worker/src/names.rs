@@ -1,13 +1,13 @@
-//! Names of files that are no text.
+//! File names that are not valid UTF-8.
 //!
-//! Linux takes almost any bytes for a name; blobs, lists and URLs take UTF-8 alone. There a byte that is none of it is written as
-//! in a URL: `größe` of a program that writes Latin-1 is `gr%F6%DFe`.
+//! Linux takes almost any bytes for a name; blobs, lists and URLs take UTF-8 alone. So invalid bytes are percent-encoded: `größe` in
+//! Latin-1 becomes `gr%F6%DFe`.
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-/// A name as text.
+/// Converts a name to UTF-8, percent-encoding invalid bytes.
 pub fn as_text(name: &OsStr) -> Cow<'_, str> {
     if let Some(text) = name.to_str() {
         return text.into();
@@ -20,7 +20,7 @@ pub fn as_text(name: &OsStr) -> Cow<'_, str> {
     text.into()
 }
 
-/// The name or path that this text stands for if it is not one itself; `None` if it can stand for no other.
+/// Reverses [`as_text`]; `None` if the text is not the encoding of a different name.
 pub fn of_text(text: &str) -> Option<OsString> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -1,4 +1,4 @@
-//! Frees room on a worker's disk by hand, also where nothing runs for the disk is full.
+//! Lets an operator free space on a worker's disk, even if the disk is too full for anything to run.
 
 use crate::attempt::packages;
 use crate::beneath::open_beneath;
@@ -19,12 +19,12 @@ fn roots(data: &Path) -> Vec<PathBuf> {
     workers.flat_map(|worker| inside(worker.join("nodes"))).map(|node| node.join("root")).collect()
 }
 
-/// Removes what packages have left that were being laid down when their worker ended.
+/// Removes the leftovers of package installations that a worker's exit interrupted.
 pub fn clear_unfinished(data: &Path) {
     roots(data).iter().for_each(|root| packages::clear_unfinished(root));
 }
 
-/// Removes a file or folder of a task, or an application package, and gives its room back at once, even if a process has it open.
+/// Removes a file or folder of a task, or an application package, and frees its space at once, even if a process has it open.
 pub fn remove(data: &Path, path: &Path) -> io::Result<()> {
     let refused = || {
         let why =
@@ -37,7 +37,7 @@ pub fn remove(data: &Path, path: &Path) -> io::Result<()> {
     let roots = roots(&data.canonicalize()?);
     let root = roots.iter().find(|root| path.starts_with(root)).ok_or_else(refused)?;
     let below = path.strip_prefix(root).map_err(|_| refused())?;
-    // Every node has the directories at the top.
+    // The top-level directories are part of every node and must stay.
     let parent = below.parent().filter(|parent| !parent.as_os_str().is_empty()).ok_or_else(refused)?;
     let parent = open_beneath(File::open(root)?.as_fd(), parent, OFlags::RDONLY | OFlags::DIRECTORY)?;
     let stat = statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW)?;

@@ -1,7 +1,7 @@
-//! Removes directory trees however deep they are, even while somebody is at work in them.
+//! Removes directory trees of any depth, even while a process modifies them.
 //!
-//! A task can make directories deeper than any stack, so nothing here calls itself: what is not empty is moved up to the top of the
-//! tree. And everything is named below an open directory, so that a link put in the way leads nowhere.
+//! A task can nest directories deeply enough to overflow the stack, so this code does not recurse: it moves non-empty directories to the
+//! top of the tree. All calls are relative to an open directory, so a symlink cannot redirect them.
 
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, chmodat, fchmod, openat, renameat, unlinkat};
 use rustix::io::{Errno, Result};
@@ -12,11 +12,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Names that are tried for what is moved up.
+/// How many names to try for a directory that is moved up.
 const NAMES_TRIED: u32 = 1_000;
 
-/// Removes a directory tree; links in it are removed, not followed. Directories that a task made unreadable are opened first.
-/// Missing is as good as removed.
+/// Removes a directory tree; links in it are removed, not followed. Directories that a task made unreadable are opened first. A missing
+/// tree is not an error.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path names no directory in another"));
@@ -35,14 +35,14 @@ pub fn remove_in(parent: BorrowedFd<'_>, name: &CStr) -> Result<()> {
     if removed == Ok(true) {
         return Ok(());
     }
-    // What is in it goes even if its name has to stay.
+    // Empty the directory even if the directory itself cannot be removed.
     let top = open(parent, name).map_err(|error| removed.err().unwrap_or(error))?;
     let cleared = clear(top.as_fd());
-    // Or somebody has written into it meanwhile.
+    // Fails if a process has written to the directory since it was emptied.
     if is_removed(parent, name)? { Ok(()) } else { cleared.and(Err(Errno::NOTEMPTY)) }
 }
 
-/// Removes everything in a directory. Nothing is moved out of it: beside it may be what belongs to others.
+/// Removes everything in a directory. Nothing is moved out of it, because its parent may hold other users' files.
 fn clear(top: BorrowedFd<'_>) -> Result<()> {
     let mut left = Vec::new();
     let mut outcome = each(top, |child| {
@@ -52,13 +52,13 @@ fn clear(top: BorrowedFd<'_>) -> Result<()> {
         Ok(())
     });
     while let Some(name) = left.pop() {
-        // After an error as well: nobody else knows what was moved up.
+        // Continue after an error, because only this loop knows which directories were moved up.
         outcome = outcome.and(remove_level(top, &name, &mut left));
     }
     outcome
 }
 
-/// Removes a directory, and moves up those in it that are not empty: they are `left`.
+/// Removes a directory. Its non-empty subdirectories are moved up and added to `left`.
 fn remove_level(parent: BorrowedFd<'_>, name: &CStr, left: &mut Vec<CString>) -> Result<()> {
     if is_removed(parent, name)? {
         return Ok(());
@@ -70,11 +70,11 @@ fn remove_level(parent: BorrowedFd<'_>, name: &CStr, left: &mut Vec<CString>) ->
         }
         Ok(())
     })?;
-    // Or somebody has written into it meanwhile.
+    // Fails if a process has written to the directory since it was emptied.
     if is_removed(parent, name)? { Ok(()) } else { Err(Errno::NOTEMPTY) }
 }
 
-/// Removes everything in a directory; if it is not to go below others, only looks whether there is anything.
+/// Removes everything in a directory. Without `recursive`, only checks that the directory is empty.
 pub fn empty(directory: BorrowedFd<'_>, recursive: bool) -> Result<()> {
     if recursive { clear(directory) } else { each(directory, |_| Err(Errno::NOTEMPTY)) }
 }
@@ -89,7 +89,7 @@ fn each(directory: BorrowedFd<'_>, mut act: impl FnMut(&CStr) -> Result<()>) -> 
     Ok(())
 }
 
-/// Removes what is no directory, or an empty one; false: it is not empty.
+/// Removes a file or an empty directory. Returns false for a non-empty directory.
 fn is_removed(parent: BorrowedFd<'_>, name: &CStr) -> Result<bool> {
     let refusal = match unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(true),
@@ -103,11 +103,11 @@ fn is_removed(parent: BorrowedFd<'_>, name: &CStr) -> Result<bool> {
     }
 }
 
-/// Opens a directory, which then is closed to all but its owner.
+/// Opens a directory and makes it accessible only to its owner.
 fn open(parent: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = match openat(parent, name, flags, Mode::empty()) {
-        // Never met by root, whom a link could lead astray here.
+        // This branch could follow a symlink, which would be dangerous for root, but root never gets this error.
         Err(Errno::ACCESS) => {
             chmodat(parent, name, Mode::RWXU, AtFlags::empty())?;
             openat(parent, name, flags, Mode::empty())
@@ -118,7 +118,7 @@ fn open(parent: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
     Ok(directory)
 }
 
-/// The name that it has then. Where it was, others may have been kept out by a directory above it.
+/// Moves a directory up and returns its new name. The move takes it out of a parent that may have kept other users out.
 fn move_up(directory: BorrowedFd<'_>, child: &CStr, parent: BorrowedFd<'_>) -> Result<CString> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     open(directory, child)?;

@@ -1,5 +1,5 @@
-//! Room on a worker's disk. What is fetched or unpacked for tasks ends before the disk is full: else no task could write, nor a
-//! coordinator on the same disk.
+//! Free space on a worker's disk. Downloads and unpacking stop before the disk is full, so that tasks and a coordinator on the same disk
+//! can still write.
 
 use rustix::fs::{fstatvfs, statvfs};
 use std::collections::VecDeque;
@@ -10,18 +10,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const MIB: u64 = 1024 * 1024;
-/// Kept free by what comes for tasks. It is less than what a node wants before it takes one
-/// ([`crate::RESERVED_DISK_MAX`]), and more than a coordinator on the disk needs to go on.
+/// The space that downloads leave free. It is less than a node needs to accept a task ([`crate::RESERVED_DISK_MAX`]), and more than a
+/// coordinator on the disk needs to keep working.
 const KEPT_MAX: u64 = 2048 * MIB;
 const KEPT_LEAST: u64 = 96 * MIB;
-/// Who does not know how much is to come asks again after so much.
+/// A writer that does not know its total size checks the free space again after this many bytes.
 pub const STRIDE: u64 = 8 * MIB;
 
 fn kept(total: u64) -> u64 {
     (total / 20).min(KEPT_MAX).max((total / 32 * 3).min(KEPT_LEAST))
 }
 
-/// Whether so many bytes more may be written below this open file or directory; the refusal is that of a full disk.
+/// Checks that `bytes` more fit on the disk of this open file or directory; otherwise returns a disk-full error.
 pub fn ask(place: impl AsFd, bytes: u64) -> io::Result<()> {
     // A disk that cannot be measured is not called full.
     let Ok(disk) = fstatvfs(place) else { return Ok(()) };
@@ -39,14 +39,14 @@ pub fn ask(place: impl AsFd, bytes: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }
 
-/// Of the files that a disk may hold, so many are kept for the node itself.
+/// The node reserves the disk's inode count divided by this number.
 const FILES_KEPT_PART: u64 = 32;
-/// With less than this part of what is kept, it may well be for want of room that something fails.
+/// Below the reserve divided by this number, a failure may be due to a full disk.
 const SPENT_PART: u64 = 16;
-/// Files of a task that are counted.
+/// The maximum number of a task's files to count.
 const COUNTED_MAX: u64 = 100_000;
 
-/// Room for bytes and for files.
+/// An amount of disk space, in bytes and inodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Room {
     pub bytes: u64,
@@ -61,28 +61,28 @@ impl Add for Room {
     }
 }
 
-/// What a disk has left, and how much of that nodes want before they take a task.
+/// A disk's free space, and the reserve that nodes need before they accept a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disk {
     pub free: Room,
     pub kept: Room,
 }
 
-/// Why something failed on a disk without room.
+/// Why a task failed on a full disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
-    /// Its own files fill the disk.
+    /// The task's own files fill the disk.
     Own(String),
-    /// Others do, and it is to run again where there is room.
+    /// Other files fill the disk, so the task should run again where there is space.
     Others(String),
 }
 
 impl Disk {
-    /// `reserved`: bytes that are kept. A single system call.
+    /// Measures a disk with one system call. `reserved` is the number of bytes to keep free.
     pub fn of(place: &Path, reserved: u64) -> io::Result<Disk> {
         let disk = statvfs(place)?;
         let free = Room { bytes: disk.f_bavail.saturating_mul(disk.f_frsize), files: disk.f_favail };
-        // Some file systems count no files.
+        // Some file systems report no inode counts.
         Ok(Disk { free, kept: Room { bytes: reserved, files: disk.f_files / FILES_KEPT_PART } })
     }
 
@@ -91,13 +91,13 @@ impl Disk {
         self.free.bytes < self.kept.bytes || self.free.files < self.kept.files
     }
 
-    /// Whether writing may have failed for want of room.
+    /// Whether the disk is so full that writes may have failed.
     pub fn is_spent(&self) -> bool {
         let part = |kept: u64| kept / SPENT_PART;
         self.free.bytes < part(self.kept.bytes) || self.free.files < part(self.kept.files)
     }
 
-    /// Whose files fill a disk that is low, by those that a task has there.
+    /// Decides from a task's disk usage whether the task or others filled the disk.
     pub fn cause(&self, own: Room) -> Cause {
         let without = Disk { free: self.free + own, ..*self };
         let free = self.free.bytes / MIB;
@@ -112,12 +112,12 @@ impl Disk {
     }
 }
 
-/// What lies below a directory takes, without following links. Of very many files some are counted.
+/// Returns a directory's disk usage, without following symlinks. Stops counting at `COUNTED_MAX` files.
 pub fn taken(directory: &Path) -> Room {
     let mut taken = Room::default();
     let mut waiting: VecDeque<PathBuf> = [directory.to_owned()].into();
     while let Some(directory) = waiting.pop_front() {
-        // What cannot be read has gone meanwhile.
+        // Skip unreadable entries, which have just been deleted.
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             let Ok(found) = entry.metadata() else { continue };
             taken = taken + Room { bytes: found.blocks().saturating_mul(512), files: 1 };

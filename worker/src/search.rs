@@ -1,4 +1,4 @@
-//! Which coordinator to try next. Pure: told what happened, it says whom to try and how long to wait before.
+//! Chooses the next coordinator to try, and the pause before the try, from the results of earlier tries. Pure.
 //!
 //! * Who is said to lead is tried at once; so is a coordinator that was not tried since the last session ended.
 //! * Otherwise the coordinators are tried in turn, with pauses that double from [`PAUSE_FIRST_MS`]. While coordinators
@@ -13,28 +13,28 @@ use std::collections::VecDeque;
 pub const PAUSE_FIRST_MS: u64 = 20;
 const PAUSE_MAX_MS: u64 = 1_000;
 const ELECTION_PAUSE_MAX_MS: u64 = 150;
-/// For each part of the handshake, where somebody else can be asked; and in the end, or where nobody can.
+/// The timeout for each handshake step: its initial value, then its maximum, which also applies if there is no other coordinator.
 const PATIENCE_FIRST_MS: u64 = 2_000;
 const PATIENCE_MAX_MS: u64 = 10_000;
-/// Directions followed without a pause.
+/// The maximum number of redirects to follow without a pause.
 const HOPS_MAX: u32 = 3;
 
 /// The next try.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Try<P> {
     pub peer: P,
-    /// To wait before it, ± 50 %.
+    /// The pause before the try, ± 50 %.
     pub pause_ms: u64,
-    /// For each part of the handshake.
+    /// The timeout for each step of the handshake.
     pub patience_ms: u64,
 }
 
 /// Coordinators are told apart by their peer ids; the simulator gives them numbers.
 #[derive(Debug)]
 pub struct Search<P> {
-    /// In the order they are to be tried; each once.
+    /// The coordinators in the order to try them, without duplicates.
     turn: VecDeque<P>,
-    /// Tried first, without a pause.
+    /// The presumed leader, which is tried first and without a pause.
     hint: Option<P>,
     /// How many of `turn` are still to be tried without a pause.
     fresh: usize,
@@ -42,7 +42,7 @@ pub struct Search<P> {
     pause_ms: u64,
     /// Handshakes since the last session that took too long.
     slow: u32,
-    /// Whose silence is known: a rumour that it leads is old.
+    /// A coordinator known to be unreachable. Redirects to it are stale.
     unreachable: Option<P>,
 }
 
@@ -54,7 +54,7 @@ impl<P> Default for Search<P> {
 }
 
 impl<P: Copy + PartialEq> Search<P> {
-    /// Those that can be tried; who is new among them comes last, who is no longer there is forgotten.
+    /// Sets the coordinators to try. New coordinators go last, and unlisted ones are dropped.
     pub fn set_coordinators(&mut self, peers: &[P]) {
         self.turn.retain(|peer| peers.contains(peer));
         for peer in peers {
@@ -65,30 +65,30 @@ impl<P: Copy + PartialEq> Search<P> {
         self.hint = self.hint.filter(|peer| peers.contains(peer));
     }
 
-    /// A session began there.
+    /// Records that a session with `peer` began.
     pub fn welcomed(&mut self, peer: P) {
         *self = Search { turn: std::mem::take(&mut self.turn), ..Search::default() };
         self.move_front(peer);
     }
 
-    /// The session that had begun ended: whoever led may lead on, and so may anybody else.
+    /// Records the end of a session. The leader may or may not have changed.
     pub fn session_ended(&mut self) {
         self.fresh = self.turn.len();
     }
 
-    /// The session that ended had not been renewed: whoever led is cut off, or stands still.
+    /// Records that a session ended without a lease renewal, so its leader is cut off or frozen.
     pub fn fell_silent(&mut self, peer: P) {
         self.unreachable = Some(peer);
         self.move_back(peer);
     }
 
-    /// The handshake there took too long.
+    /// Records that the handshake with `peer` timed out.
     pub fn slow(&mut self, peer: P) {
         self.slow += 1;
         self.failed(peer);
     }
 
-    /// Nobody answered there, or not as it should.
+    /// Records that `peer` gave no valid answer.
     pub fn failed(&mut self, peer: P) {
         self.unreachable = Some(peer);
         self.tried(peer, PAUSE_MAX_MS);
@@ -104,7 +104,7 @@ impl<P: Copy + PartialEq> Search<P> {
                 self.move_back(peer);
             }
             None => {
-                // Whoever could not be reached may be back by the next round.
+                // The unreachable coordinator may be back by the next round.
                 self.unreachable = None;
                 self.tried(peer, ELECTION_PAUSE_MAX_MS);
             }
@@ -136,7 +136,7 @@ impl<P: Copy + PartialEq> Search<P> {
         }
     }
 
-    /// Whom to try now; `None` if nobody is known.
+    /// Returns the next coordinator to try; `None` if no coordinator is known.
     #[expect(clippy::should_implement_trait, reason = "asked twice it says the same: it is no iterator")]
     pub fn next(&mut self) -> Option<Try<P>> {
         let is_only_one = self.turn.len() < 2;
@@ -188,12 +188,12 @@ mod tests {
         search.failed(p[1]);
         let (second, pause_ms) = tried(&mut search);
         assert_eq!(pause_ms, 0);
-        // It still believes in the old leader, which is known to be gone.
+        // The second coordinator still names the old leader, which is known to be gone.
         search.redirected(second, Some(p[1]));
         let (third, pause_ms) = tried(&mut search);
         assert!(third != second && third != p[1] && pause_ms == 0);
         search.redirected(third, None);
-        // From here on with pauses, and they stay short while somebody answers.
+        // Further tries have pauses, which stay short while a coordinator answers.
         let pauses: Vec<u64> = (0..6)
             .map(|_| {
                 let (peer, pause_ms) = tried(&mut search);

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 
 const SEND_WITHIN: Duration = Duration::from_secs(60);
 const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
-/// Bound the mails that are being sent, and those that wait for that.
+/// Limits on the mails that are being sent and that are queued.
 static SENDING: Semaphore = Semaphore::const_new(4);
 static WAITING: Semaphore = Semaphore::const_new(10_000);
 

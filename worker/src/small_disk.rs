@@ -12,7 +12,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// `None`, with a word on stderr, where this process may not mount: these tests need root.
+    /// `None`, with a message on stderr, where this process may not mount: these tests need root.
     pub fn mount(kib: u32) -> Option<SmallDisk> {
         let directory = tempfile::tempdir().unwrap();
         let size = format!("size={kib}k");
@@ -33,12 +33,12 @@ impl SmallDisk {
         self.path().join("filler")
     }
 
-    /// Takes every byte there is but for about `left`.
+    /// Fills the disk, leaving about `left` bytes free.
     pub fn fill(&self, left: usize) {
         let mut filler = fs::File::create(self.filler()).unwrap();
         while filler.write_all(&[7; 512]).is_ok() {}
         let length = filler.metadata().unwrap().len();
-        // Whole pages are what a tmpfs gives back.
+        // A tmpfs frees only whole pages.
         filler.set_len(length.saturating_sub(left.next_multiple_of(4096) as u64)).unwrap();
     }
 

@@ -1,9 +1,9 @@
-//! Bringing large contents of the own storage to this host, from whoever the coordinator names, and giving them to others
+//! Downloads large files of the cluster's storage from the peers that the coordinator names, and serves them to other peers
 //! (`lote_shared::protocol::swarm`).
 //!
-//! One download of a content at a time serves every task of the host that needs it. It holds a conversation with the
-//! coordinator that welcomed this host, pulls from the first source it is told, and leaves one that falls silent, breaks
-//! off, only waits or sends wrong bytes, for the next that the coordinator names. What has arrived stays.
+//! All tasks of the host that need a file share one download. The download keeps a stream to the coordinator that welcomed this host, and
+//! pulls from the first source named there. It switches to the next source if that one times out, disconnects, stalls or sends wrong bytes.
+//! Chunks already received are kept.
 
 use crate::attempt::own::failed;
 use crate::attempt::transfer::Error;
@@ -23,40 +23,40 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 
-/// Downloads at once of large contents, and as many of bundles, each with a chunk or two in memory. Small files do not wait
-/// for large ones.
+/// The limit on concurrent downloads, each with a chunk or two in memory. Large files and bundles count separately, so that small files do
+/// not wait for large ones.
 const DOWNLOADS_MAX: usize = 8;
 /// Peers that pull from here at once, each with a chunk in memory.
 const PULLS_MAX: usize = 32;
-/// A host that says nothing for so long is left: while it waits itself it says so.
+/// The timeout for a silent source. A source that is itself waiting for data sends keep-alives.
 const SILENCE: Duration = Duration::from_millis(800);
-/// A host that cannot be reached in this time is left.
+/// The timeout for connecting to a source.
 const OPEN_WITHIN: Duration = Duration::from_secs(1);
-/// Chunks between two looks at the plan.
+/// The number of chunks between two checks of the coordinator's plan.
 const PART: usize = 32;
-/// Bytes between two words on how far the download is.
+/// The number of bytes between two progress reports.
 const TELL_EVERY: u64 = 4 * 1024 * 1024;
-/// Sources that may fail one download.
+/// The maximum number of source failures in one download.
 const FAILURES_MAX: usize = 64;
 /// How long the coordinator has to name sources.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Limits of what this host gives and takes, in bytes a second.
+/// This host's upload and download limits, in bytes per second.
 #[derive(Debug, Clone, Default)]
 pub struct Rates {
     pub upload: Rate,
     pub download: Rate,
 }
 
-/// Clones mean the same.
+/// Clones share their state.
 #[derive(Clone)]
 pub struct Swarm {
     network: Network,
     cache: ChunkStore,
-    /// What comes, for peers and for files that are laid down while it does.
+    /// The chunks in transit, which peers and file writers read as they arrive.
     pub(crate) arriving: Arriving,
     rates: Rates,
-    /// Longest silence of a coordinator, whose disk may be busy.
+    /// The timeout for a silent coordinator, whose disk may be busy.
     idle: Duration,
     room: Arc<Semaphore>,
     room_of_bundles: Arc<Semaphore>,
@@ -64,7 +64,7 @@ pub struct Swarm {
 }
 
 impl Rates {
-    /// By bits a second in millions; `None`: as fast as it goes.
+    /// Takes the limits in Mbit/s; `None`: unlimited.
     pub fn of_mbit(upload: Option<u64>, download: Option<u64>) -> Rates {
         let rate = |mbit: Option<u64>| Rate::new(mbit.map(|mbit| mbit.saturating_mul(1_000_000) / 8));
         Rates { upload: rate(upload), download: rate(download) }
@@ -110,7 +110,7 @@ impl Swarm {
         serve_pulls(stream, &self.cache, &self.arriving, &self.rates.upload, || true, first).await
     }
 
-    /// Waits for the content's turn, of which there is one at a time, and for room among the downloads.
+    /// Waits until no other download of this content runs and a download slot is free.
     pub async fn turn(&self, content: ChunkId) -> Result<Turn<'_>, Error> {
         self.turn_in(&self.room, content).await
     }
@@ -141,7 +141,7 @@ impl Swarm {
     }
 }
 
-/// Small contents that are brought together. Whoever needs the same ones in the same order means the same bundle.
+/// Small files that are downloaded together. The same files in the same order give the same bundle on every host.
 #[derive(Debug)]
 pub struct Bundle {
     pub id: ChunkId,
@@ -150,12 +150,12 @@ pub struct Bundle {
 }
 
 impl Bundle {
-    /// Of those that are small; `None` if together they are no more than one small content.
+    /// Bundles the small files among `contents`; `None` if their total is still small.
     pub fn of<'a>(contents: impl Iterator<Item = &'a Manifest>) -> Option<Bundle> {
         let mut hash = blake3::Hasher::new_derive_key("lote 2026-11 bundle of contents");
         let (mut length, mut chunks, mut seen) = (0, Vec::new(), BTreeSet::new());
         for content in contents.filter(|content| (1..LEAST).contains(&content.length)) {
-            // So short a content is one chunk, unless it was put together.
+            // A file this small is a single chunk, unless it was composed from parts.
             if content.tree == Tree::Chunk && seen.insert(content.root) {
                 hash.update(&content.root.0);
                 chunks.push(content.root);
@@ -170,7 +170,7 @@ impl Bundle {
     }
 }
 
-/// The right to bring one content here.
+/// The exclusive right to download one file or bundle.
 pub struct Turn<'a> {
     swarm: &'a Swarm,
     _alone: OwnedMutexGuard<()>,
@@ -178,8 +178,8 @@ pub struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Brings all of the content into the cache, or into a file from which the cache borrows it. False: this coordinator knows
-    /// no swarm, and nothing was done.
+    /// Brings all of the content into the cache, or into a file from which the cache borrows it. False: this coordinator does not support
+    /// the swarm protocol, and nothing was done.
     pub async fn bring(
         self,
         coordinator: PeerId,
@@ -193,7 +193,7 @@ impl Turn<'_> {
         self.download(coordinator, (manifest.root, manifest.length), bring).await
     }
 
-    /// As [`Turn::bring`], of the contents of a bundle.
+    /// As [`Turn::bring`], for the contents of a bundle.
     pub async fn bring_bundle(self, coordinator: PeerId, bundle: &Bundle) -> Result<bool, Error> {
         let bring = async |download: &mut Download| download.get(&bundle.chunks).await;
         self.download(coordinator, (bundle.id, bundle.length), bring).await
@@ -234,18 +234,18 @@ impl Turn<'_> {
     }
 }
 
-/// Bringing one content here.
+/// The state of one download.
 struct Download<'a> {
     swarm: &'a Swarm,
     coordinator: PeerId,
-    /// `None` once it is broken: then the sources that were named must do.
+    /// The stream to the coordinator. `None` once it breaks; the download then uses only the sources that it already knows.
     plan: Option<Patient>,
     /// Still to be tried, best first.
     sources: VecDeque<Source>,
     current: Option<(Source, Puller<Patient>)>,
     target: Option<Arc<Target>>,
     have: u64,
-    /// How far the coordinator knows that it is.
+    /// The progress last reported to the coordinator.
     told: u64,
     failures: usize,
 }
@@ -272,10 +272,10 @@ impl Download<'_> {
         Err(error)
     }
 
-    /// From one source after the other.
+    /// Pulls these chunks, trying the sources in turn.
     async fn pull(&mut self, ids: &[ChunkId]) -> Result<(), fetch::Error> {
         loop {
-            // What is here already needs no source.
+            // Cached chunks need no source.
             if ids.iter().all(|id| self.swarm.cache.contains(*id)) {
                 return Ok(());
             }
@@ -289,7 +289,7 @@ impl Download<'_> {
                 .await;
             let why = match pulled {
                 Ok(()) => return Ok(()),
-                // The own disk: no other source would help.
+                // The local disk failed, so another source would not help.
                 Err(Leave::Broken(fetch::Error::Store(error))) => return Err(error.into()),
                 Err(why) => why,
             };
@@ -346,7 +346,7 @@ impl Download<'_> {
         Ok(false)
     }
 
-    /// Tells how far this host is, if that has become much.
+    /// Reports progress to the coordinator, if enough has arrived since the last report.
     async fn tell(&mut self) {
         let Some(plan) = self.plan.as_mut().filter(|_| self.have >= self.told + TELL_EVERY) else { return };
         self.told = self.have;

@@ -162,7 +162,7 @@ async fn a_restarted_worker_finds_its_tasks_again() {
         .await;
     rig.leader.started(1).await;
     rig.leader.started(2).await;
-    // Ends, is collected, and its report is never acknowledged.
+    // This task ends and is collected, but its report is never acknowledged.
     rig.leader.acknowledges = false;
     assert_eq!(rig.leader.outcome(3).await, exited(0));
     assert_eq!(rig.leader.outcome(4).await, exited(0));
@@ -223,7 +223,7 @@ async fn without_a_lease_tasks_are_killed() {
     assert_eq!(rig.leader.outcome(1).await, expired);
     rig.leader.renews = true;
     rig.leader.run(vec![launch(2, "true")]).await;
-    // Until the next ping is answered, nothing starts; so it may take two.
+    // No task starts until the next ping is answered, so a second attempt may be needed.
     if rig.leader.outcome(2).await != exited(0) {
         tokio::time::sleep(Duration::from_millis(300)).await;
         let mut again = launch(2, "true");
@@ -254,7 +254,7 @@ async fn a_dead_keeper_is_another_boot() {
     rustix::process::kill_process(process, rustix::process::Signal::KILL).unwrap();
     while rig.leader.turn().await {}
     rig.leader.forget_heard();
-    // The pool's start task has changed meanwhile.
+    // The pool's start task has changed since the first grant.
     rig.leader.grants = granted("second");
     rig.leader.greet().await;
     let hello = rig.leader.hello.clone().unwrap();
@@ -288,7 +288,7 @@ async fn nodes_come_and_go() {
     rig.leader.run(vec![launch(1, "sleep 1000")]).await;
     rig.leader.started(1).await;
     rig.leader.say(LeaderMessage::Revoke(NODE)).await;
-    // The same name, given again before the old one is gone.
+    // A node of the same name is granted before the old node is gone.
     let mut again = grant(NodeKey(9), 1, None);
     again.node_id = "tvm-3".into();
     rig.leader.say(LeaderMessage::Grant(again.into())).await;
@@ -378,7 +378,7 @@ async fn a_host_follows_the_leader_and_remembers_who_coordinates() {
     rig.leader.started(1).await;
     rig.leader.started(2).await;
 
-    // Another leads now. The first knows it; the host did not.
+    // A second coordinator leads now. The first coordinator knows that, but the host does not.
     let mut second = Leader::new(rig.identity.peer()).await;
     second.grants = rig.leader.grants.clone();
     second.members = vec![second.member()];
@@ -397,7 +397,7 @@ async fn a_host_follows_the_leader_and_remembers_who_coordinates() {
     second.probe().await;
     second.until("it pings", |leader| leader.pings > pings).await;
 
-    // The first is gone for good, and it is all the new process is given.
+    // The first coordinator is gone for good, and is the only one in the new worker's configuration.
     rig.leader.network.shutdown().await;
     rig.worker.take().unwrap().detach().await;
     rig.worker = Some(worker(rig.directory.path(), &rig.leader, &rig.identity).await);
@@ -409,7 +409,7 @@ async fn a_host_follows_the_leader_and_remembers_who_coordinates() {
     rig.stop().await;
 }
 
-/// What still has to do with the directory: by its command line.
+/// Returns the processes whose command line names the directory.
 fn processes_of(directory: &std::path::Path) -> Vec<String> {
     let directory = directory.to_string_lossy();
     let entries = std::fs::read_dir("/proc").unwrap().flatten();

@@ -40,7 +40,7 @@ impl Bench {
         Bench { directory, connection, seen: Vec::new() }
     }
 
-    /// With its keeper elsewhere; tasks write here.
+    /// Uses the keeper of `config`, while tasks write to the bench's own directory.
     async fn on(config: Config) -> Bench {
         let connection = connect(&config).await.unwrap();
         Bench { directory: tempfile::tempdir().unwrap(), connection, seen: Vec::new() }
@@ -198,7 +198,7 @@ async fn tasks_stand_behind_what_keeps_the_machine_alive() {
     let ours = number("/proc/self/oom_score_adj");
     assert_eq!(number(bench.path("memory.out").to_str().unwrap()), (ours.max(0) + 500).min(1_000));
 
-    // Others than root may be refused, as the kernel counts their wishes; and not every kernel has this.
+    // The kernel rate-limits autogroup changes by non-root users, and some kernels have no autogroups.
     if rustix::process::geteuid().is_root() && Path::new("/proc/self/autogroup").exists() {
         bench.shell("share", "until grep 'nice 5' /proc/self/autogroup; do sleep 0.01; done");
         assert_eq!(bench.exit("share").await.exit_code, 0);
@@ -254,7 +254,7 @@ async fn a_process_of_somebody_else_has_nothing_of_ours_and_says_why_it_cannot_s
     }
     let credentials = Some(Credentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
     let looks = "id -u; id -G; grep SigBlk /proc/self/status; ls /proc/self/fd | wc -l; kill -PIPE $$";
-    // Those that fail do so between those that run, in the same memory.
+    // Failing spawns alternate with successful ones, and all share the keeper's memory.
     for number in 0..50 {
         for (key, arguments) in
             [(format!("runs{number}"), &["sh", "-c", looks][..]), (format!("fails{number}"), &["./script"])]
@@ -307,7 +307,7 @@ async fn leftovers_of_a_normal_exit_are_ended_and_neighbours_live() {
     assert_eq!((exit.exit_code, exit.cause), (3, Cause::Itself), "leftovers don't change the outcome");
     assert_eq!(alive(bench.directory.path(), "main"), Vec::<String>::new());
     let daemons = bench.lines("daemons", 4).await;
-    // The one without environment in a session of its own may be the neighbour's by all that can be known.
+    // The daemon with no environment and its own session may survive, since it could belong to the other attempt.
     assert!(daemons.iter().filter(|process| is_alive(process)).count() <= 1);
     assert!(is_alive(&child));
     bench.send(Request::End { key: "neighbour".into(), grace_ms: 1000 });
@@ -403,7 +403,7 @@ async fn a_dead_keeper_leaves_no_process_and_its_exits_are_found_again() {
     bench.shut_down().await;
 }
 
-/// Without its marker in its environment a process is only known by what the keeper wrote down.
+/// Without its marker in its environment a process is only known by the id that the keeper recorded.
 #[tokio::test]
 async fn the_next_keeper_knows_main_processes_by_their_ids() {
     let mut bench = Bench::new().await;
@@ -416,7 +416,7 @@ async fn the_next_keeper_knows_main_processes_by_their_ids() {
     bench.shut_down().await;
 }
 
-/// As root in a container: no control groups, and the rights that docker leaves. What shows other users' processes is not among them.
+/// Imitates root in a container: no control groups, and docker's default capabilities, which lack `CAP_SYS_PTRACE`.
 const CONTAINED: &str = r#"
     umount --all --lazy --types cgroup2
     rights=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,+net_bind_service,+net_raw
@@ -454,7 +454,7 @@ async fn a_keeper_in_a_container_knows_whose_processes_are() {
     bench.connection = connect(&config).await.unwrap();
     assert!(!is_alive(&neighbour[0]), "no attempt runs twice");
 
-    // Memory that five processes share is there once.
+    // Memory that five processes share counts once.
     let forks = r#"perl -e '$_ = "x"; $_ x= 100 << 20; for $n (1 .. 4) { fork or last } sleep 2; exit 7'"#;
     start(&bench, "forks", forks, Some(400));
     let exit = bench.exit("forks").await;
@@ -462,7 +462,7 @@ async fn a_keeper_in_a_container_knows_whose_processes_are() {
     bench.shut_down().await;
 }
 
-/// Some exit is always held on a busy host: its outputs are on their way.
+/// A busy host always has an unacknowledged exit, whose outputs are still uploading.
 #[tokio::test]
 async fn records_of_exits_go_although_one_is_held() {
     let mut bench = Bench::new().await;
@@ -506,7 +506,7 @@ async fn the_deadline_kills_without_a_worker() {
     bench.shell("fenced", "trap '' TERM; setsid sleep 1000 & while :; do sleep 0.05; done");
     let at_ms = boottime_ms() + 700;
     bench.send(Request::Deadline { at_ms, lease_ms: 60_000 });
-    // No word to the keeper from here on, as if this worker were stopped; only reading.
+    // From here on the test only reads and sends nothing to the keeper, like a stopped worker.
     let exit = bench.exit("fenced").await;
     assert_eq!((exit.cause, exit.exit_code), (Cause::Deadline, 137));
     assert!(exit.ended_ms >= at_ms);
@@ -584,8 +584,8 @@ async fn a_full_disk_loses_no_exit() {
     let mut bench = Bench::on(config(disk.path())).await;
     let log = disk.path().join("keeper/keeper.log");
     disk.fill(0);
-    // More than the page that the files have already. Some leave a process behind: the warden looks for those while
-    // others are being started, which are none of theirs.
+    // These records exceed the page that the files already have. Some attempts leave a process behind, and the warden must not mistake
+    // other attempts' starting processes for such leftovers.
     let keys: Vec<String> = (0..200).map(|n| format!("{n}-{}", "k".repeat(90))).collect();
     for (n, key) in keys.iter().enumerate() {
         match n % 20 {
@@ -599,7 +599,7 @@ async fn a_full_disk_loses_no_exit() {
     bench.spawn(&"k".repeat(110), &["no-such-program"]);
     assert_eq!(bench.failure(&"k".repeat(110)).await.0, SpawnError::NotFound);
     disk.make_room();
-    // Once there is room the keeper writes down what it holds, so that now it may die.
+    // Once the disk has space, the keeper records its exits, so they survive its death.
     let started = Instant::now();
     while !std::fs::read_to_string(&log).unwrap().contains("recorded late") {
         assert!(started.elapsed() < PATIENCE, "nothing is recorded");
@@ -616,7 +616,7 @@ async fn a_full_disk_loses_no_exit() {
     bench.shut_down().await;
 }
 
-/// A worker that comes back finds the terminal, and with it what was written meanwhile.
+/// A reconnecting worker finds the terminal, with the output written in its absence.
 #[tokio::test]
 async fn a_terminal_outlives_the_connection() {
     let mut bench = Bench::new().await;
@@ -637,7 +637,7 @@ async fn a_terminal_outlives_the_connection() {
     terminals::resize(&found, 30, 99).unwrap();
     rustix::io::write(&found, b"hello\n").unwrap();
     assert_eq!(bench.exit("t").await.exit_code, 0);
-    // Reading ends with an error once no program has it.
+    // Reading ends with an error once no program has the terminal open.
     let mut said = Vec::new();
     let _ = std::io::Read::read_to_end(&mut std::fs::File::from(found), &mut said);
     let said = String::from_utf8(said).unwrap();

@@ -307,7 +307,7 @@ async fn small_files_go_up_in_one_request() {
         output("nothing*", url, ""),
     ];
     assert_eq!(task.upload(&files).await, None);
-    // Several go up at a time.
+    // Uploads run concurrently, so their order varies.
     let mut puts = puts(&server);
     puts.sort_by(|(one, _), (other, _)| one.cmp(other));
     let names: Vec<&str> = puts.iter().map(|(path, _)| path.as_str()).collect();

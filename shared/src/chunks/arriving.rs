@@ -1,12 +1,10 @@
-//! Chunks on their way to this machine, which others may already have in part.
+//! Chunks that are still being downloaded, whose first units can already be forwarded.
 //!
-//! Whoever receives a chunk begins it here and adds each unit as it is verified; whoever is asked for it meanwhile passes
-//! on what there is. A chunk that was begun and left unfinished goes on where it was when the next source sends it: its
-//! units are the same bytes whoever they come from. What turns out to be wrong is given up, and so is what nobody brings
-//! any more; whoever passes it on breaks off then.
+//! The receiver registers a chunk here and adds each unit once it is verified, so that senders can forward it. An interrupted chunk resumes
+//! from the next source, since every source has the same bytes. A chunk is abandoned if it proves wrong or no download needs it any more;
+//! forwarding it then fails.
 //!
-//! The last chunks that came are kept for a while after they are in the store: whoever is just behind, a peer or the file
-//! that is laid down, has them without reading and verifying them again.
+//! The latest chunks stay in memory after they are stored, so that a peer or file writer just behind need not read and verify them again.
 
 use super::seal::Seal;
 use super::tree::ChunkId;
@@ -16,17 +14,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Unfinished chunks that are kept; each holds up to 1 MiB. Above it the smallest name gives way.
+/// The maximum number of unfinished chunks, each up to 1 MiB. Above it, the chunk with the smallest id is evicted.
 const PARTIAL_MAX: usize = 64;
-/// Finished chunks that are kept, likewise.
+/// The maximum number of finished chunks to keep in memory.
 const FINISHED_MAX: usize = 8;
 
-/// One chunk, from its first unit on.
+/// The units of one chunk that have arrived so far.
 #[derive(Debug)]
 pub struct Partial {
     pub seal: Seal,
     bytes: Mutex<Vec<Bytes>>,
-    /// Units that are here; `None` once it is given up.
+    /// The number of units received; `None` once the chunk is abandoned.
     units: watch::Sender<Option<usize>>,
 }
 
@@ -35,12 +33,12 @@ impl Partial {
         Partial { seal, bytes: Mutex::new(Vec::new()), units: watch::Sender::new(Some(0)) }
     }
 
-    /// Told how many units are here, and `None` once no more will come.
+    /// Watches the number of units received, which becomes `None` if the chunk is abandoned.
     pub fn watch(&self) -> watch::Receiver<Option<usize>> {
         self.units.subscribe()
     }
 
-    /// Adds a unit that was verified; one that is here already, or comes too early, changes nothing.
+    /// Adds a verified unit. Duplicate and out-of-order units are ignored.
     pub fn push(&self, index: usize, unit: Bytes) {
         let mut bytes = self.bytes.lock();
         let is_next = *self.units.borrow() == Some(index);
@@ -54,7 +52,7 @@ impl Partial {
         self.units.send_replace(None);
     }
 
-    /// A unit that is here.
+    /// Returns a unit, if it has arrived.
     pub fn unit(&self, index: usize) -> Option<Bytes> {
         self.bytes.lock().get(index).cloned()
     }
@@ -69,20 +67,20 @@ impl Partial {
 #[derive(Debug, Default)]
 struct State {
     chunks: BTreeMap<ChunkId, Arc<Partial>>,
-    /// Those that came last and are in the store.
+    /// The latest chunks, which are already in the store.
     finished: VecDeque<(ChunkId, Arc<Partial>)>,
-    /// Transfers that may begin any chunk.
+    /// The number of running transfers, each of which may still deliver any chunk.
     transfers: usize,
 }
 
-/// All chunks on their way. Clones mean the same.
+/// All chunks in transit. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct Arriving {
     state: Arc<Mutex<State>>,
     changed: Arc<watch::Sender<u64>>,
 }
 
-/// As long as it lives, chunks that are not here may still come.
+/// While this guard exists, missing chunks may still arrive.
 #[derive(Debug)]
 pub struct Transfer(Arriving);
 
@@ -105,20 +103,20 @@ impl Arriving {
         Transfer(self.clone())
     }
 
-    /// Whether what is not here may still come.
+    /// Whether missing chunks may still arrive.
     pub fn is_expecting(&self) -> bool {
         self.state.lock().transfers > 0
     }
 
-    /// The chunk of this name as far as it is here, if it is on its way or came just now.
+    /// Returns the received part of a chunk that is in transit or has just arrived.
     pub fn get(&self, id: ChunkId) -> Option<Arc<Partial>> {
         let state = self.state.lock();
         let finished = || state.finished.iter().find(|(finished, _)| *finished == id).map(|(_, chunk)| chunk);
         state.chunks.get(&id).or_else(finished).cloned()
     }
 
-    /// The chunk of this name with what is here of it. A unit of it must have been verified by this seal: until then a
-    /// wrong place or length in it goes unnoticed. An earlier seal that says something else gives way.
+    /// Starts or resumes a chunk. The caller must have verified a unit against `seal`, because only that reveals a wrong offset or length.
+    /// An earlier entry with a different seal is replaced.
     pub fn begin(&self, id: ChunkId, seal: &Seal) -> Arc<Partial> {
         let mut state = self.state.lock();
         if let Some(chunk) = state.chunks.get(&id)
@@ -139,7 +137,7 @@ impl Arriving {
         chunk
     }
 
-    /// The chunk is in the store.
+    /// Records that the chunk is in the store.
     pub fn end(&self, id: ChunkId) {
         let mut state = self.state.lock();
         if let Some(chunk) = state.chunks.remove(&id)
@@ -154,7 +152,7 @@ impl Arriving {
         self.tell();
     }
 
-    /// It came out that the chunk is not what it was said to be.
+    /// Abandons a chunk that failed verification.
     pub fn give_up(&self, id: ChunkId, chunk: &Arc<Partial>) {
         chunk.give_up();
         let mut state = self.state.lock();
@@ -165,7 +163,7 @@ impl Arriving {
         self.tell();
     }
 
-    /// Told when a chunk begins or ends, and when a transfer ends.
+    /// Notifies the receiver when a chunk begins or ends, and when a transfer ends.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
@@ -221,7 +219,7 @@ mod tests {
         let again = arriving.begin(id, &seal);
         assert_eq!(*again.watch().borrow(), Some(1));
         assert_eq!(again.unit(0).as_deref(), Some(&bytes[..UNIT]));
-        // The wrong one was replaced already: giving it up takes nothing away.
+        // The wrong chunk was already replaced, so abandoning it has no effect.
         arriving.give_up(id, &wrong);
         assert!(arriving.get(id).is_some());
         arriving.give_up(id, &right);

@@ -1,8 +1,8 @@
-//! Chunks that a cache has only in the file of a task, for now.
+//! Borrowed chunks: chunks that the cache reads from a task's file until it has its own copy.
 //!
-//! Where the file system cannot share blocks, content that comes for a task is written once: into the task's file. The cache
-//! reads it there until there is time to copy it ([`ChunkStore::settle`]). The task may do with its file what it likes: each read is
-//! verified, and what is no longer the chunk is forgotten, as if it had never been here. Nothing of this survives a crash.
+//! Where the file system cannot share blocks, content that comes for a task is written once: into the task's file. The cache reads it there
+//! until there is time to copy it ([`ChunkStore::settle`]). The task may do with its file what it likes: each read is verified, and a
+//! modified chunk is dropped from the cache. Nothing of this survives a crash.
 
 use super::seal::Seal;
 use super::store::read_units;
@@ -16,19 +16,19 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// Chunks that a store borrows at once, a few more where several contents come; the others go into its own folder.
+/// The limit on borrowed chunks, which concurrent downloads may exceed slightly. Further chunks go into the store's folder.
 const BORROWED_MAX: usize = 4096;
 
-/// Where a chunk lies that is not in the store's folder.
+/// The location of a borrowed chunk.
 #[derive(Debug, Clone)]
 struct Loan {
-    /// Open for reading only, so that a program in it can be started.
+    /// Read-only, because a file that is open for writing cannot be executed.
     file: Arc<File>,
     start: u64,
     seal: Arc<Seal>,
 }
 
-/// What a store borrows.
+/// A store's borrowed chunks.
 #[derive(Debug, Default)]
 pub(super) struct Borrowed(Mutex<BTreeMap<ChunkId, Loan>>);
 
@@ -41,7 +41,7 @@ impl Borrowed {
         self.0.lock().get(&id).map(|loan| Seal::clone(&loan.seal))
     }
 
-    /// Verified bytes, all of them without a range; `None` if nothing is borrowed, or no longer what it was.
+    /// Reads and verifies a range, or the whole chunk. `None` if the chunk is not borrowed or was modified.
     pub(super) fn read(
         &self,
         id: ChunkId,
@@ -51,7 +51,7 @@ impl Borrowed {
         match read_units(&loan.file, loan.start, &loan.seal, range.unwrap_or(0..loan.seal.length)) {
             Ok(Some(bytes)) => Ok(Some((bytes, Seal::clone(&loan.seal)))),
             Err(error @ Error::OutOfRange { .. }) => Err(error),
-            // Its task has changed the file: hardly anything of it will be what it was.
+            // The task has modified the file, so its other chunks are probably invalid too.
             Ok(None) | Err(_) => {
                 self.0.lock().retain(|_, other| !Arc::ptr_eq(&other.file, &loan.file));
                 Ok(None)
@@ -64,30 +64,30 @@ impl Borrowed {
     }
 }
 
-/// A file that takes the chunks of a content as they come.
+/// A task's file into which chunks are written as they arrive.
 #[derive(Debug)]
 pub struct Target {
     writing: File,
     reading: Arc<File>,
-    /// Where those that come next belong; one that belongs to several places is in one of them.
+    /// The positions of the expected chunks. A chunk that occurs several times has only one of its positions.
     expected: Mutex<BTreeMap<ChunkId, Piece>>,
-    /// Where those lie that were written and not yet asked for.
+    /// The offsets of chunks that were written and not yet claimed by `take`.
     placed: Mutex<BTreeSet<u64>>,
 }
 
 impl Target {
-    /// Twice the same file.
+    /// `writing` and `reading` must refer to the same file.
     pub fn new(writing: File, reading: File) -> Target {
         let (expected, placed) = (Mutex::default(), Mutex::default());
         Target { writing, reading: Arc::new(reading), expected, placed }
     }
 
-    /// What comes next, instead of what was expected before.
+    /// Replaces the set of expected chunks.
     pub fn expect(&self, pieces: &[Piece]) {
         *self.expected.lock() = pieces.iter().map(|piece| (piece.id, *piece)).collect();
     }
 
-    /// Writes a verified chunk, which the store has from then on; false if it has no place here, or the store no room.
+    /// Writes a verified chunk and lends it to the store. False if the chunk is not expected or the store can borrow no more.
     pub(super) fn place(
         &self,
         store: &ChunkStore,
@@ -114,14 +114,14 @@ impl Target {
         Ok(true)
     }
 
-    /// Whether the chunk that belongs here was written. Each is asked for once.
+    /// Whether the chunk at this offset was written. Returns true only once per chunk.
     pub fn take(&self, start: u64) -> bool {
         self.placed.lock().remove(&start)
     }
 }
 
 impl ChunkStore {
-    /// Whether there is something to copy.
+    /// Whether any borrowed chunks remain to be copied.
     pub fn borrows(&self) -> bool {
         !self.inner().borrowed.0.lock().is_empty()
     }
@@ -134,7 +134,7 @@ impl ChunkStore {
             let mut group = self.cache_group();
             let kept = group.write(id, &seal, &[bytes]).and_then(|()| group.commit());
             if kept.is_err() {
-                // The disk may be full of files that are deleted but for what is borrowed.
+                // The disk may be full of deleted files that only the borrowed chunks keep open.
                 borrowed.0.lock().clear();
             }
             borrowed.forget(id);
@@ -157,7 +157,7 @@ mod tests {
         let (writing, reading) = (File::create_new(&path).unwrap(), File::open(&path).unwrap());
         let target = Target::new(writing, reading);
         let bytes: Vec<u8> = (0..CHUNK).map(|n| (n / 7) as u8).collect();
-        // Of a content that was put together: its place is not the one in its name.
+        // As in a composed file, the chunk's offset differs from the offset that its id was hashed with.
         let (id, seal) = Seal::of(&bytes, Position::Part { offset: 0 });
         target.expect(&[Piece { id, start: CHUNK as u64, length: CHUNK as u64 }]);
         let units: Vec<Bytes> = bytes.chunks(UNIT).map(Bytes::copy_from_slice).collect();
@@ -177,7 +177,7 @@ mod tests {
         assert!(store.read(id).unwrap().0 == bytes);
         assert!(store.read_range(id, 77..UNIT + 99).unwrap() == bytes[77..UNIT + 99]);
         assert!(matches!(store.read_range(id, 0..CHUNK + 1), Err(Error::OutOfRange { .. })));
-        // The task may be long over.
+        // The task may have ended long ago, and its file be deleted.
         std::fs::remove_file(file).unwrap();
         assert!(store.settle().unwrap() && !store.settle().unwrap() && !store.borrows());
         assert!(store.path(id).exists() && store.read(id).unwrap().0 == bytes);

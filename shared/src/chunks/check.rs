@@ -1,4 +1,4 @@
-//! Whether a manifest that somebody else made is true of the chunks that are here.
+//! Verifies a peer's manifest against the local chunks.
 
 use super::list::Node;
 use super::manifest::{Manifest, Tree};
@@ -6,8 +6,8 @@ use super::store::Group;
 use super::tree::{CHUNK, Folder, Position};
 use super::{ChunkStore, Error};
 
-/// Most chunks of a manifest that is checked: 4 TiB in whole ones. A list can name the same node many times, so
-/// its own size bounds nothing.
+/// The maximum number of chunks in a checked manifest: 4 TiB of full chunks. A list can name the same node many times, so its own size
+/// bounds nothing.
 const CHUNKS_MAX: u64 = 4 * 1024 * 1024;
 
 /// Checks that every chunk of the manifest is here, that lengths add up, and that a plain file's chunks lie at their

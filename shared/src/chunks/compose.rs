@@ -12,10 +12,10 @@ use super::{ChunkStore, Error};
 use std::io::Read;
 use std::ops::Range;
 
-/// Results up to this length are always written anew: it costs less than the list saves.
+/// Results up to this length are always rewritten, which is cheap at this size.
 const RECUT_ALWAYS: u64 = 4 * 1024 * 1024;
 
-/// A part of a file. Best cut where that file's chunks end, as parts that were composed before are.
+/// A part of a file. It should start and end at chunk boundaries, as previously composed parts do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
     pub manifest: Manifest,
@@ -65,7 +65,7 @@ pub fn compose(store: &ChunkStore, parts: &[Part]) -> Result<Manifest, Error> {
     }
 }
 
-/// Whether the part begins or ends inside a chunk: it was written anew before, and its edges with it.
+/// Whether the part begins or ends inside a chunk, which happens if its file was rewritten with new chunk boundaries.
 fn cuts_chunks(store: &ChunkStore, part: &Part) -> Result<bool, Error> {
     let end = part.range.end;
     for edge in [part.range.start..part.range.start + 1, end - 1..end] {

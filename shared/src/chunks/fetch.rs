@@ -1,8 +1,7 @@
-//! The calling side of `/lote/data/1`: bringing content here, and giving content away.
+//! The client side of `/lote/data/1`: downloads and uploads of content.
 //!
-//! Works over any stream, one conversation at a time. Everything that arrives is verified, unit by unit, before it
-//! is stored; a peer that sends anything else is an error and its chunk is not kept. What is here already is not
-//! asked for again, so a fetch that broke off goes on where it was.
+//! Works over any stream, one conversation at a time. Everything that arrives is verified, unit by unit, before it is stored; a peer that
+//! sends anything else is an error and its chunk is not kept. Chunks already in the store are skipped, so an interrupted fetch resumes.
 
 use super::list::Node;
 use super::manifest::Manifest;
@@ -16,7 +15,7 @@ use crate::protocol::data::{self, BlobHeaders, Request, Response, StreamError};
 use std::collections::VecDeque;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Chunks asked for ahead on one stream.
+/// The number of pipelined chunk requests on one stream.
 const WINDOW: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +27,7 @@ pub enum Error {
     /// The peer refused.
     #[error(transparent)]
     Refused(data::Error),
-    /// The peer sent bytes that do not belong to the chunk that was asked for: it is wrong or worse.
+    /// The peer sent bytes that do not belong to the chunk that was asked for: it is faulty or malicious.
     #[error("the peer sent a wrong chunk {id}: {why}")]
     WrongChunk { id: ChunkId, why: &'static str },
     #[error("the peer answered out of turn or stopped")]
@@ -54,13 +53,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Client { stream }
     }
 
-    /// Tells the peer that this was all; the stream may be closed then.
+    /// Tells the peer that no more requests follow; the stream may be closed then.
     pub async fn end(&mut self) {
         let _ = self.stream.write_all(&codec::END_MARK).await;
         let _ = self.stream.flush().await;
     }
 
-    /// Gives the stream back, to be ended in its own way.
+    /// Returns the stream, for the caller to close.
     pub fn into_inner(self) -> S {
         self.stream
     }
@@ -78,7 +77,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// What a URL of the peer's storage names.
+    /// Resolves a URL of the peer's storage to its blob.
     pub async fn resolve(&mut self, url: &str) -> Result<data::Blob, Error> {
         match self.ask(&Request::Resolve { url: url.to_owned() }).await? {
             Response::Resolved(blob) if blob.manifest.is_plausible() => Ok(blob),
@@ -102,7 +101,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// Asks for a chunk unless it is here or on its way; takes in older answers to keep the window.
+    /// Requests a chunk unless it is stored or already requested. Reads earlier responses to stay within the window.
     async fn want(&mut self, wanted: &mut PendingChunks, id: ChunkId) -> Result<(), Error> {
         if wanted.store.contains(id) || wanted.asked.contains(&id) {
             return Ok(());
@@ -113,7 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(())
     }
 
-    /// Takes in answers until only so many are outstanding.
+    /// Reads responses until only `left` are outstanding.
     async fn drain(&mut self, wanted: &mut PendingChunks, left: usize) -> Result<(), Error> {
         while wanted.asked.len() > left {
             let Some(id) = wanted.asked.front().copied() else { break };
@@ -127,7 +126,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(())
     }
 
-    /// Gives every chunk of a manifest that the peer lacks to it.
+    /// Uploads the chunks of a manifest that the peer lacks.
     pub async fn give(&mut self, store: &ChunkStore, manifest: &Manifest) -> Result<(), Error> {
         let (reading, manifest) = (store.clone(), *manifest);
         let list = move || {
@@ -163,7 +162,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// Has everything that was given, and everything that was there already, put on stable storage.
+    /// Asks the peer to make the uploaded chunks durable, and the chunks that it already had.
     pub async fn keep(&mut self) -> Result<(), Error> {
         match self.ask(&Request::Keep).await? {
             Response::Kept => Ok(()),
@@ -171,7 +170,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// One chunk, verified.
+    /// Fetches and verifies one chunk.
     pub async fn chunk(&mut self, id: ChunkId) -> Result<(Vec<u8>, Seal), Error> {
         match self.ask(&Request::Chunk { id }).await? {
             Response::Chunk { length, trailer } => {
@@ -181,8 +180,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// Makes the content the blob at a URL, after [`Client::give`]; as the output of an attempt only while that is the
-    /// latest one. Gives its ETag.
+    /// Commits the content as the blob at a URL, after [`Client::give`], and returns its ETag. Only a task's latest attempt may commit
+    /// output.
     pub async fn commit(
         &mut self,
         url: &str,
@@ -223,7 +222,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Client<S> {
     }
 }
 
-/// Brings chunks out of one conversation.
+/// Fetches chunks over one stream.
 struct Fetch<'a, S> {
     client: &'a mut Client<S>,
     store: &'a ChunkStore,
@@ -240,16 +239,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Get for Fetch<'_, S> {
     }
 }
 
-/// Whoever can bring chunks of these names into the store, in this order; those that are there may be passed over.
+/// A source that fetches the given chunks into the store, in order. It may skip chunks that are already stored.
 pub trait Get {
     fn get(&mut self, ids: &[ChunkId]) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Told where the chunks lie that are asked for next.
+    /// Announces the file positions of the chunks that will be requested next.
     fn expect(&mut self, _pieces: &[Piece]) {}
 }
 
-/// Walks over a content from its beginning and has every chunk of it brought here, those of one list node together, in the
-/// order of the file.
+/// Fetches all chunks of a file in order, in one batch per list node.
 pub async fn bring(store: &ChunkStore, manifest: &Manifest, from: &mut impl Get) -> Result<(), Error> {
     if !manifest.is_plausible() {
         return Err(Error::BadManifest);
@@ -338,7 +336,7 @@ pub async fn receive_chunk(
     Ok((bytes, seal))
 }
 
-/// The seal of a chunk that a peer announces with these words; the units are still to be checked.
+/// Decodes the seal that a peer announces for a chunk. The units still have to be checked.
 pub(super) fn announced(id: ChunkId, length: u32, trailer: &[u8]) -> Result<Seal, Error> {
     let wrong = |why| Error::WrongChunk { id, why };
     let length = length as usize;

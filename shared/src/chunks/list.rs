@@ -10,7 +10,7 @@
 use super::manifest::DEPTH_MAX;
 use super::tree::{CHUNK, ChunkId};
 
-/// Most entries of a node.
+/// The maximum number of entries in a node.
 pub const FAN_OUT: usize = 4096;
 
 const MAGIC: [u8; 4] = *b"LLN1";
@@ -146,7 +146,7 @@ impl Builder {
         }
     }
 
-    /// Stores what is unfinished and gives the top node and its depth; `None` if nothing was pushed.
+    /// Stores the unfinished nodes and returns the top node and its depth; `None` if nothing was pushed.
     pub fn finish<E>(
         mut self,
         put: &mut impl FnMut(Vec<u8>) -> Result<ChunkId, E>,

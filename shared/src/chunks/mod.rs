@@ -50,7 +50,7 @@ pub use write::{FileWriter, Tap, Upload};
 pub enum Error {
     #[error("chunk {0} is not here")]
     Missing(ChunkId),
-    /// The bytes do not belong to the name. Never served; the file was moved aside.
+    /// The bytes do not match the chunk's hash. Never served; the file was moved aside.
     #[error("chunk {id} is damaged: {why}")]
     Damaged { id: ChunkId, why: &'static str },
     /// A list that does not fit the manifest that names it.
@@ -60,7 +60,7 @@ pub enum Error {
     OutOfRange { start: u64, end: u64, length: u64 },
     #[error("{what} failed: {source}")]
     Io { what: &'static str, source: std::io::Error },
-    /// [`store::Room`] has none: why, and what helps.
+    /// [`store::Room`] refused the write. The text gives the reason and a remedy.
     #[error("{0}")]
     Full(String),
     /// The thread that worked for an asynchronous caller ended; the process is stopping or it panicked.

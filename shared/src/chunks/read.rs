@@ -98,7 +98,7 @@ impl Walk {
     }
 }
 
-/// A stored file as a seekable one. It keeps one chunk in memory, so short reads in a row are cheap.
+/// A seekable reader of a stored file. It keeps one chunk in memory, so consecutive short reads are cheap.
 pub struct Reader {
     store: ChunkStore,
     manifest: Manifest,

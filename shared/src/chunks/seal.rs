@@ -5,9 +5,9 @@
 //! [whole u8][version u8][0 u16][magic 8 bytes]          integers little-endian
 //! ```
 //!
-//! With the trailer a chunk file can be checked with nothing but its name: the unit values fold to the name, and
-//! each unit hashes to its value at the offset that the trailer claims. A wrong offset, length or value can only
-//! lead to a mismatch. The data come first so that a file of one chunk can be laid down by reference.
+//! With the trailer a chunk file can be checked with nothing but its name: the unit values fold to the name, and each unit hashes to its
+//! value at the offset that the trailer claims. A wrong offset, length or value can only lead to a mismatch. The data come first so that a
+//! file of one chunk can be created as a reflink.
 
 use super::tree::{self, CHUNK, ChunkId, Position, UNIT};
 
@@ -18,12 +18,12 @@ pub const FIXED: usize = 24;
 /// Largest trailer.
 pub const MAX: usize = FIXED + 32 * (CHUNK / UNIT);
 
-/// What the trailer says.
+/// The decoded trailer of a chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seal {
     pub position: Position,
     pub length: usize,
-    /// Values of the units, at least one.
+    /// The hashes of the units, at least one.
     pub units: Vec<ChunkId>,
 }
 
@@ -41,7 +41,7 @@ pub fn trailer_length(length: usize) -> usize {
 }
 
 impl Seal {
-    /// Seals these bytes; also gives their name.
+    /// Computes the id and the seal of a chunk.
     pub fn of(chunk: &[u8], position: Position) -> (ChunkId, Seal) {
         let units = tree::unit_values(chunk, position);
         // There is at least one unit, so there is something to fold.
@@ -141,7 +141,7 @@ mod tests {
                 let mut bad = tail.clone();
                 bad[bit / 8] ^= 1 << (bit % 8);
                 if let Ok(seal) = Seal::decode(id, &bad, file_length) {
-                    // Only a changed place gets this far, and then no unit fits.
+                    // Only a corrupted offset still decodes, and then no unit verifies.
                     let fits = (0..seal.units.len()).all(|i| seal.check_unit(i, &data[seal.unit_range(i)]));
                     assert!(!fits, "bit {bit} of length {length}");
                 }

@@ -26,26 +26,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 
-/// Read at a time of what is compared.
+/// The read size for comparing a stored chunk with new bytes.
 const COMPARED_BYTES: usize = 64 * 1024;
 /// Chunk files that are made durable together; bounds the files a writer holds open.
 const GROUP: usize = 32;
 /// Threads that flush one group: file systems join concurrent flushes into few journal commits.
 const FLUSH_THREADS: usize = 4;
 
-/// Where chunks come from that are not here.
+/// A source for chunks that are missing locally.
 pub trait Elsewhere: Send + Sync + std::fmt::Debug {
-    /// A verified chunk; `None` if nobody has it in a bounded time. Blocks.
+    /// Fetches a verified chunk; `None` if no peer delivers it in time. Blocks.
     fn fetch(&self, id: ChunkId) -> Option<(Vec<u8>, Seal)>;
 }
 
-/// Whoever keeps a part of the disk for something else than chunks.
+/// A guard that reserves part of the disk for data other than chunks.
 pub trait Room: Send + Sync + std::fmt::Debug {
-    /// [`Error::Full`] unless so many more bytes may be written.
+    /// Fails with [`Error::Full`] unless `bytes` more may be written.
     fn ask(&self, bytes: u64) -> Result<(), Error>;
 }
 
-/// The folder; clone freely.
+/// A handle to a folder of chunks. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ChunkStore {
     inner: Arc<Inner>,
@@ -60,22 +60,22 @@ pub(super) struct Inner {
     root: PathBuf,
     /// Makes temporary names unique in this process; `tmp/` is emptied at open.
     next_temporary: AtomicU64,
-    /// Held while a chunk gets its name and while a damaged one loses it.
+    /// Held while a chunk file is renamed into place, or a damaged one is moved aside.
     names: Mutex<()>,
     holds: Mutex<Holds>,
-    /// A chunk was refused for want of room.
+    /// Notified when a chunk is refused for lack of disk space.
     refused: Notify,
     pub(super) borrowed: Borrowed,
 }
 
-/// Work under way that may have met chunks which no record refers to yet: when each began, oldest first.
+/// The start times of the open holds, oldest first. Their owners may use chunks that no record refers to yet.
 #[derive(Debug, Default)]
 struct Holds {
     next: u64,
     open: BTreeMap<u64, Instant>,
 }
 
-/// Keeps whatever is written or met since [`ChunkStore::hold`] from the collector, until it is dropped.
+/// Until dropped, protects the chunks written or reused since [`ChunkStore::hold`] from garbage collection.
 #[derive(Debug)]
 pub struct Hold {
     inner: Arc<Inner>,
@@ -92,7 +92,7 @@ impl Drop for Hold {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Listed {
     pub id: ChunkId,
-    /// When it was last written or met by a writer.
+    /// When the chunk was last written or reused by a writer.
     pub written: SystemTime,
     /// Bytes of its file.
     pub bytes: u64,
@@ -133,29 +133,29 @@ impl ChunkStore {
         Ok(ChunkStore { inner: Arc::new(inner), elsewhere: None, keeps_fetched: true, room: None })
     }
 
-    /// Whether such a folder is there.
+    /// Whether a chunk store exists at `root`.
     pub fn is_at(root: &Path) -> bool {
         root.ends_with("chunks") && ["chunks", "damaged"].iter().all(|part| root.join(part).is_dir())
     }
 
-    /// The same folder, whose reads fetch what is missing or damaged here, and keep it if they can.
+    /// Returns a handle whose reads fetch missing or damaged chunks from `elsewhere`, and store them if possible.
     pub fn with_elsewhere(&self, elsewhere: Arc<dyn Elsewhere>) -> ChunkStore {
         ChunkStore { elsewhere: Some(elsewhere), ..self.clone() }
     }
 
-    /// The same folder, whose reads keep nothing that they fetch.
+    /// Returns a handle whose reads do not store the chunks that they fetch.
     #[must_use]
     pub fn without_keeping(&self) -> ChunkStore {
         ChunkStore { keeps_fetched: false, ..self.clone() }
     }
 
-    /// The same folder, whose durable groups ask before they write a chunk.
+    /// Returns a handle whose durable groups check `room` before they write a chunk.
     #[must_use]
     pub fn with_room(self, room: Arc<dyn Room>) -> ChunkStore {
         ChunkStore { room: Some(room), ..self }
     }
 
-    /// The same folder, and only it.
+    /// Returns a handle that reads only local chunks.
     pub fn local(&self) -> ChunkStore {
         ChunkStore { elsewhere: None, ..self.clone() }
     }
@@ -164,7 +164,7 @@ impl ChunkStore {
         &self.inner
     }
 
-    /// Reads, or takes the answer from another copy of the chunk.
+    /// Reads locally, and falls back to a remote copy of the chunk.
     fn reading<T>(
         &self,
         id: ChunkId,
@@ -194,7 +194,7 @@ impl ChunkStore {
         result
     }
 
-    /// Has a chunk lie here that is missing or damaged, for whoever needs more than its bytes.
+    /// Fetches and stores a missing or damaged chunk, for callers that need its file and not just its bytes.
     pub fn bring(&self, id: ChunkId) -> Result<(), Error> {
         let mut group = self.group();
         group.bring(id)?;
@@ -216,7 +216,7 @@ impl ChunkStore {
         self.folder(id.0[0]).join(id.to_string())
     }
 
-    /// Whether the chunk is here. Says nothing about its bytes; reading does.
+    /// Whether the chunk is stored. Only reading verifies its bytes.
     pub fn contains(&self, id: ChunkId) -> bool {
         self.inner.borrowed.contains(id) || self.path(id).is_file()
     }
@@ -279,7 +279,7 @@ impl ChunkStore {
     /// Moves a chunk that failed verification aside, so that a later write of it puts a good one in its place.
     fn damaged(&self, id: ChunkId, why: &'static str) -> Error {
         let _names = self.inner.names.lock();
-        // Somebody may have replaced it meanwhile; only what is bad now is moved.
+        // Check again, because a writer may have just replaced the chunk with a good copy.
         let is_bad = match read_file(&self.path(id)) {
             Ok(bytes) => !is_intact(id, &bytes),
             Err(error) => is_lost(&error),
@@ -305,7 +305,7 @@ impl ChunkStore {
         for entry in entries {
             let entry = entry.map_err(Error::io("listing chunks"))?;
             let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-            // A chunk that was removed meanwhile is of no interest.
+            // Skip a chunk that was removed during the listing.
             let Ok(metadata) = entry.metadata() else { continue };
             if let Ok(written) = metadata.modified() {
                 each(Listed { id, written, bytes: metadata.len() });
@@ -314,8 +314,8 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Holds what is written or met from now on: nothing collects it before the hold is dropped. For whoever is about to
-    /// have a record name chunks, until that is acknowledged or has failed.
+    /// Protects chunks that are written or reused from now on from garbage collection. A caller that will make a record refer to chunks
+    /// keeps the hold until that change is acknowledged or has failed.
     #[expect(
         clippy::disallowed_methods,
         reason = "holds are compared with one another and with their age only"
@@ -330,11 +330,11 @@ impl ChunkStore {
 
     /// For how long the oldest hold has been open.
     pub fn oldest_hold(&self) -> Option<Duration> {
-        // Numbers are given out under the lock, so the first began first.
+        // Holds are numbered under the lock, so the lowest number is the oldest.
         self.inner.holds.lock().open.first_key_value().map(|(_, since)| since.elapsed())
     }
 
-    /// Returns when a chunk was refused for want of room, or was since this returned last.
+    /// Waits until a chunk is refused for lack of disk space. A refusal since the last call counts too.
     pub async fn refused(&self) {
         self.inner.refused.notified().await;
     }
@@ -344,7 +344,7 @@ impl ChunkStore {
         fs::read_dir(self.inner.root.join("damaged")).map_or(0, |entries| entries.count() as u64)
     }
 
-    /// Removes a chunk if it was last written before `before`: a writer that met it since has made it young again.
+    /// Removes a chunk if it was last written before `before`. A writer that reuses a chunk refreshes that time.
     pub fn remove_older(&self, id: ChunkId, before: SystemTime) -> Result<bool, Error> {
         let _names = self.inner.names.lock();
         let path = self.path(id);
@@ -357,7 +357,7 @@ impl ChunkStore {
         }
     }
 
-    /// What a chunk's trailer says; its units are not looked at.
+    /// Reads a chunk's trailer without verifying its units.
     pub fn seal(&self, id: ChunkId) -> Result<Seal, Error> {
         let read = || match self.inner.borrowed.seal(id) {
             Some(seal) => Ok(seal),
@@ -371,14 +371,14 @@ impl ChunkStore {
         Group { store: self.clone(), durable: true, pending: Vec::new(), folders: BTreeSet::new() }
     }
 
-    /// As [`ChunkStore::group`], for a cache of what others hold durably: nothing is flushed, and a chunk that a
-    /// crash tore is noticed when it is read and fetched again.
+    /// As [`ChunkStore::group`], for a cache of chunks that are durable elsewhere: nothing is flushed, and a chunk that a crash tore is
+    /// noticed when it is read and fetched again.
     pub fn cache_group(&self) -> Group {
         Group { durable: false, ..self.group() }
     }
 }
 
-/// Bytes of a chunk that lies at this place of a file; `None` if a unit does not have its value.
+/// Reads from a chunk at this offset of a file; `None` if a unit fails verification.
 pub(super) fn read_units(
     file: &File,
     at: u64,
@@ -409,18 +409,18 @@ fn out_of_range(range: &Range<usize>, seal: &Seal) -> Error {
     Error::OutOfRange { start: range.start as u64, end: range.end as u64, length: seal.length as u64 }
 }
 
-/// Whether a disk or its file system says that it has lost what it was to read.
+/// Whether a read error means that the disk or file system has lost the data.
 fn is_lost(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::UCLEAN | Errno::BADMSG))
 }
 
 #[cfg(test)]
 thread_local! {
-    /// What the disk answers to this thread's reads of chunk files.
+    /// An error that tests inject into this thread's reads of chunk files.
     pub(super) static READ_FAULT: std::cell::Cell<Option<Errno>> = const { std::cell::Cell::new(None) };
 }
 
-/// All reads of chunk files.
+/// Every read of a chunk file goes through this function.
 fn read_at(file: &File, bytes: &mut [u8], at: u64) -> io::Result<()> {
     #[cfg(test)]
     if let Some(fault) = READ_FAULT.get() {
@@ -446,16 +446,16 @@ fn sync_folder(path: &Path) -> Result<(), Error> {
     File::open(path).and_then(|folder| folder.sync_all()).map_err(Error::io("flushing a folder"))
 }
 
-/// Chunks on their way to the disk. Nothing of a durable group is promised before [`Group::commit`] returned; a dropped
-/// group leaves chunks that nothing refers to, for the collector.
+/// A batch of chunk writes. They are not durable until [`Group::commit`] returns; a dropped group leaves chunks that nothing refers to, for
+/// the collector.
 #[derive(Debug)]
 pub struct Group {
     store: ChunkStore,
     /// Whether [`Group::commit`] flushes.
     durable: bool,
-    /// Written, but not yet flushed and without their name.
+    /// Chunks that are written, but not yet flushed and renamed into place.
     pending: Vec<Pending>,
-    /// Folders that hold names which may not be durable yet.
+    /// Folders whose new entries may not be durable yet.
     folders: BTreeSet<u8>,
 }
 
@@ -475,7 +475,7 @@ impl Drop for Pending {
 }
 
 impl Group {
-    /// Adds the bytes of a chunk at this place of its file; gives its name.
+    /// Adds a chunk at this position of its file, and returns its id.
     pub fn add(&mut self, chunk: &[u8], position: Position) -> Result<ChunkId, Error> {
         debug_assert!(chunk.len() <= CHUNK);
         let (id, seal) = Seal::of(chunk, position);
@@ -483,7 +483,7 @@ impl Group {
         Ok(id)
     }
 
-    /// Adds a chunk whose bytes are known to fit the seal and the seal the name.
+    /// Adds a chunk whose bytes, seal and id are already verified.
     pub fn add_sealed(&mut self, id: ChunkId, seal: &Seal, chunk: &[u8]) -> Result<(), Error> {
         self.add_units(id, seal, &[chunk])
     }
@@ -495,7 +495,7 @@ impl Group {
         self.add_sealed(id, &seal, &bytes)
     }
 
-    /// As [`Group::add_sealed`], of bytes that lie in pieces.
+    /// Like [`Group::add_sealed`], for bytes that are split into units.
     pub fn add_units(&mut self, id: ChunkId, seal: &Seal, units: &[impl AsRef<[u8]>]) -> Result<(), Error> {
         self.folders.insert(id.0[0]);
         let is_on_its_way = self.pending.iter().any(|pending| pending.id == id);
@@ -505,7 +505,7 @@ impl Group {
         self.write(id, seal, units)
     }
 
-    /// Whether the chunk is here with these very bytes. One that the disk has damaged is written anew, while they are at hand.
+    /// Whether the stored chunk has exactly these bytes. If not, the caller rewrites it while it has the good bytes.
     fn is_whole(&self, id: ChunkId, seal: &Seal, units: &[impl AsRef<[u8]>]) -> bool {
         if !self.durable && self.store.inner.borrowed.contains(id) {
             return true;
@@ -568,7 +568,7 @@ impl Group {
         reason = "a renewed chunk takes the time the file system would give to a new one; only the collector's grace period compares it"
     )]
     fn renew(&self, id: ChunkId, seal: &Seal) -> bool {
-        // What is borrowed is not durable, and no collector sees it.
+        // A borrowed chunk is not durable, and the collector does not see it.
         if !self.durable && self.store.inner.borrowed.contains(id) {
             return true;
         }
@@ -579,7 +579,7 @@ impl Group {
             && file.set_modified(SystemTime::now()).is_ok()
     }
 
-    /// Makes the bytes durable and gives the chunks their names.
+    /// Syncs the pending chunks and renames them into place.
     fn flush(&mut self) -> Result<(), Error> {
         if self.durable {
             self.flush_bytes()?;

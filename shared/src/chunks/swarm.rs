@@ -18,14 +18,14 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
-/// Chunks asked for ahead of the one that arrives.
+/// The number of pipelined chunk requests.
 const WINDOW: usize = 4;
-/// A source that only says that it waits, for so long, is reported as slow.
+/// A source that sends only keep-alives for this long is reported as slow.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// A holder waits so long for a chunk that may still come.
+/// How long a source waits for a requested chunk that it may still receive.
 const COMES_WITHIN: Duration = Duration::from_secs(30);
 
-/// Why a source is left.
+/// Why a download stops using a source.
 #[derive(Debug, thiserror::Error)]
 pub enum Leave {
     #[error(transparent)]
@@ -52,9 +52,9 @@ impl From<io::Error> for Leave {
 #[derive(Debug)]
 pub struct Puller<S> {
     stream: S,
-    /// Where chunks go instead of the store's folder, as far as they have a place there.
+    /// The task's file, which receives the chunks that it expects instead of the store's folder.
     target: Option<Arc<Target>>,
-    /// The last chunk that came, on its way into the store while the next one arrives.
+    /// The write of the previous chunk, which runs while the next chunk arrives.
     keeping: Option<JoinHandle<Result<(), Error>>>,
 }
 
@@ -63,15 +63,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
         Puller { stream, target, keeping: None }
     }
 
-    /// Tells the source that this was all, and gives the stream back.
+    /// Tells the source that no more requests follow, and returns the stream.
     pub async fn end(mut self) -> S {
         let _ = self.stream.write_all(&codec::END_MARK).await;
         let _ = self.stream.flush().await;
         self.stream
     }
 
-    /// Brings these chunks into the cache, in this order, those that are not here; `arrived` is told the length of each.
-    /// After an error what has arrived is here, and the stream is of no use.
+    /// Pulls the missing chunks into the cache, in order, and calls `arrived` with the length of each. After an error the received chunks
+    /// are kept, but the stream is unusable.
     pub async fn pull(
         &mut self,
         store: &ChunkStore,
@@ -85,7 +85,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
         pulled.and(kept.map_err(Leave::from))
     }
 
-    /// Waits until what came is in the store.
+    /// Waits until the received chunks are in the store.
     async fn kept(&mut self) -> Result<(), Error> {
         match self.keeping.take() {
             Some(keeping) => keeping.await.unwrap_or(Err(super::Error::Stopped.into())),
@@ -176,7 +176,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
     }
 }
 
-/// Counts how often a source has said that it waits.
+/// Counts a waiting source's keep-alives.
 #[derive(Default)]
 struct Marks(u32);
 
@@ -199,8 +199,8 @@ fn keep(store: &ChunkStore, target: Option<&Target>, id: ChunkId, chunk: &Partia
     Ok(group.commit()?)
 }
 
-/// The side that holds content: answers pulls until the peer ends the conversation. `first` is a request that was read
-/// already. While `gives` says no, nothing is to be had here.
+/// The side that holds content: answers pulls until the peer ends the conversation. `first` is a request that was read already. While
+/// `gives` returns false, no chunk is served.
 pub async fn serve_pulls<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     store: &ChunkStore,
@@ -271,7 +271,7 @@ async fn send_chunk<S: AsyncWrite + Unpin>(
     }
 }
 
-/// In one piece: each piece is a frame of the multiplexer, which costs more than the copy. `frame` is room for it.
+/// Sends a unit in one write, using `frame` as the buffer. Each write becomes a multiplexer frame, which costs more than the copy.
 async fn send_unit<S: AsyncWrite + Unpin>(
     stream: &mut S,
     unit: &[u8],
@@ -283,13 +283,13 @@ async fn send_unit<S: AsyncWrite + Unpin>(
     stream.write_all(frame).await
 }
 
-/// What goes out of a unit.
+/// Returns the bytes to send for a unit.
 #[cfg(not(feature = "planted-lies"))]
 fn outgoing(unit: &[u8]) -> Cow<'_, [u8]> {
     Cow::Borrowed(unit)
 }
 
-/// What goes out of a unit: something else.
+/// Returns deliberately corrupted bytes to send for a unit.
 #[cfg(feature = "planted-lies")]
 fn outgoing(unit: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(unit.iter().map(|byte| !byte).collect())
@@ -317,7 +317,7 @@ async fn pass_on<S: AsyncWrite + Unpin>(
                 Some(_) => {}
                 None => return Err(io::Error::other("the chunk that was passed on came to nothing").into()),
             }
-            // What is on its way here is on its way there.
+            // Flush, so that the peer gets each unit as soon as it arrives here.
             stream.flush().await?;
             if tokio::time::timeout(MARK_EVERY, units.changed()).await.is_err() {
                 stream.write_u8(WAIT).await?;

@@ -143,7 +143,7 @@ fn a_flipped_bit_is_an_error_is_moved_aside_and_heals_by_writing_again() {
         assert_eq!(put(&store, &data), manifest);
         assert_eq!(read::read_all(&store, &manifest, u64::MAX).unwrap(), data);
     }
-    // Cut short, and another chunk's content under this name.
+    // Truncated files, and another chunk's content under this id.
     for bad in [good[..good.len() - 1].to_vec(), good[..10].to_vec(), Vec::new()] {
         std::fs::write(&path, &bad).unwrap();
         assert!(matches!(store.read(manifest.root), Err(Error::Damaged { .. })));
@@ -211,7 +211,7 @@ fn without_room_nothing_is_written_and_what_lies_elsewhere_is_read() {
     );
     assert!(matches!(store.bring(top), Err(Error::Full(_))), "who needs it here is told");
     assert_eq!(count(&store), 0);
-    // A cache has a size of its own.
+    // A cache has its own size limit, so the disk reserve does not apply.
     FileWriter::cached(&store, ()).copy_from(data.as_slice()).unwrap();
 }
 
@@ -291,7 +291,7 @@ fn composing_keeps_content() {
         if let Some(id) = manifest.content_id() {
             assert_eq!(id, ChunkId(*blake3::hash(&expected).as_bytes()));
         }
-        // Taken apart at a block's edge and put together the other way round.
+        // Split the file at a block boundary and compose the parts in reverse order.
         if let [first, second] = sizes {
             let edge = *first as u64;
             let swapped =
@@ -357,7 +357,7 @@ async fn a_stream_over_a_damaged_chunk_ends_with_an_error() {
     assert!(parts[0].is_ok() && matches!(parts[1], Err(Error::Missing(id)) if id == second.id));
 }
 
-/// What lies on disks must stay readable by later versions.
+/// Later versions must still read the on-disk format.
 #[test]
 fn stored_forms_have_these_bytes() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();

@@ -97,10 +97,10 @@ impl<T: Tap> FileWriter<T> {
     }
 }
 
-/// An asynchronous writer of one file. Dropped before [`Upload::finish`], it leaves nothing that counts.
+/// An asynchronous writer of one file. Dropped before [`Upload::finish`], it leaves only unreferenced chunks.
 #[derive(Debug)]
 pub struct Upload<T: Tap> {
-    /// The writer when it is not at work elsewhere.
+    /// The writer, unless another thread is using it.
     idle: Option<FileWriter<T>>,
     busy: Option<JoinHandle<Result<FileWriter<T>, Error>>>,
     buffer: Vec<u8>,

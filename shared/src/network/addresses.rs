@@ -11,13 +11,13 @@ use std::time::Duration;
 
 /// Addresses kept for one peer; the oldest is forgotten first.
 const ADDRESSES_PER_PEER_MAX: usize = 8;
-/// Peers with addresses. Members are far fewer; this only bounds a faulty caller.
+/// The maximum number of peers in the address book. Members are far fewer; this only bounds a faulty caller.
 const PEERS_MAX: usize = 65_536;
-/// Results taken from one name.
+/// The maximum number of addresses to use from one DNS name.
 const RESOLVED_PER_NAME_MAX: usize = 8;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Peers that were heard of by multicast, which anybody on the local network can send.
+/// The maximum number of peers learnt by multicast, which anybody on the local network can send.
 const FOUND_MAX: usize = 1_024;
 
 type Addresses = BTreeMap<PeerId, VecDeque<Multiaddr>>;
@@ -50,14 +50,14 @@ impl AddressBook {
         }
     }
 
-    /// Somebody says by multicast that this peer is there.
+    /// Records an address that was announced by multicast.
     pub(super) fn found(&self, peer: PeerId, address: Multiaddr) {
         if let Some(address) = without_peer(peer, address) {
             enter(&mut self.found.lock(), peer, address, FOUND_MAX);
         }
     }
 
-    /// What was said by multicast holds no more.
+    /// Removes a multicast address that has expired.
     pub(super) fn lost(&self, peer: PeerId, address: Multiaddr) {
         let address = bare(address);
         let mut found = self.found.lock();
@@ -88,7 +88,7 @@ impl AddressBook {
     }
 }
 
-/// Where a machine with this IP address or name is dialled.
+/// Builds the multiaddress for an IP address or host name.
 pub fn multiaddr(host: &str, port: u16) -> Multiaddr {
     let machine = match host.parse::<IpAddr>() {
         Ok(ip) => ip.into(),
@@ -97,7 +97,7 @@ pub fn multiaddr(host: &str, port: u16) -> Multiaddr {
     Multiaddr::empty().with(machine).with(MultiaddrProtocol::Tcp(port))
 }
 
-/// `None` if the address says that it belongs to somebody else.
+/// Strips the final `/p2p/…` part; `None` if it names a different peer.
 fn without_peer(peer: PeerId, address: Multiaddr) -> Option<Multiaddr> {
     match address.iter().last() {
         Some(MultiaddrProtocol::P2p(named)) if named != peer => {

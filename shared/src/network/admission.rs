@@ -1,7 +1,7 @@
-//! What becomes of a stream that a peer opens: role check, limits, the queue to whoever accepts it.
+//! Admits inbound streams: checks the peer's role and limits, then queues the stream for its protocol's server.
 //!
-//! The first byte on every stream is our answer, so that the opener knows whether it was taken, must wait, or may
-//! not. A place in the queue is reserved before the answer is sent: what was answered with `ACCEPTED` arrives.
+//! The first byte on every stream is our answer, so that the opener knows whether it was taken, must wait, or may not. A place in the queue
+//! is reserved before the answer is sent: a stream answered with `ACCEPTED` is always delivered.
 
 use super::members::Members;
 use super::protocol::{Protocol, Role};
@@ -14,14 +14,14 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 
-/// Answers to an opener.
+/// The answer bytes for the peer that opened the stream.
 pub(super) const ACCEPTED: u8 = 1;
 pub(super) const BUSY: u8 = 2;
 pub(super) const NOT_ALLOWED: u8 = 3;
 pub(super) const NOT_SERVED: u8 = 4;
 pub(super) const REMOVED: u8 = 5;
 
-/// How long the answer may take to get into the connection.
+/// The timeout for writing the answer byte.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Accepted = (PeerId, Stream);
@@ -31,7 +31,7 @@ type Accepted = (PeerId, Stream);
 pub(super) struct Acceptors([Mutex<Option<mpsc::Sender<Accepted>>>; Protocol::ALL.len()]);
 
 impl Acceptors {
-    /// The queue of a protocol, for the one who serves it; `None` while somebody holds it already.
+    /// Returns a protocol's queue for its server; `None` if the protocol already has a server.
     pub(super) fn register(&self, protocol: Protocol) -> Option<mpsc::Receiver<Accepted>> {
         let mut acceptor = self.0[protocol.index()].lock();
         if acceptor.as_ref().is_some_and(|sender| !sender.is_closed()) {
@@ -42,7 +42,7 @@ impl Acceptors {
         Some(receiver)
     }
 
-    /// Ends all queues: every [`super::Incoming`] gives out what it holds and then `None`.
+    /// Ends all queues: every [`super::Incoming`] yields its queued streams and then `None`.
     pub(super) fn close(&self) {
         for acceptor in &self.0 {
             acceptor.lock().take();
@@ -54,7 +54,7 @@ impl Acceptors {
     }
 }
 
-/// A stream for which there is room.
+/// An inbound stream's reserved places in the limits and the queue.
 struct Admitted {
     slot: OwnedSemaphorePermit,
     place: mpsc::OwnedPermit<Accepted>,

@@ -1,4 +1,4 @@
-//! What the swarm composes: admission and streams of our own, connection limits, pings.
+//! The libp2p behaviours of the swarm: Lote's admission and streams, connection limits, and pings.
 
 use super::crowds::Crowds;
 use super::handler::{Handler, Request};
@@ -53,16 +53,16 @@ impl Behaviour {
 #[error("peer `{0}` is not a member")]
 pub(super) struct Stranger(PeerId);
 
-/// Refuses strangers, brings requests for streams to connections, and knows which connections are of use.
+/// Refuses non-members, routes stream requests to connections, and tracks which connections are usable.
 ///
 /// A connection can be *given up* before it is closed: closing writes a farewell, and to a peer that is gone or does
 /// not read that may take until the system's own timeout. From the moment it is given up its streams fail, requests
 /// go elsewhere, and the peer counts as disconnected if it was the last.
 pub(super) struct Streams {
     shared: Arc<Shared>,
-    /// Of handshakes that were just let in, until they count as established or failed.
+    /// The tokens of newly admitted connections, until they are established or fail.
     admitted: BTreeMap<ConnectionId, CancellationToken>,
-    /// Of each connected peer, in the order of arrival; never empty.
+    /// Each connected peer's connections, oldest first; never empty.
     connections: BTreeMap<PeerId, Vec<Connection>>,
     requests: VecDeque<(PeerId, ConnectionId, Request)>,
     events: VecDeque<ConnectionEvent>,
@@ -70,7 +70,7 @@ pub(super) struct Streams {
 
 struct Connection {
     id: ConnectionId,
-    /// Fires when it is given up, or with the end of the peer's stay.
+    /// Fires when the connection is given up or the peer's membership ends.
     cut: CancellationToken,
     /// Checks since its last answered ping.
     quiet_checks: u32,
@@ -91,8 +91,8 @@ impl Streams {
         self.connections.contains_key(peer)
     }
 
-    /// Passes the request to the peer's newest connection: if there is an older one, it may be dead and not known
-    /// to be. Gives the request back if the peer is not connected or too much is waiting.
+    /// Passes the request to the peer's newest connection: an older connection may have died unnoticed. Gives the request back if the peer
+    /// is not connected or too much is waiting.
     ///
     /// Called only by the swarm's task, which polls the swarm right after; so no waker is needed.
     pub(super) fn open(&mut self, peer: PeerId, request: Request) -> Result<(), Request> {
@@ -123,7 +123,7 @@ impl Streams {
         self.requests.retain(|(_, connection, _)| *connection != id);
     }
 
-    /// Gives up every connection of a stay that has ended, and returns them to be closed.
+    /// Gives up every connection whose peer's membership has ended, and returns them to be closed.
     pub(super) fn give_up_strangers(&mut self) -> Vec<(PeerId, ConnectionId)> {
         self.give_up_where(|connection| connection.cut.is_cancelled())
     }
@@ -197,7 +197,7 @@ impl NetworkBehaviour for Streams {
             FromSwarm::ConnectionEstablished(ConnectionEstablished { peer_id, connection_id, .. }) => {
                 let Some(cut) = self.admitted.remove(&connection_id) else { return };
                 if cut.is_cancelled() {
-                    // The stay ended in the meantime, and the sweep for strangers may have been before this.
+                    // The peer's membership ended during the handshake, and the sweep for non-members may have run already.
                     self.shared.members.changed.notify_one();
                 }
                 let connections = self.connections.entry(peer_id).or_default();
@@ -209,7 +209,7 @@ impl NetworkBehaviour for Streams {
             FromSwarm::ConnectionClosed(ConnectionClosed { peer_id, connection_id, .. }) => {
                 self.give_up(peer_id, connection_id);
             }
-            // Another part of the behaviour, say a limit, denied what was let in here.
+            // Another behaviour, such as a connection limit, denied a connection that was admitted here.
             FromSwarm::DialFailure(DialFailure { connection_id, .. })
             | FromSwarm::ListenFailure(ListenFailure { connection_id, .. }) => {
                 self.admitted.remove(&connection_id);

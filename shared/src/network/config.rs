@@ -1,4 +1,4 @@
-//! What a network needs to start.
+//! The network's configuration.
 
 use super::identity::Identity;
 use libp2p::Multiaddr;
@@ -11,22 +11,22 @@ pub struct Config {
     /// Where to listen, e.g. `/ip4/0.0.0.0/tcp/11010`; port 0 = any free. May be empty for a machine that only
     /// dials.
     pub listen: Vec<Multiaddr>,
-    /// Established connections in all.
+    /// The maximum total number of established connections.
     pub connections_max: u32,
     /// Connections to one peer. More than one, because two members may dial each other at the same time and a
     /// broken connection may linger until a ping fails.
     pub connections_per_peer_max: u32,
-    /// Handshakes under way, in each direction. Those from one address take up half of this at most.
+    /// The maximum number of concurrent handshakes in each direction. One address may use at most half of them.
     pub handshakes_max: u32,
-    /// Pings keep silence from going unnoticed; must be above zero.
+    /// The interval of the pings that detect dead connections; must be above zero.
     pub ping_interval: Duration,
     /// A peer that leaves a ping unanswered this long is cut off, up to two intervals later.
     pub ping_timeout: Duration,
-    /// Bound of one attempt to connect, handshakes included.
+    /// The timeout of one attempt to connect, handshakes included.
     pub connect_timeout: Duration,
-    /// Bound of one [`super::Network::open`] with all its attempts.
+    /// The timeout of one [`super::Network::open`] with all its attempts.
     pub open_timeout: Duration,
-    /// Whether to tell the local network by multicast where we are, and to hear of others there.
+    /// Whether to announce this machine and discover peers by multicast on the local network.
     pub discover: bool,
 }
 

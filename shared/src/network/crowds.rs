@@ -1,4 +1,4 @@
-//! Keeps one address from taking all handshakes: whoever opens connections and says nothing must not keep members out.
+//! Limits concurrent handshakes per address, so that a client with many silent connections cannot lock members out.
 
 use libp2p::PeerId;
 use libp2p::core::transport::PortUse;
@@ -14,7 +14,7 @@ use std::convert::Infallible;
 use std::net::{IpAddr, Ipv6Addr};
 use std::task::{Context, Poll};
 
-/// Those who count as one: an IPv4 address, or the /64 of an IPv6 address, of which one machine may have all.
+/// The key for the limit: an IPv4 address, or the /64 prefix of an IPv6 address, since one machine may own a whole /64.
 pub fn neighbourhood(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into(),
@@ -27,8 +27,8 @@ pub fn neighbourhood(address: IpAddr) -> IpAddr {
 #[error("{0} has {1} handshakes under way already")]
 struct Crowded(IpAddr, usize);
 
-/// Handshakes that others began, a few hundred at most, and from where. Those of members that come back all at once
-/// through one gateway find room, or try again.
+/// The pending inbound handshakes, a few hundred at most, with their source addresses. Members that reconnect together through one gateway
+/// either fit within the limit or retry.
 pub(super) struct Crowds {
     each_max: usize,
     pending: BTreeMap<ConnectionId, IpAddr>,
@@ -40,7 +40,7 @@ impl Crowds {
     }
 }
 
-/// `None` for what is no IP address, and that is never listened on.
+/// `None` for a non-IP address, on which the network never listens.
 fn ip(address: &Multiaddr) -> Option<IpAddr> {
     address.iter().find_map(|part| match part {
         Protocol::Ip4(address) => Some(address.into()),

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 /// Requests that wait for one peer to be connected.
 const WAITING_PER_PEER_MAX: usize = 256;
 
-/// What a handle asks of the driver.
+/// A request from a handle to the driver.
 pub(super) enum Command {
     Open { peer: PeerId, request: Request },
 }
@@ -32,24 +32,24 @@ pub(super) struct Driver {
     pub(super) shared: Arc<Shared>,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) events: broadcast::Sender<ConnectionEvent>,
-    /// Listeners whose first address is not known yet, and who waits for it.
+    /// Listeners whose first address is not known yet, each with the caller that waits for the address.
     pub(super) listening: HashMap<ListenerId, oneshot::Sender<Result<(), String>>>,
     pub(super) dials: BTreeMap<PeerId, Dial>,
     pub(super) resolving: JoinSet<(PeerId, Vec<Multiaddr>)>,
     pub(super) stop: CancellationToken,
-    /// How often pings go out and silence is looked for.
+    /// The interval between pings, and between checks for silent connections.
     pub(super) check_interval: Duration,
-    /// Checks that a connection may be silent.
+    /// The number of checks for which a connection may stay silent.
     pub(super) quiet_checks_max: u32,
 }
 
-/// An attempt to connect to a peer, and who waits for it.
+/// An attempt to connect to a peer, and the requests that wait for it.
 #[derive(Default)]
 pub(super) struct Dial {
     waiting: Vec<Request>,
     /// `None` while names are being resolved.
     connection: Option<ConnectionId>,
-    /// Addresses at which somebody else answered in this attempt.
+    /// Addresses at which a different peer answered in this attempt.
     wrong: Vec<Multiaddr>,
 }
 
@@ -116,7 +116,7 @@ impl Driver {
 
     fn dial(&mut self, peer: PeerId, mut dial: Dial, addresses: Vec<Multiaddr>) {
         let options = DialOpts::peer_id(peer)
-            // Whether a dial is needed was decided from the same events already.
+            // The driver has already decided that a dial is needed, from the same events that libp2p would use.
             .condition(PeerCondition::Always)
             .addresses(addresses)
             // Dialling from the listening port makes two members that dial each other collide.
@@ -163,7 +163,7 @@ impl Driver {
                 self.shared.connected.lock().remove(&peer);
             }
         }
-        // An error means that nobody listens.
+        // Sending fails only if there are no subscribers.
         self.events.send(event).ok();
     }
 
@@ -216,7 +216,7 @@ impl Driver {
             SwarmEvent::Behaviour(BehaviourEvent::Ping(ping::Event { peer, connection, result })) => {
                 match result {
                     Ok(_) => self.swarm.behaviour_mut().streams.heard(peer, connection),
-                    // The check for silence draws the conclusions: libp2p reports some failures late or not at all.
+                    // Only log: the periodic silence check closes dead connections, because libp2p reports some failures late or never.
                     Err(error) => tracing::debug!(%peer, %error, "ping failed"),
                 }
             }
@@ -231,7 +231,7 @@ impl Driver {
         }
     }
 
-    /// Closes the connections of everybody who is no longer a member, or a member in another role.
+    /// Closes the connections of peers that are no longer members or whose role has changed.
     fn cut_strangers(&mut self) {
         for (peer, connection) in self.swarm.behaviour_mut().streams.give_up_strangers() {
             tracing::info!(%peer, "closed the connection to a peer that was removed or changed its role");

@@ -1,4 +1,4 @@
-//! What can go wrong, as seen by a caller.
+//! The errors that the network returns to callers.
 
 use super::protocol::Protocol;
 use libp2p::{Multiaddr, PeerId};
@@ -27,7 +27,7 @@ pub enum OpenError {
     Removed,
     #[error("a machine does not open streams to itself")]
     ToSelf,
-    /// Somebody else answered at every address of the peer.
+    /// A different peer answered at every address of the peer.
     #[error("at `{address}` another peer answered: `{found}` instead of `{peer}`")]
     WrongPeer { peer: PeerId, found: PeerId, address: Multiaddr },
     /// This network was shut down.

@@ -1,4 +1,4 @@
-//! The handle that everybody else holds: start, accept, open.
+//! The public handle of the network, which starts it, and accepts and opens streams.
 
 use super::admission::{ACCEPTED, BUSY, NOT_ALLOWED, NOT_SERVED, REMOVED};
 use super::behaviour::Behaviour;
@@ -28,11 +28,11 @@ const COMMANDS_MAX: usize = 1_024;
 const CONNECTION_EVENTS_MAX: usize = 1_024;
 /// Streams of one connection, both directions and all protocols together.
 const STREAMS_PER_CONNECTION_MAX: usize = 256 + Protocol::Tunnel.streams_per_peer_max();
-/// Members stay connected; nothing is saved by closing what is idle.
+/// Members stay connected, since closing idle connections saves nothing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often others on the local network are asked where they are, if they are looked for.
+/// The interval between multicast queries, if discovery is enabled.
 const QUERY_EVERY: Duration = Duration::from_secs(30);
 
 /// Tries of one `open` where the peer is busy or the connection breaks under it.
@@ -40,8 +40,7 @@ const TRIES_MAX: u32 = 5;
 /// Wait after the first try, doubled with each, ±50 %.
 const RETRY_DELAY_MS: u64 = 20;
 
-/// A running network. Clones are cheap and mean the same network; it ends with [`Network::shutdown`], or when the
-/// last clone is dropped.
+/// A running network. Clones are cheap and share the same network; it ends with [`Network::shutdown`], or when the last clone is dropped.
 #[derive(Clone)]
 pub struct Network {
     pub(super) peer: PeerId,
@@ -74,7 +73,7 @@ impl Incoming {
 impl Network {
     /// Starts to listen, on the current tokio runtime. Nobody is admitted before [`Network::set_allowed`].
     ///
-    /// Boxed, so that the protocols below are compiled here alone and not once more with everybody who starts a network.
+    /// Boxed, so that libp2p's protocols are compiled only here, and not again in every crate that starts a network.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Network, Error>> {
         Box::pin(Network::listen(config))
     }
@@ -90,7 +89,7 @@ impl Network {
         let multiplexer = || muxer::Config::new(STREAMS_PER_CONNECTION_MAX);
         let behaviour_shared = shared.clone();
         let discovery = config.discover.then(|| {
-            // A machine that moved is found again within a minute, and what it was told of before is forgotten in two.
+            // A machine that moved is found again within a minute, and its old address expires in two.
             let often =
                 mdns::Config { query_interval: QUERY_EVERY, ttl: 2 * QUERY_EVERY, ..Default::default() };
             mdns::tokio::Behaviour::new(often, config.identity.peer())
@@ -155,7 +154,7 @@ impl Network {
         Ok(network)
     }
 
-    /// Where somebody is on the local network, as far as multicast tells; empty if nobody is looked for.
+    /// The addresses discovered by multicast on the local network; empty if discovery is disabled.
     pub fn neighbours(&self) -> Vec<Multiaddr> {
         self.shared.addresses.all_found()
     }
@@ -170,8 +169,8 @@ impl Network {
         self.shared.listen_addresses.lock().clone()
     }
 
-    /// Replaces the allow-list; acts at once. Whoever is no longer on it loses streams, connection and addresses; a
-    /// peer whose role changed loses its streams.
+    /// Replaces the allow-list; acts at once. A peer that is no longer on it loses streams, connection and addresses; a peer whose role
+    /// changed loses its streams.
     pub fn set_allowed(&self, peers: BTreeMap<PeerId, Role>) {
         for peer in self.shared.members.replace(peers) {
             self.shared.addresses.forget(&peer);
@@ -183,7 +182,7 @@ impl Network {
         self.shared.members.replace_removed(workers);
     }
 
-    /// A random number, for delays that are to differ between machines. A network in memory has it from a seed.
+    /// A random number for jitter. The in-memory network derives it from a seed.
     pub fn draw(&self) -> u64 {
         (self.chance)()
     }
@@ -208,13 +207,12 @@ impl Network {
         }
     }
 
-    /// Tells of connections that come and go. Per peer: `Connected` with the first connection, `Disconnected` after
-    /// the last.
+    /// Subscribes to connection events. Per peer: `Connected` with the first connection, `Disconnected` after the last.
     pub fn connections(&self) -> broadcast::Receiver<ConnectionEvent> {
         self.events.subscribe()
     }
 
-    /// Who is connected now.
+    /// The peers that are connected now.
     pub fn connected(&self) -> BTreeSet<PeerId> {
         self.shared.connected.lock().clone()
     }
@@ -284,7 +282,7 @@ impl Network {
     }
 }
 
-/// Checks that span the timeout and the interval between pings.
+/// The number of checks that cover the timeout plus one ping interval.
 fn quiet_checks_max(interval: Duration, timeout: Duration) -> u32 {
     let checks = timeout.as_millis().div_ceil(interval.as_millis().max(1)) + 1;
     u32::try_from(checks).unwrap_or(u32::MAX)
@@ -297,7 +295,7 @@ fn check_free(address: &Multiaddr) -> std::io::Result<()> {
     let ip = match parts.next() {
         Some(MultiaddrProtocol::Ip4(ip)) => IpAddr::from(ip),
         Some(MultiaddrProtocol::Ip6(ip)) => IpAddr::from(ip),
-        // Left to the transport to refuse.
+        // The transport refuses other kinds of address itself.
         _ => return Ok(()),
     };
     match parts.next() {

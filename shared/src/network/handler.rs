@@ -30,17 +30,17 @@ use tokio_util::sync::CancellationToken;
 /// opener takes for "busy".
 const GREETINGS_MAX: usize = 64;
 
-/// Where the opened stream, or the reason why there is none, is to go.
+/// The channel for the opened stream or the error.
 pub(super) type Reply = oneshot::Sender<Result<Opened, OpenError>>;
 
-/// A stream, and what fires when its connection is given up.
+/// A stream, and the token that fires when its connection is given up.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) stream: Wire,
     pub(super) cut: CancellationToken,
 }
 
-/// Somebody here wants a stream.
+/// A local request to open a stream.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) protocol: Protocol,
@@ -81,7 +81,7 @@ impl ConnectionHandler for Handler {
     type OutboundOpenInfo = Reply;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Negotiation, ()> {
-        // All of them, for every role: the answer byte says why a stream is refused, a failed negotiation does not.
+        // Offer every protocol to every role: the answer byte says why a stream is refused, a failed negotiation does not.
         SubstreamProtocol::new(Negotiation(&Protocol::ALL), ())
     }
 
@@ -147,7 +147,7 @@ impl ConnectionHandler for Handler {
     }
 }
 
-/// Agrees on one of these protocols and gives out the stream as it is.
+/// Negotiates one of these protocols and returns the raw stream.
 pub(super) struct Negotiation(&'static [Protocol]);
 
 /// A protocol as the negotiation sees it.

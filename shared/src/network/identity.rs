@@ -1,4 +1,4 @@
-//! Who this machine is: an ed25519 key pair in a file that only its owner can read.
+//! This machine's identity: an ed25519 key pair in a file that only its owner can read.
 //!
 //! The peer id is derived from the public key, so the file *is* the machine's membership. It is made on first use
 //! and never overwritten: a damaged file is an error for a person to look at, because a fresh key would silently be
@@ -11,7 +11,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// Longest file that can be one of ours.
+/// The maximum size of a valid identity file.
 const FILE_BYTES_MAX: u64 = 1024;
 const MODE_OWNER_ONLY: u32 = 0o600;
 
@@ -19,7 +19,7 @@ const MODE_OWNER_ONLY: u32 = 0o600;
 #[derive(Clone)]
 pub struct Identity(Keypair);
 
-/// Why there is no identity.
+/// Why the identity could not be loaded or created.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot {action} the identity file `{}`: {source}", path.display())]
@@ -57,7 +57,7 @@ impl Identity {
         self.0.sign(statement).map_err(|error| SigningError(error.to_string()))
     }
 
-    /// What [`verify`] needs to check a signature.
+    /// The public key, which [`verify`] needs to check a signature.
     pub fn public_key(&self) -> Vec<u8> {
         self.0.public().encode_protobuf()
     }
@@ -99,7 +99,7 @@ impl Identity {
 
         let temporary = folder.join(format!(".identity-{}", uuid::Uuid::new_v4()));
         let written = write_new(&temporary, &bytes).and_then(|()| fs::hard_link(&temporary, path));
-        // The temporary name has done its work, whatever came of it.
+        // Remove the temporary file whether or not linking succeeded.
         fs::remove_file(&temporary).ok();
         match written {
             Ok(()) => {}
@@ -111,7 +111,7 @@ impl Identity {
     }
 }
 
-/// The key did not sign.
+/// Signing failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the identity's key does not sign: {0}")]
 pub struct SigningError(String);

@@ -1,4 +1,4 @@
-//! The allow-list: who is a member, in which role, and what each member holds open to us.
+//! The allow-list: the members, their roles, and their open inbound streams.
 //!
 //! Written by [`super::Network::set_allowed`], read by every connection before it hands out a stream. Replacing the
 //! list acts at once: streams of a member that left, or whose role changed, fail from that moment, whether or not
@@ -21,18 +21,18 @@ pub(super) struct Members {
     current: RwLock<BTreeMap<PeerId, Arc<Member>>>,
     /// Former members. They may connect, and every stream that they open is answered with their removal.
     removed: RwLock<BTreeMap<PeerId, Arc<Member>>>,
-    /// Tells the swarm's task to close connections of those who left.
+    /// Tells the swarm's task to close connections of former members.
     pub(super) changed: Notify,
 }
 
-/// One stay of one peer on the list.
+/// One period of a peer's membership, which ends when the peer leaves the list or changes its role.
 pub(super) struct Member {
     pub(super) role: Role,
     /// Streams this peer may still open to us, by [`Protocol::index`].
     slots: [Arc<Semaphore>; Protocol::ALL.len()],
     /// Bounds the streams to this peer that wait for its answer.
     opening: Semaphore,
-    /// Fires when the stay ends; parent of the tokens of this peer's connections.
+    /// Fires when the membership ends; parent of the tokens of this peer's connections.
     left: CancellationToken,
 }
 
@@ -66,7 +66,7 @@ impl Members {
         self.removed.read().get(peer).cloned()
     }
 
-    /// Replaces the list and returns who is no longer on it.
+    /// Replaces the list and returns the removed peers.
     pub(super) fn replace(&self, peers: BTreeMap<PeerId, Role>) -> Vec<PeerId> {
         self.replace_in(&self.current, peers)
     }

@@ -1,9 +1,9 @@
-//! A network in memory, for the simulator: the same handles, admission and streams as over libp2p, and between them a
-//! way that the simulator makes long, short or impassable ([`Conditions`]).
+//! A network in memory, for the simulator: the same handles, admission and streams as over libp2p, over links that the simulator can delay
+//! or cut ([`Conditions`]).
 //!
-//! It behaves as TCP does: what is sent arrives in order, late or not at all, and a connection on which nothing gets
-//! through is given up after a while, or at once when the process at its other end is killed. On a runtime with one
-//! thread and a paused clock everything here repeats itself.
+//! It behaves as TCP does: what is sent arrives in order, late or not at all, and a connection on which nothing gets through is given up
+//! after a while, or at once when the process at its other end is killed. On a runtime with one thread and a paused clock it is
+//! deterministic.
 
 use super::admission::greet;
 use super::driver::Command;
@@ -26,23 +26,23 @@ use tokio_util::sync::CancellationToken;
 
 const COMMANDS_MAX: usize = 1_024;
 const CONNECTION_EVENTS_MAX: usize = 1_024;
-/// Bytes that fit into each end of a stream, and pieces that are on their way.
+/// The buffer size at each end of a stream, and the number of pieces that may be in transit.
 const BUFFER_BYTES: usize = 64 * 1024;
 const PIECES_MAX: usize = 64;
-/// Between two attempts to get through.
+/// The retry interval on a link that is cut.
 const TRY_EVERY: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What lies between machines.
+/// The state of the links between machines.
 pub trait Conditions: Send + Sync + 'static {
-    /// Whether anything gets from one to the other now.
+    /// Whether the link from `from` to `to` is up now.
     fn is_open(&self, from: PeerId, to: PeerId) -> bool;
-    /// How long what is sent now takes.
+    /// The link's current latency.
     fn delay(&self, from: PeerId, to: PeerId) -> Duration;
 }
 
-/// All machines and the connections between them; clones mean the same.
+/// All machines and the connections between them; clones share their state.
 #[derive(Clone)]
 pub struct Fabric(Arc<Inner>);
 
@@ -51,7 +51,7 @@ struct Inner {
     /// A connection is given up after so long without a sign of life.
     quiet_max: Duration,
     hosts: Mutex<BTreeMap<PeerId, Host>>,
-    /// By the two peers, the lesser one first.
+    /// Keyed by the two peer ids, the smaller id first.
     connections: Mutex<BTreeMap<(PeerId, PeerId), CancellationToken>>,
 }
 
@@ -68,7 +68,7 @@ impl Host {
             ConnectionEvent::Connected(peer) => self.shared.connected.lock().insert(peer),
             ConnectionEvent::Disconnected(peer) => self.shared.connected.lock().remove(&peer),
         };
-        // An error means that nobody listens.
+        // Sending fails only if there are no subscribers.
         self.events.send(event).ok();
     }
 }
@@ -84,8 +84,7 @@ impl Fabric {
         Fabric(Arc::new(inner))
     }
 
-    /// Starts a machine on the current runtime, in the place of the one that was called so before. `chance` is its
-    /// [`Network::draw`].
+    /// Starts a machine on the current runtime, replacing any machine with this peer id. `chance` is its [`Network::draw`].
     pub fn join(&self, peer: PeerId, chance: impl Fn() -> u64 + Send + Sync + 'static) -> Network {
         self.leave(peer, true);
         let (commands, mut queue) = mpsc::channel(COMMANDS_MAX);
@@ -116,7 +115,7 @@ impl Fabric {
         network
     }
 
-    /// Ends a machine. If its process was killed its connections break, if it lost power nobody is told.
+    /// Stops a machine. With `breaks` its connections are reset, as after a kill; otherwise they fall silent, as after a power loss.
     pub fn leave(&self, peer: PeerId, breaks: bool) {
         if let Some(host) = self.0.hosts.lock().remove(&peer) {
             host.stop.cancel();
@@ -156,7 +155,7 @@ impl Fabric {
         reply.send(opened).ok();
     }
 
-    /// The connection there is, or a new one.
+    /// Returns the existing connection, or creates one.
     async fn connect(&self, from: PeerId, to: PeerId) -> Result<(Host, CancellationToken), OpenError> {
         let known = |fabric: &Fabric| {
             let cut = fabric.0.connections.lock().get(&pair(from, to)).cloned()?;
@@ -202,7 +201,7 @@ impl Fabric {
         }
     }
 
-    /// Both directions of a stream, until its connection is cut.
+    /// Relays both directions of a stream, until its connection is cut.
     async fn carry(
         self,
         from: PeerId,
@@ -260,7 +259,7 @@ mod tests {
     use super::*;
     use crate::network::{Protocol, Role};
 
-    /// Ten milliseconds each way, unless it is cut.
+    /// A link with a latency of ten milliseconds each way, which can be cut.
     #[derive(Clone, Default)]
     struct Line(Arc<Mutex<bool>>);
 

@@ -14,7 +14,7 @@
 //! * A broken connection is made anew by the next [`Network::open`]; nothing here redials by itself.
 //! * Everything is bounded: queues, streams per peer and protocol, handshakes, connections, frames.
 //!
-//! The identity file is all that survives a crash. Allow-list and addresses are given anew by whoever keeps them.
+//! The identity file is all that survives a crash. The caller sets the allow-list and the addresses again at each start.
 
 mod addresses;
 mod admission;
@@ -60,7 +60,7 @@ pub enum ConnectionEvent {
     Disconnected(PeerId),
 }
 
-/// What handles, the driver and the connections' tasks all look at.
+/// The state shared by the handles, the driver and the connections' tasks.
 #[derive(Default)]
 struct Shared {
     members: members::Members,

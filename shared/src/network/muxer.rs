@@ -1,7 +1,7 @@
-//! Yamux, with frames as large as what is sent.
+//! The Yamux multiplexer, with larger frames than libp2p's default.
 //!
-//! libp2p's own adapter leaves yamux at frames of 16 KiB, and the frame is what costs: a queue, a buffer, a flush. With larger
-//! ones bulk bytes take a fifth less CPU (`docs/development/decisions/0009-swarm.md`). Other streams wait for no more than one frame.
+//! libp2p's own adapter leaves yamux at frames of 16 KiB, and each frame costs a queue, a buffer, a flush. With larger ones bulk bytes take
+//! a fifth less CPU (`docs/development/decisions/0009-swarm.md`). Other streams wait for no more than one frame.
 
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerEvent};
@@ -13,9 +13,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use yamux::{Connection, ConnectionError, Mode};
 
-/// A unit of a chunk with what goes before it.
+/// Fits one unit of a chunk with its header.
 const FRAME_BYTES_MAX: usize = 80 * 1024;
-/// Streams of the peer that nobody has taken yet. Yamux lets it open no more until some of them are acknowledged.
+/// The limit on inbound streams that wait to be accepted. Yamux lets the peer open no more until some are acknowledged.
 const UNTAKEN_MAX: usize = 256;
 
 /// How connections are multiplexed.
@@ -59,8 +59,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> OutboundConnectionUpgrade<C> for Config 
     }
 }
 
-/// A connection. Yamux moves on only while it is asked for the peer's next stream, which here happens whatever the swarm
-/// asks for; streams that come meanwhile wait.
+/// A connection. Yamux makes progress only while it is polled for inbound streams, so this adapter always polls for them, and buffers the
+/// streams that arrive.
 pub(super) struct Muxer<C> {
     connection: Connection<C>,
     untaken: VecDeque<yamux::Stream>,
@@ -103,12 +103,12 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
         let stream = ready!(self.poll_next(cx))?;
-        // One more than that is reset by being dropped.
+        // A stream over the limit is dropped, which resets it.
         if self.untaken.len() < UNTAKEN_MAX {
             self.untaken.push_back(stream);
             self.taker.take().inspect(Waker::wake_by_ref);
         }
-        // There may be more; others come first.
+        // More streams may be ready, but yield to other tasks first.
         cx.waker().wake_by_ref();
         Poll::Pending
     }

@@ -1,4 +1,4 @@
-//! Bulk streams with a bound on silence.
+//! Bulk streams with an idle timeout.
 
 use super::stream::Stream;
 use std::io;
@@ -24,7 +24,7 @@ impl Patient {
         self.stream
     }
 
-    /// Every step forward sets the clock back.
+    /// Any progress resets the timeout.
     fn watch<T>(
         &mut self,
         cx: &mut Context<'_>,

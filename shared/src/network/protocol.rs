@@ -1,4 +1,4 @@
-//! What is spoken on a stream, and who may speak it.
+//! The stream protocols, and the roles that may use each.
 
 pub use lote_types::protocol::members::Role;
 use std::fmt;
@@ -14,24 +14,24 @@ pub enum Protocol {
     Data,
     /// Replication between coordinators: entries, heartbeats, votes.
     Raft,
-    /// Snapshots of the replicated state between coordinators, apart from what must not wait behind them.
+    /// Snapshots of the replicated state between coordinators, on separate streams so that they do not delay replication.
     Snapshot,
-    /// What a coordinator that does not lead asks of the one that does.
+    /// Requests from a follower to the leader.
     Engine,
-    /// Which build a coordinator is (`protocol::build`).
+    /// A coordinator's software version (`protocol::build`).
     Build,
-    /// As `Data`, from a worker to a coordinator that refuses outputs of attempts that were given up. A name of its own, so
-    /// that a worker knows before it gives anything away whether the coordinator understands it.
+    /// Like `Data`, from a worker to a coordinator that refuses the output of fenced attempts. The separate name tells a worker, before it
+    /// uploads, whether the coordinator supports that.
     Output,
     /// Content between hosts, and the plan of who pulls it from whom (`protocol::swarm`).
     Swarm,
-    /// What coordinators ask each other about the chunks they keep (`protocol::storage`).
+    /// Requests between coordinators about the chunks they keep (`protocol::storage`).
     Storage,
-    /// What is wrong with a coordinator (`protocol::condition`).
+    /// A coordinator's health problems (`protocol::condition`).
     Condition,
     /// Bytes to and from a running task (`protocol::tunnel`).
     Tunnel,
-    /// What a worker asks for the users of its machine (`protocol::people`).
+    /// A worker's requests on behalf of the users of its machine (`protocol::people`).
     People,
 }
 
@@ -117,7 +117,7 @@ impl Protocol {
             | Protocol::Build
             | Protocol::Storage
             | Protocol::Condition => 4,
-            // Several times what one person may have open, so that the others still get through.
+            // Several times the limit per person, so that one person cannot block the others.
             Protocol::Tunnel => 2_048,
             Protocol::Files
             | Protocol::Data

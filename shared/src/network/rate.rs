@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Bytes may run ahead of the rate for so long.
+/// How far a burst may run ahead of the rate.
 const BURST: Duration = Duration::from_millis(50);
 
 /// Clones share one limit. Streams take turns by the unit, so that a small file is never behind a large one.
@@ -15,18 +15,18 @@ pub struct Rate(Option<Arc<Limit>>);
 #[derive(Debug)]
 struct Limit {
     bytes_per_second: u64,
-    /// Until when the rate is used up.
+    /// The time until which the bandwidth is reserved.
     booked: Mutex<Option<Instant>>,
 }
 
 impl Rate {
-    /// `None`: as fast as it goes.
+    /// `None`: unlimited.
     pub fn new(bytes_per_second: Option<u64>) -> Rate {
         let limit = |bytes_per_second: u64| Limit { bytes_per_second, booked: Mutex::new(None) };
         Rate(bytes_per_second.map(|rate| Arc::new(limit(rate.max(1)))))
     }
 
-    /// Waits until so many bytes may pass.
+    /// Waits until the limit allows `bytes` more.
     pub async fn take(&self, bytes: usize) {
         if let Some(limit) = &self.0 {
             tokio::time::sleep_until(limit.book(Instant::now(), bytes)).await;
@@ -35,7 +35,7 @@ impl Rate {
 }
 
 impl Limit {
-    /// When so many bytes, asked for now, may pass.
+    /// Reserves bandwidth for `bytes`, and returns when they may pass.
     fn book(&self, now: Instant, bytes: usize) -> Instant {
         let nanos = u128::from(bytes as u64) * 1_000_000_000 / u128::from(self.bytes_per_second);
         let mut booked = self.booked.lock();

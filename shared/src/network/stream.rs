@@ -5,11 +5,11 @@
 //! length of zero is the *end mark*: the multiplexer below reports a reset and a broken connection in the same way
 //! as an orderly end, so only the mark makes an end clean.
 //!
-//! Frames and raw bytes may follow each other (`protocol::files` announces raw bytes in a frame). Nobody but the
-//! frame before them tells how many raw bytes there are.
+//! Frames and raw bytes may follow each other (`protocol::files` announces raw bytes in a frame). Only the preceding frame gives the number
+//! of raw bytes.
 //!
-//! Every function here may be dropped in the middle (`select!`): a half-read frame stays in the buffer for the next
-//! [`ReceiveHalf::receive`], a half-written one is finished by the next write.
+//! Every function here is cancel-safe (`select!`): a half-read frame stays in the buffer for the next [`ReceiveHalf::receive`], a
+//! half-written one is finished by the next write.
 
 use super::protocol::Protocol;
 use super::wire::Wire;
@@ -27,10 +27,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// Space asked for at first, and then at a time while a frame arrives.
+/// The read buffer's initial size, and the step by which it grows while a frame arrives.
 const READ_FIRST_BYTES: usize = 1024;
 const READ_STEP_BYTES: usize = 64 * 1024;
-/// A buffer that grew above this is given back once it is empty.
+/// A buffer that grew above this is freed once it is empty.
 const BUFFER_KEPT_BYTES: usize = 256 * 1024;
 /// An orderly end waits this long for a peer that does not read.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,13 +72,13 @@ pub struct ReceiveHalf {
     ended: bool,
 }
 
-/// Whose stream this is; shared by its halves.
+/// The stream's peer and connection, shared by both halves.
 pub(super) struct Origin {
     pub(super) peer: PeerId,
     pub(super) protocol: Protocol,
     /// Fires when the connection is given up or its peer is no longer a member.
     pub(super) cut: CancellationToken,
-    /// For a stream that the peer opened: its place among the streams it may have.
+    /// For an inbound stream, the permit that counts it against the peer's limit.
     pub(super) _slot: Option<OwnedSemaphorePermit>,
 }
 
@@ -97,7 +97,7 @@ impl Stream {
         }
     }
 
-    /// Who is at the other end, proven by the handshake of the connection.
+    /// The remote peer, authenticated by the connection's handshake.
     pub fn peer(&self) -> PeerId {
         self.send.io.origin.peer
     }

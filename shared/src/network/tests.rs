@@ -125,7 +125,7 @@ async fn roles_are_checked_at_both_ends() {
         echo(&coordinator, protocol);
         echo(&worker, protocol);
     }
-    // What our own rules forbid is not even sent.
+    // A request that the local rules forbid is not even sent.
     for (from, to, protocol) in
         [(&coordinator, &worker, Protocol::Session), (&coordinator, &worker, Protocol::Raft)]
     {
@@ -133,7 +133,7 @@ async fn roles_are_checked_at_both_ends() {
         assert_eq!(error, OpenError::NotAllowed { peer: to.peer(), protocol });
         assert!(!error.is_retryable());
     }
-    // A worker that believes anything of itself is refused by the other side.
+    // The remote side refuses a worker that ignores the rules of its role.
     for protocol in [Protocol::Raft, Protocol::Files] {
         let error = within("refusal", worker.open(coordinator.peer(), protocol)).await.map(drop).unwrap_err();
         assert_eq!(error, OpenError::Refused { peer: coordinator.peer(), protocol });
@@ -177,11 +177,11 @@ async fn a_stranger_gets_a_handshake_and_nothing_more() {
     let event = within("event", events.recv()).await.unwrap();
     assert_eq!(event, ConnectionEvent::Connected(worker.peer()));
 
-    // Nor do we talk to somebody whom we don't know.
+    // Opening a stream to an unknown peer fails too.
     let error = coordinator.open(stranger.peer(), Protocol::Data).await.map(drop).unwrap_err();
     assert!(matches!(error, OpenError::NotAllowed { .. }));
 
-    // Admitted at run time, it is served.
+    // Once added to the allow-list at run time, the stranger is served.
     coordinator.set_allowed([(worker.peer(), Role::Worker), (stranger.peer(), Role::Worker)].into());
     within("echo", echo_once(&stranger, coordinator.peer(), Protocol::Data)).await.unwrap();
 }
@@ -215,7 +215,7 @@ async fn a_removed_peer_is_cut() {
         within("refusal", removed.open(coordinator.peer(), Protocol::Session)).await.map(drop).unwrap_err();
     assert_eq!(error, OpenError::ConnectionLost);
 
-    // Its neighbour noticed nothing.
+    // The other peer is unaffected.
     let message = Message::new(1, 10);
     of_kept.send(&message).await.unwrap();
     assert_eq!(within("receive", held_of_kept.receive::<Message>()).await.unwrap(), Some(message));
@@ -449,7 +449,7 @@ async fn a_send_dropped_in_the_middle_is_finished_by_the_next() {
     let mut incoming = b.accept(Protocol::Data).unwrap();
     let mut mine = within("open", a.open(b.peer(), Protocol::Data)).await.unwrap();
     let (_, mut theirs) = within("accept", incoming.next()).await.unwrap();
-    // More than the windows hold, to a peer that does not read yet.
+    // Send more than the flow-control windows hold, to a peer that does not read yet.
     let messages: Vec<Message> = (0..8).map(|number| Message::new(number, 900_000)).collect();
     let mut given_up = 0;
     let reader = tokio::spawn(async move {
@@ -496,7 +496,7 @@ async fn another_key_at_a_known_address() {
     }
     assert!(!error.is_retryable());
 
-    // With the right address beside the wrong one, it is found, whichever of the two connects first.
+    // With the right address beside the wrong one, the peer is found, whichever of the two connects first.
     worker.add_address(expected, real.addresses()[0].clone());
     worker.add_address(expected, impostor.addresses()[0].clone());
     within("echo", echo_once(&worker, expected, Protocol::Session)).await.unwrap();

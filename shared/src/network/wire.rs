@@ -1,4 +1,4 @@
-//! What carries the bytes of a stream: a substream of the swarm, or memory ([`super::memory`]).
+//! The transport of a stream: a substream of the swarm, or memory ([`super::memory`]).
 
 use std::io;
 use std::pin::Pin;

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Why the conversation is over.
+/// Why a frame could not be sent or received.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
     #[error("the stream broke: {0}")]

@@ -1,6 +1,6 @@
-//! Members as others tell of them, and what of that can be understood.
+//! Encodes and parses the member lists that peers exchange.
 //!
-//! What arrives is untrusted like everything else: [`read`] keeps what makes sense and bounds it.
+//! A received list is untrusted: [`read`] keeps only valid entries and limits their number.
 
 pub use lote_types::protocol::members::*;
 
@@ -14,13 +14,13 @@ pub struct ParsedMember {
     pub addresses: Vec<Multiaddr>,
 }
 
-/// A member as it is told to others.
+/// Returns a member in its wire format.
 pub fn member(peer: PeerId, role: Role, addresses: &[Multiaddr]) -> Member {
     let addresses = addresses.iter().take(ADDRESSES_MAX).map(Multiaddr::to_string).collect();
     Member { peer: peer.to_string(), role, addresses, storage: None }
 }
 
-/// The members that can be understood, each peer once, in the order told.
+/// Returns the valid members in their original order, without duplicates.
 pub fn read(members: &[Member]) -> Vec<ParsedMember> {
     let mut seen = std::collections::BTreeSet::new();
     let known = |member: &Member| {

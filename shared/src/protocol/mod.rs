@@ -1,4 +1,4 @@
-//! What travels between members: the messages of `lote-types`, with what needs a stream or an address beside them.
+//! The messages between members: re-exported from `lote-types`, plus the code that needs streams or network addresses.
 
 pub mod data;
 pub mod members;

@@ -127,9 +127,9 @@ pub struct Members {
     pub ownerless: Vec<(u32, Process)>,
 }
 
-/// Attributes every descendant of `keeper`. `owners` are all attempts the keeper has not yet found finished, those
-/// being started among them, and are looked up *after* `processes` were: whatever was found living has its owner there.
-/// `marker_of` reads the attempt key from a process's control group or environment.
+/// Attributes every descendant of `keeper` to an attempt. `owners` lists all unfinished attempts, including starting ones. It must be read
+/// *after* `processes`, so that it has the owner of every process found. `marker_of` reads the attempt key from a process's control group
+/// or environment.
 pub fn attribute(
     keeper: u32,
     processes: &BTreeMap<u32, Process>,
@@ -164,7 +164,7 @@ pub fn attribute(
             }
         });
         match key {
-            // Several attempts may own it: it belongs to none yet.
+            // Several attempts could own the process, so it stays unassigned for now.
             Some(key) if key.is_empty() => {}
             Some(key) => members.by_key.entry(key).or_default().extend(tree),
             None => members.ownerless.extend(tree),
@@ -198,8 +198,8 @@ pub fn signal(id: u32, process: &Process, signal: Signal) -> bool {
     let descriptor = match pidfd_open(pid, PidfdFlags::empty()) {
         Ok(descriptor) => Some(descriptor),
         Err(Errno::SRCH) => return false,
-        // Linux before 5.3 has none, and some containers refuse them. Then the id alone has to do: it would have to go to another
-        // process between the next two lines.
+        // Linux before 5.3 has no pidfds, and some containers refuse them. The bare id is safe unless it is reused between the next two
+        // lines.
         Err(_) => None,
     };
     let same = read_process(id).is_some_and(|now| now.start_ticks == process.start_ticks);
@@ -233,7 +233,7 @@ pub fn kill_left(prefix: &str, mains: &[Main]) -> usize {
     killed
 }
 
-/// Processes that are marked, or belong to one of these sessions or process groups, with all below them. Never `own`.
+/// Processes that are marked, or belong to one of these sessions or process groups, and their descendants. Excludes `own`.
 fn left_behind(
     own: u32,
     processes: &BTreeMap<u32, Process>,
@@ -267,7 +267,7 @@ mod tests {
     /// Stands for the main process of an attempt that is being started.
     const STARTING: u32 = 0;
 
-    /// `(id, parent, session, start in ms, marker)` of each process; who owns whom.
+    /// Takes `(id, parent, session, start in ms, marker)` of each process, and checks which attempt owns it.
     fn check(
         rows: &[(u32, u32, u32, u64, &str)],
         owners: &[(&str, u32, u64)],
@@ -321,7 +321,7 @@ mod tests {
                 (30, KEEPER, 30, 700, "B"),
                 // Marker lost, session kept; main process of C is gone.
                 (31, KEEPER, 40, 700, ""),
-                // Marker only below.
+                // Only a descendant has the marker.
                 (32, KEEPER, 32, 700, ""),
                 (33, 32, 32, 700, "A"),
             ],
@@ -343,7 +343,7 @@ mod tests {
             (20, process(1, 20)),
             (21, process(20, 21)),
             (30, process(1, 30)),
-            // The new keeper may come from one of them.
+            // The new keeper may descend from one of these processes.
             (40, process(20, 40)),
         ]);
         let left = left_behind(40, &processes, &BTreeSet::from([10]), |id| id == 20 || id == 40);
@@ -353,7 +353,7 @@ mod tests {
     #[test]
     fn what_is_being_started_is_nobody_elses() {
         let owners = [("A", 10, 500), ("B", STARTING, 690)];
-        // Before its program is in place it has no marker, and may be a stray of A as well.
+        // Before `exec` the process has no marker, so it could also be a stray of A.
         check(&[(20, KEEPER, 20, 700, "")], &owners, &[], &[]);
         check(&[(20, KEEPER, 20, 700, "B")], &owners, &[("B", &[20])], &[]);
         check(&[(20, KEEPER, 20, 700, "")], &owners[1..], &[("B", &[20])], &[]);
@@ -369,7 +369,7 @@ mod tests {
         check(&[stray], &[("A", 10, 500), ("B", 20, 900)], &[("A", &[30])], &[]);
         check(&[stray], &[("B", 20, 900)], &[], &[30]);
         check(&[stray], &[], &[], &[30]);
-        // A marker of an attempt long over is no owner either.
+        // The marker of a finished attempt gives a process no owner.
         check(&[(30, KEEPER, 30, 700, "Z")], &[], &[], &[30]);
     }
 }

@@ -1,9 +1,8 @@
 //! The warden thread: deadlines, endings, and the keeper's own end.
 //!
-//! Ending an attempt: SIGTERM (and SIGCONT, so that a stopped process hears it) to every process of the tree once,
-//! then patience for the grace, then SIGKILL to whatever is found, again and again until two searches in a row find
-//! nothing. Two, because a search reads one process after the other, and a process that forks and exits at the right
-//! moments can slip through one of them.
+//! Ending an attempt: SIGTERM (and SIGCONT, so that a stopped process handles it) to every process of the tree once, then a wait for the
+//! grace period, then SIGKILL to whatever is found, again and again until two searches in a row find nothing. Two, because a search reads
+//! one process after the other, and a process that forks and exits at the right moments can slip through one of them.
 
 use super::table::Table;
 use super::wire::{Cause, Event};
@@ -14,9 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest pause between looks at the clock and at the directory.
+/// Longest pause between checks of the clock and the directory.
 const ROUND_MAX_MS: u64 = 1_000;
-/// At the deadline there is no time for more: the leader waits only a tenth of a lease and a second.
+/// The grace period at the lease's deadline is short, because the leader waits only a tenth of a lease plus a second.
 const DEADLINE_GRACE_MS: u64 = 200;
 /// A process that survives SIGKILL this long is stuck in the kernel; the attempt is reported with it.
 const UNKILLABLE_AFTER_MS: u64 = 10_000;
@@ -32,7 +31,7 @@ pub(super) fn owners(table: &Table) -> Vec<tree::Owner> {
 }
 
 pub(super) fn run(keeper: &Arc<Keeper>) {
-    // How many searches in a row found nothing of an attempt whose main process was gone before them.
+    // For each attempt, the number of consecutive searches that found no process after its main process exited.
     let mut clean: BTreeMap<String, u32> = BTreeMap::new();
     let mut pause_ms = 1;
     loop {
@@ -93,7 +92,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
 /// Marks every attempt for its end at the deadline or at shutdown.
 fn begin_endings(state: &mut State, now_ms: u64) {
     let end_all = |table: &mut Table, cause, grace_ms| {
-        // A deadline fences attempts; what a start task left running is none.
+        // The deadline fences only attempts, not the background processes of a start task.
         let is_spared = |entry: &super::table::Entry| {
             entry.lingering
                 || entry.spared_until_ms.is_some_and(|until_ms| table.connected || now_ms < until_ms)
@@ -121,7 +120,7 @@ fn abandoned(table: &Table, now_ms: u64) -> bool {
     table.is_idle() && !table.connected && now_ms > table.alone_since_ms.saturating_add(table.lease_ms)
 }
 
-/// Sends what is due to the processes found of one attempt.
+/// Sends the signals that are due to an attempt's processes.
 fn step(keeper: &Keeper, state: &mut State, key: &str, found: &[(u32, tree::Process)], now_ms: u64) {
     let Some(ending) = state.table.entries.get_mut(key).and_then(|entry| entry.ending.as_mut()) else {
         return;
@@ -133,7 +132,7 @@ fn step(keeper: &Keeper, state: &mut State, key: &str, found: &[(u32, tree::Proc
     };
     match ending.asked_ms {
         None => {
-            // A shell in a terminal ignores the other signal.
+            // An interactive shell ignores SIGTERM.
             if state.terminals.contains_key(key) {
                 send(Signal::HUP);
             }
@@ -159,7 +158,7 @@ fn farewell(keeper: &Arc<Keeper>, mut state: MutexGuard<'_, State>) {
     state.finished = true;
     keeper.reaper.notify_all();
     MutexGuard::unlocked(&mut state, || std::thread::sleep(FAREWELL));
-    // Still here: the main thread waits for a process that nothing could end. Waiting longer helps nobody.
+    // The main thread is still waiting for an unkillable process, so exit without it.
     keeper.close_groups();
     let _ = std::fs::remove_file(keeper.directory.join(super::SOCKET));
     std::process::exit(0);

@@ -1,4 +1,4 @@
-//! What a worker and its keeper say to each other over the Unix socket.
+//! The protocol between a worker and its keeper, over a Unix socket.
 //!
 //! **Frozen.** A worker of a newer build talks to the keeper an older build started, so this protocol has a version
 //! of its own and only grows at the end of its enums; a keeper that reads an unknown request drops the connection
@@ -42,30 +42,30 @@ pub struct Spawn {
     pub leave_children: bool,
 }
 
-/// Whom the processes of an attempt run as.
+/// The user and groups that an attempt's processes run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
     pub user: u32,
     pub group: u32,
-    /// The only group beside it.
+    /// A supplementary group.
     pub also: u32,
 }
 
-/// What an attempt may have beyond its [`Spawn`].
+/// Optional settings of an attempt, in addition to its [`Spawn`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct More {
-    /// `None` = as the keeper.
+    /// `None`: the keeper's own user.
     pub credentials: Option<Credentials>,
-    /// Run by the keeper, as itself, when it had to end the attempt's processes: ends what others do for the attempt, as the
-    /// daemon of a container runtime. The attempt is over when this is. Empty = nothing.
+    /// A clean-up command that the keeper runs as its own user after killing the attempt, for example to remove a container from a daemon.
+    /// The attempt ends when this command does. Empty: no command.
     pub after: Vec<String>,
     pub after_environment: Vec<(String, String)>,
 }
 
-/// What an attempt has of the machine, or may not exceed.
+/// An attempt's memory limit, cores and groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// It is ended if it takes more. `None` = no limit.
+    /// The attempt is ended if it uses more memory. `None`: no limit.
     pub memory_mib: Option<u64>,
     /// The processor cores that it runs on; empty = all.
     pub cores: Vec<u32>,
@@ -87,8 +87,7 @@ pub enum Request {
     /// First on a connection. A newer connection replaces an older one.
     Hello,
     Spawn(Box<Spawn>),
-    /// Send one signal to every process of an attempt. Its negative number: to the main process alone, which keepers older than that pass
-    /// over.
+    /// Send one signal to every process of an attempt. A negated number targets only the main process; older keepers ignore it.
     Signal {
         key: String,
         signal: i32,
@@ -106,7 +105,7 @@ pub enum Request {
         at_ms: u64,
         lease_ms: u64,
     },
-    /// The exit of this attempt need not be kept any longer. Of [`NOTHING`]: the worker knows [`Event::Used`].
+    /// The exit of this attempt need not be kept any longer. With the key [`NOTHING`], it announces that the worker knows [`Event::Used`].
     Acknowledge {
         key: String,
     },
@@ -118,28 +117,27 @@ pub enum Request {
     SpawnWith(Box<Spawn>, More),
     /// Only for keepers that have said [`Event::KnowsTerms`].
     SpawnOn(Box<Spawn>, More, Box<Terms>),
-    /// The same, but no program gives the attempt's processes more rights than they have. Only for keepers that have said
-    /// [`Event::KnowsBounds`].
+    /// Like `SpawnOn`, and sets `no_new_privs`. Only for keepers that have said [`Event::KnowsBounds`].
     SpawnBound(Box<Spawn>, More, Box<Terms>),
-    /// It reads from a terminal and writes to it; workers find that by the key ([`super::terminals`]). Only for keepers that have said
+    /// Starts the process in a terminal, which workers look up by the key ([`super::terminals`]). Only for keepers that have said
     /// [`Event::KnowsTerminals`].
     SpawnInTerminal(Box<Spawn>, More, Box<Terms>, Terminal),
     /// Replaces the five requests above; the text is the JSON of [`super::start::Options`]. Only for keepers that have said
     /// [`Event::KnowsStart`].
     Start(Box<Spawn>, String),
-    /// The cores of the attempts that have none of their own; empty = all. For the same keepers.
+    /// Sets the cores for attempts without reserved cores; empty = all. Only for keepers that have said [`Event::KnowsStart`].
     ShareCores(Vec<u32>),
 }
 
-/// Acknowledged after the hello by workers that want to hear [`Event::KnowsMore`]; older keepers pass over it.
+/// A feature probe: a worker acknowledges this key after its hello to ask for [`Event::KnowsMore`]. Older keepers ignore it.
 pub const MORE: &str = "more";
-/// The same for [`Event::KnowsTerms`].
+/// The feature probe for [`Event::KnowsTerms`].
 pub const TERMS: &str = "terms";
-/// The same for [`Event::KnowsBounds`].
+/// The feature probe for [`Event::KnowsBounds`].
 pub const BOUNDS: &str = "bounds";
-/// The same for [`Event::KnowsTerminals`].
+/// The feature probe for [`Event::KnowsTerminals`].
 pub const TERMINALS: &str = "terminals";
-/// The same for [`Event::KnowsStart`].
+/// The feature probe for [`Event::KnowsStart`].
 pub const START: &str = "start";
 
 /// Who ended an attempt.
@@ -151,7 +149,7 @@ pub enum Cause {
     Asked,
     /// The deadline passed.
     Deadline,
-    /// It took more memory than its [`Terms`] have.
+    /// The attempt exceeded the memory limit in its [`Terms`].
     Memory { used_mib: u64, limit_mib: u64 },
 }
 
@@ -174,7 +172,7 @@ pub struct Exit {
 pub enum SpawnError {
     /// There is no such program.
     NotFound,
-    /// It is there but could not be executed, or its streams could not be opened.
+    /// The program exists but could not be executed, or its streams could not be opened.
     Launch,
     /// The keeper is ending or has too much to do.
     Refused,
@@ -189,7 +187,7 @@ pub struct Running {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    /// Answer to [`Request::Hello`]. `boot` was drawn when this keeper started with nothing running.
+    /// Answer to [`Request::Hello`]. `boot` is a random id, chosen when this keeper started with nothing running.
     Hello {
         boot: u64,
         process: u32,
@@ -206,10 +204,10 @@ pub enum Event {
         running: Vec<Running>,
         exited: Vec<(Exit, Vec<u8>)>,
     },
-    /// The last word before the keeper exits.
+    /// The last event before the keeper exits.
     Bye,
-    /// What the processes of an attempt used; comes before its exit, and before a listing that has it. Only for workers that
-    /// know it: they acknowledge [`NOTHING`] after their hello, which older keepers pass over.
+    /// An attempt's resource usage, sent before its exit and before a listing that contains the exit. Workers opt in by acknowledging
+    /// [`NOTHING`] after their hello, which older keepers ignore.
     Used {
         key: String,
         usage: Usage,
@@ -218,7 +216,7 @@ pub enum Event {
     KnowsMore,
     /// This keeper knows [`Request::SpawnOn`].
     KnowsTerms,
-    /// As [`Event::Used`], in its place, with the most memory that the largest of the processes had; 0: little. Only for workers that
+    /// Replaces [`Event::Used`], and adds the peak memory of the largest process (0: too small to measure). Only for workers that
     /// acknowledge [`PEAKS`] after their hello.
     UsedAtMost {
         key: String,
@@ -229,8 +227,8 @@ pub enum Event {
     KnowsBounds,
     /// This keeper knows [`Request::SpawnInTerminal`].
     KnowsTerminals,
-    /// What else is known of how an attempt ended: a JSON object as text, without which nothing is said. Comes after [`Event::Used`].
-    /// Only for workers that acknowledge [`RESULTS`] after their hello. New members need no other event.
+    /// Further properties of an attempt's result, as a JSON object; not sent if there are none. Comes after [`Event::Used`]. Only for
+    /// workers that acknowledge [`RESULTS`] after their hello. New members need no other event.
     Result {
         key: String,
         members: String,
@@ -241,10 +239,10 @@ pub enum Event {
     KnowsGroups(GroupSupport),
 }
 
-/// What the kernel can do with the control groups of this keeper's attempts.
+/// The kernel features available to the control groups of this keeper's attempts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupSupport {
-    /// It limits their memory, cores and processes.
+    /// Whether the groups can limit memory, cores and processes.
     pub has_controllers: bool,
     pub filters_devices: bool,
 }
@@ -252,21 +250,21 @@ pub struct GroupSupport {
 /// Acknowledged by workers that know [`Event::UsedAtMost`].
 pub const PEAKS: &str = "peaks";
 
-/// The same for [`Event::Result`].
+/// Acknowledged by workers that know [`Event::Result`].
 pub const RESULTS: &str = "results";
 
-/// The key of no attempt.
+/// A key that no attempt has.
 pub const NOTHING: &str = "";
 
-/// Of the main process, and of those below it that ended before and were waited for.
+/// The resource usage of the main process and its reaped descendants.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     pub user_ms: u64,
     pub kernel_ms: u64,
-    /// Calls that read and wrote.
+    /// The numbers of read and write system calls.
     pub reads: u64,
     pub writes: u64,
-    /// From and to disks.
+    /// The bytes read from and written to disks.
     pub read_bytes: u64,
     pub written_bytes: u64,
 }
@@ -316,7 +314,7 @@ pub fn read_frame<T: DeserializeOwned>(stream: &mut impl Read) -> Result<Option<
         other => other?,
     }
     let length = frame_length(prefix)?;
-    // Grows with what really arrives, not with what is announced.
+    // The buffer grows with the bytes received, so a false length allocates nothing.
     let mut body = Vec::new();
     stream.take(length as u64).read_to_end(&mut body)?;
     if body.len() < length {

@@ -1,6 +1,6 @@
 //! Chooses the cores of a task: on one socket if they fit there, and with the hyper-threads of a physical core together.
 //!
-//! A core in Lote's sense is what the kernel numbers, so a hyper-thread.
+//! Lote's "core" is a logical CPU as the kernel numbers it, that is, a hyper-thread.
 
 use crate::keeper::cores::allowed;
 use std::cmp::Reverse;

@@ -4,7 +4,7 @@
 use super::Holder;
 use lote_shared::model::{GpuTrouble, GpuUse, NodeKey};
 
-/// The variables in which programs look which GPUs they may use.
+/// The variables that tell programs which GPUs they may use.
 pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 pub(super) const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
 /// By default CUDA's GPU 0 is the fastest. For the worker and for `nvidia-smi` it is the first on the bus.
@@ -37,7 +37,7 @@ struct Gpu {
     name: String,
     /// `None` for a part of a divided GPU, and for one that only `--gpus` names.
     card: Option<Card>,
-    /// Two for a moment, if a task starts while the one before it ends.
+    /// The tasks that hold the GPU: briefly two, if a task starts while its predecessor ends.
     holders: Vec<Holder>,
     reading: Reading,
     /// When the GPU was last taken or seen at work, and when it was last read.
@@ -60,7 +60,7 @@ impl Gpu {
 #[derive(Debug, Default)]
 pub(crate) struct Gpus {
     offered: Vec<Gpu>,
-    /// Also those that the worker does not offer.
+    /// All of the machine's GPUs, including any that the worker does not offer.
     cards: Vec<Card>,
     is_amd: bool,
 }
@@ -144,7 +144,7 @@ impl Gpus {
         vec![(VISIBLE_GPUS, list), (ORDER_OF_GPUS, order)]
     }
 
-    /// Whether the device of every GPU is known, so that a filter cannot take a task's own.
+    /// Whether the device of every GPU is known, so that a filter cannot block a task's own GPU.
     pub fn can_be_filtered(&self) -> bool {
         !self.cards.is_empty() && self.working().all(|gpu| gpu.device().is_some())
     }
@@ -216,7 +216,7 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// As CUDA reads such a list: up to the first name that no GPU can have. So `-1` and `NoDevFiles` hide all.
+/// Parses the list as CUDA does, stopping at the first invalid name. So `-1` and `NoDevFiles` hide all GPUs.
 fn visible(named: &str) -> Vec<String> {
     let is_gpu = |name: &&str| is_number(name) || ["GPU-", "MIG-"].iter().any(|kind| name.starts_with(kind));
     named.split(',').map(str::trim).take_while(is_gpu).map(str::to_owned).collect()
@@ -229,7 +229,7 @@ mod tests {
 
     const HOLDER: Holder = (NodeKey(1), TaskKey(7));
 
-    /// The numbers of the device files run against those of the GPUs.
+    /// The device files are numbered in the reverse order of the GPUs.
     fn three(is_amd: bool, named: Option<&str>) -> Gpus {
         let card =
             |index| Card { index, uuid: Some(format!("GPU-{index}abc")), device: Some((195, 2 - index)) };

@@ -1,4 +1,4 @@
-//! What a node did lately, for people who ask for its logs. It is kept in memory and goes with the worker.
+//! A log of a node's recent events. It is kept in memory, so a restart of the worker loses it.
 
 use lote_shared::model::{AttemptOutcome, AttemptRef, Timestamp};
 use lote_shared::protocol::host::HostMessage;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 const LINES_MAX: usize = 10_000;
 
-/// Clones mean the same.
+/// Clones share the log.
 #[derive(Debug, Clone, Default)]
 pub struct NodeLog(Arc<Mutex<VecDeque<(Timestamp, String)>>>);
 
@@ -29,7 +29,7 @@ impl NodeLog {
         self.add(now, format!("{attempt} has ended: {outcome:?}"));
     }
 
-    /// What the cluster is told of the node itself.
+    /// Logs a message to the leader, if it is about the node itself.
     pub fn tells(&self, now: Timestamp, message: &HostMessage) {
         if let HostMessage::Node { phase, errors, .. } = message {
             self.add(now, format!("the node is {phase:?}"));
@@ -37,7 +37,7 @@ impl NodeLog {
         }
     }
 
-    /// What was written in this time, a line each.
+    /// Returns the entries of this period, one per line.
     pub fn text(&self, from: Timestamp, until: Timestamp) -> String {
         let lines = self.0.lock();
         let wanted = lines.iter().filter(|(at, _)| (from..=until).contains(at));

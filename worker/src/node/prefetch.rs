@@ -1,10 +1,10 @@
-//! How much work a node wants to hold (`ARCHITECTURE.md`, pull): its slots, plus a prefetch that follows how long
-//! tasks have lately taken. Tasks of a millisecond: enough for some 50 ms, so that the way to the leader and back
-//! does not show. Long tasks: none, so that no task waits here while another node is free.
+//! How much work a node wants to hold (`ARCHITECTURE.md`, pull): its slots, plus a prefetch that follows how long tasks have lately taken.
+//! Very short tasks are prefetched for about 50 ms, which hides the round trip to the leader. Long tasks are not prefetched, so that no
+//! task waits here while another node is free.
 
 /// The prefetch lasts about this long.
 const AHEAD_MS: u64 = 50;
-/// Never more slots' worth than this, whatever the tasks.
+/// The upper limit of the prefetch, in slots.
 const PREFETCH_MAX: u64 = 1_024;
 /// Weight of the newest task: 1/8.
 const SMOOTHING: u64 = 8;
@@ -16,9 +16,9 @@ pub struct Prefetch {
 }
 
 impl Prefetch {
-    /// A task has held its slots so long.
+    /// Records how long a task held its slots.
     pub fn observe(&mut self, length_ms: u64) {
-        // A task that began and ended within one tick of the clock took half of one.
+        // A task shorter than one clock tick counts as half a tick.
         let length_us = length_ms.saturating_mul(1_000).max(500);
         self.average_us = Some(match self.average_us {
             None => length_us,
@@ -26,8 +26,8 @@ impl Prefetch {
         });
     }
 
-    /// Slots' worth of tasks to hold in all. `ages_ms`: of the tasks that run, if every slot is busy. When even the youngest
-    /// is older than the average says, tasks have become longer and the average does not know yet.
+    /// Returns how many slots' worth of tasks to hold in total. `ages_ms` has the running tasks' ages, if every slot is busy. If even the
+    /// youngest exceeds the average, tasks have become longer and the average is stale.
     pub fn level(&self, slots: u32, ages_ms: impl Iterator<Item = u64>) -> u32 {
         let Some(average_us) = self.average_us else { return slots };
         let ahead_us = u64::from(slots) * AHEAD_MS * 1_000;

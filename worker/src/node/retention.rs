@@ -1,5 +1,5 @@
-//! Whose task directories lie on the node, and until when (`task-execution.md` §16, `files-and-storage.md` §6). Pure;
-//! what it knows survives a restart of the worker through `memory`.
+//! Tracks the owner and expiry of each task directory on the node (`task-execution.md` §16, `files-and-storage.md` §6). Pure; its state
+//! survives a restart of the worker through `node::journal`.
 
 use lote_shared::model::{TaskConstraints, TaskKey, Timestamp, beginning_of};
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub struct DirectoryName {
 }
 
 impl Ord for DirectoryName {
-    /// By task first: most places on a node are of one job.
+    /// Compares task ids first, because most directories on a node belong to the same job.
     fn cmp(&self, other: &DirectoryName) -> Ordering {
         self.task_id.cmp(&other.task_id).then_with(|| self.job_id.cmp(&other.job_id))
     }
@@ -29,28 +29,28 @@ impl PartialOrd for DirectoryName {
     }
 }
 
-/// What is remembered of a directory.
+/// The owner and expiry of a task directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainedDirectory {
     pub task: TaskKey,
-    /// When it may go; `None` = it stays with the node.
+    /// When the directory may be deleted; `None`: it stays as long as the node.
     pub expires: Option<Timestamp>,
 }
 
 #[derive(Debug, Default)]
 pub struct Retention {
-    /// Behind what most comparisons need of a place: how the id of its task begins.
+    /// Each key starts with a prefix of the task's id, which decides most comparisons cheaply.
     kept: BTreeMap<(u64, DirectoryName), RetainedDirectory>,
     expiring: BTreeSet<(Timestamp, DirectoryName)>,
 }
 
-/// A place as it is looked for.
+/// Returns the map key of a directory.
 fn key(place: DirectoryName) -> (u64, DirectoryName) {
     (beginning_of(&place.task_id), place)
 }
 
 impl Retention {
-    /// The directory's task has ended here.
+    /// Starts retaining a directory whose task has ended.
     pub fn keep(&mut self, place: DirectoryName, kept: RetainedDirectory) {
         if let Some(expires) = kept.expires {
             self.expiring.insert((expires, place.clone()));
@@ -66,7 +66,7 @@ impl Retention {
         }
     }
 
-    /// The directory is in use again, or gone.
+    /// Stops tracking a directory that is in use again or was deleted.
     pub fn forget(&mut self, place: &DirectoryName) -> Option<RetainedDirectory> {
         let kept = self.kept.remove(&key(place.clone()))?;
         if let Some(expires) = kept.expires {
@@ -75,12 +75,12 @@ impl Retention {
         Some(kept)
     }
 
-    /// Whether the directory may be removed for this task: nobody else's, as far as known.
+    /// Whether the directory may be removed for this task, because no other task is known to own it.
     pub fn belongs_to(&self, place: &DirectoryName, task: TaskKey) -> bool {
         self.kept.get(&key(place.clone())).is_none_or(|kept| kept.task == task)
     }
 
-    /// Takes out at most `max` directories whose time is over.
+    /// Removes and returns at most `max` expired directories.
     pub fn expired(&mut self, now: Timestamp, max: usize) -> Vec<DirectoryName> {
         let mut found = Vec::new();
         while found.len() < max {
@@ -111,7 +111,7 @@ impl Retention {
         self.kept.is_empty()
     }
 
-    /// The directories after this one, in their order, and whose they are.
+    /// Iterates in order over the directories after `place`, with their tasks.
     pub fn after(&self, place: Option<&DirectoryName>) -> impl Iterator<Item = (&DirectoryName, TaskKey)> {
         let from = place.map_or(Bound::Unbounded, |place| Bound::Excluded(key(place.clone())));
         self.kept.range((from, Bound::Unbounded)).map(|((_, place), kept)| (place, kept.task))

@@ -24,16 +24,16 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// What happens to a terminal without a viewer, and after how long. At first it waits, as a lost connection may come back. Processes that
-/// survive the hang-up are killed.
+/// The steps taken for a terminal without a viewer, each with its delay. At first the program waits, as a lost connection may come back.
+/// Processes that survive the hang-up are killed.
 const ALONE: [(Step, Duration); 3] = [
     (Step::Release, Duration::from_secs(30)),
     (Step::Signal(libc::SIGHUP), Duration::from_secs(600)),
     (Step::Signal(libc::SIGKILL), Duration::from_secs(610)),
 ];
-/// What a program wrote at its end is there for so long.
+/// How long a program's last output stays available after it exits.
 const KEPT_FOR: Duration = Duration::from_secs(60);
-/// A process is being started, or the worker.
+/// How long to wait for a terminal to appear, since its process or the worker may still be starting.
 const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +46,7 @@ enum Step {
 /// Sends a signal to all processes of an attempt.
 type Signal = Box<dyn Fn(i32) + Send>;
 
-/// Shared by the actors of attempts and by those who serve coordinators.
+/// Shared by the actors of attempts and by the tunnel handlers.
 #[derive(Clone)]
 pub struct Terminals {
     keeper: PathBuf,
@@ -55,7 +55,7 @@ pub struct Terminals {
 }
 
 impl Terminals {
-    /// Those of the keeper in this directory. Needs a runtime, on which they are read.
+    /// Tracks the terminals of the keeper in this directory. Needs a tokio runtime to read them.
     pub fn new(keeper: PathBuf) -> Terminals {
         Terminals { keeper, runtime: Handle::current(), open: Arc::default() }
     }
@@ -65,7 +65,7 @@ impl Terminals {
         let signal: Signal = Box::new(signal);
         let terminal = match self.open.lock().entry(key.clone()) {
             std::collections::btree_map::Entry::Occupied(known) => {
-                // The connection to the keeper is another one.
+                // Replace the callback, because the worker has reconnected to the keeper.
                 *known.get().signal.lock() = signal;
                 return;
             }
@@ -106,14 +106,14 @@ impl Terminals {
         None
     }
 
-    /// Shows the terminal of an attempt from after so many of its bytes on; `None`: as it is now.
+    /// Opens a view of an attempt's terminal from byte offset `after`; `None` shows the current screen.
     pub async fn look(&self, key: &str, size: TerminalSize, after: Option<u64>) -> Result<View, String> {
         let terminal = self.open.lock().get(key).cloned();
         let terminal = terminal.ok_or("the task has no terminal, or has ended")?;
         let found = timeout(FOUND_WITHIN, terminal.descriptor.wait()).await;
         let descriptor = found.map_err(|_| "the task's terminal is not open")?;
         if after.is_none() {
-            // A program that fills the screen draws it once more for that.
+            // A change of size makes a full-screen program redraw.
             let _ = resize(descriptor.get_ref(), size.rows, size.columns.saturating_add(1));
         }
         let _ = resize(descriptor.get_ref(), size.rows, size.columns);
@@ -126,7 +126,7 @@ impl Terminals {
 
 struct State {
     screen: Screen,
-    /// Since when it has had no viewer.
+    /// Since when the terminal has had no viewer.
     alone_since: Option<Instant>,
 }
 
@@ -172,7 +172,7 @@ impl Terminal {
         }
         let descriptor = self.descriptor.wait().await;
         let mut block = vec![0; BLOCK_MAX];
-        // Since when it has had no viewer, and how many steps were taken for that.
+        // Since when the terminal has had no viewer, and how many steps of `ALONE` were taken.
         let (mut since, mut taken) = (None, 0);
         loop {
             let (room, alone_since) = {
@@ -225,13 +225,13 @@ async fn due(next: Option<(Step, Instant)>) -> Step {
 pub struct View {
     terminal: Arc<Terminal>,
     viewer: u64,
-    /// The terminal wrote so many bytes before those that come here.
+    /// The byte offset in the terminal's output at which this view starts.
     pub from: u64,
     news: watch::Receiver<()>,
 }
 
 impl View {
-    /// What it writes next; `None` at its end.
+    /// Returns the terminal's next output; `None` at its end.
     pub async fn next(&mut self) -> Option<Vec<u8>> {
         loop {
             self.news.mark_unchanged();
@@ -249,7 +249,7 @@ impl View {
         }
     }
 
-    /// What is typed by the viewer.
+    /// Returns the handle for the viewer's input.
     pub fn keyboard(&self) -> Keyboard {
         Keyboard { terminal: Arc::clone(&self.terminal), viewer: self.viewer }
     }
@@ -262,7 +262,7 @@ impl Drop for View {
     }
 }
 
-/// What a viewer sends to a terminal.
+/// Sends a viewer's input to a terminal.
 pub struct Keyboard {
     terminal: Arc<Terminal>,
     viewer: u64,
@@ -280,7 +280,7 @@ impl Keyboard {
         Ok(())
     }
 
-    /// So many bytes of it were shown.
+    /// Records that the viewer has displayed `seen` bytes of output.
     pub fn see(&self, seen: u64) {
         self.terminal.state.lock().screen.see(self.viewer, seen);
         self.terminal.moved.notify_one();

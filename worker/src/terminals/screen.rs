@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Bytes that are kept.
+/// The maximum number of output bytes to keep.
 pub const KEPT_MAX: usize = 256 * 1024;
-/// Most bytes that a viewer gets who asks for the present screen.
+/// The maximum number of bytes sent to a viewer that asks for the current screen.
 const SHOWN_MAX: usize = 16 * 1024;
 
 #[derive(Debug)]
 struct Viewer {
     taken: u64,
-    /// What was taken after this may have been lost on its way.
+    /// The offset that the viewer has acknowledged. Later bytes may have been lost in transit.
     seen: u64,
 }
 
@@ -21,7 +21,7 @@ pub struct Screen {
     written: u64,
     viewers: BTreeMap<u64, Viewer>,
     last_viewer: u64,
-    /// A viewer who has seen so many bytes may come, or come back, for the rest.
+    /// The offset from which a viewer may still connect or resume.
     expected: Option<u64>,
     is_over: bool,
 }
@@ -55,7 +55,7 @@ impl Screen {
         self.kept.drain(..self.kept.len().saturating_sub(KEPT_MAX));
     }
 
-    /// A new viewer, and after how many bytes its output begins.
+    /// Adds a viewer. Returns its id and the offset at which its output starts.
     pub fn join(&mut self, after: Option<u64>) -> (u64, u64) {
         let from = match after {
             Some(after) => after.clamp(self.first(), self.written),
@@ -67,7 +67,7 @@ impl Screen {
         (self.last_viewer, from)
     }
 
-    /// The length of the last whole lines: a sequence for the terminal that is cut in half would show as letters.
+    /// The length of the last whole lines: an escape sequence that is cut in half would show as letters.
     fn last_lines(&self) -> usize {
         if self.written <= SHOWN_MAX as u64 {
             return self.kept.len();
@@ -94,7 +94,7 @@ impl Screen {
         self.viewers.is_empty()
     }
 
-    /// What comes next for this viewer; nothing if it has all.
+    /// Returns the viewer's next bytes; empty if it is up to date.
     pub fn take(&mut self, viewer: u64, most: usize) -> Vec<u8> {
         let first = self.first();
         let Some(viewer) = self.viewers.get_mut(&viewer) else { return Vec::new() };
@@ -105,7 +105,7 @@ impl Screen {
         bytes
     }
 
-    /// The viewer has shown so many bytes.
+    /// Records that the viewer has displayed `seen` bytes.
     pub fn see(&mut self, viewer: u64, seen: u64) {
         if let Some(viewer) = self.viewers.get_mut(&viewer) {
             viewer.seen = seen.clamp(viewer.seen, viewer.taken);

@@ -1,7 +1,7 @@
-//! Who people of the cluster are on this machine.
+//! Maps the cluster's people to users of this machine.
 //!
-//! Another machine has vouched for them, by its own list of users and groups. The same number may be another person here, and groups of
-//! the system, as that of docker, mean another thing: those are for this machine to give.
+//! Another machine has vouched for them, by its own list of users and groups. Here the same user id may belong to another person, and
+//! system groups such as `docker` differ, so only this machine may grant those groups.
 
 use crate::keeper::sys::boottime_ms;
 use lote_shared::model::{FailureInfo, Person};
@@ -11,17 +11,17 @@ use std::io;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// How long an answer of the machine is good: tasks may begin by the hundred.
+/// How long a look-up is cached, since hundreds of tasks may start at once.
 const KEPT_MS: u64 = 60_000;
 const KEPT_MAX: usize = 256;
-/// A list of users may be on another machine.
+/// The timeout of a look-up, which may go to a remote directory service.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
-/// What the machine has said of people lately, by what others say of them.
+/// A cache of recent user look-ups, keyed by the person as vouched for.
 #[derive(Debug, Default)]
 pub struct People(Mutex<VecDeque<Answer>>);
 
-/// What others say of a person, when the machine was asked, and what it said.
+/// The person as vouched for, the time of the look-up, and its result.
 type Answer = (Person, u64, Result<Person, String>);
 
 /// A user of this machine.
@@ -67,7 +67,7 @@ async fn ask(person: &Person) -> io::Result<Result<Person, String>> {
     let by_id = user(&person.user.to_string()).await?;
     let by_name = user(&person.name).await?;
     let groups = match &by_id {
-        // The first one is that of the user.
+        // The first group is the user's primary group.
         Some(known) => said(Command::new("id").args(["-G", "--", &known.name])).await?.unwrap_or_default(),
         None => String::new(),
     };
@@ -75,7 +75,7 @@ async fn ask(person: &Person) -> io::Result<Result<Person, String>> {
     Ok(meant(person, by_id.as_ref(), by_name.as_ref(), &groups))
 }
 
-/// The user of a name or number.
+/// Looks up a user by name or id.
 async fn user(key: &str) -> io::Result<Option<LocalUser>> {
     let line = said(Command::new("getent").args(["passwd", "--", key])).await?;
     Ok(line.and_then(|line| {
@@ -85,13 +85,13 @@ async fn user(key: &str) -> io::Result<Option<LocalUser>> {
     }))
 }
 
-/// What a program prints; `None` if it has failed, as it does for what is in no list.
+/// Returns a command's output; `None` if it fails, as it does for an unknown user.
 async fn said(command: &mut Command) -> io::Result<Option<String>> {
     let done = command.kill_on_drop(true).output().await?;
     Ok(done.status.success().then(|| String::from_utf8_lossy(&done.stdout).into_owned()))
 }
 
-/// As whom a person runs here: `by_id` and `by_name` have the same number and the same name, `groups` are those of `by_id`.
+/// Decides a person's local identity. `by_id` and `by_name` are the local users with the person's id and name; `groups` belong to `by_id`.
 fn meant(
     person: &Person,
     by_id: Option<&LocalUser>,
@@ -118,7 +118,7 @@ fn meant(
     let group = match by_id {
         _ if is_of_people(&person.group) => person.group,
         Some(known) => known.group,
-        // As distributions number the group that is a user's own.
+        // Distributions give a user's private group the user's id.
         None => *user,
     };
     Ok(Person { group, groups: of_people.chain(of_system).collect(), ..person.clone() })

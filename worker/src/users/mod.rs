@@ -1,4 +1,4 @@
-//! Whom tasks run as (`pools-and-nodes.md` §12).
+//! The users that tasks run as (`pools-and-nodes.md` §12).
 //!
 //! A worker that is root gives each identity of a pool a user id of its own. They are numbers, the same on every node of the
 //! pool, out of a range that systems leave free (systemd's *Users, Groups, UIDs and GIDs*): nothing is written into the machine's
@@ -21,7 +21,7 @@ use serde::Deserialize;
 use std::path::Path;
 use std::str::FromStr;
 
-/// First id of the range, and which bits tell its ids apart.
+/// The first id of the range, and the mask of the bits that vary within it.
 const FIRST: u32 = 0x7000_0000;
 const WITHIN: u32 = 0x0fff_ffff;
 
@@ -30,17 +30,17 @@ pub fn is_own(id: u32) -> bool {
     id & !WITHIN == FIRST
 }
 
-/// Whom tasks of this host may run as.
+/// The users that this host's tasks may run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TaskUsers {
     /// The user of the worker.
     Worker,
-    /// Users of their own, who are nobody else's on this machine and cannot become root.
+    /// Dedicated users, which nothing else on this machine uses and which cannot become root.
     Own,
     /// As `Own`, but pools may name user ids of the machine, and their administrators are root.
     Machine,
-    /// As `Own`, but what people of the cluster's machines submit with `--here` runs as they do themselves.
+    /// As `Own`, but a task submitted with `--here` runs as the person who submitted it.
     People,
 }
 
@@ -57,12 +57,11 @@ impl TaskUsers {
         Self::NAMES.into_iter().find(|(_, users)| *users == self).map_or("", |(name, _)| name)
     }
 
-    /// What was asked for, or users of their own where the worker is root. The error: why that cannot be had. Tasks are root only if
-    /// somebody says so.
+    /// Returns the requested mode, or why it is impossible. A root worker defaults to `Own`, so tasks run as root only on request.
     pub fn choose(wanted: Option<TaskUsers>, data_dir: &Path) -> Result<TaskUsers, String> {
         let is_root = rustix::process::geteuid().is_root();
         match wanted {
-            // Somebody's own machine; nothing is lost.
+            // A worker without root is on a personal machine, where tasks need no separate users.
             None if !is_root => Ok(TaskUsers::Worker),
             Some(TaskUsers::Worker) => Ok(TaskUsers::Worker),
             Some(wanted) if !is_root => Err(format!(
@@ -146,7 +145,7 @@ impl TaskUsers {
             UserIdentity::AutoUser { elevation: ElevationLevel::Admin, .. } => {
                 ("_azbatchsudo", number(&["admin", &pool]), of_pool)
             }
-            // A leader that does not yet look names up says the name alone.
+            // An older leader does not resolve user names, and sends only the name.
             UserIdentity::AutoUser { .. }
             | UserIdentity::UserName(_)
             | UserIdentity::NoAccount(_)
@@ -184,20 +183,20 @@ impl FromStr for TaskUsers {
     }
 }
 
-/// Somebody a process can run as.
+/// A user that a process can run as.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     /// `USER` and `LOGNAME`.
     pub name: String,
     pub credentials: Credentials,
-    /// Further groups.
+    /// Supplementary groups.
     pub groups: Vec<u32>,
     /// Whether a worker has vouched for this user of the machines.
     pub is_person: bool,
 }
 
 impl User {
-    /// In the group of the pool as well, which opens the node's root.
+    /// A person also joins the pool's group, which gives access to the node's root.
     fn person(person: &Person, of_pool: u32) -> User {
         let credentials = Credentials { user: person.user, group: person.group, also: of_pool };
         User { name: person.name.clone(), credentials, groups: person.groups.clone(), is_person: true }
@@ -219,12 +218,12 @@ fn id_of(owner: &Owner) -> u32 {
     number(&["person", &owner.tag()])
 }
 
-/// The pool's name among those of the cluster. Ids of pools do not tell capitals.
+/// The pool's unique name in the cluster. Pool ids are case-insensitive.
 fn pool_of(node: &NodeGrant) -> String {
     format!("{}/{}", node.account.0, node.pool_id.to_lowercase())
 }
 
-/// The id that belongs to these words. That two identities of a host share one is as likely as that a guess at it is right.
+/// Hashes these words to an id. Two identities of a host collide only by random chance.
 fn number(words: &[&str]) -> u32 {
     let mut hasher = blake3::Hasher::new();
     for word in words {

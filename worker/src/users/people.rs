@@ -1,8 +1,7 @@
-//! Where people of this machine get the word that they are who they are. The kernel says who that is, so nothing that is sent is
-//! believed.
+//! Local sockets at which this machine's users get proof of their identity. The kernel identifies the caller; its own claims are ignored.
 //!
-//! One kind of socket takes the hash of a request and answers with a voucher (`lote_shared::voucher`). The other takes a wish, and
-//! answers with what a coordinator grants (`lote_shared::pass`).
+//! One kind of socket takes the hash of a request and answers with a voucher (`lote_shared::voucher`). The other takes a wish, and answers
+//! with a pass from a coordinator (`lote_shared::pass`).
 
 use crate::clock::Clock;
 use crate::coordinators::Coordinators;
@@ -23,7 +22,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Those who are talked to at the same time, and for how long at most.
+/// The maximum number of concurrent clients, and the time limit for each.
 const AT_ONCE: usize = 64;
 const TALK_MAX: Duration = Duration::from_secs(5);
 /// A directory service may be slow.
@@ -31,17 +30,17 @@ const VOUCH_WITHIN: Duration = Duration::from_secs(25);
 /// `UID_MAX` of `useradd`. Higher ids are those of a directory service, or of systemd.
 const LAST_LOCAL_USER: u32 = 60_000;
 const GROUPS_MAX: usize = 65_536;
-/// A coordinator may wait for others.
+/// The coordinator may have to wait for other coordinators.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// What is given at a socket.
+/// The service that a socket offers.
 #[derive(Clone)]
 enum Service {
     Vouchers(Identity),
     Passes(Network, Coordinators),
 }
 
-/// The socket, which goes with this.
+/// A listening socket, which is removed on drop.
 #[derive(Debug)]
 pub struct Desk {
     path: PathBuf,
@@ -56,19 +55,19 @@ impl Drop for Desk {
 }
 
 impl Desk {
-    /// For everybody on this machine. Must be called on a tokio runtime.
+    /// Opens the voucher socket for all users of this machine. Must be called on a tokio runtime.
     pub fn open(identity: Identity) -> io::Result<Desk> {
         let name = identity.peer().to_string();
         Desk::named(&name, 0o666, Service::Vouchers(identity))
     }
 
-    /// For everybody on this machine who wants to use the cluster without a key.
+    /// Opens the socket at which this machine's users get passes, to use the cluster without a key.
     pub fn of_people(network: Network, coordinators: Coordinators) -> io::Result<Desk> {
         let name = socket_of_people(&network.peer().to_string());
         Desk::named(&name, 0o666, Service::Passes(network, coordinators))
     }
 
-    /// The same for root alone.
+    /// Opens a voucher socket that only root may use.
     pub fn of_root(identity: Identity) -> io::Result<Desk> {
         let name = socket_of_root(&identity.peer().to_string());
         Desk::named(&name, 0o600, Service::Vouchers(identity))
@@ -133,8 +132,8 @@ async fn vouch(mut stream: UnixStream, identity: &Identity) -> io::Result<()> {
     stream.shutdown().await
 }
 
-/// A user without a name may submit, unless the name is probably missing because the directory service is away: the job would then fail
-/// on a machine that knows it.
+/// A user without a name may submit, unless the name is probably missing because the directory service is unreachable: the job would then
+/// fail on a machine that knows it.
 async fn refusal(person: &Person) -> Option<String> {
     let why = Person::check(person.user, &person.name).err().filter(|_| person.user >= Person::FIRST_USER)?;
     let sources = tokio::fs::read_to_string("/etc/nsswitch.conf").await.unwrap_or_default();
@@ -164,7 +163,7 @@ async fn let_in(mut stream: UnixStream, network: &Network, coordinators: &Coordi
     timeout(TALK_MAX, write).await.unwrap_or(Ok(()))
 }
 
-/// What the first coordinator says that answers; an error is for people.
+/// Returns the answer of the first coordinator that responds. The error is a message for the user.
 async fn ask(network: &Network, coordinators: &Coordinators, request: &Request) -> Result<Answer, String> {
     let mut why = "no coordinator answers this machine now".to_owned();
     for peer in coordinators.peers() {
@@ -190,7 +189,7 @@ async fn ask(network: &Network, coordinators: &Coordinators, request: &Request) 
     Err(why)
 }
 
-/// Who had the socket opened, with the groups of that moment.
+/// Returns the user who connected to the socket, with their groups at that time.
 async fn person(stream: &UnixStream) -> io::Result<Person> {
     let credentials = rustix::net::sockopt::socket_peercred(stream.as_fd())?;
     let (user, group) = (credentials.uid.as_raw(), credentials.gid.as_raw());
@@ -226,7 +225,7 @@ fn groups(stream: &UnixStream) -> io::Result<Vec<u32>> {
     }
 }
 
-/// As the machine knows them, from whatever directory; their number if it does not.
+/// Returns the user's name from any directory service, or the numeric id if the user is unknown.
 async fn name(user: u32) -> String {
     let id = user.to_string();
     let asked =

@@ -1,4 +1,4 @@
-//! What users may do with the files of a node (`files-and-storage.md` §1.1).
+//! The permissions of a node's files (`files-and-storage.md` §1.1).
 //!
 //! | below the node's root | owner | others of the pool |
 //! |---|---|---|
@@ -10,8 +10,8 @@
 //! | tasks | their user | nothing |
 //! | tasks in containers | root | write, in the job's group |
 //!
-//! The worker is root and other people's processes run beside it: it writes into a task's directory only before that is its
-//! user's, or as that user.
+//! The worker is root and other people's processes run beside it. So it writes into a task's directory only before handing it to the task's
+//! user, or as that user.
 
 use crate::keeper::wire::Credentials;
 use rustix::fs::Stat;
@@ -23,16 +23,16 @@ use std::iter;
 use std::os::unix::fs::{PermissionsExt, chown, lchown};
 use std::path::Path;
 
-/// Of one that the pool's users may read.
+/// The mode of a directory that the pool's users may read.
 const OPEN: u32 = 0o750;
-/// Of one that is its user's alone.
+/// The mode of a directory that is private to its user.
 const CLOSED: u32 = 0o700;
-/// Of one in which all of the pool's users may write.
+/// The mode of a directory in which all of the pool's users may write.
 const SHARED: u32 = 0o2770;
 const STICKY: u32 = 0o1000;
 const BELOW: u32 = 0o755;
 
-/// Whose a directory becomes, and how far it and those below are open.
+/// The owner and permissions to give a directory tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Owner {
     user: u32,
@@ -54,7 +54,7 @@ impl Owner {
     }
 }
 
-/// Why users of their own could not work below this directory.
+/// Returns the reason why dedicated task users could not work below this directory, if any.
 pub fn obstacle(data_dir: &Path, somebody: u32) -> Option<String> {
     let probe = data_dir.join(".owner");
     let given = File::create(&probe).and_then(|_| chown(&probe, Some(somebody), Some(somebody)));
@@ -64,13 +64,12 @@ pub fn obstacle(data_dir: &Path, somebody: u32) -> Option<String> {
     }
     let is_closed =
         |path: &&Path| fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o001 == 0);
-    // The directory itself is ours to open.
+    // Skip the data directory, whose permissions the worker sets itself.
     let closed = data_dir.ancestors().skip(1).find(is_closed)?;
     Some(format!("`{0}` is closed to other users; `chmod o+x {0}` lets them through", closed.display()))
 }
 
-/// Lets others of the machine through the directory of all nodes, but see nothing there, if any have to get to a node. What tasks and
-/// the cache have is closed to them.
+/// If `is_entered`, lets other users traverse the nodes' directory without listing it. Task files and the cache stay closed to them.
 pub fn open_host(data_dir: &Path, is_entered: bool) -> io::Result<()> {
     for (name, mode) in [("nodes", if is_entered { 0o711 } else { 0o700 }), ("chunks", 0o700)] {
         let path = data_dir.join(name);
@@ -80,13 +79,13 @@ pub fn open_host(data_dir: &Path, is_entered: bool) -> io::Result<()> {
     if is_entered { set_mode(data_dir, 0o711) } else { Ok(()) }
 }
 
-/// Lets others of the machine through a folder, in which they see no more than before.
+/// Lets other users traverse a folder, without granting read permission.
 pub fn let_through(folder: &Path) -> io::Result<()> {
     set_mode(folder, fs::metadata(folder)?.permissions().mode() & 0o7777 | 0o001)
 }
 
-/// The directories of a node, which are there, for the users of its pool.
-/// `has_people`: only a file's owner may remove it from `shared`, or one person could replace a program that another runs.
+/// Opens a node's existing directories to the users of its pool. `has_people`: only a file's owner may remove it from `shared`, or one
+/// person could replace a program that another runs.
 pub fn open_node(root: &Path, group: u32, has_people: bool) -> io::Result<()> {
     if let Some(node) = root.parent() {
         set_mode(node, 0o711)?;
@@ -112,7 +111,7 @@ fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-/// Gives a tree to its user. Nobody else may be able to change it yet: what it is reached by comes last.
+/// Changes the owner of a tree, which no other user may be able to modify yet. The top directory, which gives access, changes last.
 pub fn give(tree: &Path, owner: Owner) -> io::Result<()> {
     let Owner { user, group, mode, below } = owner;
     for entry in fs::read_dir(tree)? {
@@ -126,19 +125,19 @@ pub fn give(tree: &Path, owner: Owner) -> io::Result<()> {
     set_mode(tree, mode)
 }
 
-/// The user whose rights count for what is read in a task's directory; `None` if those are ours, or root's.
+/// The user whose permissions apply to reads in a task's directory; `None` for the worker's user or root.
 pub fn owner(directory: &Stat) -> Option<Credentials> {
     let (user, group) = (directory.st_uid, directory.st_gid);
     let is_other = rustix::process::geteuid().is_root() && user != Uid::ROOT.as_raw();
     is_other.then_some(Credentials { user, group, also: group })
 }
 
-/// Does something as a user, as far as files are concerned. Only this thread changes, and only meanwhile.
+/// Runs `work` with a user's file permissions. Only this thread changes its ids, and only for the call.
 pub fn acting_as<T>(credentials: Credentials, work: impl FnOnce() -> T) -> io::Result<T> {
     acting_in(credentials, &[], work)
 }
 
-/// The same with further groups.
+/// Like [`acting_as`], with supplementary groups.
 pub fn acting_in<T>(credentials: Credentials, groups: &[u32], work: impl FnOnce() -> T) -> io::Result<T> {
     let _back = Back::become_user(credentials, groups)?;
     Ok(work())
@@ -162,7 +161,7 @@ impl Back {
         let groups = iter::once(&credentials.also).chain(groups);
         set_thread_groups(&groups.copied().map(Gid::from_raw).collect::<Vec<_>>())?;
         set_thread_res_gid(None, Gid::from_raw(credentials.group), None)?;
-        // The real user stays root, so nobody may send us signals.
+        // The real user id stays root, so the task's user cannot signal the worker.
         set_thread_res_uid(None, Uid::from_raw(credentials.user), None)?;
         Ok(back)
     }
@@ -174,7 +173,7 @@ impl Drop for Back {
             .and_then(|()| set_thread_res_gid(None, self.group, None))
             .and_then(|()| set_thread_groups(&self.groups));
         if let Err(error) = restored {
-            // This thread would do the next one's work with the wrong rights. The tasks live on with the keeper.
+            // This thread would run later work with the wrong permissions. The tasks keep running under the keeper.
             tracing::error!(%error, "a thread could not become root again; the worker stops, and its tasks keep running");
             std::process::abort();
         }
@@ -189,7 +188,7 @@ mod tests {
     const ALICE: Credentials = Credentials { user: 0x7000_0001, group: 0x7000_0009, also: 0x7000_0009 };
     const BOB: Credentials = Credentials { user: 0x7000_0002, group: 0x7000_0009, also: 0x7000_0009 };
 
-    /// The rights of these users can only be tried by root, as CI is.
+    /// Only root can test other users' permissions. CI runs as root.
     fn is_root() -> bool {
         rustix::process::geteuid().is_root()
     }
@@ -216,7 +215,7 @@ mod tests {
         set_mode(&task, OPEN).unwrap();
         assert!(acting_as(BOB, || fs::read(&file)).unwrap().is_ok());
         assert!(acting_as(BOB, append).unwrap().is_err());
-        // And back.
+        // The thread is root again.
         assert_eq!(rustix::process::geteuid(), Uid::ROOT);
         assert!(append().is_ok());
     }
@@ -240,7 +239,7 @@ mod tests {
         assert!(!writes(stranger, "shared/y") && !writes(stranger, "volatile/y"));
         let lists = |place: &Path| acting_as(ALICE, || fs::read_dir(place).map(drop)).unwrap().is_ok();
         assert!(lists(&root) && !lists(&root.join("volatile")) && !lists(&folder.path().join("nodes")));
-        // Nobody has to get there if tasks run as the worker.
+        // No other user needs access if tasks run as the worker.
         open_host(folder.path(), false).unwrap();
         assert!(!lists(&root) && !lists(&folder.path().join("chunks")));
     }

@@ -27,7 +27,7 @@ pub enum Answer {
         announced: usize,
         body: Vec<u8>,
     },
-    /// Says nothing for ever.
+    /// Never responds.
     Silent,
 }
 
@@ -47,7 +47,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// The handler gets the request and how many of the same target came before.
+    /// The handler gets the request and the number of earlier requests for the same target.
     pub async fn start(handler: impl Fn(&Seen, usize) -> Answer + Send + Sync + 'static) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let base = format!("http://{}", listener.local_addr().unwrap());

@@ -154,7 +154,7 @@ async fn a_silent_peer_is_given_up_even_if_nothing_can_be_written_to_it() {
     assert_eq!(event, ConnectionEvent::Disconnected(coordinator.peer()));
     within("end of the stream", writing).await.unwrap();
     assert!(worker.connected().is_empty());
-    // By another way it is reached at once; the dead connection is in nobody's way.
+    // The peer is reached at once at another address; the dead connection does not block that.
     worker.add_address(coordinator.peer(), coordinator.addresses()[0].clone());
     within("echo", echo_once(&worker, coordinator.peer(), Protocol::Session)).await.unwrap();
 }

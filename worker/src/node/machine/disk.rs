@@ -5,8 +5,8 @@ use lote_shared::model::{AttemptOutcome, NodeError};
 use lote_shared::protocol::host::NodePhase;
 
 impl NodeMachine {
-    /// Whether the disk is too full for more tasks. What runs goes on; what waits is handed back, and the node works again once
-    /// there is room.
+    /// Records whether the disk is too full for more tasks. Running tasks continue, and queued tasks return to the leader. The node resumes
+    /// once there is free space.
     pub fn on_disk(&mut self, now: Now, is_full: bool) -> Vec<Effect> {
         let known = self.errors.iter().position(|error| error.code == NodeError::DISK_FULL);
         match known {
@@ -17,7 +17,7 @@ impl NodeMachine {
                     message: "the node's disk has less room, or room for fewer files, than is kept for the node itself".into(),
                     details: Vec::new(),
                 });
-                // Releases make room, if anything does.
+                // Keep chores queued, because job release tasks may free disk space.
                 let (chores, queued): (Vec<_>, Vec<_>) =
                     self.queue.drain(..).partition(|work| work.is_chore());
                 self.queue = chores.into();
@@ -52,7 +52,7 @@ impl NodeMachine {
         self.out(now, vec![tell])
     }
 
-    /// Whether the node lacks nothing but room on its disk.
+    /// Whether a full disk is the node's only problem.
     pub(super) fn is_full(&self) -> bool {
         self.phase == NodePhase::Unusable
             && !self.errors.is_empty()

@@ -7,13 +7,13 @@ use lote_shared::protocol::host::HostMessage;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 
-/// Packing takes processor and disk from short tasks, so it waits until none has ended here for so long, ...
+/// Packing slows short tasks down, so it waits until no task has ended on the node for this long.
 const QUIET_MS: u64 = 30_000;
-/// ... or on a busy node, none of that job.
+/// On a busy node, packing waits until no task of that job has ended for this long.
 const BUSY_MS: u64 = 600_000;
-/// A job that is still active is asked about twice as rarely each time, up to this.
+/// The interval between questions about an active job doubles each time, up to this limit.
 const AGAIN_MS_MAX: u64 = 3_600_000;
-/// Jobs in one question.
+/// The maximum number of jobs in one question.
 const ASKED_MAX: usize = 1_000;
 
 #[derive(Debug)]
@@ -28,12 +28,12 @@ struct Job {
 pub(super) struct Unpacked {
     jobs: BTreeMap<SmolStr, Job>,
     last_end_ms: u64,
-    /// No question is due before.
+    /// The earliest time at which a question can be due.
     pub due_ms: Option<u64>,
 }
 
 impl Unpacked {
-    /// A task of this job has left its directory.
+    /// Records that a task of this job has ended and left a directory behind.
     pub fn add(&mut self, now: Now, job: &SmolStr) {
         self.jobs.insert(job.clone(), Job { last_end_ms: now.ms, ask_again_ms: None });
         self.last_end_ms = now.ms;

@@ -1,8 +1,7 @@
-//! A node that starts anew: what runs ends, the files stay, and the start task runs as the pool has it now.
+//! Reboots a node: its processes end, its files stay, and the pool's current start task runs.
 //!
-//! The leader asks for it once nothing runs that is to be waited for, and asks again in its next session if it did not hear
-//! that it was done. So each request is carried out once, as long as this worker remembers it; carried out twice it does no
-//! harm, since the leader gives no tasks before it has heard of it.
+//! The leader requests a reboot once it has no task to wait for, and repeats an unconfirmed request in its next session. The worker ignores
+//! repeats that it recognises. A second reboot is harmless, since the leader assigns no tasks before the confirmation.
 
 use super::setting_out::Missing;
 use super::{Effect, Leaving, NodeMachine, Note, Now};
@@ -10,26 +9,26 @@ use crate::node::start::StartTaskProgress;
 use lote_shared::model::{AttemptOutcome, Timestamp};
 use lote_shared::protocol::host::{HostMessage, KillReason, NodeGrant, NodePhase};
 
-/// What the start task left running has so long to end, ...
+/// The grace period for the start task's background processes.
 const SERVICES_GRACE_MS: u64 = 2_000;
-/// ... and the next one, which may need the same ports, begins after this.
+/// The delay before the next start task, which may need the same ports.
 const SERVICES_END_MS: u64 = 2_500;
 
-/// One that has begun.
+/// A reboot in progress.
 #[derive(Debug)]
 struct Reboot {
     grant: NodeGrant,
     asked: Timestamp,
-    /// Not before this does the node set out again.
+    /// The earliest time at which the node starts again.
     from_ms: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Reboots {
     current: Option<Box<Reboot>>,
-    /// The last one that was carried out.
+    /// The last reboot request that was carried out.
     last: Option<Timestamp>,
-    /// Runs of start tasks so far: their keys must differ, also if there was none for a while.
+    /// Counts the start task's runs, so that their keys stay unique even if the pool had no start task for a while.
     runs: u32,
 }
 
@@ -62,7 +61,7 @@ impl NodeMachine {
             self.report_unstarted(now, work.launch.attempt, AttemptOutcome::Killed { exit_code: None });
         }
         self.start_again_ms = None;
-        // What was wrong with it may be over; what goes wrong from here on is not.
+        // The reboot may fix the earlier errors. Errors from here on are kept.
         self.errors.clear();
         let kill = |attempt| Effect::Kill { attempt, reason: KillReason::Requeued };
         let mut effects: Vec<Effect> = self.running.keys().copied().map(kill).collect();
@@ -76,7 +75,7 @@ impl NodeMachine {
         Effect::Tell(HostMessage::Rebooted { node: self.grant.node, asked })
     }
 
-    /// Sets out again once nothing of before is left.
+    /// Starts the node again once everything from before the reboot has ended.
     pub(super) fn come_back(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let is_quiet = self.running.is_empty() && self.start.as_ref().is_none_or(|start| !start.active);
         let is_due = self.reboots.due_ms().is_some_and(|from_ms| from_ms <= now.ms);
@@ -92,7 +91,7 @@ impl NodeMachine {
             StartTaskProgress { run, ..StartTaskProgress::new(task, now.time) }
         });
         if let Some(start) = &self.start {
-            // A worker that starts now runs it, whatever is on record of the one before.
+            // Overwrite the previous run's record, so that a worker that restarts now runs the start task.
             self.notes.push(Note::StartTask { run: start.run, info: start.info.clone().into() });
         }
         self.grant = grant.clone();

@@ -1,14 +1,14 @@
-//! From the directories to the start task and the first tasks.
+//! A node's start-up: its directories, its start task, and then its first tasks.
 //!
-//! After a restart of the host the start task runs again, and as the pool has it by then: links in the one that was kept
-//! may no longer hold. So such a node waits for the grant of its next session.
+//! After a restart of the host, the pool's current start task runs, because URLs in the saved start task may have expired. So such a node
+//! waits for the grant of its next session.
 
 use super::{Effect, Leaving, NodeMachine, Now};
 use crate::node::start::StartTaskProgress;
 use lote_shared::model::{NodeError, TaskResult};
 use lote_shared::protocol::host::{NodeGrant, NodePhase};
 
-/// What is missing before a node sets out.
+/// The prerequisites that a starting node still waits for.
 #[derive(Debug)]
 pub(super) struct Missing {
     pub directories: bool,
@@ -16,12 +16,12 @@ pub(super) struct Missing {
 }
 
 impl NodeMachine {
-    /// For a node that was made before the host was restarted.
+    /// Makes a node from before the host's restart wait for a new grant.
     pub fn await_grant(&mut self) {
         self.missing.grant = true;
     }
 
-    /// Whether the next grant counts with its start task.
+    /// Whether the node waits for the next grant to run that grant's start task.
     pub fn awaits_grant(&self) -> bool {
         self.missing.grant
     }
