@@ -13,7 +13,7 @@ pub const VARIABLE: &str = "LOTE_OPEN_FILES_BEFORE";
 
 static BEFORE: OnceLock<u64> = OnceLock::new();
 
-/// Raises the soft limit as far as allowed.
+/// Raises the soft limit to the hard limit, but at most to `ENOUGH`.
 pub fn take_all() {
     let limit = getrlimit(Resource::Nofile);
     let (now, allowed) = (limit.current.unwrap_or(ENOUGH), limit.maximum.unwrap_or(ENOUGH));

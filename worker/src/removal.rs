@@ -118,7 +118,7 @@ fn open(parent: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
     Ok(directory)
 }
 
-/// Moves a directory up and returns its new name. The move takes it out of a parent that may have kept other users out.
+/// Moves a directory up and returns its new name. Makes it private first, because its old parent may have kept other users out.
 fn move_up(directory: BorrowedFd<'_>, child: &CStr, parent: BorrowedFd<'_>) -> Result<CString> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     open(directory, child)?;

@@ -12,7 +12,7 @@ use super::{ChunkStore, Error};
 use std::io::Read;
 use std::ops::Range;
 
-/// Results up to this length are always rewritten, which is cheap at this size.
+/// Results up to this length are always rewritten, which costs less than keeping a list of their parts.
 const RECUT_ALWAYS: u64 = 4 * 1024 * 1024;
 
 /// A part of a file. It should start and end at chunk boundaries, as previously composed parts do.
