@@ -1,12 +1,12 @@
 //! Chooses the next coordinator to try, and the pause before the try, from the results of earlier tries. Pure.
 //!
-//! * Who is said to lead is tried at once; so is a coordinator that was not tried since the last session ended.
+//! * The presumed leader is tried at once; so is a coordinator that was not tried since the last session ended.
 //! * Otherwise the coordinators are tried in turn, with pauses that double from [`PAUSE_FIRST_MS`]. While coordinators
 //!   answer and only a leader is missing, the pause stays below [`ELECTION_PAUSE_MAX_MS`]: an election takes a second,
-//!   and the host is to be there when it ends.
-//! * Whoever let a session fall silent is tried last. A coordinator that hangs in the handshake gives way to the next
-//!   one, and as it may only be slow, there is twice as much patience then.
-//! * A rumour is followed only so often in a row, so two coordinators that name each other cost no more than pauses.
+//!   and the host should connect as soon as it ends.
+//! * A coordinator whose session fell silent is tried last. After a handshake times out, the next coordinator is tried,
+//!   and the timeout doubles, since the coordinator may only have been slow.
+//! * Only a few redirects in a row are followed without a pause, so two coordinators that name each other cause no busy loop.
 
 use std::collections::VecDeque;
 

@@ -1,13 +1,11 @@
 //! One attempt of a task on this host: prepare → fetch → launch → wait → collect → upload → report
 //! (`task-execution.md` §2).
 //!
-//! * [`machine`]: what comes next and what the outcome is; pure.
-//! * [`environment`], `words`, [`pattern`]: what the process sees and is told, which files an output pattern means; pure but for
-//!   looking.
-//! * [`container`]: the command of a task that runs in one.
-//! * [`transfer`]: the trait through which files come and go; [`http`] does it for any URL, [`own`] for the
-//!   cluster's own storage.
-//! * `kept`: what the keeper holds for us; `traces`: what a failed attempt leaves; `reason`: the line of it that says why.
+//! * [`machine`]: decides the next step and the outcome; pure.
+//! * [`environment`], `words`: the variables and arguments of the process; pure. [`pattern`]: finds the files of an output pattern.
+//! * [`container`]: builds the command of a task that runs in a container.
+//! * [`transfer`]: the traits for downloads and uploads; [`http`] implements them for any URL, [`own`] for the storage of the cluster.
+//! * `kept`: the data stored with the keeper; `traces`: examines a failed attempt; `reason`: finds the error line in its output.
 //! * [`fetch`], [`upload`], [`directories`]: the steps that touch disk and network.
 
 pub mod actor;

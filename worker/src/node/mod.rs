@@ -1,8 +1,8 @@
 //! A node of this host: a slice granted to a pool, with its directory, slots and start task.
 //!
-//! * [`machine`]: what happens next; pure. [`prefetch`], [`retention`], [`start`] are its parts.
-//! * [`journal`]: what survives a restart of the worker.
-//! * [`log`]: what people may read of it.
+//! * [`machine`]: decides the next step; pure. [`prefetch`], [`retention`], [`start`] are its parts.
+//! * [`journal`]: the state that survives a restart of the worker.
+//! * [`log`]: recent events, for users to read.
 
 pub mod actor;
 pub mod journal;
