@@ -3,7 +3,7 @@
 //!
 //! Every path is opened from a descriptor of the node's root ([`crate::beneath`]): `..`, absolute
 //! paths and links that lead out are refused at the moment of opening, whatever a task does to the tree
-//! meanwhile. Links that stay inside are followed; those of a task must stay in its own directory, where nothing is read that the
+//! concurrently. Links that stay inside are followed; those of a task must stay in its own directory, where nothing is read that the
 //! task could not read. Deletion never follows the last link.
 //!
 //! A file that is not on the disk may be in a [pack](packs), and is then served from there.

@@ -24,7 +24,7 @@
 //!   chunks on their way.
 //! * [`borrowed`]: chunks that a cache reads from a task's file until it has copied them.
 //!
-//! **What survives a crash.** A chunk has its name only after its bytes are on stable storage, and a writer's
+//! **Crash safety.** A chunk has its name only after its bytes are on stable storage, and a writer's
 //! `finish` returns only after the folders that hold the names are too. What a crash leaves in `tmp/` is removed at
 //! the next open. A damaged chunk is never served: reading it is an error and moves it to `damaged/`.
 

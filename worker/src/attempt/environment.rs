@@ -12,7 +12,7 @@ use std::path::Path;
 /// The search path when the user sets none.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What the environment is made from.
+/// The inputs from which the environment is built.
 #[derive(Debug, Clone, Copy)]
 pub struct Sources<'a> {
     pub grant: &'a NodeGrant,
