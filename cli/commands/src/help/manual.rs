@@ -39,19 +39,52 @@ fn row(argument: &Arg) -> String {
     format!("| `{}` | {text} | {default} | {} |\n", cell(&name), variable.unwrap_or_default())
 }
 
-fn write_command(page: &mut String, command: &Command, path: &str) {
+fn write_command(page: &mut String, command: &Command, path: &str, common: &[String]) {
     let about = command.get_about().map(ToString::to_string).unwrap_or_default();
     let named = |argument: &&Arg| argument.get_long().is_none_or(|long| !EVERYWHERE.contains(&long));
     let own: Vec<&Arg> =
         command.get_arguments().filter(|argument| !argument.is_hide_set()).filter(named).collect();
     write!(page, "\n## `{path}`\n\n{}.\n", cell(&about).trim_end_matches('.')).expect("text grows");
-    if !own.is_empty() && !command.has_subcommands() {
-        page.push_str("\n| | | default | variable |\n| --- | --- | --- | --- |\n");
-        own.into_iter().for_each(|argument| page.push_str(&row(argument)));
+    let is_like_submit =
+        path != "lote job submit" && own.iter().any(|argument| argument.get_id() == "export_all");
+    let (same, own): (Vec<&Arg>, Vec<&Arg>) = own.into_iter().partition(|argument| {
+        is_like_submit && argument.get_long().is_some() && common.contains(&row(argument))
+    });
+    if is_like_submit {
+        let names: Vec<String> =
+            same.iter().filter_map(|argument| Some(format!("`--{}`", argument.get_long()?))).collect();
+        write!(
+            page,
+            "\nThese options are as in [`lote job submit`](#lote-job-submit): {}.\n",
+            names.join(", ")
+        )
+        .expect("text grows");
+    }
+    let headings = [None].into_iter().chain(super::OPTIONS.iter().map(|(heading, _)| Some(*heading)));
+    for heading in headings.filter(|_| !command.has_subcommands()) {
+        let heading_of = |argument: &Arg| {
+            super::OPTIONS
+                .iter()
+                .map(|(name, _)| *name)
+                .find(|name| argument.get_help_heading() == Some(name))
+        };
+        let rows: String = own
+            .iter()
+            .filter(|argument| heading_of(argument) == heading)
+            .map(|argument| row(argument))
+            .collect();
+        if !rows.is_empty() {
+            write!(
+                page,
+                "\n| {} | | default | variable |\n| --- | --- | --- | --- |\n{rows}",
+                heading.unwrap_or("Argument")
+            )
+            .expect("text grows");
+        }
     }
     for below in command.get_subcommands().filter(|below| !below.is_hide_set() && below.get_name() != "help")
     {
-        write_command(page, below, &format!("{path} {}", below.get_name()));
+        write_command(page, below, &format!("{path} {}", below.get_name()), common);
     }
 }
 
@@ -65,10 +98,16 @@ fn the_manual_has_all_commands() {
                     `coordinator` and `worker` can also stand in a file (`--config FILE`, TOML): an option counts before its variable, that before \
                     the file.\n"
         .to_owned();
+    let submit = lote
+        .find_subcommand("job")
+        .and_then(|job| job.find_subcommand("submit"))
+        .expect("the command exists");
+    let common: Vec<String> =
+        submit.get_arguments().filter(|argument| !argument.is_hide_set()).map(row).collect();
     for command in
         lote.get_subcommands().filter(|command| !command.is_hide_set() && command.get_name() != "help")
     {
-        write_command(&mut page, command, &format!("lote {}", command.get_name()));
+        write_command(&mut page, command, &format!("lote {}", command.get_name()), &common);
     }
     expect_test::expect_file!["../../../../docs/reference/commands.md"].assert_eq(&page);
 }

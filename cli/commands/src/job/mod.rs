@@ -304,10 +304,17 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
             used::tell(client, job).await;
             if !groups.is_empty() {
                 println!("{}", why::text(&groups));
-                let next = format!(
-                    "`lote job cat {job} TASK --stderr` shows what one wrote, `lote inspect task {job} TASK` tells of each attempt, \
+                let next = if groups
+                    .iter()
+                    .all(|group| group["code"] == lote_shared::model::FailureInfo::SKIPPED)
+                {
+                    "tasks of an earlier job failed; `lote job retry` of the first job that failed runs those tasks and then these".to_owned()
+                } else {
+                    format!(
+                        "`lote job cat {job} TASK --stderr` shows what one wrote, `lote inspect task {job} TASK` tells of each attempt, \
                      `lote job retry {job}` runs them again"
-                );
+                    )
+                };
                 println!("{}", temporary::next_step(next, &format!("tasks/{job}")));
             }
         }
