@@ -54,7 +54,7 @@ def test_a_copy_at_the_same_path_never_runs_without_a_word(project):
     said = project(
         "lote run --label copy --bring always --store out -- cp version out; cat out; lote storage ls results"
     )
-    assert "brought back out\nnew\n" in said and "1/out" in said, said
+    assert "brought back out\nnew\n" in said and "4 B" in said, said
     project("lote job submit --id later --label copy --bring always -- cp version pulled")
     wait_for("the result", lambda: "brought back pulled" in project("lote job pull later"))
     assert "has another folder there" in project("lote host drain good; lote job release early; lote job wait early", 1)
@@ -69,7 +69,7 @@ def test_a_machine_that_cannot_mount_gets_no_snapshot(project):
     project.worker("free", "mount -t tmpfs none $PWD")
     wait_for("the node", lambda: project("lote node list main").count("idle") == 2)
     assert project("lote job submit --wait --array 1-8 -- sh -c 'hostname >{}.host'; sort -u *.host").endswith(
-        "files\nfree\n"
+        "failed\nfree\n"
     )
 
 

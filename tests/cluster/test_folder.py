@@ -176,6 +176,7 @@ def test_results_wait_for_their_machine_and_belong_to_their_owner(lab, person):
         assert lab.person("ben", f"lote job retry {name} --tasks 1 --as-me", 0)[0] == 1
         assert "results" not in lab.operate("lote storage ls")
     assert not person.read("result")
+    (lab.folder / "n2-worker.log").unlink()
     lab.keep(lab.machines[1], f"lote worker --data-dir {lab.folder}/w-n2 --task-users people")
     person.ended(job)
     assert person("cat result; stat -c %U result") == "kept\nanna\n"

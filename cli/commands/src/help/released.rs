@@ -113,7 +113,7 @@ fn all_commands_of_the_releases_are_understood() {
         ("lote job wait <JOB>: --never", "there is no --never"),
         ("lote job list: --output=text,xml", "--output takes other values"),
         ("lote job submit -- <COMMAND>...: --pool= --wait=", "--wait takes other values"),
-        ("lote init: --name=", "wants --data-dir"),
+        ("lote restore <SOURCE>:", "wants --data-dir"),
     ] {
         let found = lacks(&lote, line);
         assert!(found.len() == 1 && found[0].contains(lack), "{line}: {found:?}");
