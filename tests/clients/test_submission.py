@@ -161,8 +161,10 @@ class Relay(BaseHTTPRequestHandler):
 
     def answer(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"] or 0))
-        loses = self.server.loses.pop() if self.command != "GET" and self.server.loses else None
-        self.server.seen.append(self.command)
+        # Asking the hosts about the folder changes nothing.
+        kind = "GET" if self.path.startswith("/lote/folders/look") else self.command
+        loses = self.server.loses.pop() if kind != "GET" and self.server.loses else None
+        self.server.seen.append(kind)
         if loses != "request":
             connection = HTTPConnection(self.server.target)
             connection.request(self.command, self.path, body, dict(self.headers))
@@ -201,7 +203,7 @@ def test_sbatch_makes_one_job_in_one_request_whatever_is_lost(own, slurm, tmp_pa
     with relayed(own, tmp_path / "relay", list(loses)) as seen:
         words = ["sbatch", "--parsable", "-J", name, "--wrap", "echo ran >> log"]
         job = slurm.run(*words, LOTE_DATA_DIR=str(tmp_path / "relay")).strip()
-    assert seen.count("POST") == 1 + len(loses) and seen.count("GET") <= 2 and set(seen) == {"GET", "POST"}, seen
+    assert seen.count("POST") == 1 + len(loses) and seen.count("GET") <= 3 and set(seen) == {"GET", "POST"}, seen
     assert slurm.ended(job) == {job: "COMPLETED"}
     with promise(NOTHING_RUNS_TWICE):
         assert slurm.run("sacct", "-X", "-n", "-P", "-o", "JobName").split().count(name) == 1
