@@ -31,8 +31,11 @@ class Bench:
         (folder / "bin/lote").symlink_to(binary())
         path = f"{self.home}/proj/.venv/bin:{folder}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
         self.variables = {"PATH": path, "HOME": str(self.home), "LOTE_DATA_DIR": str(folder / "c")}
-        self.shell(f"lote init --advertise {self.own.address}")
-        self.start(self.own, "lote coordinator")
+        self.shell("lote init")
+        self.start(
+            self.own,
+            f"lote coordinator --advertise {self.own.address} --batch-bind 0.0.0.0:11000 --blob-bind 0.0.0.0:11001",
+        )
         token = self.shell(f"lote token create --uses {count + 1}").split()[0]
         for host in [self.own, *self.hosts]:
             apart = "" if host is self.own else f"hostname {host.name}; mount -t tmpfs none {self.home};"

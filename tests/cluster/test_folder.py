@@ -183,6 +183,9 @@ def test_results_wait_for_their_machine_and_belong_to_their_owner(lab, person):
     with promise(RIGHTS_ARE_KEPT):
         assert "NoNewPrivs:\t1" in person("run -- cat /proc/self/status")
     assert "Read-only file system" in person("run -- touch ../../../beside", 1)
+    lab.operate("lote limit set storage --each 1M")
+    assert "cannot be brought back" in person("run --id full -- sh -c 'seq 900000 >big'", 1)
+    assert person("lote job cat full --file unsaved/big | tail -1") == "900000\n"
     assert "runs only on n2" in person("truncate -s 3G large; lote run --here -- true")
     assert "most in large (3.22 GB)" in person("run -- true", 1)
 

@@ -164,7 +164,7 @@ impl AttemptActor {
             })
             .await;
             let why = format!(
-                "the task's files cannot be brought back: {}; `lote job files` lists them in `{UNSAVED}`",
+                "the task's files cannot be brought back, and `lote job files` lists them in `{UNSAVED}`: {}",
                 error?
             );
             tracing::warn!(attempt = %producer.attempt, "{why}");
