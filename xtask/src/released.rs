@@ -100,6 +100,10 @@ const RELEASES: [Release; 3] = [
                 "test_job_command.py::test_several_jobs_at_a_time",
                 "a job that waits for another can be held as well",
             ),
+            (
+                "test_console_looks.py::test_every_page_fits_and_can_be_seen",
+                "it measures the pale fill of the blocks on the new timeline, whose outlines carry the contrast",
+            ),
             ("test_console_actions.py::test_pools", "the console says `1 node`, not `1 nodes`"),
             SECOND_RETRY,
             (
