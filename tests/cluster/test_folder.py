@@ -175,6 +175,7 @@ def test_results_wait_for_their_machine_and_belong_to_their_owner(lab, person):
         assert lab.person("ben", f"lote job pull {name} --to stolen", 0)[0] == 1
         assert lab.person("ben", f"lote job retry {name} --tasks 1 --as-me", 0)[0] == 1
         assert "results" not in lab.operate("lote storage ls")
+    assert lab.operate(f"lote job pull {name} --to copy; cat copy/result").endswith("kept\n")
     assert not person.read("result")
     (lab.folder / "n2-worker.log").unlink()
     lab.keep(lab.machines[1], f"lote worker --data-dir {lab.folder}/w-n2 --task-users people")

@@ -1,4 +1,4 @@
-//! `lote job pull`, and the end of every command that waits: makes sure that a job's results are in its folder, and tells of them.
+//! `lote job pull`, and the end of every command that waits: makes sure that a job's results are in its folder, and reports them.
 //!
 //! If this machine's worker writes the results back, the command only waits for that. Two writers could bring back a file that the user has
 //! deleted in between.
@@ -122,7 +122,7 @@ async fn pull_run(
                     shown(own)
                 ),
             };
-            let written = write(client, job, result, folder).await;
+            let written = write(client, job, result, folder, results.is_callers).await;
             sum.add(
                 &written.with_context(|| {
                     format!("the results stay stored for `lote job pull {job} --to FOLDER`")
@@ -135,13 +135,20 @@ async fn pull_run(
     Ok(sum)
 }
 
-async fn write(client: &Client, job: &str, result: &TaskResult, folder: &Path) -> anyhow::Result<Delivery> {
+/// An operator's copy does not count as the delivery, so the result still reaches its owner's folder.
+async fn write(
+    client: &Client,
+    job: &str,
+    result: &TaskResult,
+    folder: &Path,
+    is_callers: bool,
+) -> anyhow::Result<Delivery> {
     let path = format!("{}?name={}", result_path(&part(job)), result.name);
     // `/tmp` may be too small for a result.
     let mut tree = tempfile::tempfile_in(folder).with_context(|| shown(folder))?;
     client.get_after(&path, &mut 0, &mut tree).await?;
     let delivery = write_back(tree, folder, &JobId::new(job)?, &result.task)?;
-    if result.delivery.is_none() {
+    if is_callers && result.delivery.is_none() {
         client.post_repeatable(&path, &json!(delivery)).await?;
     }
     Ok(delivery)

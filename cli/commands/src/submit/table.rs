@@ -181,7 +181,7 @@ fn check_values(rows: &[Row]) -> impl Iterator<Item = String> {
     let has = |test: fn(&str) -> bool| rows.iter().find(|row| row.cells.iter().any(|cell| test(cell)));
     let is_total = |row: &&Row| ["total", "sum"].contains(&row.cells[0].trim().to_lowercase().as_str());
     let found = [
-        (has(|cell| cell.contains('\n')), "has a quoted cell that goes on in the next line"),
+        (has(|cell| cell.contains('\n')), "has a quoted cell that continues on the next line"),
         (has(|cell| cell.trim() != cell), "has spaces around a value, and the task gets them too"),
         (rows.last().filter(is_total), "looks like a row of totals, but runs as a task"),
     ];
