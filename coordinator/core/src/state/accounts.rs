@@ -91,7 +91,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// The account that was made with the cluster.
+    /// Returns the operator's account: the first account, which was created with the cluster.
     pub fn operator(&self) -> Option<AccountId> {
         self.accounts.keys().next().copied()
     }

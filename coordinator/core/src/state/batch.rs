@@ -1,4 +1,4 @@
-//! The output of applying one log entry: rows for the store, and events for the leader's I/O tasks (shells).
+//! The output of applying one log entry: rows for the store, and events for the leader's I/O tasks.
 
 use super::cluster::Event;
 use super::keys::{self, RowKey};
@@ -89,7 +89,7 @@ impl Batch {
 
 fn encode<T: Serialize>(version: u8, value: &T) -> Option<Vec<u8>> {
     let bytes = codec::encode(version, value);
-    // A command is far smaller than the codec's size limit, so the records made from it are too.
+    // Encoding cannot exceed the codec's size limit: records are built from commands, which are far below that limit.
     debug_assert!(bytes.is_ok(), "a record did not encode: {bytes:?}");
     bytes.ok()
 }

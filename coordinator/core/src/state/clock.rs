@@ -1,8 +1,8 @@
-//! The cluster's time after a coordinator has run with a wrong clock. From cluster version 11 on.
+//! Corrects the cluster's time after a coordinator has run with a wrong clock. Since cluster version 11.
 //!
-//! A coordinator that starts trusts its clock, and cannot tell a clock that is ahead from a long stop. So a leap of the time deletes
-//! nothing for a day, which leaves an operator the time to set it back. The stamps of the log never run backwards: from then on they are
-//! ahead of the cluster's time by an offset.
+//! A starting coordinator trusts its clock, because it cannot distinguish a clock that is ahead from a long downtime. So deletions ignore a
+//! forward leap for one day, during which an operator can set the time back. Log timestamps never decrease, so after such a correction they
+//! stay ahead of the cluster's time by an offset.
 
 use super::cluster::{Cluster, Event};
 use super::keys;
@@ -12,7 +12,7 @@ use super::version::ClusterVersion;
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// A longer gap between two commands is a clock leap. Deletions ignore the leap until this much more time has passed.
+/// A gap between two commands that exceeds this duration is a clock leap. Age-based deletions ignore the leap for the same duration.
 pub const LEAP_MS: u64 = 86_400_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,14 +29,14 @@ impl Cluster {
         self.correction.offset_ms
     }
 
-    /// The time by which the age of jobs, tasks and logs is judged: the cluster's time without a recent leap.
+    /// The time used to compute the age of jobs, tasks and logs: the cluster's time minus any recent clock leap.
     pub fn age_clock(&self) -> Timestamp {
         let now = self.meta.clock;
         let recent = self.correction.leap.filter(|(_, after)| now.since_ms(*after) < LEAP_MS);
         recent.map_or(now, |(before, after)| before.plus_ms(now.since_ms(after)))
     }
 
-    /// Moves the cluster's time to that of an entry's stamp. Returns whether it has leapt; the caller then stores the correction.
+    /// Advances the cluster's time to a log entry's timestamp. Returns true after a clock leap, which the caller must then store.
     pub(super) fn advance_clock(&mut self, stamp: Timestamp) -> bool {
         let before = self.meta.clock;
         self.meta.clock = before.max(Timestamp(stamp.0.saturating_add_signed(-self.correction.offset_ms)));

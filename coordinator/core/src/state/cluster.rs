@@ -56,7 +56,7 @@ pub enum Event {
     PoolChanged(PoolKey),
     PoolRemoved(PoolKey),
     HostsChanged,
-    /// Something in this pool may be dispatchable now: tasks became ready or slots free.
+    /// The pool may have tasks to dispatch now, because tasks became ready or slots became free.
     Dispatch(PoolKey),
     JobChanged(JobKey),
     ScheduleChanged(ScheduleKey),
@@ -132,7 +132,7 @@ pub enum LoadError {
 /// The cluster's clock, and the last key or ETag issued of each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClockAndCounters {
-    /// The latest time that was applied.
+    /// The latest timestamp of any applied command.
     pub clock: Timestamp,
     pub last_account: AccountId,
     pub last_host: HostKey,
@@ -161,7 +161,7 @@ pub struct Cluster {
     pub(super) nodes: Numbered<NodeKey, Node>,
     /// The latest [`super::pools::nodes::DEPARTED_MAX`] removed nodes.
     pub(super) departed: BTreeMap<NodeKey, DepartedNode>,
-    /// Boxed, because the nodes of a tree whose keys count up stay half empty.
+    /// Jobs are boxed to save memory: with ascending keys, the B-tree's nodes stay half empty.
     pub(super) jobs: BTreeMap<JobKey, Box<Job>>,
     pub(super) element_numbers: ElementNumbers,
     pub(super) followers: Followers,
@@ -187,7 +187,7 @@ pub struct Cluster {
     pub(super) supplies: ResourceAccounting,
     /// Per-user cap for each named limit, such as `gpus`.
     pub(super) shares: BTreeMap<String, u32>,
-    /// The people by their user names.
+    /// The record of each known user, by user name.
     pub(super) roster: BTreeMap<String, PersonRecord>,
     /// How long accounts keep jobs that have ended, in milliseconds.
     pub(super) retentions: BTreeMap<AccountId, u64>,
@@ -195,10 +195,10 @@ pub struct Cluster {
     /// Users whose usage rows must be written at the end of the command.
     pub(super) people_changed: Vec<(AccountId, Person)>,
     pub(super) failures: Failures,
-    /// Only tasks that have started again are here.
+    /// Restart counts and causes. Only tasks that have restarted have an entry.
     pub(super) restarts: BTreeMap<TaskKey, Restarts>,
     pub(super) unfit_hosts: BTreeMap<JobKey, UnfitHosts>,
-    /// `None` until an operator changes the lease with which the cluster was founded.
+    /// The host lease that an operator has set; `None` while the cluster still uses its initial lease length.
     pub(super) lease: Option<LeaseSetting>,
     pub(super) correction: super::clock::ClockCorrection,
     pub(super) membership: Membership,

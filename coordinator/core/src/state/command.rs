@@ -64,8 +64,7 @@ impl Command {
         let released = (version < ClusterVersion::V10).then(|| versions::command::encode(self)).flatten();
         let mut bytes = released.map_or_else(|| codec::encode(VERSION, self), Ok)?;
         if bytes.len() as u64 > SIZE_MAX {
-            // The current encoding is longer than the older release's (build 430dd06), and every command which that release accepted must
-            // still fit.
+            // Fall back to the shorter encoding of release 430dd06, so that every command which that release accepted still fits.
             bytes = versions::command::encode_without_loss(self).unwrap_or(bytes);
         }
         let size = bytes.len() as u64;
@@ -378,7 +377,7 @@ pub enum Action {
         replacing: Replacing,
     },
     /// Removes a member at once, whatever runs on it. Coordinators leave by [`Action::CoordinatorLeave`], and workers that may be alive by
-    /// [`Action::HostDrain`]; this action is for the logs of earlier versions, and for workers that cannot come back.
+    /// [`Action::HostDrain`]; this action remains for replaying the logs of earlier versions, and for workers that cannot come back.
     MemberRemove {
         peer: String,
     },
@@ -421,8 +420,8 @@ pub enum Action {
         peer: String,
         forced: bool,
     },
-    /// Stores a blob that an attempt wrote. `put` is a [`BlobAction::Put`]; it is refused once the attempt is so outdated that a report of
-    /// its end would be refused too. `peer` is the reporting host.
+    /// Stores a blob that an attempt wrote. Refused if the attempt is outdated, by the same rule as a report of its end. `put` is a
+    /// [`BlobAction::Put`], and `peer` is the reporting host.
     Output {
         producer: Producer,
         peer: String,
@@ -471,7 +470,7 @@ pub enum Action {
     Facts {
         attempts: Vec<(AttemptRef, AttemptFacts)>,
     },
-    /// The dispatcher requeues `victim`, if that is allowed, for a job manager that must restart.
+    /// Requeues `victim` to make room for a job manager task that must restart, if the eviction is allowed.
     Evict {
         manager: lote_types::model::TaskKey,
         victim: AttemptRef,
@@ -594,7 +593,7 @@ pub enum Action {
         host: HostKey,
         load: MachineLoad,
     },
-    /// Requeues running attempts that give way to a waiting job. Skips attempts that no longer do.
+    /// Preempts and requeues running attempts for a waiting job. Skips attempts that may no longer be preempted.
     MakeRoom {
         job: JobKey,
         attempts: Vec<AttemptRef>,
@@ -604,7 +603,7 @@ pub enum Action {
         pool: PoolId,
         patch: Box<PoolRulesPatch>,
     },
-    /// Plans to drain a worker at a time, or at once if that time has passed.
+    /// Schedules a worker's drain. If the given time has passed, the drain begins at once.
     HostDrainAt {
         peer: String,
         at: Timestamp,
@@ -623,15 +622,15 @@ pub enum Action {
     JobBegin {
         job: JobKey,
     },
-    /// Gives the refusal that [`Action::JobsMake`] would give, and changes nothing.
+    /// A dry run of [`Action::JobsMake`]: makes the same checks, but changes nothing.
     JobsCheck {
         jobs: Vec<WholeJob>,
     },
-    /// A host's lease has expired, and the leader still waits for the tasks that outlive it. The others start again.
+    /// A host's lease has expired. Its tasks are requeued, except for tasks that may keep running without a lease.
     LeaseExpired {
         host: HostKey,
     },
-    /// A host has returned with attempts that were given up. The attempts whose tasks still wait count as running again.
+    /// A lost host has reconnected and still runs these attempts. Each attempt counts as running again if its task is still waiting.
     Resume {
         node: NodeKey,
         boot: BootId,
@@ -640,7 +639,7 @@ pub enum Action {
     LeaseSet {
         lease_ms: u64,
     },
-    /// Every lease that was granted before this change has run out.
+    /// All host leases that were granted before the lease length changed have expired.
     LeaseSettled {
         revision: u32,
     },

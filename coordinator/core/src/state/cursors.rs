@@ -1,5 +1,5 @@
-//! Long operations in slices. An operation that may touch more records than one command may runs as a *cursor*: its first slice at once,
-//! the rest by `Continue` commands that the leader proposes between other commands.
+//! Splits long operations into batches (slices). An operation that can exceed one command's record limit runs as a *cursor*. Its first
+//! slice runs at once, and the leader proposes a `Continue` command for each further slice, between other commands.
 //!
 //! A cursor is stored with its position, so it survives a change of leader. Its effect on a job follows from the job's state, so a
 //! stronger request (a delete during a disable) simply restarts it.
@@ -16,7 +16,7 @@ use lote_types::model::{DeallocationOption, DisableTasks, JobKey, JobState, Node
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
-/// Most records in one slice. Other commands wait for one or two slices at most.
+/// Maximum number of records in one slice. Other commands wait for one or two slices at most.
 const SLICE_MAX: usize = 250;
 
 /// Why the attempts of a node end. Add new variants only at the end.
@@ -39,7 +39,7 @@ pub(super) enum NodeWork {
 }
 
 impl NodeWork {
-    /// If a node has two reasons at once, the stronger one applies.
+    /// The precedence of this reason. If a node has two reasons to end its attempts, the higher value wins.
     fn strength(self) -> u8 {
         match self {
             NodeWork::Unscheduled(_) => 0,
@@ -61,7 +61,7 @@ pub(super) enum Work {
     },
     /// Makes all nodes of a pool leave.
     PoolDelete,
-    /// Keeps the leaving nodes of a pool that still wait for their tasks to end.
+    /// Cancels the removal of a pool's nodes that are still waiting for their tasks to end.
     PoolKeepNodes,
     Node(NodeWork),
     /// Notifies waiting tasks of satisfied dependencies.
@@ -81,7 +81,7 @@ pub(super) enum Work {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CursorRecord {
     pub key: CursorKey,
-    /// The last task or node that is done.
+    /// The key of the last task or node that the cursor has processed.
     pub position: u64,
     pub work: Work,
 }
@@ -125,9 +125,9 @@ impl Cluster {
         }
     }
 
-    /// Runs a slice; keeps the cursor if the budget ended first.
+    /// Runs the next slice of a cursor. Stores the cursor if the command's record budget runs out before the work is done.
     pub(super) fn advance(&mut self, step: &mut Step, mut record: CursorRecord) {
-        // Slices limit the time spent on writing rows. New tasks of an array have no rows, so they are exempt.
+        // Cap the slice size to limit the time spent writing rows. Arrays are exempt, because their new tasks have no rows.
         if record.work != Work::Array {
             step.budget = step.budget.min(SLICE_MAX);
         }
@@ -189,7 +189,7 @@ impl Cluster {
         }
     }
 
-    /// The next tasks of a job's or node's held set, at most one more than the budget allows.
+    /// Returns up to `budget + 1` tasks of `set` whose keys follow `after`.
     pub(super) fn next_of(set: &TaskSet, after: u64, budget: usize) -> Vec<TaskKey> {
         set.after(TaskKey(after)).take(budget.saturating_add(1)).collect()
     }
@@ -243,7 +243,7 @@ impl Cluster {
                 return false;
             }
             if work == Work::PoolDelete {
-                // The only possible refusal is that the node is leaving already.
+                // Ignore the result: the call fails only if the node is already leaving.
                 let _ = self.revoke_node(step, node, DeallocationOption::Requeue);
             } else {
                 self.keep_node(step, node);

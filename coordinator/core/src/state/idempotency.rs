@@ -18,10 +18,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 
 pub const ANSWERS_MAX: usize = 100_000;
-/// Most attempt references in all remembered replies together, so that replies to large `Assign` commands do not fill the memory.
+/// Maximum number of attempt references in all remembered replies together, so that replies to large `Assign` commands do not fill the
+/// memory.
 pub const WEIGHT_MAX: u64 = 1_000_000;
 pub const KEPT_MS: u64 = 10 * 60 * 1000;
-/// Most old replies that are deleted each time a new reply is remembered.
+/// Maximum number of old replies that are deleted each time a new reply is remembered.
 const FORGET_MAX: usize = 16;
 
 impl Action {
@@ -93,7 +94,7 @@ impl ReplyCache {
         match (answer, command.action.bare()) {
             (Answer::Whole(reply), _) => Some(reply.clone()),
             (Answer::Added { first, refused }, Action::TasksAdd { tasks, .. }) => {
-                // Release 430dd06 applies such a command again, and reports its tasks as duplicates.
+                // Match release 430dd06 below version 10: it reapplies a repeated add of tasks with extra fields, and reports duplicates.
                 let is_forgotten = version < ClusterVersion::V10 && versions::command::has_extras(tasks);
                 (!is_forgotten).then(|| Ok(Outcome::TasksAdded(expand(*first, refused, tasks.iter()))))
             }

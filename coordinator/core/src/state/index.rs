@@ -75,7 +75,7 @@ pub(super) struct Account {
     pub certificates: BTreeMap<String, Certificate>,
     /// Number of jobs and schedules that count for the quota. A schedule's jobs count as part of the schedule.
     pub jobs_active: u32,
-    /// The part of `jobs_active` that each person has, with the waiting tasks.
+    /// Each user's number of active jobs (a part of `jobs_active`) and of waiting tasks.
     pub queued: BTreeMap<Arc<str>, Queued>,
     /// Two sets of jobs, each oldest first: index 0 holds unfinished jobs, index 1 completed jobs.
     pub jobs_by_end: [BTreeSet<JobKey>; 2],
@@ -315,7 +315,7 @@ pub(super) struct Job {
     pub held: TaskSet,
     /// Failed tasks, ordered by their end time.
     pub failed: BTreeSet<(Timestamp, TaskKey)>,
-    /// Tasks that wait for other tasks, or at their gate.
+    /// Tasks that wait for other tasks, or for a per-task start condition (gate).
     pub dependent: TaskSet,
     pub superseded: Superseded,
     pub dependencies: Dependencies,
@@ -325,7 +325,7 @@ pub(super) struct Job {
     pub open_chores: BTreeSet<TaskKey>,
     /// Nodes on which the job's release task has to run.
     pub owed_releases: BTreeSet<NodeKey>,
-    /// Time totals of the job's tasks, and the duration of earlier attempts for each task that had some.
+    /// The job's total run and wait times. The next field holds the duration of each task's earlier attempts.
     pub times: Times,
     pub past_times: BTreeMap<TaskKey, u64>,
     /// Usage by all tasks that the job has ever had.
@@ -337,9 +337,9 @@ pub(super) struct Job {
     pub turn: u64,
     /// The job's entry in its pool's queue.
     pub queued: Option<QueueEntry>,
-    /// When the job last entered that queue, if that was after its last change of state.
+    /// When the job last entered its pool's queue; set only if it did so after its last state change.
     pub ready_since: Option<Timestamp>,
-    /// How long the longest of its ended tasks ran, in milliseconds. Only a hint for estimates, like `turn`.
+    /// The longest run time among the job's ended tasks, in milliseconds. Only a hint for estimates; not stored.
     pub longest_run_ms: Option<u64>,
 }
 
@@ -477,7 +477,7 @@ impl Node {
         }
     }
 
-    /// Returns the requested option for ending the node's tasks; `None` for a preempted node, because no request caused that.
+    /// Returns the option that a user chose for ending the node's tasks; `None` for a preempted node, as no user requests a preemption.
     pub fn asked(&self) -> Option<DeallocationOption> {
         self.record.leaving.filter(|_| self.renewal != Some(NodeTransition::Preempting))
     }
@@ -486,7 +486,7 @@ impl Node {
         self.renewal.is_some_and(NodeTransition::has_no_host)
     }
 
-    /// Whether the node is leaving its pool. A node that is being renewed is not, as it comes back.
+    /// Whether the node is leaving its pool for good. False during a reimage, reboot or similar change, after which the node returns.
     pub fn is_leaving(&self) -> bool {
         self.record.leaving.is_some() && self.renewal.is_none()
     }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Intervals(BTreeMap<i32, i32>);
 
-/// How inserting a number changed the runs.
+/// How inserting a number changed the set's ranges (runs).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Grown {
-    /// The run that holds the number now.
+    /// The range that now contains the number.
     pub run: (i32, i32),
     /// The start of another run that was merged into `run`.
     pub swallowed: Option<i32>,
@@ -61,7 +61,7 @@ impl Intervals {
         }
     }
 
-    /// Takes the first run out.
+    /// Removes and returns the lowest range.
     pub fn pop(&mut self) -> Option<(i32, i32)> {
         self.0.pop_first()
     }

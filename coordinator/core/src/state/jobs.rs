@@ -46,7 +46,7 @@ use lote_types::spec::{JobSpec, StartConditions};
 use std::sync::Arc;
 use wishes::JobHostsAndStart;
 
-/// Most jobs per account that are neither completed nor being deleted.
+/// Maximum number of jobs per account that are neither completed nor being deleted.
 pub const JOBS_ACTIVE_MAX: u32 = 20_000;
 /// The value of `JOBS_ACTIVE_MAX` before cluster version 10.
 const JOBS_ACTIVE_ONCE: u32 = 1_000;
@@ -89,7 +89,7 @@ fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 5] {
 }
 
 impl JobRecord {
-    /// Why the job ended, for callers who may not read it: a reason that a user has written is replaced by the default reason.
+    /// Returns the terminate reason to show to callers who may not read the job. The default reason replaces any user-written text.
     pub fn public_reason(&self) -> Option<String> {
         let own = [
             REASON_WALL_CLOCK,
@@ -324,7 +324,7 @@ impl Cluster {
         let option = match record.state {
             JobState::Disabled => return Ok(Outcome::Record(record.version)),
             JobState::Enabling => return Err(RefusalCode::OperationInvalidForCurrentState.into()),
-            // The stronger option wins and applies to the tasks that still run.
+            // The job is already being disabled: apply the stronger of the old and new options to its running tasks.
             JobState::Disabling => record.disable_tasks.map_or(tasks, |old| old.max(tasks)),
             _ => tasks,
         };

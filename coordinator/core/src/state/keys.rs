@@ -94,7 +94,7 @@ pub enum Table {
     Sample = 50,
     /// How much of a worker's machine is in use.
     HostLoad = 51,
-    /// When a job entered its pool's queue, if that was after its last change of state.
+    /// When a job entered its pool's queue; stored only if it did so after its last state change.
     ReadySince = 60,
     /// When a user's overdue job last started a task.
     OverdueStart = 61,
@@ -104,9 +104,9 @@ pub enum Table {
     Restarts = 63,
     /// The hosts on which a job's tasks could not start.
     UnfitHosts = 64,
-    /// The lease that an operator has set.
+    /// The length of host leases, if an operator has set it.
     Lease = 65,
-    /// The latest leap of the cluster's time, and by how much an operator has set it back.
+    /// The latest forward leap of the cluster's clock, and how far an operator has set the clock back.
     Clock = 66,
     /// The people who have signed in or were removed.
     Person = 67,
@@ -428,7 +428,7 @@ pub fn last_schedule() -> RowKey {
     key(CLUSTER, Table::Meta, &[3])
 }
 
-/// The row of the counter from which the tasks of Slurm's arrays get their numbers.
+/// The key of the row with the counter that allocates Slurm job numbers to array tasks.
 pub fn element_numbers() -> RowKey {
     key(CLUSTER, Table::Meta, &[21])
 }

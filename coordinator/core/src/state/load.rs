@@ -253,7 +253,7 @@ impl Cluster {
                 | keys::Table::Result
                 | keys::Table::SpentEntries
                 | keys::Table::Applied => {}
-                // Only older releases have these tables, and `released.read` has taken their rows.
+                // Skip the tables of older releases: `released.read` has already consumed their rows.
                 keys::Table::PoolCold
                 | keys::Table::PoolExtras
                 | keys::Table::JobCold

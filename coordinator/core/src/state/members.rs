@@ -26,9 +26,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of members, coordinators and workers together.
 pub const MEMBERS_MAX: usize = 10_000;
-/// After a restore or a recovery, job numbers continue at a multiple of this, at least this far ahead.
+/// After a restore or recovery, job numbers skip ahead by at least this amount, to a multiple of it.
 const JOBS_SKIPPED: u32 = 100_000;
-/// Job numbers must stay below those of the tasks of arrays.
+/// Job numbers never skip past this value, because they must stay below the numbers of array tasks.
 const JOBS_SKIPPED_UP_TO: u32 = 500_000_000;
 /// Maximum number of voting coordinators. At the limit, a new coordinator can join only by replacing another.
 pub const COORDINATORS_MAX: usize = 5;
@@ -107,7 +107,7 @@ pub(super) fn refuse(code: Code, detail: impl Into<String>) -> Refusal {
     Refusal::new(RefusalCode::Membership(code)).because(detail)
 }
 
-/// Queries.
+/// Read-only queries about members and join tokens.
 impl Cluster {
     /// The cluster settings; `None` for an embedded cluster.
     pub fn settings(&self) -> Option<&ClusterSettings> {
@@ -343,7 +343,7 @@ impl Cluster {
         if self.membership.leaving.remove(peer).is_some() {
             step.delete(keys::leaving(peer));
         }
-        // The lost state may have given out further numbers, which name files such as `slurm-20.out`.
+        // Skip job numbers that the lost state may have used, so that new jobs do not overwrite files such as `slurm-20.out`.
         if !keeps && self.meta.last_job.0 > 0 && self.version() >= super::ClusterVersion::V11 {
             let skipped =
                 (self.meta.last_job.0 / JOBS_SKIPPED).saturating_add(2).saturating_mul(JOBS_SKIPPED);

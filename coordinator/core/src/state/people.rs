@@ -81,7 +81,7 @@ impl ComputeAmount {
 pub struct Work {
     pub amount: ComputeAmount,
     pub memory_mib: u64,
-    /// Like `amount`, but a task counts as its share of the machine's memory, in cores, if that is more. Used only for fair share.
+    /// The amount charged for fair share: like `amount`, but uses the task's share of the machine's memory, in cores, if that is larger.
     pub charged: ComputeAmount,
 }
 
@@ -156,7 +156,7 @@ impl Cluster {
         self.jobs.get(&job)?.owner.as_deref()
     }
 
-    /// As [`Cluster::owner`], for decisions about rights: two users of one name differ.
+    /// Like [`Cluster::owner`], but distinguishes two users with the same name. Use this for permission checks.
     pub fn exact_owner(&self, job: JobKey) -> Option<Owner> {
         Some(Owner { name: self.owner(job)?.to_owned(), later_id: self.job(job)?.spec.later_owner_id })
     }
@@ -231,7 +231,7 @@ impl Cluster {
         let (now, rules) = (self.meta.clock, self.turn_rules);
         let Some(job) = self.jobs.get(&job) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
-        // The entry may be missing: a coordinator restart drops users who have no stored usage and no task on a node.
+        // Create the entry if it is missing: a coordinator restart drops users who have no stored usage and no task on a node.
         let recent = account.people.entry(job.owner.clone()).or_default();
         recent.advance(now, rules);
         recent.add(work, ms, rules);

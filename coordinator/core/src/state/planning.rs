@@ -10,22 +10,23 @@ use super::records::{NodeRecord, TaskPlace, TaskRecord};
 use super::runs::chores::PreparationStatus;
 use lote_types::model::{AccountId, HostKey, JobKey, NodeKey, Resources, TaskKey, Timestamp};
 
-/// The estimate for a task if neither its job nor its owner has run one before.
+/// The estimated run time of a task whose job and owner have not run any task yet.
 const FIRST_ESTIMATE_MS: u64 = 600_000;
-/// Most running tasks of a job that are read to find its longest. Tasks start in the order of their keys, so the first are the oldest.
+/// Maximum number of a job's running tasks that are read to find the longest run time. Tasks start in key order, so the first tasks have
+/// run longest.
 const RUNNING_READ_MAX: usize = 8;
 
 /// A node that takes tasks, with the state of its machine.
 #[derive(Debug, Clone, Copy)]
 pub struct PlannedNode<'a> {
     pub record: &'a NodeRecord,
-    /// The first host of the node's machine, which stands for the machine.
+    /// Identifies the node's machine by the first host on that machine.
     pub machine: HostKey,
     pub has: Resources,
-    /// The claims on the machine, through whichever pool.
+    /// The resources that tasks of all pools hold on the machine.
     pub taken: Resources,
     pub held_slots: u32,
-    /// Whether no attempt is on the node, not even one that is ending.
+    /// Whether the node holds no attempt, including attempts that are being ended.
     pub is_empty: bool,
     pub drains_at: Option<Timestamp>,
 }
@@ -41,7 +42,8 @@ pub struct WaitingTask<'a> {
     pub limits: &'a [String],
     pub owner: &'a Person,
     pub is_preemptible: bool,
-    /// Whether this task represents its shape: if it does not fit, no job of that shape that needs as many slots and machines fits.
+    /// Whether this task is representative of jobs with the same requirements (shape). If it does not fit, neither does any such job that
+    /// needs as many slots and machines.
     pub is_typical: bool,
     /// Whether the task ran out of memory before, and asks for more than the other tasks of its job.
     pub has_grown: bool,
@@ -49,7 +51,7 @@ pub struct WaitingTask<'a> {
 }
 
 impl WaitingTask<'_> {
-    /// The task's claim on a node.
+    /// The resources that the task would hold on `node`.
     pub fn claim(&self, node: &PlannedNode) -> Resources {
         self.size.on(&node.has, node.record.slots)
     }
@@ -58,14 +60,15 @@ impl WaitingTask<'_> {
         self.record.constraints.max_wall_clock.as_limit_ms()
     }
 
-    /// Whether a task of its job has ended, so that estimates rest on the job itself.
+    /// Whether any task of the same job has ended, so that run time estimates can use the job's own history.
     pub fn has_history(&self) -> bool {
         self.job.longest_run_ms.is_some()
     }
 }
 
 impl Cluster {
-    /// The pools whose waiting tasks claim resources. In a pool of machines all tasks do; in other pools, only tasks with a demand.
+    /// The pools with waiting tasks that claim machine resources. In a per-machine pool every task claims resources; in other pools only
+    /// tasks with a resource request do.
     pub fn planned_pools(&self) -> impl Iterator<Item = ReadyPool<'_>> {
         self.accounts.keys().flat_map(|account| self.planned_pools_of(*account))
     }
@@ -76,7 +79,7 @@ impl Cluster {
         pools.map(|pool| ReadyPool { cluster: self, pool }).filter(ReadyPool::is_planned)
     }
 
-    /// Keeps the hints for estimates up to date when a task has ended.
+    /// Records an ended task's run time, for estimating the run times of later tasks.
     pub(super) fn note_run_time(
         &mut self,
         job: JobKey,
@@ -109,7 +112,7 @@ impl Cluster {
 }
 
 impl TaskRecord {
-    /// For a task that holds a claim: whether its processes have been told to end.
+    /// Whether the node has been asked to end the task's processes. Meaningful only while the task holds resources.
     pub fn is_leaving_node(&self) -> bool {
         self.ending.is_some()
             || matches!(
@@ -136,7 +139,7 @@ impl<'a> ReadyPool<'a> {
         self.pool.spec.follows_machines || self.request(job).is_some()
     }
 
-    /// The jobs whose tasks claim resources, grouped by owner and by what they ask for. Each group is in dispatch order.
+    /// The jobs whose tasks claim resources, grouped by owner and by resource request. Each group is in dispatch order.
     pub fn shapes(
         &self,
     ) -> impl Iterator<Item = (&'a Person, impl Iterator<Item = ReadyJob> + use<'a>)> + use<'a> {
@@ -145,7 +148,7 @@ impl<'a> ReadyPool<'a> {
         people.flat_map(move |(person, jobs)| jobs.shapes(with_plain).map(move |jobs| (person, jobs)))
     }
 
-    /// Since when a queued job has waited for room or a limit.
+    /// The time since which a queued job has waited for capacity or a limit.
     pub fn waiting_since(&self, job: JobKey) -> Timestamp {
         self.cluster.jobs.get(&job).map(|job| job.waiting_since()).unwrap_or_default()
     }

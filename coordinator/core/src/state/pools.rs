@@ -135,7 +135,7 @@ impl Cluster {
         }
         let mut spec = pool.record.spec.patched(patch);
         spec.task_slots_per_node = spec.task_slots_per_node.max(1);
-        // An image named in a patch is always one that hosts can serve.
+        // Mark the image as servable: a patch only ever names an image that hosts can serve.
         spec.image_servable |= knows_images && patch.others.as_ref().is_some_and(names_image);
         pool.record.spec = Arc::new(spec);
         pool.record.version = version;

@@ -21,14 +21,14 @@ use lote_types::model::{
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Maximum number of the cluster's unfinished tasks that are scanned to find those of one job.
+/// Maximum number of the cluster's unfinished tasks that are scanned to find one job's tasks.
 const OPEN_TASKS_MAX: usize = 10_000;
 
 fn after<K>(position: Option<K>) -> (Bound<K>, Bound<K>) {
     (position.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
 }
 
-/// Accounts, pools, nodes, hosts.
+/// Queries about accounts, pools, nodes and hosts.
 impl Cluster {
     /// The state machine's clock: the latest time of any applied command.
     pub fn clock(&self) -> Timestamp {
@@ -99,7 +99,7 @@ impl Cluster {
         failed.map(|state| (counts.of(true, state) + counts.of(false, state)) as usize).iter().sum()
     }
 
-    /// Since when a host that answers has had too little disk space to take tasks.
+    /// The time since which a responsive host has had too little disk space to take tasks.
     pub fn full_since(&self, host: &HostRecord) -> Option<Timestamp> {
         let is_full = |node: &&NodeRecord| node.errors.iter().any(|error| error.code == NodeError::DISK_FULL);
         let since = self.nodes_on_host(host.key).filter(is_full).map(|node| node.state_changed).min();
@@ -134,7 +134,6 @@ impl Cluster {
         self.departed.get(&key)
     }
 
-    /// A node's current load.
     pub fn node_load(&self, key: NodeKey) -> NodeLoad {
         self.nodes.get(key).map(|node| node.load).unwrap_or_default()
     }
@@ -185,7 +184,7 @@ impl Cluster {
     }
 }
 
-/// Jobs and tasks.
+/// Queries about jobs and tasks.
 impl Cluster {
     pub fn job(&self, key: JobKey) -> Option<&JobRecord> {
         self.jobs.get(&key).map(|job| &job.record)
@@ -496,7 +495,7 @@ impl Cluster {
         {
             return WaitReason::Share { share, owner: job.owner.as_deref().map(str::to_owned) };
         }
-        // In a pool of machines slots decide nothing, and nodes of other pools may share a machine.
+        // Check machine resources too: per-machine pools are not limited by slots, and nodes of other pools may share a machine.
         let lack = self.explain_lack(job, task, if of_machines { nodes } else { 1 }, usable());
         let has_slots = free >= u32::from(needs) && is_allowed;
         match lack {
@@ -536,7 +535,7 @@ impl Cluster {
 pub struct ReadyJob {
     pub job: JobKey,
     pub priority: i16,
-    /// Slots of its tasks that are assigned or running.
+    /// The slots that the job's assigned and running tasks use.
     pub used_slots: u64,
     /// Value of the cluster-wide assignment counter when the job last got a task assigned; smaller means longer ago.
     pub turn: u64,

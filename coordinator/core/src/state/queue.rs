@@ -25,8 +25,8 @@ struct Shape {
 pub(super) struct PersonJobs {
     by_use: BTreeSet<UseOrderKey>,
     by_shape: BTreeMap<Arc<Shape>, BTreeSet<UseOrderKey>>,
-    /// Jobs by the start of their wait: index 0 holds those without a demand, index 1 those with one. Preemptible jobs are left
-    /// out, because they never become overdue.
+    /// Jobs sorted by when they began to wait: index 0 holds jobs without a resource request, index 1 jobs with a request. Preemptible jobs
+    /// are omitted, because they never become overdue.
     by_since: [BTreeSet<(Timestamp, JobKey)>; 2],
 }
 
@@ -35,13 +35,13 @@ fn ready_job(&(priority, used_slots, turn, job): &UseOrderKey) -> ReadyJob {
 }
 
 impl PersonJobs {
-    /// The jobs of each shape, in dispatch order. Jobs without a demand are left out unless `with_plain`.
+    /// Groups jobs by their requirements, in dispatch order. Includes jobs without a resource request only if `with_plain` is true.
     pub fn shapes(&self, with_plain: bool) -> impl Iterator<Item = impl Iterator<Item = ReadyJob>> {
         let shapes = self.by_shape.iter().filter(move |(shape, _)| with_plain || shape.demand.is_some());
         shapes.map(|(_, jobs)| jobs.iter().map(ready_job))
     }
 
-    /// The jobs with or without a demand, longest wait first.
+    /// Lists the jobs with a resource request (if `has_demand`) or without, longest wait first.
     pub fn longest_waiting(&self, has_demand: bool) -> impl Iterator<Item = (Timestamp, JobKey)> {
         self.by_since[usize::from(has_demand)].iter().copied()
     }
@@ -53,7 +53,7 @@ pub(super) struct Queue {
     pub by_age: BTreeSet<(Reverse<i16>, JobKey)>,
     /// Jobs grouped by owner for fair share, so a change in an owner's usage needs no re-sorting. Owners without jobs have no entry.
     pub by_owner: BTreeMap<Person, PersonJobs>,
-    /// How many of the jobs have a demand.
+    /// The number of queued jobs that have a resource request.
     pub demands: usize,
 }
 
@@ -71,7 +71,7 @@ impl Queue {
         self.jobs_of(person).next()
     }
 
-    /// Moves a job that stays queued from the position `from` to that of its entry.
+    /// Moves a queued job from the sort position `from` to the position in `entry`.
     fn shift(&mut self, owner: &Person, from: UseOrderKey, entry: &QueueEntry) {
         let Some(jobs) = self.by_owner.get_mut(owner) else { return };
         for set in [Some(&mut jobs.by_use), jobs.by_shape.get_mut(&entry.shape)].into_iter().flatten() {
@@ -127,7 +127,7 @@ impl QueueEntry {
         (Reverse(self.priority), self.used_slots, self.turn, job)
     }
 
-    /// Whether the job differs from this entry at most in its use of slots and its turn.
+    /// Whether this entry still matches the job, ignoring the job's used slots and round-robin number.
     fn describes(&self, job: &Job) -> bool {
         self.priority == job.record.spec.priority
             && self.pool == job.record.spec.pool
@@ -162,7 +162,7 @@ impl super::Cluster {
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
         let stays = job.may_start() && job.queued.as_ref().is_some_and(|entry| entry.describes(job));
-        // The usual case, whenever a task comes or goes: the job stays queued and only its position may change.
+        // Fast path for when a task is assigned or ends: the job stays queued, so only update its position.
         if let Some(entry) = job.queued.as_mut().filter(|_| stays) {
             if let Some(queue) = account.queues.get_mut(&entry.pool)
                 && (entry.used_slots, entry.turn) != (job.used_slots, job.turn)

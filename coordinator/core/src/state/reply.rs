@@ -38,9 +38,9 @@ pub enum Outcome {
     Continued {
         more: bool,
     },
-    /// Version and, for block lists, the composed length.
+    /// The version of the changed blob or container.
     Blob(Version),
-    /// The number of the member, for a coordinator.
+    /// A member was admitted. `member` is the Raft id if the member is a coordinator.
     MemberAdmitted {
         member: Option<u64>,
     },
@@ -168,12 +168,12 @@ pub enum MembershipCode {
     TokenRevoked,
     TokenExpired,
     TokenUsedUp,
-    /// The token is for the other role.
+    /// A worker presented a coordinator's token, or the reverse.
     TokenRoleMismatch,
     TokenQuotaReached,
     MemberNotFound,
     MemberQuotaReached,
-    /// The peer is a member in the other role.
+    /// The peer is already a member with a different role.
     MemberRoleMismatch,
     LastCoordinator,
     HostNotAdmitted,
@@ -185,7 +185,7 @@ pub enum MembershipCode {
     VersionHeld,
     /// Not every coordinator supports the cluster version.
     VersionNotSupported,
-    /// Another coordinator is on its way out.
+    /// Another coordinator is already being removed.
     CoordinatorLeaving,
     /// The remaining coordinators would not be a majority of Raft's voters.
     NoMajority,

@@ -33,7 +33,7 @@ pub(super) struct Step<'a> {
     pub managers: Marks<JobKey>,
     /// Jobs with a newly satisfied dependency that tasks wait for.
     pub deliveries: Marks<JobKey>,
-    /// Tasks whose gate must be checked, and jobs in which every task's gate must be checked (`jobs::gates`).
+    /// Tasks whose per-task start conditions must be rechecked (`jobs::gates`). The next field lists jobs that recheck all their tasks.
     pub gates: Marks<TaskKey>,
     pub gated_jobs: Marks<JobKey>,
     pub schedules: Marks<ScheduleKey>,
@@ -100,7 +100,7 @@ impl<'a> Step<'a> {
         self.batch.events.push(event);
     }
 
-    /// Takes the `count` records that a command names from the budget. Refuses more than one log entry may change.
+    /// Subtracts `count` records from the command's budget. Refuses if `count` exceeds the limit for one log entry.
     pub fn spend_all(&mut self, count: usize) -> Result<(), Refusal> {
         if count > RECORDS_MAX {
             let detail = format!("{count} entries in one command; the limit is {RECORDS_MAX}");
@@ -110,7 +110,7 @@ impl<'a> Step<'a> {
         Ok(())
     }
 
-    /// Takes one record from the budget; false if none is left.
+    /// Subtracts one record from the command's budget. Returns false if the budget is exhausted.
     pub fn spend(&mut self) -> bool {
         let left = self.budget > 0;
         self.budget = self.budget.saturating_sub(1);

@@ -27,7 +27,7 @@ pub struct World {
     pub now: Timestamp,
     pub rows: BTreeMap<Vec<u8>, Vec<u8>>,
     pub log: Vec<(Stamp, Command)>,
-    /// Events since they were last taken.
+    /// The events emitted since the test last took them.
     pub events: Vec<Event>,
 }
 

@@ -40,8 +40,8 @@ impl ClusterVersion {
     /// Adds: specs as JSON text, in one row with their record; atomic creation of jobs with their tasks; people, with their turns, shares
     /// and usage; the audit log; retention of jobs; pools with a node on each machine; the load of machines; leases of blobs.
     pub const V10: ClusterVersion = ClusterVersion(10);
-    /// Adds the commands and rules of all builds after release 8974e15. Its log is not recorded yet, so two such builds must not
-    /// share a cluster.
+    /// Adds the commands and rules of all builds after release 8974e15. This version is not frozen by a recorded log yet, so two different
+    /// builds must not share a cluster at this version.
     pub const V11: ClusterVersion = ClusterVersion(11);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its behaviour: ETags go up by two, and
     /// it has one extra command.
@@ -226,7 +226,8 @@ impl Action {
     /// The first version at which this action may be proposed. A build that supports only older versions cannot decode the action
     /// and would stop at its log entry.
     pub fn since(&self) -> ClusterVersion {
-        // Not recursive: with full link-time optimisation, Rust 1.95 concludes from `V10.max(action.since())` that no result is V8.
+        // Use a loop, not recursion: with full link-time optimisation, Rust 1.95 wrongly infers from `V10.max(action.since())` that the
+        // function never returns V8.
         let (mut action, mut least) = (self, OLDEST);
         while let Action::By { action: signed, .. } = action {
             (action, least) = (signed, ClusterVersion::V10);
@@ -465,7 +466,7 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// Refuses an action that needs a newer cluster version. The engine never proposes one; if it did, every replica would refuse it.
+    /// Refuses an action that needs a newer cluster version. This is only a safeguard: the engine never proposes such an action.
     pub(super) fn check_since(&self, action: &Action) -> Result<(), Refusal> {
         let (since, version) = (action.since(), self.version());
         if since <= version {

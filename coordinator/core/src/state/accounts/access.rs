@@ -10,10 +10,10 @@ use crate::state::step::Step;
 use lote_types::model::{AccountId, JobKey, MetadataItem, PoolKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Most unexpired tokens per account.
+/// Maximum number of unexpired tokens per account.
 pub const TOKENS_MAX: usize = 1_000;
 const NAME_MAX: usize = 64;
-/// Most operating-system users that an account may allow.
+/// Maximum number of operating-system users that an account may allow.
 const USERS_MAX: usize = 1_000;
 const USER_NAME_MAX: usize = 256;
 
@@ -44,7 +44,7 @@ impl Rights {
         self.user().map(|user| user.name.as_str())
     }
 
-    /// As [`Rights::person`], with the user id.
+    /// Like [`Rights::person`], but returns the whole [`User`], which includes the user id.
     pub fn user(&self) -> Option<&User> {
         match self {
             Rights::Person(user) => Some(user),
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(rights(&w, 7), None);
         w.ok(issue(8, "short", 1));
         assert_eq!(rights(&w, 8), None);
-        // The expired token frees its name.
+        // The name of an expired token can be used again.
         w.ok(issue(9, "short", far));
         assert_eq!(w.cluster.access_tokens(account).map(|token| token.number).collect::<Vec<_>>(), [9]);
     }

@@ -11,11 +11,11 @@ use crate::state::step::Step;
 use lote_types::model::{AccountId, ApplicationId, PackageReference, PackageVersion};
 use std::collections::BTreeSet;
 
-/// Most applications per account.
+/// Maximum number of applications per account.
 pub const APPLICATIONS_MAX: usize = 200;
-/// Most packages per application.
+/// Maximum number of packages per application.
 pub const PACKAGES_MAX: usize = 40;
-/// Most package references per pool or task.
+/// Maximum number of package references per pool or task.
 pub const REFERENCES_MAX: usize = 10;
 
 fn bad_references(why: String) -> Refusal {

@@ -11,11 +11,11 @@ use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// 90 days.
+/// How long audit rows are kept: 90 days.
 pub const KEPT_MS: u64 = 90 * 24 * 60 * 60 * 1000;
-/// Most rows of all accounts together. Beyond that, the oldest rows are deleted.
+/// Maximum number of audit rows across all accounts. The oldest rows are deleted to stay within this limit.
 pub const KEPT_MAX: usize = 100_000;
-/// Most old rows that one change deletes, to keep each command cheap.
+/// Maximum number of old rows that one change deletes, to keep each command cheap.
 const FORGET_MAX: usize = 4;
 
 /// The requester of a change. Add new variants only at the end.
@@ -23,7 +23,7 @@ const FORGET_MAX: usize = 4;
 pub enum Agent {
     /// A caller who has a key of the account.
     Key,
-    /// A user of the machines, by name.
+    /// An operating-system user, identified by user name.
     Person(String),
     /// An access token, by name.
     Token(String),
@@ -31,7 +31,7 @@ pub enum Agent {
     Task(String),
 }
 
-/// The description of a change, as worded by its proposer.
+/// The description of a change for the audit log. The code that proposes the command supplies the text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditedChange {
     pub agent: Agent,
@@ -54,7 +54,7 @@ pub struct Noted {
 /// The in-memory part of the audit log: the latest row, and the numbers and times of all rows.
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct AuditLog {
-    /// Number and last time of each row, the oldest first.
+    /// Each row's number and the time of its latest change, oldest row first.
     rows: VecDeque<(u64, Timestamp)>,
     latest: Option<Noted>,
 }

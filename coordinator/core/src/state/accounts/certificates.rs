@@ -9,7 +9,7 @@ use crate::state::step::Step;
 use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Most certificates per account.
+/// Maximum number of certificates per account.
 pub const CERTIFICATES_MAX: usize = 1_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct Certificate {
     /// The certificate in DER; empty if it came with its private key.
     pub public_data: Vec<u8>,
     pub added: Timestamp,
-    /// When a deletion failed because pools still refer to the certificate.
+    /// The time at which a deletion failed because pools still referred to the certificate.
     pub deletion_failed: Option<Timestamp>,
 }
 

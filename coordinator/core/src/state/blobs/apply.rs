@@ -178,7 +178,7 @@ impl Space {
             }
             _ => return Ok(()),
         };
-        // The action itself reports a missing container.
+        // Skip the lease check if the container is missing: applying the action reports that error.
         let Ok((_, container)) = self.container_mut(container) else { return Ok(()) };
         let (lease, kind) = match blob {
             Some(blob) => (container.blobs.get(blob.as_str()).and_then(Blob::lease), Leased::Blob),
@@ -406,7 +406,7 @@ impl Space {
         let changed = container.blobs.change(name, |blob| {
             edit(blob);
             blob.version = version;
-            // An expired lease cannot be renewed after another client has written the blob.
+            // Remove an expired lease, so that its holder cannot renew it after another client has written the blob.
             had_lease = blob.lease().is_some_and(|lease| !lease.is_active(now));
             if had_lease {
                 blob.set_lease(None);
@@ -465,7 +465,7 @@ impl Space {
         set.last = now;
         set.generation = generation;
         self.by_age.insert((now, set_key));
-        // A replaced block keeps its row's key; a new one takes the generation, which is never used again.
+        // A replaced block keeps its row key. A new block uses the generation number as its key, because that number is never reused.
         let n = set.blocks.get(id).map_or(generation, |block| block.n);
         rows.put(Table::Block, &[set_key], &set.row(false));
         rows.put(Table::Block, &[set_key, n], &BlockRow { id: id.into(), content: *content });

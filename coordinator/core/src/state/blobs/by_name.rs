@@ -1,4 +1,4 @@
-//! The blobs of a container by name, with the sum of their lengths: summing them for each request would read every blob.
+//! A container's blobs by name. Their total size is cached, so that a request need not read every blob to compute it.
 
 use super::Blob;
 use std::collections::BTreeMap;

@@ -1,11 +1,11 @@
-//! Listing containers and blobs: ordered by name, by prefix, folded at a delimiter, in pages.
+//! Paginated listings of containers and blobs: sorted by name, filtered by prefix, and grouped by delimiter.
 
 use super::{Blob, Blobs, Container};
 use crate::state::RefusalCode;
 use lote_types::model::AccountId;
 use std::ops::Bound;
 
-/// Names that sort before this one are hidden: no request can have such a name, and no list shows it.
+/// Names that sort before this string are internal: requests cannot use them, and listings omit them.
 const FIRST_VISIBLE: &str = "$";
 
 /// One entry of a blob listing.
@@ -54,7 +54,7 @@ impl Blobs {
         })
     }
 
-    /// Containers with this prefix, from `marker` on (which is itself listed).
+    /// Lists the containers with this prefix, starting at `marker` (inclusive).
     pub fn list_containers(
         &self,
         account: AccountId,
@@ -152,7 +152,7 @@ impl Blobs {
     }
 }
 
-/// The least text that is greater than every text with this prefix.
+/// Returns the smallest string that sorts after every string with this prefix.
 fn after_prefix(prefix: &str) -> Option<String> {
     let mut text = prefix.to_owned();
     while let Some(last) = text.pop() {

@@ -2,7 +2,7 @@
 //!
 //! The state changes between pages. Content that is committed from staged blocks is not missed: an account's blocks come before its blobs.
 //! A blob that is composed from its own committed blocks stays in its place. Any other operation that gives old content a new name must
-//! have its chunks adopted first, which makes them too young for the collector.
+//! first adopt the chunks, which resets their age so that the garbage collector keeps them.
 
 use super::{Blobs, COPIES_DEFAULT, Space};
 use lote_types::content::Manifest;
@@ -19,7 +19,7 @@ pub struct ManifestCursor {
     stage: Stage,
     /// The block set or container at which to continue.
     key: u64,
-    /// The last listed block or blob of that set or container.
+    /// The name of the last listed block or blob in the block set or container `key`.
     after: Option<Box<str>>,
 }
 

@@ -1,6 +1,6 @@
 //! Containers, blobs and staged blocks: the part of the state behind the Blob interface.
 //!
-//! Bytes are not here but in the chunk store; a record carries the [`Manifest`] that finds them. The proposer makes the chunks durable
+//! Blob content is in the chunk store; a record holds only the [`Manifest`] that lists its chunks. The proposer makes the chunks durable
 //! first, so an action can be acknowledged as soon as it is applied.
 //!
 //! ```text
@@ -41,15 +41,15 @@ use records::{BlobRow, BlockRow, ContainerRow, ExtrasRow, SetRow};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most rows that one sweep removes.
+/// Maximum number of rows that one sweep removes.
 pub const SWEEP_MAX: usize = 900;
-/// Staged blocks are dropped when none was added for this long: 7 days.
+/// A blob's staged blocks are deleted if no block has been added for this long (7 days).
 pub const STAGED_MAX_AGE_MS: u64 = 7 * 24 * 3600 * 1000;
-/// Most staged blocks of one blob.
+/// Maximum number of staged blocks of one blob.
 pub const STAGED_MAX: usize = 100_000;
 /// Default number of coordinators that store an account's content, if the cluster has that many.
 pub const COPIES_DEFAULT: u8 = 2;
-/// Most copies that an account may request.
+/// Maximum number of copies that an account may request.
 pub const COPIES_MAX: u8 = 9;
 
 /// The key suffix of the row with the account's number of copies.
@@ -57,7 +57,7 @@ const ACCOUNT_ROW: u8 = 1;
 /// The key suffix of the row with the account's Blob service properties.
 const SERVICE_ROW: u8 = 2;
 
-/// Changes to containers and blobs. Grows only at the end.
+/// A change to containers or blobs. Add new variants only at the end.
 #[allow(clippy::large_enum_variant, reason = "an action travels boxed, inside a command")]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlobAction {
@@ -248,7 +248,7 @@ pub(super) struct Space {
     /// Containers that are not being deleted.
     names: BTreeMap<Box<str>, u64>,
     sets: BTreeMap<u64, BlockSet>,
-    /// Sets with a blob name, by the time of their last block.
+    /// The block sets that are still attached to a blob name, sorted by the time of their latest block.
     by_age: BTreeSet<(Timestamp, u64)>,
     dead_containers: BTreeSet<u64>,
     dead_sets: BTreeSet<u64>,
@@ -271,7 +271,7 @@ impl Blobs {
     ) -> Reply {
         let space = self.spaces.entry(account).or_default();
         let reply = space.apply(account, stamp.now, action, batch);
-        // An account that never stored anything has no rows, so it must have no entry in memory either.
+        // Remove the entry of an account that never stored anything: it has no rows, and memory must match the rows.
         if space.next == 0 && space.copies.is_none() && space.service.is_empty() {
             self.spaces.remove(&account);
         }
@@ -320,7 +320,7 @@ impl Blobs {
         self.spaces.get(&account).and_then(|space| space.copies).unwrap_or(COPIES_DEFAULT)
     }
 
-    /// The properties of an account's service that were set, under their names.
+    /// Returns the Blob service properties that the account has set, by name.
     pub fn service(&self, account: AccountId) -> BTreeMap<String, String> {
         self.spaces.get(&account).map(|space| space.service.clone()).unwrap_or_default()
     }
@@ -350,7 +350,7 @@ impl Blobs {
         Ok(set.and_then(|set| self.spaces.get(&account)?.sets.get(set)))
     }
 
-    /// Accounts with something for [`BlobAction::Sweep`] to do.
+    /// Returns the accounts that have detached or expired records for [`BlobAction::Sweep`] to remove.
     pub fn to_sweep(&self, now: Timestamp) -> Vec<AccountId> {
         let due = self.spaces.iter().filter(|(_, space)| space.has_work(now));
         due.map(|(account, _)| *account).collect()
@@ -365,7 +365,7 @@ impl Blobs {
         (containers, self.spaces.values().map(live).sum())
     }
 
-    /// Bytes of all blobs that have a name, whatever content they share.
+    /// The total size of all visible blobs, in bytes. Shared content counts once per blob.
     pub fn bytes(&self) -> u64 {
         let live = |space: &Space| -> u64 {
             let containers = space.names.values().filter_map(|key| space.containers.get(key));

@@ -1,7 +1,7 @@
 //! Which person owns a container, and how much each person stores.
 //!
-//! A container's row cannot gain a field, so its owner is kept in its metadata, under names with a capital letter, which no request can
-//! set.
+//! The format of a container's row is frozen, so the owner is stored in the container's metadata. These metadata names contain a capital
+//! letter, so no request can set them.
 
 use super::{BlobAction, Blobs, BlockSet, Container, Metadata};
 use lote_types::model::{AccountId, Owner};
@@ -25,7 +25,7 @@ impl Container {
     }
 }
 
-/// The metadata to store for a container of this owner.
+/// Returns `metadata` with the internal entries that record the container's owner.
 pub fn own(mut metadata: Metadata, owner: Option<&Owner>) -> Metadata {
     if let Some(Owner { name, later_id }) = owner {
         metadata.push((NAME.to_owned(), name.clone()));
@@ -35,7 +35,7 @@ pub fn own(mut metadata: Metadata, owner: Option<&Owner>) -> Metadata {
     metadata
 }
 
-/// The metadata that users have set.
+/// Returns the metadata that users have set, without the internal owner entries.
 pub fn shown(metadata: &[(String, String)]) -> Metadata {
     metadata.iter().filter(|(name, _)| name != NAME && name != LATER_ID).cloned().collect()
 }

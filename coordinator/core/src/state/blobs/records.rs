@@ -21,7 +21,7 @@ pub type Metadata = Vec<(String, String)>;
 /// Headers that are stored with a blob and given back with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Headers {
-    /// `None`: `application/octet-stream`.
+    /// `None` means `application/octet-stream`.
     pub content_type: Option<String>,
     pub content_encoding: Option<String>,
     pub content_language: Option<String>,
@@ -70,7 +70,7 @@ pub struct Container {
     pub policies: Vec<AccessPolicy>,
     pub lease: Option<Lease>,
     pub(super) blobs: ByName,
-    /// Set of staged blocks by blob name.
+    /// Maps each blob name to the key of its set of staged blocks.
     pub(super) staged: BTreeMap<Box<str>, u64>,
 }
 
@@ -80,7 +80,7 @@ pub struct Blob {
     pub created: Timestamp,
     pub version: Version,
     pub content: Manifest,
-    /// File with the ids and lengths of the committed blocks, if it was made from blocks.
+    /// The file that lists the ids and lengths of the committed blocks; `None` if the blob was not built from blocks.
     pub blocks: Option<Box<Manifest>>,
     pub metadata: Box<[(String, String)]>,
     pub(super) content_md5: Option<[u8; 16]>,
@@ -112,7 +112,7 @@ impl Blob {
         })
     }
 
-    /// The latest lease, which may be over.
+    /// The blob's latest lease, which may have expired.
     pub fn lease(&self) -> Option<&Lease> {
         self.extras.iter().find_map(|extra| match extra {
             BlobExtra::Lease(lease) => Some(lease),
@@ -141,7 +141,7 @@ pub struct BlockSet {
     pub generation: u64,
     /// When the last block was added.
     pub(super) last: Timestamp,
-    /// By block id, as text in base64.
+    /// The blocks, keyed by their base64 block id.
     pub blocks: BTreeMap<Box<str>, Block>,
 }
 
@@ -216,7 +216,7 @@ impl Row for u8 {}
 impl Row for BTreeMap<String, String> {}
 
 pub fn encode(row: &impl Row) -> Vec<u8> {
-    // Rows hold only plain data of bounded size, for which the codec has no error.
+    // Encoding cannot fail: rows hold only plain data of bounded size.
     codec::encode(VERSION, row).unwrap_or_default()
 }
 

@@ -6,7 +6,7 @@ use super::{STAGED_MAX_AGE_MS, SWEEP_MAX, Space};
 use lote_types::model::Timestamp;
 
 impl Space {
-    /// Takes a set away from its blob name; its blocks are swept later.
+    /// Detaches a set of staged blocks from its blob name. A later sweep deletes the blocks.
     pub(super) fn detach_set(&mut self, key: u64, rows: &mut Rows) {
         let Some(set) = self.sets.get(&key) else { return };
         if let Some(container) = self.containers.get_mut(&set.container) {
@@ -42,7 +42,7 @@ impl Space {
         self.has_work(now)
     }
 
-    /// Removes one row of a detached set: a block, or at the end its head.
+    /// Removes one row of a detached block set: first the blocks, and the set's header row last.
     fn sweep_set(&mut self, key: u64, rows: &mut Rows) {
         let block = self.sets.get_mut(&key).and_then(|set| set.blocks.pop_first());
         match block {
@@ -55,7 +55,7 @@ impl Space {
         }
     }
 
-    /// Removes one row of a deleted container: a set, a blob, or at the end the container.
+    /// Removes one row of a deleted container: first its block sets and blobs, and the container's own row last.
     fn sweep_container(&mut self, key: u64, rows: &mut Rows) {
         let Some(container) = self.containers.get_mut(&key) else {
             self.dead_containers.remove(&key);

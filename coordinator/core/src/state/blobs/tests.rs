@@ -60,7 +60,7 @@ impl Rig {
     }
 
     fn names(&self, container: &str, prefix: &str, delimiter: Option<&str>) -> Vec<String> {
-        // Pages of two, so that every listing turns pages.
+        // Use a page size of two, so that the listings exercise pagination.
         let mut found = Vec::new();
         let mut marker = String::new();
         loop {
@@ -193,7 +193,7 @@ fn a_commit_takes_exactly_what_it_was_composed_from() {
     assert_eq!(rig.code(stage("c", "b", "AAAAAA==", 2)), Err(RefusalCode::InvalidBlobOrBlock));
     assert_eq!(rig.blobs.blob(ACCOUNT, "c", "b"), Err(RefusalCode::BlobNotFound));
     let generation = rig.blobs.staged(ACCOUNT, "c", "b").unwrap().unwrap().generation;
-    // Staging a block after the list was composed fences the commit, even if the block's id is not new.
+    // Staging a block after the list was composed makes the commit fail, even if the block's id is not new.
     rig.apply(stage("c", "b", "AAAB", 3)).unwrap();
     assert_eq!(rig.code(commit("c", "b", generation)), Err(RefusalCode::Fenced));
     let set = rig.blobs.staged(ACCOUNT, "c", "b").unwrap().unwrap();
@@ -453,7 +453,7 @@ fn damaged_rows_are_errors() {
     ] {
         assert!(blobs.load(ACCOUNT, table, &key, &value).is_err());
     }
-    // A blob whose container row is missing.
+    // Loading must fail for a blob whose container row is missing.
     let (key, value) = rig.rows.iter().find(|(key, _)| key[4] == Table::Blob as u8).unwrap();
     assert!(Blobs::default().load(ACCOUNT, Table::Blob, &key[5..], value).is_err());
 }

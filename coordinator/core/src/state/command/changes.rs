@@ -1,4 +1,4 @@
-//! Changes of schedules, nodes, keys and packages, as commands carry them.
+//! Command payloads that describe changes to schedules, nodes, keys and packages.
 
 use lote_types::model::{DeallocationOption, PackageVersion};
 use lote_types::spec::SchedulePatch;

@@ -1,5 +1,5 @@
-//! A completed task stays as it is until a user reactivates or deletes it, which shows in its version (`task-execution.md` §15.5): no late
-//! report, lost node or cursor reopens a closed record.
+//! Checks that a completed task stays unchanged until a user deletes it or reactivates it, which changes its version (`task-execution.md`
+//! §15.5). No late report, lost node or cursor may reopen the task.
 
 use super::super::cluster::Cluster;
 use super::super::records::TaskPlace;

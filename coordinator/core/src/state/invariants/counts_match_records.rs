@@ -14,7 +14,7 @@ use crate::state::people::quotas::Queued;
 use lote_types::model::{AccountId, JobKey, JobState, NodeKey, PoolKey, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A job's counts and indexes, for comparison. Tasks are in key order, which is the order of the walk.
+/// A job's counts and indexes, for comparison. Tasks are in key order, because the check scans them in that order.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct JobIndexes {
     counts: TaskCounts,
@@ -38,7 +38,7 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
     let mut jobs: BTreeMap<JobKey, JobIndexes> = BTreeMap::new();
     let mut loads: BTreeMap<NodeKey, (NodeLoad, TaskSet)> = BTreeMap::new();
     let mut due = BTreeSet::new();
-    // Tasks of one job are mostly adjacent.
+    // Process the tasks in chunks per job, which is faster because a job's tasks are mostly adjacent.
     for of_job in tasks.chunk_by(|one, next| one.job == next.job) {
         let Some(job_key) = of_job.first().map(|task| task.job) else { continue };
         let job = jobs.entry(job_key).or_default();
@@ -193,7 +193,7 @@ fn check_nodes(cluster: &Cluster) -> Result<(), String> {
     ensure(pools.is_empty(), || format!("nodes of pools that do not exist: {pools:?}"))
 }
 
-/// Checks the index of which jobs wait for which.
+/// Checks the index of dependencies between jobs.
 fn check_followers(cluster: &Cluster) -> Result<(), String> {
     let mut expected = Followers::default();
     cluster.all_jobs().for_each(|job| expected.enter(job));

@@ -1,4 +1,4 @@
-//! A dependent task has an unsatisfied dependency, and an assigned task has none.
+//! Checks that a task in the state `Dependent` has an unsatisfied dependency, and that an assigned task has no such dependency.
 
 use super::{Cluster, PreviousState, TaskPlace, TaskRecord, TaskSummary, ensure};
 
@@ -12,14 +12,14 @@ pub(super) fn check(
     let open = job.dependencies.open_by_definition(task.key);
     let key = task.key;
     match task.place {
-        // The task waits at its gate, which `start_conditions_are_kept` checks.
+        // The task waits for a start condition; the invariant `start_conditions_are_kept` checks this case.
         TaskPlace::Dependent if !open && job.record.spec.start.is_some() => Ok(()),
         TaskPlace::Dependent => {
             ensure(open, || format!("task {key} waits for others, all of which satisfied"))?;
             let watched = job.dependencies.watched(key);
             ensure(watched.is_some(), || format!("task {key} waits for others and watches none"))
         }
-        // A task that was terminated while it waited never ran.
+        // Accept a task that was terminated while waiting, because it never ran.
         TaskPlace::Completed { .. } if task.started.is_none() => Ok(()),
         _ => ensure(!open, || format!("task {key} is {:?} while it depends on others", task.place)),
     }

@@ -1,5 +1,5 @@
-//! Every active task can say why it does not run, no other task claims to wait, and a task that only waits for its
-//! dispatcher is really in the queue the dispatcher reads.
+//! Checks that every active task has a wait reason and no other task does. A task that waits only for the dispatcher must be in the
+//! dispatcher's queue.
 
 use super::super::query::WaitReason;
 use super::super::records::TaskPlace;

@@ -1,8 +1,8 @@
-//! Attempt numbers only rise, one attempt belongs to one node, and an attempt that came back to the queue never runs
-//! again under its number (`task-execution.md` §15.1, §15.3).
+//! Checks that attempt numbers only increase, that each attempt belongs to one node, and that a requeued task never runs again under its
+//! old attempt number (`task-execution.md` §15.1, §15.3).
 //!
-//! Not a violation: an attempt whose lease ran out may still *complete* its task before the next one is given out, and one
-//! that outlives the lease may be resumed until then.
+//! Not a violation: until the task's next attempt is assigned, an attempt whose lease expired may still *complete* the task. An attempt
+//! that may outlive the lease can also be resumed during that time.
 
 use super::super::cluster::Cluster;
 use super::super::records::TaskPlace;

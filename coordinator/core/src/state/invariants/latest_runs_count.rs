@@ -1,4 +1,4 @@
-//! The counts of a job with retries are those of the latest run of each of its tasks.
+//! Checks that the task counts of a job with retries include only the latest run of each task.
 
 use super::super::records::TaskCounts;
 use super::{Cluster, PreviousState, TaskIndexEntry, ensure};

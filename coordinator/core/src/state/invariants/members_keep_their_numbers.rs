@@ -22,7 +22,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
         ensure(number <= last, || format!("{peer} has number {number}, the last given is {last}"))?;
         match before.numbers.get(peer) {
             Some(old) if *old == number => {}
-            // A coordinator that was removed and readmitted between two checks has a new number.
+            // Allow a changed number: the coordinator may have been removed and readmitted between two checks.
             Some(_) if !before.every_step => {}
             Some(old) => {
                 let alone = cluster.coordinators().count() == 1 && number > before.last_number;

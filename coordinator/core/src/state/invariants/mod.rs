@@ -101,7 +101,7 @@ pub struct PreviousState {
 struct Observation<'a> {
     before: &'a PreviousState,
     cluster: &'a Cluster,
-    /// All tasks in key order; `seen` has the same for the previous pass.
+    /// The summaries of all tasks in key order; `seen` holds the summaries from the previous check.
     tasks: &'a [TaskSummary],
     seen: &'a [TaskSummary],
 }

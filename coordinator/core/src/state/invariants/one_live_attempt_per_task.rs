@@ -19,7 +19,7 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
             }
         }
     }
-    // Most tasks are on no node.
+    // Check only the tasks that a node holds; they are a small minority.
     for task in tasks.iter().filter(|task| task.held_by.is_some()) {
         let holder = holders.remove(&task.key);
         ensure(holder == task.held_by, || {

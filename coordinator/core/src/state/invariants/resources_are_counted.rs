@@ -11,7 +11,7 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
     ensure(found_by_people == expected, || {
         format!("people have {found_by_people:?}, by the tasks {expected:?}")
     })?;
-    // A restarted worker may report a smaller machine. That does not happen in the tests that check after every command.
+    // Check this only in tests that check after every command. Elsewhere a restarted worker may report a smaller machine.
     if before.every_step
         && let Some(host) = cluster.hosts.keys().find(|host| cluster.is_overcommitted(**host))
     {

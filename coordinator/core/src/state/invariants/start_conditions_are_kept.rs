@@ -1,5 +1,6 @@
-//! A job with start conditions is disabled exactly while one blocks it, and none of its dependencies is met or has failed unnoticed. No
-//! held task is in the queue, and no task waits at an open gate. A cursor that still applies the conditions to the tasks is no violation.
+//! Checks that a job with start conditions is disabled exactly while a condition blocks it, and that every met or failed dependency has
+//! been handled. No held task may be queued, and no task may wait for conditions that are met. These rules allow for a cursor that is still
+//! applying the conditions to the tasks.
 
 use super::super::command::CursorKey;
 use super::super::jobs::gates::Gate;

@@ -1,5 +1,5 @@
-//! The clock of the state never goes back, no record is younger than it, a task's `stateTransitionTime` only rises
-//! (`jobs-and-tasks.md` §11), and nothing ends before it starts. None of this holds once an operator has set the time back.
+//! Checks that the state's clock never goes back, that no record has a future timestamp, that a task's `stateTransitionTime` only increases
+//! (`jobs-and-tasks.md` §11), and that nothing ends before it starts. These rules no longer apply once an operator has set the time back.
 
 use super::super::cluster::Cluster;
 use super::{PreviousState, TaskRecord, TaskSummary, ensure};

@@ -15,7 +15,7 @@ pub(super) fn check_auto_pool_patch(job: &JobSpec, sent: &AutoPool) -> Result<()
     let Some(auto) = &job.auto_pool else {
         return refused("the job has a pool that was not made for it, and cannot get one");
     };
-    // Clients send back the spec that they read, which contains no passwords.
+    // Ignore passwords in the comparison: clients send back the spec that they read, which omits passwords.
     let comparable = |other: &AutoPool| {
         let pool = PoolSpec { id: auto.pool.id.clone(), ..without_passwords(&other.pool) };
         AutoPool { keep_alive: false, pool, ..other.clone() }

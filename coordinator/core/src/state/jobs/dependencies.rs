@@ -1,9 +1,9 @@
 //! Which tasks of a job wait for others (`jobs-and-tasks.md` §6.1).
 //!
-//! A job records which dependencies are *satisfied*: integers as runs, other ids one by one. They stay satisfied for good. A waiting task
-//! *watches* one unsatisfied dependency, the last of its list, because tasks tend to be added and to end in order. When that is satisfied,
-//! the task watches the previous one. Nothing counts edges, so memory grows only with tasks and listed ids, and a task that depends on a
-//! million others costs as much as one that depends on two.
+//! A job records its *satisfied* dependencies permanently: integer ids as ranges, and other ids individually. A waiting task *watches* only
+//! the last unsatisfied dependency in its list, because tasks tend to be added and to end in order. When that dependency is satisfied, the
+//! task watches the previous unsatisfied dependency. No edges are counted, so memory grows only with the number of tasks and listed ids: a
+//! range of a million dependencies costs as much as a range of two.
 //!
 //! Many tasks may watch the same dependency. Its satisfaction is *delivered* to them in key order, as far as the budget of an apply allows;
 //! `Continue` delivers the rest. Until it is delivered to a task, the dependency counts as unsatisfied for that task
@@ -115,7 +115,7 @@ struct Delivery {
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct Dependencies {
     ties: BTreeMap<TaskKey, Arc<TaskTies>>,
-    /// Interns dependency lists and exit conditions (ties), so that tasks with equal ones share one copy.
+    /// Interns dependency lists and exit conditions (ties), so that tasks with equal ties share one copy.
     shared: BTreeSet<Arc<TaskTies>>,
     satisfied: Satisfied,
     watched: BTreeMap<TaskKey, WatchedDependency>,
@@ -157,7 +157,7 @@ impl Dependencies {
     fn forget(&mut self, task: TaskKey) -> bool {
         self.unwatch(task);
         let Some(ties) = self.ties.remove(&task) else { return false };
-        // Only our reference and the one in `shared` are left.
+        // Drop the interned copy if no other task uses it: the two references are `ties` and the entry in `shared`.
         if Arc::strong_count(&ties) == 2 {
             self.shared.remove(&ties);
         }
@@ -295,8 +295,8 @@ impl Cluster {
         self.place_by_dependencies(step, job, task)
     }
 
-    /// Returns the state of a task that is about to run or rerun: dependent if a dependency is still unsatisfied, else ready. In a job
-    /// with conditions for single tasks it is dependent until its gate is checked.
+    /// Returns the state of a task that is about to run or rerun: dependent if a dependency is still unsatisfied, else ready. If the job
+    /// has per-task start conditions, the task is dependent until they have been checked.
     pub(in crate::state) fn place_by_dependencies(
         &mut self,
         step: &mut Step,

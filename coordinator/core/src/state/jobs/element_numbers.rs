@@ -1,4 +1,4 @@
-//! The numbers by which Slurm's commands know jobs and the tasks of arrays.
+//! Allocates and looks up the job numbers that Slurm commands use for jobs and array tasks.
 //!
 //! An array takes a range of [`ELEMENT_NUMBERS`] from a counter. The counter wraps around, and then skips the ranges of arrays that have
 //! not ended.
@@ -69,8 +69,8 @@ fn free_place(from: u64, span: u64, taken: &BTreeMap<u64, u64>) -> Option<u64> {
 }
 
 impl Cluster {
-    /// Allocates a range of numbers for a new array. A retry keeps the range of its job, and an array that finds no room keeps the long
-    /// numbers.
+    /// Allocates a range of Slurm job numbers for a new array's tasks. A retry reuses the range of its original job. If no range is free,
+    /// the tasks keep their long default numbers.
     pub(super) fn give_element_numbers(&mut self, step: &mut Step, spec: &mut JobSpec) {
         let array = spec.slurm.as_mut().and_then(|order| order.array.as_mut());
         let Some(array) = array.filter(|_| spec.retry_of.is_none()) else { return };
@@ -92,7 +92,7 @@ impl Cluster {
         step.put(keys::element_numbers(), &self.element_numbers.counted);
     }
 
-    /// Adds the job's numbers to a task submitted by a Slurm command. They were not known at submission.
+    /// Adds the Slurm job numbers to a task that a Slurm command submitted. The numbers were not yet known at submission.
     pub(in crate::state) fn with_slurm_numbers<'t>(
         &self,
         job: JobKey,

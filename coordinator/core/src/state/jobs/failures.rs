@@ -16,7 +16,7 @@ use std::fmt;
 
 /// Maximum failure groups per job. Beyond that, a failure that matches no existing group stays ungrouped.
 const GROUPS_MAX: usize = 200;
-/// The distance between the group numbers of a job's runs.
+/// The offset that each retry of a job adds to its failure group numbers.
 const NUMBERS_PER_RUN: u32 = 1_000;
 /// Maximum length of a group's error line, in characters.
 const LINE_MAX: usize = 200;
@@ -163,7 +163,7 @@ impl Cluster {
         })
     }
 
-    /// Each run numbers its groups from 1, so those of the first retry are shown from 1001 on.
+    /// Lists the failure groups of a job and its retries. To keep numbers unique, the first retry's groups start at 1001, and so on.
     fn groups_of_runs(&self, job: JobKey) -> impl Iterator<Item = (u32, &Job, &FailureGroup, &TaskSet)> {
         (0_u32..).zip(self.run_jobs(job)).flat_map(|(place, run)| {
             let groups =

@@ -1,7 +1,8 @@
-//! The results of jobs that run in a snapshot of their folder: where they are stored, and which of them a task starts with.
+//! Stores the results of jobs that run in a snapshot of their folder, and selects the earlier results that a task starts with.
 //!
-//! Results are blobs in a hidden container of the job's owner, so replication, backups and quotas cover them, and no request can forge one.
-//! `result/NAME` has the tree. The empty blob `waiting/NAME` exists until the tree is written back. Names sort in the order of writing.
+//! Results are blobs in a hidden container of the job's owner, so replication, backups and quotas cover them, and no request can forge a
+//! result. `result/NAME` has the tree. The empty blob `waiting/NAME` exists until the tree is written back. Names sort in the order of
+//! writing.
 
 use crate::state::blobs::{Blob, BlobAction, Container, Headers, owners};
 use crate::state::{Cluster, Condition, Ending, HostState, JobFilter, JobRecord, RefusalCode, TaskRecord};
@@ -12,20 +13,20 @@ use lote_types::spec::folder::{Awaited, Contents, Snapshot};
 use lote_types::spec::{JobDependency, OtherJob, Until};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Begins the names of the containers.
+/// The name prefix of the hidden containers that hold results.
 pub const CONTAINERS: &str = "#results";
 const RESULT: &str = "result/";
 const WAITING: &str = "waiting/";
-/// Ends the name of a running attempt's new output, and sorts before the ending of its result.
+/// The name suffix of the blob with a running attempt's new output. It sorts before `tree`, the suffix of the final result.
 const LOG: &str = "log";
-/// A blob's row cannot gain a field, so its metadata holds the [`Outcome`].
+/// The metadata key that holds the [`Outcome`]. Metadata is used because the format of a blob's row is frozen.
 const OUTCOME: &str = "Outcome";
-/// Results that one task may start with.
+/// Maximum number of earlier results that one task may start with.
 const RESULTS_MAX: usize = 20_000;
-/// Earlier jobs of the same name that a singleton names. These jobs name the older ones.
+/// Maximum number of earlier same-name jobs that a singleton job refers to directly. Older jobs are reached through these jobs.
 const SINGLETONS_MAX: usize = 100;
 
-/// The latest try to write a result back.
+/// The outcome of the latest attempt to write a result back to the submitter's folder.
 pub type Outcome = Result<Delivery, String>;
 
 #[derive(Debug, Clone)]
@@ -37,7 +38,7 @@ pub struct StoredResult {
     pub task: TaskId,
     pub content: Manifest,
     pub outcome: Option<Outcome>,
-    /// The time of the outcome, or else of the upload.
+    /// When the write-back outcome was recorded, or the upload time if there is no outcome yet.
     pub changed: Timestamp,
 }
 
@@ -65,7 +66,7 @@ impl StoredResult {
         })
     }
 
-    /// The results in a container whose names follow `after`.
+    /// Lists the results in `container` whose names sort after `after`.
     pub fn all_in<'a>(container: &'a Container, after: &str) -> impl Iterator<Item = StoredResult> + use<'a> {
         let blobs = container.blobs_from(RESULT.to_owned(), &format!("{RESULT}{after}\0"));
         blobs.filter_map(|blob| StoredResult::new(container, blob))
@@ -92,7 +93,7 @@ impl StoredResult {
         vec![self.delete(WAITING), self.delete(RESULT)]
     }
 
-    /// The actions that record an outcome, in order.
+    /// Returns the blob actions that record the outcome of a write-back, in the order to apply them.
     pub fn record(&self, outcome: &Outcome) -> Vec<BlobAction> {
         if self.is_log() {
             return self.removal();
@@ -113,7 +114,7 @@ impl Cluster {
         self.blobs().container(job.account, &container_of(self.exact_owner(job.key).as_ref())).ok()
     }
 
-    /// The results of one run of a job, or of one of its tasks, whose names follow `after`.
+    /// Lists the results of a job (without its retries) or of one of its tasks, starting after the name `after`.
     pub fn results(
         &self,
         job: &JobRecord,
@@ -127,7 +128,7 @@ impl Cluster {
         found.into_iter().flatten()
     }
 
-    /// One result of a job.
+    /// Looks up a job's result by name.
     pub fn result(&self, job: &JobRecord, name: &str) -> Option<StoredResult> {
         let (container, name) = (self.results_container(job)?, format!("{RESULT}{name}"));
         let blob = self.blobs().blob(job.account, &container.name, &name).ok()?;
@@ -156,7 +157,7 @@ impl Cluster {
         job.is_some_and(|job| job.held.iter().chain(job.open_subtasks.iter().copied()).any(is_ending))
     }
 
-    /// Whether a worker has yet to write back results of a job with its retries, or of one of its ended tasks.
+    /// Whether a worker still has to write back results of the job or its retries. If `task` is given, checks only that ended task.
     pub fn is_delivering(&self, job: JobKey, task: Option<&TaskRecord>) -> bool {
         let mut runs = self
             .runs(job)
@@ -167,7 +168,7 @@ impl Cluster {
         })
     }
 
-    /// An account's jobs with waiting results. The jobs of each owner come in the order of their numbers.
+    /// Lists an account's jobs whose results await write-back. Each owner's jobs are sorted by job number.
     pub fn jobs_with_waiting_results(&self, account: AccountId) -> impl Iterator<Item = &JobRecord> {
         let numbers = self.blobs().containers_with(account, CONTAINERS).flat_map(|container| {
             let from = |number: u32| {
@@ -186,7 +187,8 @@ impl Cluster {
         (host.state == HostState::Joined).then_some(host.key)
     }
 
-    /// The actions that store a result from the host `peer`, in order. Unlike an output file, the result of a cancelled attempt counts.
+    /// Returns the blob actions that store a result from the host `peer`, in order. A cancelled attempt may store its result, although it
+    /// may not store output files.
     pub fn store_result(
         &self,
         (producer, peer): (Producer, &str),
@@ -196,7 +198,8 @@ impl Cluster {
         let (job, name) = self.result_name(producer, peer).ok_or(RefusalCode::Fenced)?;
         let name = format!("{name}-{}", if is_log { LOG } else { "tree" });
         let (owner, known) = (self.exact_owner(job.key), self.result(job, &name));
-        // The worker sends these lines again with later ones, so pieces of a log never pile up.
+        // Refuse new output while earlier output awaits write-back or no worker can write it back, so that log blobs never pile up. The
+        // worker resends the refused lines later.
         if is_log && (known.is_some() || self.courier(job).is_none()) {
             return Err(RefusalCode::BlobAlreadyExists);
         }
@@ -233,7 +236,7 @@ impl Cluster {
         Some((job, format!("{}{:010}-{part:05}", prefix("", job, Some(&task.id)), task.attempt.0)))
     }
 
-    /// The jobs among a new job's dependencies that run in a snapshot of `folder`. `name` is the new job's.
+    /// Returns the jobs that a new job depends on and that run in a snapshot of `folder`. `name` is the new job's name.
     pub fn awaited_in(
         &self,
         (account, owner): (AccountId, Option<&Owner>),
@@ -267,7 +270,7 @@ impl Cluster {
         found
     }
 
-    /// The contents of a snapshot's trees.
+    /// Returns the manifests of a snapshot's folder trees.
     pub fn trees_of(&self, account: AccountId, snapshot: &Snapshot) -> Result<Vec<Manifest>, String> {
         let found = snapshot.trees().map(|tree| {
             let blob = self.blobs().blob(account, &snapshot.container, &tree.id);
@@ -278,7 +281,8 @@ impl Cluster {
         found.collect()
     }
 
-    /// The trees of a task, and the results that the snapshot lacks: of the task's earlier runs, and of the jobs that it has waited for.
+    /// Returns the files that a task starts with: the snapshot's trees, plus any results that the snapshot lacks. These results come from
+    /// the task's earlier runs and from the jobs that the task waited for.
     pub fn contents_for(
         &self,
         job: &JobRecord,

@@ -1,7 +1,7 @@
 //! Job dependencies: which jobs wait for which, and whether a dependency is met.
 //!
-//! A dependency that is met stays met, as the other job may be deleted before the rest end. A failed dependency is evaluated again each
-//! time, as a retry may repair the other job. `start` acts on the verdicts.
+//! A met dependency stays met, because its job may be deleted before the other awaited jobs end. A failed dependency is re-evaluated each
+//! time, because a retry of its job may succeed. The module `start` acts on the results.
 //!
 //! Before cluster version 11 the awaited jobs are in the job's record instead, and a job that was made then keeps them there. Such a job
 //! is enabled once all have ended as required, and terminated as soon as one ends otherwise.
@@ -27,7 +27,7 @@ pub const AWAITED_MAX: usize = 100;
 /// The terminate reason of a job whose dependencies can no longer be met.
 pub(super) const REASON_SKIPPED: &str = "JobDependencyFailed";
 
-/// The changes of a job that concern a follower, besides the job's end.
+/// The changes of an awaited job, other than its end, that a dependent job (follower) must be notified of.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Interest {
     End,
@@ -36,7 +36,7 @@ enum Interest {
     Task(TaskId),
 }
 
-/// The index from each awaited job to its followers. It is sorted by interest, so that a task's end finds only those that it concerns.
+/// Maps each awaited job to its dependent jobs (followers). Sorted by `Interest`, so that a task's end visits only the affected jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::state) struct Followers(BTreeSet<(JobKey, Interest, JobKey)>);
 
@@ -62,7 +62,7 @@ impl Followers {
         self.0.is_empty()
     }
 
-    /// All followers of a job.
+    /// Returns all jobs that wait for `job`.
     pub fn of(&self, job: JobKey) -> BTreeSet<JobKey> {
         let from = self.0.range((job, Interest::End, JobKey(0))..);
         from.take_while(|(other, ..)| *other == job).map(|(.., follower)| *follower).collect()
@@ -83,7 +83,7 @@ pub(super) fn on_ends(others: &[(JobId, JobEnd)]) -> Vec<JobDependency> {
     others.iter().map(|(id, end)| JobDependency::new(OtherJob::Id(id.clone()), (*end).into())).collect()
 }
 
-/// The form in which a job's record has these `resolved` dependencies before cluster version 11.
+/// Converts the `resolved` dependencies to the format that job records use before cluster version 11.
 pub(super) fn for_record(others: &[(JobId, JobEnd)], resolved: Vec<JobDependency>) -> Vec<AwaitedJob> {
     let pair = |((_, end), dependency): (&(JobId, JobEnd), JobDependency)| match dependency.on {
         OtherJob::Id(id) => Some(AwaitedJob { job: dependency.found?, id, end: *end }),
@@ -116,7 +116,7 @@ impl Cluster {
         if self.version() >= ClusterVersion::V11 {
             let mut start = StartConditions { after, after_any: false, ..self.conditions_of(key) };
             if is_released_form {
-                // Programs disable a job while they add its tasks, and count on this command to start it.
+                // Clear the hold: clients disable a job while they add its tasks, and expect this command to let the job start.
                 start.hold = Hold::default();
             }
             self.adopt_start(step, key, start);
@@ -128,7 +128,7 @@ impl Cluster {
         Ok(Outcome::Record(version))
     }
 
-    /// Checks the conditions of a new job, and returns them as they are stored. `new` lists the jobs that the same command creates.
+    /// Validates a new job's start conditions and returns their stored form. `new` lists the jobs that the same command creates.
     pub(super) fn admit_start(
         &mut self,
         step: &Step,
@@ -237,12 +237,12 @@ impl Cluster {
         }
     }
 
-    /// The jobs whose followers a change of `job` concerns: that job, and the job that it retries.
+    /// Returns `job` and, if it is a retry, the original job. A change of `job` affects the jobs that wait for either.
     fn followed(&self, job: JobKey) -> impl Iterator<Item = JobKey> + use<> {
         [job].into_iter().chain(self.job(job).and_then(|job| job.spec.retry_of))
     }
 
-    /// Marks a job's followers for a recheck, because the job has ended or its outcome has changed.
+    /// Marks the jobs that wait for `job` for a recheck, because `job` has ended or its outcome has changed.
     pub(in crate::state) fn tell_of_end(&self, step: &mut Step, job: JobKey) {
         for job in self.followed(job) {
             step.jobs.extend(self.followers.of(job));
@@ -250,14 +250,14 @@ impl Cluster {
         }
     }
 
-    /// Marks the followers that wait for a job's start for a recheck, once none of the job's tasks is waiting.
+    /// Once `job` has no waiting task left, marks the jobs that wait for its start for a recheck.
     pub(in crate::state) fn tell_of_start(&self, step: &mut Step, job: JobKey) {
         if self.job(job).is_some_and(|job| self.latest_counts(job).active == 0) {
             step.jobs.extend(self.followers.with(job, Interest::Start));
         }
     }
 
-    /// Marks the followers that wait for this task, or for the start of its job, for a recheck.
+    /// Marks the jobs that wait for this task, or for the start of its job, for a recheck.
     pub(in crate::state) fn tell_of_task(&self, step: &mut Step, job: JobKey, id: &TaskId) {
         for job in self.followed(job) {
             step.jobs.extend(self.followers.with(job, Interest::Task(id.clone())));
@@ -273,7 +273,7 @@ impl Cluster {
         }
     }
 
-    /// Marks a job's followers for a recheck because one of its tasks was deleted, which may change the job's outcome.
+    /// Marks the jobs that wait for `job` for a recheck, because deleting one of its tasks may change its outcome.
     pub(in crate::state) fn tell_of_removal(&self, step: &mut Step, job: JobKey, id: &TaskId) {
         match self.job(job).filter(|_| step.version >= ClusterVersion::V11).map(|job| job.state) {
             None | Some(JobState::Deleting) => {}
@@ -282,14 +282,15 @@ impl Cluster {
         }
     }
 
-    /// Whether a dependency is met, or can no longer be met; `None` while that is open. For `each` this is the verdict for all tasks.
+    /// Returns `Some(true)` if the dependency is met, `Some(false)` if it can no longer be met, and `None` if it is undecided. For a
+    /// per-task dependency (`each`), the result covers all tasks.
     pub(in crate::state) fn verdict(&self, dependency: &JobDependency) -> Option<bool> {
         let other = dependency.found.unwrap_or_default();
         match (&dependency.task, dependency.until) {
             _ if dependency.is_met => Some(true),
-            // Only `progress` can tell that no earlier job is left.
+            // Leave a singleton undecided: `progress` checks whether an earlier job of the same name remains.
             _ if dependency.on == OtherJob::Singleton => None,
-            // The command that is being checked creates that job.
+            // The awaited job does not exist yet, because the command being validated creates it.
             _ if other > self.meta.last_job => None,
             (Some(task), until) => self.task_verdict(other, task, until),
             (None, Until::Each) => self.job_verdict(other, Until::Succeeded).filter(|is_met| *is_met),
@@ -299,7 +300,7 @@ impl Cluster {
 
     pub(super) fn job_verdict(&self, key: JobKey, until: Until) -> Option<bool> {
         let Some(job) = self.job(key).filter(|job| job.state != JobState::Deleting) else {
-            // Deletion removes the job's tasks one by one, so its outcome is no longer known.
+            // The outcome is unknown once deletion removes the job's tasks, so only dependencies on its start or end are met.
             return Some(matches!(until, Until::Started | Until::Ended));
         };
         let counts = self.latest_counts(job);
@@ -320,7 +321,7 @@ impl Cluster {
                 .map(|_| matches!(until, Until::Started | Until::Ended));
         };
         match task.place {
-            // The processes of a cancelled task may live until its node confirms the end.
+            // Wait until the node confirms the end: a cancelled task's processes may run until then.
             TaskPlace::Completed { result } if task.held_by().is_none() => {
                 Some(meets(until, result == TaskResult::Success))
             }
@@ -338,8 +339,8 @@ impl Cluster {
         failed.filter(|_| !start.after_any || start.after.iter().all(has_failed))
     }
 
-    /// Returns the dependencies to store and the outcomes of the met dependencies, if a dependency was met or a singleton now waits for
-    /// another job. The list to store is empty once the job need not wait any longer.
+    /// Re-evaluates a job's dependencies. If a dependency was met or a singleton now waits for another job, returns the new dependency list
+    /// and the outcomes of the met dependencies. The list is empty once the job no longer has to wait.
     pub(in crate::state) fn progress(
         &self,
         job: &JobRecord,
@@ -383,7 +384,7 @@ impl Cluster {
         open.find(|other| self.job_name(*other) == Some(name) && self.owner(*other) == owner)
     }
 
-    /// Describes the outcome of the job or task of a dependency in one line.
+    /// Describes in one line how the awaited job or task ended.
     pub(super) fn outcome_of(&self, dependency: &JobDependency) -> String {
         let id = match &dependency.on {
             OtherJob::Id(id) => id.to_string(),
@@ -458,7 +459,7 @@ fn meets(until: Until, has_succeeded: bool) -> bool {
     }
 }
 
-/// Whether a job keeps a later singleton of its name from starting.
+/// Whether this job blocks a later singleton job with the same name.
 fn is_in_the_way(job: &JobRecord) -> bool {
     !matches!(job.state, JobState::Completed | JobState::Deleting)
 }
@@ -489,7 +490,7 @@ mod tests {
         assert_eq!(state(w, job), JobState::Completed);
     }
 
-    /// A cluster that keeps awaited jobs in the record, and one that keeps them in the spec.
+    /// Returns two clusters: the first stores awaited jobs in the job's record, the second in the job's spec.
     fn worlds() -> [World; 2] {
         let mut released = World::unsaid();
         released.ok(Action::VersionRaise { to: ClusterVersion::V10, witnesses: Vec::new() });

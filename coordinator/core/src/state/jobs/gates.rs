@@ -1,7 +1,8 @@
-//! The start conditions that concern single tasks: the hold of some tasks, and `each`, where a task waits for its counterpart in another job.
+//! Per-task start conditions, called *gates*: holds on individual tasks, and `each` dependencies, where a task waits for the task with the
+//! same id in another job.
 //!
-//! A task whose gate is closed has the place `Dependent`. In a job with such conditions every new task begins there, and
-//! [`Cluster::settle_gate`] moves it on. A change of the conditions concerns all tasks of the job, so a cursor takes them through the gate.
+//! A blocked task is in the state `Dependent`. In a job with such conditions every new task starts in that state, until
+//! [`Cluster::settle_gate`] releases it. When the conditions change, a cursor rechecks all tasks of the job.
 
 use super::start::Obstacle;
 use crate::state::cluster::Cluster;
@@ -12,7 +13,7 @@ use crate::state::step::Step;
 use lote_types::model::{FailureInfo, JobKey, JobState, TaskKey};
 use lote_types::spec::{IfNever, JobDependency, StartConditions, Until};
 
-/// Whether a task may start, as far as the conditions for single tasks go.
+/// Whether the per-task start conditions allow a task to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::state) enum Gate<'a> {
     Open,
@@ -29,7 +30,7 @@ impl Cluster {
             let other = dependency.found.unwrap_or_default();
             let is_deleted = self.job(other).is_none_or(|job| job.state == JobState::Deleting);
             let verdict = match self.latest_task(other, &task.id) {
-                // The outcome of the counterpart is no longer known, but it has let this task through.
+                // The other job's outcome was deleted with it. Count the dependency as met only if this task was already released.
                 _ if is_deleted => Some(task.place != TaskPlace::Dependent),
                 Some(_) => self.task_verdict(other, &task.id, Until::Succeeded),
                 None => self.job_verdict(other, Until::Succeeded),
@@ -40,11 +41,11 @@ impl Cluster {
                 None => gate = Gate::Awaits(dependency),
             }
         }
-        // The hold of a whole job disables the job, and moves no task.
+        // Only per-task holds block the task here. A hold on the whole job disables the job instead.
         if !start.hold.except.is_empty() && start.hold.covers(&task.id) { Gate::Held } else { gate }
     }
 
-    /// Why a task waits at its gate.
+    /// Returns the per-task start condition that blocks this task.
     pub(in crate::state) fn explain_gate(&self, task: &TaskRecord) -> Option<Obstacle> {
         let start = self.job(task.job)?.spec.start.as_deref()?;
         Some(match self.gate(start, task) {
@@ -59,7 +60,7 @@ impl Cluster {
         })
     }
 
-    /// The outcome of a task's counterpart, or of the other job if there is none.
+    /// Describes the outcome of the task with the same id in the awaited job, or of that job if it has no such task.
     fn outcome_for(&self, dependency: &JobDependency, task: &TaskRecord) -> String {
         let counterpart = dependency.found.and_then(|other| self.latest_task(other, &task.id));
         self.outcome_of(&JobDependency {
@@ -68,7 +69,7 @@ impl Cluster {
         })
     }
 
-    /// Moves a task that has not started to the place that its gate demands.
+    /// Blocks, releases or skips an unstarted task, according to its per-task start conditions.
     pub(in crate::state) fn settle_gate(&mut self, step: &mut Step, key: TaskKey) {
         let Some(task) = self.tasks.get(key) else { return };
         let Some(job) = self.jobs.get(&task.job).filter(|job| job.record.takes_tasks().is_ok()) else {
@@ -92,19 +93,19 @@ impl Cluster {
         }
     }
 
-    /// Takes all tasks of a job through their gates again, from the first one on.
+    /// Rechecks the per-task start conditions of all tasks of a job, starting again at the first task.
     pub(in crate::state) fn regate(&mut self, step: &mut Step, job: JobKey) {
         self.advance(step, CursorRecord { key: CursorKey::Gates(job), position: 0, work: Work::Gates });
     }
 
-    /// Starts the cursor of `regate` now if this command has asked for it, rather than at the command's end.
+    /// Starts a pending `regate` of the job now, instead of at the end of the command.
     pub(super) fn regate_now(&mut self, step: &mut Step, job: JobKey) {
         if step.gated_jobs.remove(&job) {
             self.regate(step, job);
         }
     }
 
-    /// Settles the gates of a job's next tasks. Returns whether none is left.
+    /// Rechecks the start conditions of the job's next batch of tasks. Returns true when all tasks are done.
     pub(in crate::state) fn gate_slice(&mut self, step: &mut Step, key: JobKey, position: &mut u64) -> bool {
         let Some(job) = self.jobs.get(&key).filter(|job| job.record.takes_tasks().is_ok()) else {
             return true;

@@ -57,13 +57,13 @@ impl Cluster {
                 "a job cannot leave the pool that was made for it; of that only keepAlive can change",
             ));
         }
-        // Ids are compared case-insensitively, and an unchanged pool keeps its spelling.
+        // Patch the pool id only if the job moves, so that an id which differs only in case does not change the stored spelling.
         let mut spec =
             record.spec.patched(&JobPatch { pool: patch.pool.clone().filter(|_| moves), ..patch.clone() });
         people::keep_owner(&record.spec, &mut spec);
         let changes_auto_pool = spec.auto_pool != record.spec.auto_pool;
         if let Some(request) = &patch.request {
-            // A task's resources are released according to the job's demand, so the demand must not change while tasks hold any.
+            // Refuse a new resource request once tasks are assigned or completed: tasks release the amounts that the request states.
             if self.jobs.get(&key).is_some_and(|job| job.used_slots > 0 || job.record.counts.completed() > 0)
             {
                 return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
@@ -76,7 +76,7 @@ impl Cluster {
         }
         let version = self.next_version(step);
         let becomes_automatic = patch.on_all_tasks_complete == Some(AllTasksAction::TerminateJob);
-        // A submitter's last step lets the job end with its tasks.
+        // The client sets `terminatejob` as the last step of a submission, so the job is no longer partial.
         spec.is_partial &= !becomes_automatic;
         self.change_job(step, key, |record| {
             record.version = version;
@@ -108,7 +108,8 @@ impl Cluster {
         }
     }
 
-    /// Recalls the job's unstarted tasks that exceed its parallel limit, as many as one command allows.
+    /// Asks nodes to return assigned but unstarted tasks while the job exceeds `maxParallelTasks`. Stops early if the command's record
+    /// budget runs out.
     fn recall_above_limit(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let Ok(limit) = u64::try_from(job.record.spec.max_parallel_tasks) else { return };

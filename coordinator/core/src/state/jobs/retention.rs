@@ -40,7 +40,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a job's retention time has passed, so that it is due for deletion. A job and its retries go together.
+    /// Whether a job's retention time has passed, so that it is due for deletion. A job and its retries are deleted together.
     pub fn is_outdated(&self, job: &JobRecord, now: Timestamp, keep_ms: u64) -> bool {
         let is_due = |run: &JobRecord| {
             matches!(run.state, JobState::Completed | JobState::Deleting)

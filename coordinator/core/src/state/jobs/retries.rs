@@ -1,8 +1,8 @@
-//! Retries that belong to their job (since cluster version 11).
+//! Job retries, which are shown as part of the original job (since cluster version 11).
 //!
 //! In Azure's interface a completed job stays completed, so a retry is a job of its own whose spec names the first job. The first job and
 //! its retries are the job's *runs*. Among tasks with the same id, the task in the latest run counts, and the others are *superseded*.
-//! Dependencies and Lote's own views go by the tasks that count. All of this is derived from the records, and none of it is stored.
+//! Dependencies and Lote's own views ignore superseded tasks. This data is derived from the records and is not stored.
 
 use super::following::REASON_SKIPPED;
 use crate::state::cluster::Cluster;
@@ -15,7 +15,7 @@ use lote_types::model::{AccountId, JobKey, JobState, TaskId, TaskKey};
 use lote_types::spec::Until;
 use std::borrow::Cow;
 
-/// Most retries of one job. Each task lookup searches all retries.
+/// Maximum number of retries of one job. Each task lookup searches all retries.
 pub const RETRIES_MAX: usize = 100;
 
 /// The tasks of a job that a later retry has replaced.
@@ -26,7 +26,7 @@ pub(in crate::state) struct Superseded {
 }
 
 impl Superseded {
-    /// Follows a change of one of the job's tasks.
+    /// Updates the counts of superseded tasks after one of the job's tasks has changed.
     pub fn shift(&mut self, task: TaskKey, standing: &TaskIndexEntry, enter: bool) {
         if self.tasks.contains(task) {
             self.counts.shift(standing.shown, standing.slots, enter);
@@ -35,7 +35,7 @@ impl Superseded {
 }
 
 impl JobRecord {
-    /// The job that this one retries, or else this job.
+    /// Returns the key of the original job if this job is a retry, and otherwise this job's own key.
     pub fn first_run(&self) -> JobKey {
         self.spec.retry_of.unwrap_or(self.key)
     }
@@ -47,7 +47,7 @@ impl JobRecord {
 }
 
 impl Cluster {
-    /// Returns the first run of the job that a new job retries.
+    /// Checks that the job `of` may be retried, and returns the key of the original job.
     pub(super) fn check_retry(&self, account: AccountId, of: JobKey) -> Result<JobKey, Refusal> {
         let job = self.job(of).filter(|job| job.account == account).ok_or(RefusalCode::JobNotFound)?;
         if self.retries.get(&job.first_run()).is_some_and(|retries| retries.len() >= RETRIES_MAX) {
@@ -63,7 +63,7 @@ impl Cluster {
         }
     }
 
-    /// Takes a job that is about to be removed out of the index.
+    /// Removes a job from the retry index before the job is deleted.
     pub(super) fn leave_retries(&mut self, step: &mut Step, key: JobKey) {
         let Some(first) = self.job(key).and_then(|job| job.spec.retry_of) else { return };
         self.tell_of_end(step, key);
@@ -82,7 +82,7 @@ impl Cluster {
         self.run_jobs(job).map(|run| &run.record)
     }
 
-    /// The run whose state stands for the job: the latest that has not ended, or else the latest.
+    /// Among a job and its retries, returns the latest unfinished run, or the latest run if all have ended. Users see that run's state.
     pub fn current_run<'a>(&'a self, job: &'a JobRecord) -> &'a JobRecord {
         if job.state == JobState::Deleting || !self.retries.contains_key(&job.key) {
             return job;
@@ -91,13 +91,13 @@ impl Cluster {
         runs().find(|run| run.state != JobState::Completed).or_else(|| runs().next()).unwrap_or(job)
     }
 
-    /// A job's record as people see it: with the spec and state of its current run, and the counts of each task's latest run.
+    /// Returns a job's record merged with its retries, for display: the current run's spec and state, and the latest task counts.
     pub fn with_retries<'a>(&'a self, job: &'a JobRecord) -> Cow<'a, JobRecord> {
         let Some(first) = self.job(job.key).filter(|job| self.retries.contains_key(&job.key)) else {
             return Cow::Borrowed(job);
         };
         let run = self.current_run(first);
-        // A retry of some tasks does not make up for the tasks that a cancelled or skipped run left unfinished.
+        // Look for tasks that a cancelled or skipped run left unfinished and that no retry has replaced.
         let has_left_tasks = |run: &&Job| run.record.counts.active > run.superseded.counts.active;
         let ended_by = self.run_jobs(job.key).rev().find(has_left_tasks).map_or(run, |run| &run.record);
         Cow::Owned(JobRecord {
@@ -116,12 +116,13 @@ impl Cluster {
         first.is_some_and(|first| first.state != JobState::Deleting)
     }
 
-    /// The task with this id in the latest run that has one.
+    /// Looks up a task by id in a job and its retries, and returns the newest match.
     pub fn latest_task(&self, job: JobKey, id: &TaskId) -> Option<&TaskRecord> {
         self.tasks.get(self.run_jobs(job).rev().find_map(|run| run.tasks.get(id))?)
     }
 
-    /// The latest run of each of a job's tasks after `position`, in id order. A resumed job has tasks that its first run lacks.
+    /// Lists a job's tasks in id order after `position`, taking each task from its latest retry. Includes tasks that exist only in a retry,
+    /// as in a resumed job.
     pub fn latest_tasks<'a>(
         &'a self,
         job: JobKey,
@@ -143,12 +144,12 @@ impl Cluster {
         if self.is_superseded(task) { self.latest_task(job, &task.id).unwrap_or(task) } else { task }
     }
 
-    /// Whether a later run has a task with the same id.
+    /// Whether a later retry of the job has a task with the same id.
     pub fn is_superseded(&self, task: &TaskRecord) -> bool {
         self.jobs.get(&task.job).is_some_and(|job| job.superseded.tasks.contains(task.key))
     }
 
-    /// The task counts of a job, by the latest run of each task.
+    /// Counts the tasks of a job and its retries, using only the latest run of each task.
     pub fn latest_counts(&self, job: &JobRecord) -> TaskCounts {
         if !self.retries.contains_key(&job.key) {
             return self.task_counts(job);
@@ -169,7 +170,7 @@ impl Cluster {
         }
     }
 
-    /// The latest runs of the jobs that needed `job` to succeed, and that are skipped or may have skipped tasks.
+    /// Returns the jobs that depended on the success of `job` and were skipped or may have skipped tasks, each as its latest retry.
     pub fn skipped_followers(&self, job: JobKey) -> Vec<&JobRecord> {
         let is_let_down = |follower: &&JobRecord| {
             let mut unmet = follower.spec.start.iter().flat_map(|start| start.unmet());
@@ -188,7 +189,7 @@ impl Cluster {
         followers.filter(is_let_down).collect()
     }
 
-    /// Notes that a task was added to a job or removed from it, which may change the task that counts for its id.
+    /// Recomputes which tasks with this id are superseded, after a task was added to the job or removed from it.
     pub(in crate::state) fn note_run(&mut self, step: &mut Step, job: JobKey, id: &TaskId) {
         let first = self.job(job).map(JobRecord::first_run).filter(|first| self.retries.contains_key(first));
         if let Some(first) = first {

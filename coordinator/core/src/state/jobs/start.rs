@@ -1,11 +1,11 @@
 //! The start conditions of a job: hold, begin time and dependencies (since cluster version 11).
 //!
-//! The conditions are in the job's spec, and the job's state follows from them: [`Cluster::settle_start`] removes those that are met,
-//! keeps the job disabled while one blocks it, and skips the job if its dependencies can no longer be met. `following` judges the
+//! The conditions are in the job's spec, and the job's state follows from them: [`Cluster::settle_start`] removes the met conditions, keeps
+//! the job disabled while any condition blocks it, and skips the job if its dependencies can no longer be met. `following` judges the
 //! dependencies, and `gates` applies the conditions that concern single tasks.
 //!
-//! A job without that field is under the rules of older releases, which represent all three conditions by the state `disabled`. It gets the
-//! field at the first change of a condition.
+//! A job whose spec has no `start` field follows the rules of older releases, which represent all three conditions by the state `disabled`.
+//! The field is added when a condition first changes.
 
 use super::following::REASON_SKIPPED;
 use crate::state::cluster::Cluster;
@@ -20,13 +20,13 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Most tasks that are held or released individually. Their ids are in the job's row.
+/// Maximum number of tasks that are held or released individually. Their ids are in the job's row.
 pub const HELD_APART_MAX: usize = 1_000;
 
 /// The start condition that keeps a task from starting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
-    /// A person holds the task, but not its whole job.
+    /// A user has put this task on hold, but not its whole job.
     Held,
     NotBefore(Timestamp),
     /// The task waits for a job, or for one task of that job.
@@ -100,7 +100,7 @@ impl Cluster {
         }
     }
 
-    /// The jobs that a job waits for and that have not ended, each once.
+    /// Returns the unfinished jobs that `job` waits for, without duplicates.
     pub fn awaited_jobs(&self, job: &JobRecord) -> Vec<&JobRecord> {
         let mut seen = BTreeSet::new();
         let start = self.start_conditions(job);
@@ -154,7 +154,7 @@ impl Cluster {
         let may_close_gates = matches!(change, StartChange::Hold(_) | StartChange::After { .. });
         self.adopt_start(step, key, start);
         self.regate_now(step, key);
-        // Tasks that the cursor has not reached must not start in the meantime.
+        // Disable the job until the cursor has rechecked all tasks, so that a newly blocked task cannot start first.
         let is_active = self.job(key).is_some_and(|job| job.state == JobState::Active);
         if may_close_gates && is_active && self.cursors.contains_key(&CursorKey::Gates(key)) {
             self.begin_disable(step, key, DisableTasks::Wait);
@@ -200,7 +200,7 @@ impl Cluster {
         self.enter_follower(key);
     }
 
-    /// Azure's `disable` is a hold, so that the job stays disabled when its other conditions are met.
+    /// Records Azure's `disable` as a hold, so that the job stays disabled when its other start conditions are met.
     pub(super) fn hold_disabled(&mut self, step: &mut Step, key: JobKey) {
         if let Some(start) = self.job(key).and_then(|job| job.spec.start.as_deref()) {
             let start = StartConditions { hold: Hold::of_job(true), ..start.clone() };
@@ -208,7 +208,7 @@ impl Cluster {
         }
     }
 
-    /// Azure's `enable` lifts all conditions.
+    /// Removes all of a job's start conditions, as Azure's `enable` requires.
     pub(super) fn lift_conditions(&mut self, step: &mut Step, key: JobKey) {
         if self.job(key).is_some_and(|job| job.spec.start.is_some()) {
             self.set_start(step, key, Some(StartConditions::default()));
@@ -224,7 +224,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Takes one step to bring a job in line with its conditions. Returns whether it changed the job, which is then settled again.
+    /// Makes the next change that a job's start conditions require. Returns true if the job changed and must be checked again.
     pub(super) fn settle_start(&mut self, step: &mut Step, key: JobKey) -> bool {
         let Some(job) = self.job(key).filter(|job| job.takes_tasks().is_ok()) else { return false };
         let Some(start) = job.spec.start.as_deref() else { return false };
@@ -239,7 +239,7 @@ impl Cluster {
             self.set_start(step, key, Some(start));
             return true;
         }
-        // A skipped job gets all tasks of its array first, as a retry of the other job lets them run after all.
+        // Do not skip the job until all its array tasks exist: they may still run if the awaited job is retried.
         let may_skip = start.if_never != IfNever::Wait && !self.cursors.contains_key(&CursorKey::Array(key));
         if may_skip && let Some(dependency) = self.never_met(start) {
             let outcome = self.outcome_of(dependency);

@@ -8,21 +8,21 @@ use lote_types::model::{Recurrence, Timestamp};
 pub(in crate::state) struct Timetable {
     pub recurrence: Recurrence,
     pub created: Timestamp,
-    /// The slot of the latest job.
+    /// The scheduled run time (slot) of the latest job.
     pub served: Option<Timestamp>,
 }
 
 /// The status of a schedule at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::state) struct Moment {
-    /// The slot a job may be made for now.
+    /// The scheduled run time (slot) for which a job may be created now.
     pub due: Option<Timestamp>,
     /// The next time at which `due` may change without any command; `None`: never.
     pub next: Option<Timestamp>,
 }
 
 impl Moment {
-    /// Whether no job will be made any more.
+    /// Whether the schedule will create no more jobs.
     pub fn is_over(self) -> bool {
         self.due.is_none() && self.next.is_none()
     }
@@ -37,7 +37,7 @@ impl Timetable {
         self.recurrence.interval?.as_limit_ms().filter(|ms| *ms > 0)
     }
 
-    /// The last slot that is not after `now`, and the one that follows it.
+    /// Returns the last scheduled run time at or before `now`, and the next run time.
     fn around(&self, now: Timestamp) -> (Option<Timestamp>, Option<Timestamp>) {
         let anchor = self.anchor();
         if now < anchor {
@@ -73,7 +73,7 @@ impl Timetable {
         Moment { due, next: [next, ends].into_iter().flatten().min() }
     }
 
-    /// The next slot from `now` on that is not served yet.
+    /// The next scheduled run time, at or after `now`, for which no job has been created yet.
     pub fn next_run(&self, now: Timestamp) -> Option<Timestamp> {
         let (slot, next) = self.around(now);
         let slot = slot.filter(|slot| *slot == now && !self.is_served(*slot));

@@ -1,7 +1,8 @@
-//! Keeps a job away from the hosts on which its tasks cannot start, such as one without its home directories. From cluster version 11 on.
+//! Keeps a job away from the hosts on which its tasks cannot start, such as a host without the home directories. From cluster version 11
+//! on.
 //!
-//! Such a task goes to another host without using a retry. If it cannot start on any, the fault is the task's: it fails, and the job gets
-//! all hosts back. If it does start elsewhere, the fault is the host's, and `lote status` names that host.
+//! A task that cannot start moves to another host without using a retry. If no host can start the task, the task fails and the job may use
+//! all hosts again. If another host does start it, the first host is at fault, and `lote status` names that host.
 
 use crate::state::cluster::Cluster;
 use crate::state::index::{Job, Node};
@@ -12,9 +13,9 @@ use lote_types::model::{AttemptOutcome, HostKey, JobKey, NodeKey, SetupLack, Tas
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most hosts that a job tries before any of its tasks has succeeded.
+/// Maximum number of hosts that a job tries before any of its tasks has succeeded.
 const TRIED_MAX: usize = 16;
-/// A task that has run this long is past its setup.
+/// A task that has run for this long counts as successfully started.
 const STARTED_AFTER_MS: u64 = 10_000;
 /// How long a failure counts against a host after the job has ended.
 const REMEMBERED_MS: u64 = 3_600_000;
@@ -27,7 +28,7 @@ pub struct StartFailure {
     task: TaskKey,
     at: Timestamp,
     lack: SetupLack,
-    /// May name paths of the job's owner.
+    /// The error message. It may contain private paths of the job's owner.
     pub reason: String,
 }
 
@@ -55,12 +56,12 @@ impl Cluster {
         self.unfit_hosts.get(&job).is_some_and(|unfit| !unfit.hosts.is_empty())
     }
 
-    /// Why the job's tasks do not go to this host.
+    /// Returns the start failure that keeps the job's tasks off this host, if any.
     pub(in crate::state) fn start_failure(&self, job: JobKey, host: HostKey) -> Option<&StartFailure> {
         self.unfit_hosts.get(&job)?.hosts.get(&host)
     }
 
-    /// The hosts on which tasks have lately failed to start that then started elsewhere, each with the task's job.
+    /// Lists recent start failures that were the host's fault, because the task then started elsewhere. Each comes with its host and job.
     pub fn proven_start_failures(
         &self,
         now: Timestamp,
@@ -83,7 +84,7 @@ impl Cluster {
         })
     }
 
-    /// Looks at the end of a task's attempt. Returns the reason if the task could not start and is to try another host.
+    /// Checks an ended attempt for a start failure. Returns the reason if the task should try another host.
     pub(in crate::state) fn note_start_failure(
         &mut self,
         step: &mut Step,
@@ -128,7 +129,7 @@ impl Cluster {
                 && task.slots <= node.record.slots
                 && claim.fit_in(&self.supplies.has(node.record.host))
         };
-        // A missing program is mostly a typing error, and its message must not wait for a busy machine.
+        // A missing program is usually a typo, so report the error promptly instead of waiting for a node that is busy with other jobs.
         let is_promising = |node: &Node| {
             lack != SetupLack::Program
                 || has_succeeded
@@ -138,7 +139,7 @@ impl Cluster {
         nodes.filter_map(|node| self.nodes.get(*node)).filter(fits).any(is_promising)
     }
 
-    /// The end of this task may prove that hosts are unfit.
+    /// Called when a task ends: checks whether to drain the hosts on which the task earlier failed to start.
     pub(in crate::state) fn drain_unfit_hosts_of(&mut self, step: &mut Step, key: TaskKey) {
         if self.unfit_hosts.is_empty() {
             return;
@@ -151,7 +152,8 @@ impl Cluster {
         }
     }
 
-    /// Drains a host on which several people cannot enter folders that worked there, unless more than half of a pool would be drained.
+    /// Drains a host on which several users' tasks cannot enter folders that were accessible before. Does nothing if more than half of a
+    /// pool's hosts would then be drained.
     fn drain_if_unfit_for_all(&mut self, step: &mut Step, host: HostKey) {
         let failures = self.proven_start_failures(step.now).filter(|(at, _, failure)| {
             *at == host
@@ -166,7 +168,7 @@ impl Cluster {
         };
         if people > 1 && self.nodes_on_host(host).all(|node| keeps_half(node.pool)) {
             let reason = format!("the tasks of {people} people cannot enter folders that worked here before");
-            // The only refusal is that the host is drained or removed already.
+            // Ignore the result: the call fails only if the host is already drained or removed.
             let _ = self.drain_failed_host(step, host, &reason);
         }
     }

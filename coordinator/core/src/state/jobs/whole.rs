@@ -26,7 +26,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Gives the refusal that `make_jobs` would give, and changes nothing.
+    /// A dry run of `make_jobs`: makes the same checks, but changes nothing.
     pub(in crate::state) fn try_jobs(&mut self, step: &Step, jobs: &[WholeJob]) -> Reply {
         self.check_jobs(step, jobs).map(|_| Outcome::Done)
     }
@@ -101,7 +101,7 @@ impl Cluster {
     ) -> Result<(), Refusal> {
         let (key, _) = self.insert_job(step, step.account, spec, None);
         if self.jobs.get(&key).is_none_or(|job| job.record.takes_tasks().is_err()) {
-            // The job's auto pool could not be created: the job has ended and records the reason.
+            // Stop here: the job has already ended with an error, because its auto pool could not be created.
             return Ok(());
         }
         if !awaited.is_empty() {

@@ -47,7 +47,7 @@ impl Cluster {
             && self.start_failure(job.record.key, node.record.host).is_none()
     }
 
-    /// Whether the node's worker can run the job's tasks as they ask.
+    /// Whether the node's worker supports the features that the job's tasks need.
     pub(in crate::state) fn has_worker_for(&self, job: &Job, node: &Node) -> bool {
         let needed = job.record.spec.worker_protocol;
         let mounts =

@@ -28,7 +28,7 @@ enum Aim {
     Stays,
 }
 
-/// A host that gets no nodes.
+/// A host that gets no new nodes, because it is being removed or is in maintenance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::state) struct Draining {
     since: Timestamp,
@@ -36,7 +36,7 @@ pub(in crate::state) struct Draining {
 }
 
 impl Cluster {
-    /// Whether this host gets no nodes: it is on its way out, or in maintenance.
+    /// Whether this host gets no new nodes, because it is being removed or is in maintenance.
     pub fn is_draining(&self, host: HostKey) -> bool {
         self.membership.draining.contains_key(&host)
     }
@@ -46,7 +46,7 @@ impl Cluster {
         self.membership.draining.get(&host).is_some_and(|draining| draining.aim == Aim::Stays)
     }
 
-    /// The worker of that peer id.
+    /// Looks up a worker by peer id.
     fn worker(&self, peer: &str) -> Result<&MemberRecord, Refusal> {
         let unknown = || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.member(peer).ok_or_else(unknown)?;
@@ -90,7 +90,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Takes all nodes from a host, whose pools fill up elsewhere.
+    /// Removes all nodes from a host. Their pools create replacements on other hosts.
     fn drain(&mut self, step: &mut Step, key: HostKey, aim: Aim) {
         let draining = Draining { since: step.now, aim };
         step.put(keys::draining(key), &draining);
@@ -136,7 +136,7 @@ impl Cluster {
         };
         let peer = record.peer.clone();
         self.forget_draining(step, host);
-        // A worker that was removed by force may have rejoined by now.
+        // Do not remove a force-removed worker a second time: it may have rejoined by now.
         if draining.aim != Aim::IsOut {
             self.drop_member(step, &peer);
         }

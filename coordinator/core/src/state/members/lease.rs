@@ -1,7 +1,7 @@
 //! The length of the hosts' lease, once an operator has changed it (`lote host lease`).
 //!
-//! A worker that is cut off may still hold a lease of the old length. So every new leader allows for the longest earlier length, until one
-//! leader has seen that much time pass.
+//! A disconnected worker may still hold a lease of the old length. So every new leader assumes the longest earlier length, until a single
+//! leader has been in office for that long.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -16,7 +16,7 @@ pub const LEASE_MS: RangeInclusive<u64> = 2_000..=3_600_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::state) struct LeaseSetting {
     lease_ms: u64,
-    /// The longest earlier setting, while leases from before the change may be in force.
+    /// The longest earlier lease length; `None` once all leases from before the change have expired.
     earlier_ms: Option<u64>,
     revision: u32,
 }
@@ -28,12 +28,12 @@ pub struct LeaseTerms {
     pub lease_ms: u64,
     /// The longest lease that a host may hold.
     pub longest_ms: u64,
-    /// Counts the changes.
+    /// Increases each time the lease length changes.
     pub revision: u32,
 }
 
 impl Cluster {
-    /// `configured_ms` is the lease in the coordinator's own settings.
+    /// Returns the lease lengths in force. `configured_ms` is the length from the coordinator's own settings.
     pub fn lease_terms(&self, configured_ms: u64) -> LeaseTerms {
         let Some(LeaseSetting { lease_ms, earlier_ms, revision }) = self.lease else {
             return LeaseTerms { lease_ms: configured_ms, longest_ms: configured_ms, revision: 0 };

@@ -17,19 +17,19 @@ use crate::state::step::Step;
 use lote_types::model::MemberRole;
 use std::collections::BTreeSet;
 
-/// Queries.
+/// Read-only queries about leaving coordinators.
 impl Cluster {
-    /// Whether this coordinator is on its way out.
+    /// Whether this coordinator is being removed from the cluster.
     pub fn is_leaving(&self, peer: &str) -> bool {
         self.membership.leaving.contains_key(peer)
     }
 
-    /// Coordinators on their way out.
+    /// The coordinators that are being removed from the cluster.
     pub fn leaving(&self) -> impl Iterator<Item = &MemberRecord> {
         self.coordinators().filter(|member| self.is_leaving(&member.peer))
     }
 
-    /// Coordinators that are to stay.
+    /// The coordinators that are not being removed.
     pub fn staying(&self) -> impl Iterator<Item = &MemberRecord> {
         self.coordinators().filter(|member| !self.is_leaving(&member.peer))
     }

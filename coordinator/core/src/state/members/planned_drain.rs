@@ -1,4 +1,5 @@
-//! The time and reason of each drain. Until a drain begins, the planner starts only tasks there whose time limits end in time.
+//! The time and reason of each host's drain. Before a planned drain, the planner starts a task on the host only if the task's time limit
+//! ends before the drain begins.
 
 use crate::state::cluster::{Cluster, Event, LoadError};
 use crate::state::index::Deadline;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 const REASON_MAX: usize = 200;
 const NO_REASON: &str = "drained by an operator";
 
-/// When and why a host is drained. It stays until the host is resumed.
+/// When and why a host is drained. The record is kept until the host is resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedDrain {
     pub at: Timestamp,
@@ -78,7 +79,7 @@ impl Cluster {
         Ok(done)
     }
 
-    /// Drains a host that has failed. A drain that has begun keeps its reason.
+    /// Drains a host that has failed. If the host is already draining, the earlier reason is kept.
     pub(in crate::state) fn drain_failed_host(
         &mut self,
         step: &mut Step,

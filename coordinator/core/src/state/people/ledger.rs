@@ -109,7 +109,7 @@ impl UsageLedger {
         self.pages.insert(number, last);
     }
 
-    /// Whether to write a page now: past days have enough entries to fill one, or too many entries are in memory.
+    /// Whether to write a page now: past days have enough entries to fill a page, or too many entries are in memory.
     fn is_page_due(&self, today: Day) -> bool {
         let is_over = |entry: &(Day, JobKey)| entry.0 < today;
         self.open.len() > OPEN_MAX || self.open.keys().nth(PAGE_ENTRIES - 1).is_some_and(is_over)
@@ -240,7 +240,7 @@ impl Cluster {
             spent.tasks = 1;
             spent.failures = u64::from(after.shown == ShownState::Failed);
         }
-        // A short run's start and end arrive in one report, so the task was never seen running.
+        // Detect a short run whose start and end arrived in one report, so that the task was never in the running state.
         let was_told_late = running(before).is_none() && run.started != run.started_before;
         let (node, from) = match running(before) {
             Some((node, _)) => (Some(node), run.started_before),

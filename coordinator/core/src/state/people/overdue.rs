@@ -1,6 +1,6 @@
 //! Overdue jobs: a user's longest-waiting job comes before the fair-share order once it has waited too long.
 //!
-//! This applies to one task per user and hour. Without this limit, 10 000 old jobs would all come before a newcomer's first.
+//! Only one task per user and hour gets this precedence. Otherwise 10 000 old jobs would all run before a new user's first job.
 
 use super::Person;
 use crate::state::cluster::Cluster;
@@ -13,11 +13,11 @@ use lote_types::model::{AccountId, JobKey, Timestamp};
 
 /// The least time between two starts of one user's overdue tasks.
 const OVERDUE_EVERY_MS: u64 = 3_600_000;
-/// Most jobs of one user and pool that are passed over because no machine could run them.
+/// Maximum number of jobs per user and pool that the search for an overdue job skips because no machine could run them.
 const PASSED_MAX: usize = 16;
 
 impl Job {
-    /// Since when only room or a limit has kept the job's next task from starting. Valid while the job is queued.
+    /// The time since which the job has waited only for capacity or a limit. Valid while the job is queued.
     pub fn waiting_since(&self) -> Timestamp {
         self.record.state_changed.max(self.ready_since.unwrap_or_default())
     }
@@ -49,7 +49,7 @@ impl Cluster {
         }
     }
 
-    /// The user's overdue job, with the start of its wait.
+    /// Returns the user's overdue job, if any, and the time at which it began to wait.
     pub fn overdue_job(
         &self,
         account: AccountId,
@@ -81,7 +81,7 @@ impl Cluster {
     pub(in crate::state) fn note_overdue_start(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let account = job.record.account;
-        // This check keeps the search off the path of ordinary starts.
+        // Check the job's waiting time first, so that ordinary task starts avoid the slower `overdue_job` search.
         let is_old = self
             .pool_by_id(account, &job.record.spec.pool)
             .is_some_and(|pool| step.now.since_ms(job.waiting_since()) >= pool.spec.rules.overdue_ms());

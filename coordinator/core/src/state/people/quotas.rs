@@ -15,10 +15,10 @@ use lote_types::model::{AccountId, JobState, Mib};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Quota {
-    /// Counts schedules too.
+    /// The number of unfinished jobs and schedules.
     OpenJobs,
     WaitingTasks,
-    /// Counts MiB.
+    /// The size of stored files, in MiB.
     Storage,
     Shells,
     /// Counts the connections through `lote forward`.
@@ -93,7 +93,7 @@ impl Account {
 }
 
 impl Cluster {
-    /// The quota that a limit's name stands for. A named limit keeps its meaning, because older releases allowed every name.
+    /// Returns the quota with this name. An existing named limit takes precedence, because older releases allowed any name for a limit.
     pub fn quota_named(&self, name: &str) -> Option<Quota> {
         let quota = Quota::ALL.into_iter().find(|quota| quota.name() == name)?;
         (self.version() >= ClusterVersion::V11 && self.limits().all(|(known, ..)| known != name))
@@ -105,7 +105,7 @@ impl Cluster {
         set.copied().or(quota.by_default())
     }
 
-    /// Refuses a request after which `person` would have `total`.
+    /// Refuses a request if the user's resulting `total` would exceed the quota.
     pub fn check_quota(&self, quota: Quota, person: &str, total: u64) -> Result<(), Refusal> {
         let Some(most) = self.quota(quota).map(u64::from).filter(|most| total > *most) else { return Ok(()) };
         let shown =
@@ -137,7 +137,7 @@ impl Cluster {
             .unwrap_or_default()
     }
 
-    /// Refuses `new` more jobs or schedules of this owner.
+    /// Refuses if `new` more jobs or schedules would exceed the owner's quota.
     pub(in crate::state) fn check_open_jobs(
         &self,
         account: AccountId,
@@ -163,7 +163,7 @@ impl Cluster {
         }
     }
 
-    /// Refuses `new` more tasks of this owner. The tasks of arrays that are still being added count too.
+    /// Refuses if `new` more waiting tasks would exceed the owner's quota. Array tasks that are still being added count too.
     pub(in crate::state) fn check_waiting_tasks(
         &self,
         account: AccountId,
@@ -186,12 +186,12 @@ impl Cluster {
         )
     }
 
-    /// Applies a change to the stored files, unless it takes the container's owner beyond the quota.
+    /// Applies a blob action, unless the container's owner would exceed the storage quota.
     pub(in crate::state) fn change_blobs(&mut self, step: &mut Step, action: &BlobAction) -> Reply {
         if let Some((container, growth)) = self.blobs.growth(step.account, action)
             && let Some(person) = container.owner_name()
         {
-            // The person may still hold a signed URL.
+            // Refuse writes for a removed user, who may still hold a valid signed URL.
             self.check_not_removed(person)?;
             if growth > 0 && self.quota(Quota::Storage).is_some() {
                 let bytes = self.blobs.bytes_of(step.account, person).saturating_add(growth);

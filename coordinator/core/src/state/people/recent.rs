@@ -108,7 +108,8 @@ impl RecentUsage {
         self.used.at = now;
     }
 
-    /// Updates `used` to `now`: decays past usage, and adds what has run since. Call this before `running` or the rules change.
+    /// Updates `used` to `now`: decays past usage, and adds the usage since the last update. Call this before `running` or the rules
+    /// change.
     pub fn advance(&mut self, now: Timestamp, rules: TurnRules) {
         if now != self.used.at {
             self.used = self.used.at(now, rules.weigh(self.running.charged), rules.half_life_ms());

@@ -14,12 +14,12 @@ pub const PEOPLE_MAX: usize = 100_000;
 /// The cluster's record of a user name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PersonRecord {
-    /// See [`Owner`].
+    /// The first user id that signed in under this name; see [`Owner`].
     pub first_id: Option<u32>,
     pub is_removed: bool,
 }
 
-/// Add variants only at the end.
+/// A change to a user's record. Add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PersonChange {
     SignIn { id: u32 },
@@ -73,14 +73,14 @@ impl Cluster {
         self.version() >= ClusterVersion::V11 && self.first_id(&user.name).is_none()
     }
 
-    /// The owner of the things that this user creates.
+    /// Returns the `Owner` to record on objects that this user creates.
     pub fn as_owner(&self, name: &str, id: u32) -> Owner {
         let is_later = self.first_id(name).is_some_and(|first| first != id);
         Owner { name: name.to_owned(), later_id: is_later.then_some(id) }
     }
 }
 
-/// Tells a removed person why a request fails.
+/// Returns the error message for a request from a removed user.
 pub fn removed(name: &str) -> String {
     format!("an operator has removed `{name}` from the cluster; `lote person allow {name}` takes that back")
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub const KEPT_MINUTES: u32 = 24 * 60;
-/// Most users listed in one sample. The remaining, smallest users are summed up in `others`.
+/// Maximum number of users listed in one sample. The remaining, smallest users are summed up in `others`.
 const PEOPLE_MAX: usize = 15;
 const MINUTE_MS: u64 = 60_000;
 
@@ -25,7 +25,7 @@ pub fn minute(time: Timestamp) -> u32 {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     pub minute: u32,
-    /// Largest user first. `None` stands for the account itself.
+    /// Each user's resources in use, largest first. `None` stands for the account itself.
     pub people: Vec<(Option<String>, ComputeAmount)>,
     /// The sum over all users not listed in `people`.
     pub others: ComputeAmount,

@@ -16,7 +16,7 @@ use crate::state::version::ClusterVersion;
 /// The names of the built-in limits on machine resources.
 pub const CORES: &str = "cores";
 pub const GPUS: &str = "gpus";
-/// Counts MiB. A named limit that is called `memory` keeps its meaning, because releases allowed that name.
+/// The built-in memory limit, in MiB. An existing named limit called `memory` takes precedence, because older releases allowed that name.
 pub const MEMORY: &str = "memory";
 /// Maximum number of per-user limits.
 const SHARES_MAX: usize = 1_000;
@@ -26,7 +26,7 @@ const SHARES_MAX: usize = 1_000;
 pub struct Share {
     pub name: String,
     pub each: u32,
-    /// The units that the user holds, and that the task needs, each rounded up.
+    /// The units that the user holds, rounded up. The units that the task needs are rounded up too.
     pub has: u64,
     pub needs: u64,
     /// Whether the units are MiB of memory.
@@ -65,7 +65,7 @@ impl Cluster {
             None if self.shares.remove(name).is_some() => step.delete(keys::share(name)),
             None => {}
         }
-        // Tasks that the old limit blocked may be able to start now.
+        // Wake all pools: tasks that the old limit blocked may be able to start now.
         let pools = self.pools.keys().copied();
         step.dispatch.extend(pools);
         Ok(Outcome::Done)
@@ -102,7 +102,7 @@ impl Cluster {
         })
     }
 
-    /// Whether the per-user limit `name` is the built-in one on memory.
+    /// Whether the per-user limit `name` is the built-in memory limit.
     pub fn is_memory_limit(&self, name: &str) -> bool {
         name == MEMORY && self.limits().all(|(known, ..)| known != MEMORY)
     }

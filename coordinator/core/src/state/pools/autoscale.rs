@@ -81,7 +81,7 @@ impl ScalingRun {
 /// A pool's autoscale settings and last evaluation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScalingRecord {
-    /// `None` if the pool is scaled by hand.
+    /// `None` if autoscaling is disabled.
     pub settings: Option<AutoScale>,
     /// The time from which evaluation intervals are counted.
     pub since: Timestamp,
@@ -371,7 +371,7 @@ impl Cluster {
     }
 }
 
-/// Queries.
+/// Read-only queries about autoscaling.
 impl Cluster {
     /// A pool's autoscale settings and last evaluation.
     pub fn pool_scaling(&self, pool: PoolKey) -> Option<&ScalingRecord> {

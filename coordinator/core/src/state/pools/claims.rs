@@ -1,7 +1,7 @@
 //! Claims: how much of a machine a task holds. A claim is computed from the job's spec, so none is stored.
 //!
-//! A task claims its resources on its own node, and a multi-node task through its subtasks, which live longest there. Jobs that were made
-//! before cluster version 11 keep the rules of older releases until they end.
+//! A task claims resources on its own node. For a multi-node task the subtasks hold the claims, because they stay on the nodes longest.
+//! Jobs created before cluster version 11 keep the rules of older releases until they end.
 
 use super::resources::{Claim, TakenResources};
 use crate::state::cluster::Cluster;
@@ -17,13 +17,13 @@ use lote_types::model::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClaimSize {
     least: Resources,
-    /// The task's needs, if each of its slots counts as a core.
+    /// The task's slot requirements; set only if each slot counts as one core.
     slots_as_cores: Option<Needs>,
     is_whole_machine: bool,
 }
 
 impl ClaimSize {
-    /// The claim on a machine that `has` these resources, through a node with `node_slots` slots.
+    /// Computes the claim on a node with `node_slots` slots, whose machine has the total resources `has`.
     pub fn on(&self, has: &Resources, node_slots: u16) -> Resources {
         if self.is_whole_machine {
             return self.least.at_least(has);
@@ -47,7 +47,7 @@ impl Cluster {
         self.supplies.last_released_job.is_some_and(|last| job.record.key > last)
     }
 
-    /// The size of a task's claim in a pool of machines, or in another pool; `None` if the task claims nothing there.
+    /// Returns the rule for the size of a task's claim, which depends on the kind of pool; `None` if the task claims no resources.
     pub(in crate::state) fn claim_size(
         &self,
         job: &Job,
@@ -78,7 +78,7 @@ impl Cluster {
         Some(size.on(&self.supplies.has(node.record.host), node.record.slots))
     }
 
-    /// The claim of a task that is on a node.
+    /// The resources and named limits that a task holds on its node.
     pub(in crate::state) fn task_claim(
         &self,
         task: TaskKey,
@@ -92,7 +92,7 @@ impl Cluster {
         Some(Claim { host: node.record.host, resources, limits: job.limits().to_vec() })
     }
 
-    /// The claim of a subtask. The task itself holds the named limits.
+    /// The resources that a subtask holds. Named limits are excluded, because the parent task holds them.
     pub(in crate::state) fn subtask_claim(&self, subtask: &SubtaskRecord) -> Option<Claim> {
         let job = self.jobs.get(&subtask.job).filter(|job| subtask.is_open() && self.has_new_claims(job))?;
         self.member_claim(job, subtask.task, self.nodes.get(subtask.node)?)
@@ -104,7 +104,7 @@ impl Cluster {
         Some(Claim { host: node.record.host, resources, limits: Vec::new() })
     }
 
-    /// Takes a task's claim when it comes to a node (`comes` is true), or gives the claim back when it leaves.
+    /// Reserves a task's resources when it is assigned to a node (`comes` is true), or releases them when it leaves.
     pub(in crate::state) fn shift_taken(
         &mut self,
         task: TaskKey,
@@ -124,21 +124,21 @@ impl Cluster {
         }
     }
 
-    /// Wakes every pool whose waiting tasks claim resources, if a claim was given back: machines and limits are shared between pools.
+    /// If resources were released, wakes every pool whose tasks wait for resources, because pools share machines and limits.
     pub(in crate::state) fn wake_planned_pools(&mut self, step: &mut Step) {
         if std::mem::take(&mut self.supplies.has_released) {
             step.dispatch.extend(self.planned_pools().map(|view| view.pool.key));
         }
     }
 
-    /// Records the machine that a host reports. Claims and charges depend on the machine's size, so they are counted again if it changed.
+    /// Records the machine that a host reports. If its size changed, recomputes the claims and fair-share charges, which depend on it.
     pub(in crate::state) fn change_machine(&mut self, host: HostKey, capacity: &HostCapacity) {
         let has_changed = self.supplies.machines.get(&host) != Machine::of(capacity).as_ref();
         let nodes: Vec<_> = self.nodes_on_host(host).filter(|_| has_changed).map(|node| node.key).collect();
         self.recount(&nodes, Cluster::has_new_claims, |cluster| cluster.supplies.enter_host(host, capacity));
     }
 
-    /// Makes a change that alters claims and charges on these nodes, and counts them again for the affected jobs.
+    /// Applies a change that affects these nodes, and recomputes the resource claims and fair-share charges of their jobs.
     pub(super) fn recount(
         &mut self,
         nodes: &[NodeKey],

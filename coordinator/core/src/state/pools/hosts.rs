@@ -1,4 +1,4 @@
-//! Joined machines (`pools-and-nodes.md` §1, §7.2, §9.5).
+//! Tracks the hosts that have joined the cluster (`pools-and-nodes.md` §1, §7.2, §9.5).
 
 use crate::state::cluster::{Cluster, Event};
 use crate::state::cursors::NodeWork;
@@ -51,7 +51,7 @@ impl Cluster {
         match self.hosts.get_mut(&key) {
             Some(host) => {
                 host.record = record;
-                // The worker may be another build now, and reports its condition again.
+                // Clear the stored condition: the worker may run another build now, and will report its condition again.
                 if host.condition.take().is_some() {
                     step.delete(keys::host_condition(key));
                 }
@@ -112,7 +112,7 @@ impl Cluster {
         host.load
     }
 
-    /// Records a host's condition. Lost GPUs no longer count as a part of its machine.
+    /// Records how a host enforces limits and which GPUs are faulty. Lost GPUs are subtracted from the machine's resources.
     pub(in crate::state) fn note_host_condition(
         &mut self,
         step: &mut Step,
@@ -135,7 +135,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// `None` if the host has not reported its condition, or does not answer.
+    /// The host's last reported condition; `None` if it has not reported any or does not answer.
     pub fn host_condition(&self, key: HostKey) -> Option<&HostCondition> {
         self.hosts.get(&key).filter(|host| host.record.state == HostState::Joined)?.condition.as_ref()
     }

@@ -54,7 +54,7 @@ impl NodeTransition {
         matches!(self, NodeTransition::Preempted | NodeTransition::Deallocated | NodeTransition::Allocating)
     }
 
-    /// Precedence of this request. If a node that still waits for its tasks gets two requests, the higher one wins.
+    /// Precedence of this request. If a node that still waits for its tasks gets two requests, the higher value wins.
     fn reach(self) -> u8 {
         match self {
             NodeTransition::Rebooting { .. } => 0,
@@ -246,7 +246,7 @@ impl Cluster {
             errors: Vec::new(),
             ..node.record.clone()
         };
-        // The pool may have been waiting for this node.
+        // Notify the pool, which may have been waiting for this node.
         step.event(Event::PoolChanged(node.record.pool));
         step.node_rows.insert(key);
         step.nodes.insert(key);

@@ -336,7 +336,7 @@ impl Cluster {
         let state = derive_state(node, host);
         let busy = self.cursors.contains_key(&CursorKey::Node(key));
         if wants_revoke(&node.record, node.load) && host == HostState::Lost && !busy {
-            // A lost host cannot report the wipe; it learns of the removal when it returns.
+            // Treat the node as wiped, because a lost host cannot confirm the wipe. The host learns of the removal when it returns.
             self.end_attempts_of(step, key, NodeWork::Gone);
             return;
         }

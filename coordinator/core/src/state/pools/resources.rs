@@ -102,12 +102,12 @@ pub(in crate::state) struct ResourceAccounting {
     by_machine: BTreeMap<String, BTreeSet<HostKey>>,
     /// The hosts that know the type of their GPUs.
     pub(super) typed: BTreeSet<HostKey>,
-    /// Whether a claim was given back during the current command.
+    /// Whether any task released resources during the current command.
     pub(super) has_released: bool,
 }
 
 impl ResourceAccounting {
-    /// The stored data, for the state hash; `None` if there is none, as in most clusters.
+    /// The stored data, for the state hash; `None` if it is empty, as in most clusters.
     pub fn stored(&self) -> Option<impl std::fmt::Debug> {
         let is_something = !self.limits.is_empty() || !self.grown.is_empty();
         is_something.then_some((&self.limits, &self.grown))
@@ -141,7 +141,7 @@ impl ResourceAccounting {
         }
     }
 
-    /// The hosts that share a machine with this one, itself included; none if it does not report its machine.
+    /// All hosts on the same machine as `host`, including `host`. Empty if `host` does not report its machine.
     pub fn hosts_of_machine(&self, host: HostKey) -> impl Iterator<Item = HostKey> {
         let hosts = self.machines.get(&host).and_then(|machine| self.by_machine.get(&machine.id));
         hosts.into_iter().flatten().copied()
@@ -181,8 +181,7 @@ pub(in crate::state) enum ResourceShortage {
     },
 }
 
-/// How close a node comes to fitting a task; the greatest is closest. First the kind of its shortage, then the missing GPUs, cores and
-/// memory.
+/// Ranks how nearly a task fits a node; greater is closer. Compares the kind of shortage, then the missing GPUs, cores and memory.
 type Closeness = (u8, Reverse<(u32, u32, u64)>);
 
 impl Job {
@@ -190,13 +189,13 @@ impl Job {
         self.record.spec.request.as_deref()
     }
 
-    /// The named limits that each of its tasks counts against.
+    /// The named limits that each of the job's tasks counts against.
     pub fn limits(&self) -> &[String] {
         self.request().map(|demand| demand.limits.as_slice()).unwrap_or_default()
     }
 }
 
-/// Commands and their rules.
+/// Applies the commands for resource requests and named limits.
 impl Cluster {
     /// Sets the resource request for each task of a job. Refuses if the job already has tasks.
     pub(in crate::state) fn request_resources(
@@ -276,7 +275,7 @@ impl Cluster {
 
     fn next_memory(&self, task: TaskKey, limit_mib: u64) -> Option<u64> {
         let job = self.jobs.get(&self.tasks.get(task)?.job)?;
-        // The other machines of a multi-node task may still hold their claims when its memory would grow.
+        // Never raise a multi-node task's memory: its other machines may still hold claims of the old size.
         let grows = |demand: &&Demand| demand.memory_growth > 1 && !self.gangs.contains_key(&task);
         let growth = job.request().filter(grows)?.memory_growth;
         let pool = self.accounts.get(&job.record.account)?.pools.get(&job.record.spec.pool)?;
@@ -335,13 +334,13 @@ impl Cluster {
         }
     }
 
-    /// The size of a named limit, if no unit is free once `more` further units are taken. A removed limit no longer applies.
+    /// Returns a named limit's maximum if the limit is exhausted, counting `more` extra units as taken. `None` for a removed limit.
     pub fn limit_reached(&self, name: &str, more: u32) -> Option<u32> {
         let most = self.supplies.limits.get(name).copied()?;
         (self.supplies.taken.of_limit(name).saturating_add(more) >= most).then_some(most)
     }
 
-    /// Explains why a task does not start on `machines` of these nodes although slots are free. Describes the node that comes closest.
+    /// Explains why a task that needs `machines` machines cannot start although slots are free. Describes the node that fits best.
     pub(in crate::state) fn explain_lack<'a>(
         &self,
         job: &Job,
@@ -386,7 +385,7 @@ impl Cluster {
         }
     }
 
-    /// Refuses multi-instance tasks in a job with a demand that was made before cluster version 11.
+    /// Refuses a multi-instance task if its job has a resource request and was created before cluster version 11.
     pub(in crate::state) fn check_request(&self, job: &Job, task: &TaskSpec) -> Result<(), Refusal> {
         match job.request() {
             Some(_) if task.multi_instance.is_some() && !self.has_new_claims(job) => {
@@ -398,7 +397,7 @@ impl Cluster {
     }
 }
 
-/// Queries.
+/// Read-only queries about resources and named limits.
 impl Cluster {
     /// The machine resources granted to an attempt of this task on a node.
     pub fn grant_of(&self, task: TaskKey, node: Option<NodeKey>) -> Grant {

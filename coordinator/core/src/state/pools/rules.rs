@@ -13,7 +13,7 @@ use lote_types::spec::{JobSpec, PoolRulesPatch};
 use lote_types::words::duration;
 use std::sync::Arc;
 
-/// The pool that the first command on a `lote up` makes. It is the default only while there is no other.
+/// The pool that the first command creates on a `lote up` cluster. It is the default pool only while no other pool exists.
 pub const FIRST_POOL: &str = "machine";
 
 fn invalid(why: String) -> Refusal {
@@ -99,8 +99,8 @@ impl Cluster {
         TaskConstraints { max_wall_clock, ..task.constraints(&job.record.spec.constraints) }
     }
 
-    /// Gives a new job the pool's memory for each core, unless it asks for memory or for a whole machine. In a pool of Azure's sizes
-    /// only jobs that ask for cores get it.
+    /// Applies the pool's default memory per core to a new job, unless the job requests memory or a whole machine. In a pool with an Azure
+    /// node size, the default applies only to jobs that request cores.
     pub(in crate::state) fn give_default_memory(&self, account: AccountId, spec: &mut JobSpec) {
         let Some(pool) = self.pool_by_id(account, &spec.pool) else { return };
         let Some(per_core) = pool.spec.rules.memory_per_core_mib else { return };

@@ -1,8 +1,9 @@
-//! Successors: tasks that wait on a full node of a pool of machines, and take over the claim of a task that ends there.
+//! Successors: tasks that are prefetched to a full node of a per-machine pool, and take over the resources of a task that ends there.
 //!
-//! Without them every start of a short task waits for a round trip to the leader. A node starts a task only when a slot is free, so
-//! successors are safe where any tasks that fill its slots fit the machine: tasks of one job, with one core each, that have the machine to
-//! themselves. The machine's claims include successors too, which only keeps other tasks away until they are recalled.
+//! Without successors, every short task waits for a round trip to the leader before it starts. A node starts a task only when a slot is
+//! free, so successors are safe if any set of tasks that fills the slots also fits the machine. This holds for one-core tasks of a single
+//! job that has the machine to itself. Successors count towards the machine's claims, but they block other tasks only until they are
+//! recalled.
 
 use super::resources::TakenResources;
 use crate::state::cluster::Cluster;
@@ -18,7 +19,7 @@ impl Cluster {
         let Some(claim) = self.claimed_on(job, task.key, needs, node) else { return false };
         let is_plain = self.has_new_claims(job)
             && job.limits().is_empty()
-            // A task on a lost host may have started, so a successor that must not run twice would fail with that host.
+            // Do not prefetch a run-once task: if the host is lost, the task would have to fail, because it might have started.
             && !job.record.spec.faults.runs_once
             && job.manager.is_none()
             && job.record.spec.preparation.is_none()
@@ -47,7 +48,7 @@ impl Cluster {
         })
     }
 
-    /// The pools that may hold successors, and have to recall them when another job begins to wait for a machine.
+    /// The per-machine pools. They must recall their prefetched tasks (successors) when another job begins to wait for a machine.
     pub(in crate::state) fn pools_of_machines(&self) -> impl Iterator<Item = PoolKey> {
         self.pools.values().filter(|pool| pool.record.spec.follows_machines).map(|pool| pool.record.key)
     }
@@ -60,8 +61,7 @@ impl Cluster {
 }
 
 impl ReadyPool<'_> {
-    /// Whether the task and others like it may wait on the node, assuming that their owner gets `count` more such tasks than the state
-    /// shows.
+    /// Whether tasks like `task` may be prefetched to the node, assuming that their owner is assigned `count` more of them.
     pub fn takes_successors(&self, task: TaskKey, node: NodeKey, count: u16) -> bool {
         let cluster = self.cluster;
         let (Some(record), Some(found)) = (cluster.tasks.get(task), cluster.nodes.get(node)) else {

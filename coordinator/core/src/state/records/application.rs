@@ -22,7 +22,7 @@ pub struct ApplicationRecord {
     /// Whether packages can be replaced and deleted.
     pub allow_updates: bool,
     pub default_version: Option<PackageVersion>,
-    /// In the order of first activation.
+    /// The packages, in the order of their first activation.
     pub packages: Vec<PackageRecord>,
 }
 

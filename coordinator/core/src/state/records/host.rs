@@ -1,4 +1,4 @@
-//! Accounts and joined machines.
+//! The records of accounts and hosts.
 
 use lote_types::model::{BootId, HostCapacity, HostKey, Timestamp};
 use serde::{Deserialize, Serialize};

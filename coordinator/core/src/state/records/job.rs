@@ -45,7 +45,7 @@ pub struct JobRecord {
     pub preparations_removed: Option<NodeKey>,
     /// How to treat running tasks while the job is being disabled.
     pub disable_tasks: Option<DisableTasks>,
-    /// Until when the job waits for tasks: for its first if it was created with `terminatejob`, or for its next if it is partial.
+    /// The deadline for receiving tasks: the first task of a job created with `terminatejob`, or the next batch of a partial job.
     pub empty_grace_until: Option<Timestamp>,
     /// Derived from the tasks; not stored in the job's row but rebuilt on load.
     #[serde(skip)]

@@ -8,7 +8,7 @@ use lote_types::protocol::host::NodePhase;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// A task that was on the node lately (newest first in the record, at most 10).
+/// A task that recently ran on the node. The node's record keeps at most 10, newest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecentTask {
     pub task: TaskKey,
@@ -18,7 +18,7 @@ pub struct RecentTask {
 pub struct NodeRecord {
     pub key: NodeKey,
     pub account: AccountId,
-    /// `tvm-…`
+    /// The node's id, which starts with `tvm-`.
     pub id: String,
     pub pool: PoolKey,
     pub host: HostKey,

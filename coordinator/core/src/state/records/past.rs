@@ -3,10 +3,10 @@
 use lote_types::model::{Attempt, RestartCause, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Most earlier attempts stored per task; a newer one overwrites the oldest.
+/// Most earlier attempts stored per task; a newer attempt overwrites the oldest.
 pub const PAST_ATTEMPTS_MAX: u32 = 8;
 
-/// How an attempt ended that did not complete its task.
+/// The outcome of an attempt that did not complete its task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PastOutcome {
     /// The command failed, and the task is retried.
@@ -21,14 +21,14 @@ pub enum PastOutcome {
     OverMemory { used_mib: u64, limit_mib: u64 },
     /// Replaces `Killed` and `HostLost` from cluster version 11 on.
     Interrupted(RestartCause),
-    /// The task could not start on the node, and went to another.
+    /// The task could not start on the node, and was moved to another node.
     CannotStart { reason: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastAttempt {
     pub attempt: Attempt,
-    /// The node's name, which outlives the node.
+    /// The node's name, stored here because the node may be removed.
     pub node: String,
     /// `None` if the attempt was assigned but never started.
     pub started: Option<Timestamp>,

@@ -38,7 +38,7 @@ pub struct SubtaskRecord {
     pub account: AccountId,
     pub job: JobKey,
     pub task: TaskKey,
-    /// 0 is the primary.
+    /// The subtask's number; 0 is the subtask on the primary node.
     pub number: u16,
     pub node: NodeKey,
     pub attempt: Attempt,

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 /// A task's internal state, which is finer than the state that the API shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskPlace {
-    /// In the queue.
+    /// The task is queued and can be assigned.
     Ready,
-    /// In the queue, but not before this time (back-off of a retry).
+    /// The task waits until this time before it is retried (back-off).
     Waiting {
         until: Timestamp,
     },
@@ -21,7 +21,7 @@ pub enum TaskPlace {
         node: NodeKey,
         at: Timestamp,
     },
-    /// Reported as started.
+    /// The node has reported that the task started.
     Running {
         node: NodeKey,
     },
@@ -67,7 +67,7 @@ pub enum Ending {
     Recall,
     /// The node was asked to end the attempt; then the task is requeued. Counts in `requeue_count` if the attempt had started.
     Requeue,
-    /// Like `Requeue`, but never counted, because no user asked for it.
+    /// Like `Requeue`, but does not increase `requeue_count`, because no user requested it.
     Recover,
     /// The task is completed (or even reactivated), but the node has not confirmed that its processes are gone. Until then the task gets
     /// no new attempt.
@@ -98,7 +98,7 @@ pub struct TaskRecord {
     pub last_retry: Option<Timestamp>,
     pub requeue_count: u32,
     pub last_requeue: Option<Timestamp>,
-    /// Consecutive internal faults on reachable nodes.
+    /// The number of consecutive attempts that a reachable node reported as lost.
     pub internal_faults: u8,
     /// The node of the latest attempt, kept after its end for `nodeInfo`.
     pub last_node: Option<NodeKey>,
@@ -198,7 +198,7 @@ impl TaskRecord {
     /// Records that the latest attempt started at `began`, when its start is reported together with its end.
     pub(in crate::state) fn pass_through_running(&mut self, began: Option<Timestamp>) {
         if let (Some(began), Some(node)) = (began, self.last_node) {
-            // A multi-node task started with its coordination command.
+            // Keep a multi-node task's start time: the task started when its coordination command did.
             let began_before = matches!(self.place, TaskPlace::Coordinating { .. });
             self.move_to(TaskPlace::Running { node }, began);
             if !began_before {

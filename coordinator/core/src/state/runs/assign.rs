@@ -24,7 +24,7 @@ impl Cluster {
         for task in tasks {
             given.extend(self.assign_one(step, node, *task));
         }
-        // The other attempts wait for the job's preparation task.
+        // Launch only the attempts that need not wait for the job's preparation task.
         let is_to_start = |attempt: &&AttemptRef| self.run(**attempt).is_some_and(|run| run.is_to_start());
         let attempts: Vec<AttemptRef> = given.iter().filter(is_to_start).copied().collect();
         if !attempts.is_empty() {

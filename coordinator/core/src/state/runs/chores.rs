@@ -50,7 +50,7 @@ impl Cluster {
         let Some(chore) = chore.and_then(|key| self.chores.get(key)) else {
             return PreparationStatus::Needed { waits };
         };
-        // Neither the host nor the node has restarted since the chore was assigned.
+        // Check that neither the host nor the node has restarted since the preparation was assigned.
         let same_boot = self.hosts.get(&node.record.host).is_some_and(|host| host.record.boot == chore.boot)
             && node.record.booted.is_none_or(|booted| booted <= chore.given);
         match chore.place {
@@ -141,7 +141,7 @@ impl Cluster {
         let was_started = record.started.is_some();
         change(&mut record);
         if !was_started && record.last_retry.is_some() {
-            // Until the retry starts, `last_retry` holds the time at which it was due.
+            // Replace the retry's due time in `last_retry` with its actual start time.
             record.last_retry = record.started.or(record.last_retry);
         }
         self.keep_chore(step, record);
@@ -185,7 +185,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Applies a report that has passed the fence to its preparation or release task (chore).
+    /// Applies a node's report to a preparation or release task (chore). The caller has checked that the attempt is current.
     pub(super) fn report_chore(&mut self, step: &mut Step, report: &AttemptReport) {
         let Some(chore) = self.chores.get(&report.attempt.task) else { return };
         let (key, now) = (chore.key, step.now);
@@ -448,8 +448,8 @@ impl Cluster {
         self.chores.values()
     }
 
-    /// Lists a job's preparation and release task for each node that was given a preparation, in node order, starting after
-    /// `position`. A recreated node appears only once: its new preparation, if it has one, hides the old one.
+    /// Lists a job's preparation and release task for each node that was given a preparation, in node order, starting after `position`. A
+    /// recreated node appears only once: any new preparation hides the old preparation.
     pub fn prepared_nodes(
         &self,
         job: JobKey,

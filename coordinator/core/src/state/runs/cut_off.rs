@@ -1,7 +1,8 @@
 //! Tasks that keep running when their worker is cut off from the coordinators (`task-execution.md` §15).
 //!
-//! When the lease expires, the state gives up only the other tasks. It gives up the surviving tasks after the pool's wait, although they
-//! may still run. If the host then returns before such a task is assigned again, the old attempt continues; otherwise the host ends it.
+//! When a host's lease expires, the state abandons only the tasks that need the lease. It abandons the surviving tasks after the pool's
+//! waiting time, although they may still run. If the host returns before such a task is reassigned, the old attempt continues; otherwise
+//! the host ends the attempt.
 
 use crate::state::cluster::Cluster;
 use crate::state::cursors::NodeWork;
@@ -13,15 +14,15 @@ use crate::state::tasks::task_events::TaskEventKind;
 use lote_types::model::{AttemptRef, BootId, FAULTS_PROTOCOL, HostKey, JobState, NodeKey, TaskKey};
 
 impl Cluster {
-    /// Whether the latest attempt of this task or subtask keeps running on `node` without a lease. Workers of older releases always end it.
+    /// Whether the latest attempt of this task or subtask keeps running on `node` after the lease expires. False for older workers.
     pub fn outlives_lease(&self, key: TaskKey, node: NodeKey) -> bool {
         let run = self.latest_run(key).filter(|run| run.kind != super::RunKind::Chore);
         run.and_then(|run| self.job(run.job)).is_some_and(|job| job.spec.faults.outlives_lease)
             && self.node(node).is_some_and(|node| self.host_speaks(node.host, FAULTS_PROTOCOL))
     }
 
-    /// How long the leader waits for a silent host. `None` if it waits only for the lease: no task there outlives it, or an operator
-    /// has removed the host by force.
+    /// How long the leader waits for a silent host. `None` means only until the lease expires: either no task on the host outlives the
+    /// lease, or an operator has removed the host by force.
     pub fn wait_for_host_ms(&self, host: HostKey) -> Option<u64> {
         self.member(&self.host(host)?.peer)?;
         let nodes = self.nodes_on_host(host);
@@ -43,7 +44,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Whether the attempt was given up, may still run on `node`, and has no successor yet.
+    /// Whether an abandoned attempt can be resumed: it may still be running on `node`, and its task has not been reassigned.
     pub fn may_resume(&self, node: NodeKey, attempt: AttemptRef) -> bool {
         self.run_on(node, attempt).is_some_and(|run| run.ending == Some(Ending::Lost))
             && self.task(attempt.task).is_some_and(|task| task.place == TaskPlace::Ready)
@@ -70,7 +71,7 @@ impl Cluster {
             if has_started {
                 self.take_back_past_time(step, attempt.task);
             }
-            // The host reports the start of an attempt that the state had not seen running.
+            // If the attempt's start was never recorded, restore it as assigned; the host then reports the start.
             let place =
                 if has_started { TaskPlace::Running { node } } else { TaskPlace::Assigned { node, at: now } };
             self.change_task(step, attempt.task, |task| {

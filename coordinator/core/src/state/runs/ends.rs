@@ -36,7 +36,7 @@ pub(in crate::state) enum Verdict {
         failure: Option<FailureInfo>,
     },
     Retry,
-    /// The task goes back to the queue; `requeued` is true if that was requested.
+    /// The task goes back to the queue; `requeued` is true if a user requested the requeue.
     Again {
         requeued: bool,
         fault: bool,
@@ -127,12 +127,12 @@ impl Cluster {
             return self.give_back(step, key, None, false, |_| ());
         }
         let Some(task) = self.tasks.get(key) else { return };
-        // The worker reports the start of an attempt before it has a process.
+        // Ignore the start time of an attempt interrupted without an exit code: the worker reports a start before the process exists.
         let began =
             began.filter(|_| !matches!(end.outcome, AttemptOutcome::Interrupted { exit_code: None, .. }));
         let started = began.is_some()
             || matches!(task.place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
-        // A lost attempt that reports a late result was already counted when it started.
+        // Do not count the start of a lost attempt that reports a late result: its start was already counted.
         let newly = began.is_some() && task.ending != Some(Ending::Lost);
         let grows_to = self.grows_to(key, &end.outcome).filter(|_| !self.runs_once(task));
         let verdict = match self.judge_gang(task, &end.outcome) {
@@ -198,7 +198,7 @@ impl Cluster {
             if may_have_run && matches!(verdict, Verdict::Again { .. }) && self.runs_once(task) {
                 return self.fail_interrupted(step, key, began, end.at, cause);
             }
-            // A task may exit by itself when it is asked to end, or when another of its nodes is lost.
+            // An exit can also be an interruption: a task may exit by itself when asked to end, or when another of its nodes is lost.
             let is_interrupted = outcome == PastOutcome::Killed
                 || matches!(outcome, PastOutcome::Exited { .. }) && cause != RestartCause::Failed;
             let outcome = match is_interrupted && self.version() >= ClusterVersion::V11 {

@@ -223,7 +223,7 @@ impl Cluster {
         let none = Ok(Outcome::Assigned(Vec::new()));
         let mut nodes = nodes.to_vec();
         if self.is_of_slurm(key) {
-            // Scripts assume that the first name in the sorted host list is the machine that runs the script and rank 0.
+            // Sort by host name: scripts assume that the first host in the sorted list runs the script and rank 0.
             nodes.sort_by_key(|node| Some(hostlist::sort_key(&self.host(self.node(*node)?.host)?.name)));
         }
         let nodes = &nodes[..];
@@ -355,8 +355,8 @@ impl Cluster {
 
 /// Progress and end of subtasks on their nodes.
 impl Cluster {
-    /// Records that the coordination command of these subtasks returned 0. Once it has for all subtasks of a task, sends the task's
-    /// own command to the primary node.
+    /// Records that the coordination command of these subtasks returned 0. Once all subtasks of a task have succeeded, sends the task's own
+    /// command to the primary node.
     pub(in crate::state) fn coordinated(
         &mut self,
         step: &mut Step,
@@ -409,7 +409,7 @@ impl Cluster {
         }
     }
 
-    /// Applies a report that has passed the fence to its subtask.
+    /// Applies a node's report to a subtask. The caller has checked that the attempt is current.
     pub(super) fn report_subtask(&mut self, step: &mut Step, report: &AttemptReport) {
         let Some(subtask) = self.subtasks.get(&report.attempt.task) else { return };
         let (key, now) = (subtask.key, step.now);

@@ -12,7 +12,7 @@ use lote_types::model::{DeallocationOption, NodeKey, RestartCause, TaskKey};
 enum Fate {
     /// The node stays after all, and its runs continue.
     Unchanged,
-    /// A user's action on the node says what happens to the runs.
+    /// A user requested the node change, and this option decides what happens to the runs.
     Chosen(DeallocationOption),
     /// The node cannot work. It must end the runs, and their tasks run elsewhere.
     Recover,
@@ -21,7 +21,7 @@ enum Fate {
 }
 
 impl Fate {
-    /// `leaving` is the option with which the node was asked to leave, if it was.
+    /// Decides what happens to a node's runs. `leaving` is the deallocation option, if the node was asked to leave.
     fn of(work: NodeWork, leaving: Option<DeallocationOption>) -> Fate {
         match work {
             NodeWork::Leaving => leaving.map_or(Fate::Unchanged, Fate::Chosen),
@@ -54,7 +54,7 @@ impl Fate {
 }
 
 impl Cluster {
-    /// Ends the next runs of a node, after the task at `position`. Returns false if the step's work budget ran out.
+    /// Ends a node's next batch of runs, after the task at `position`. Returns false if the step's work budget ran out.
     pub(in crate::state) fn node_slice(
         &mut self,
         step: &mut Step,
@@ -64,7 +64,7 @@ impl Cluster {
     ) -> bool {
         let Some(node) = self.nodes.get(key) else { return true };
         let fate = Fate::of(work, node.asked());
-        // A node that only stops taking tasks still runs preparations and releases.
+        // Keep preparation and release tasks running if the node only has scheduling disabled.
         let ends_chores = fate.interrupts() && !matches!(work, NodeWork::Unscheduled(_));
         if ends_chores && !self.end_chores_of(step, key, work) {
             return false;
@@ -153,11 +153,11 @@ impl Cluster {
             return;
         }
         let running = matches!(task.place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
-        // A multi-node task has no valid late result without its other nodes.
+        // Accept no late result from a multi-node task: the result is not valid without the task's other nodes.
         let late = late && !self.gangs.contains_key(&key);
         let requeued = running && (asked || matches!(task.ending, Some(Ending::Requeue | Ending::Again)));
         if let Some(node) = task.held_by() {
-            // The report of a start may have been lost with the host.
+            // Fail a run-once task even if it was never reported as started: the report may have been lost with the host.
             if self.runs_once(task) {
                 return self.fail_interrupted(step, key, None, step.now, cause);
             }

@@ -74,7 +74,7 @@ impl Run {
         self.is_held && !self.started
     }
 
-    /// Whether the attempt's result would be accepted. After a lease has expired it still is, until the task is assigned again.
+    /// Whether the attempt's result would be accepted. A result is accepted even after the lease expires, until the task is reassigned.
     fn accepts_result(&self) -> bool {
         match self.ending {
             Some(Ending::Closed) => false,
@@ -128,7 +128,7 @@ impl From<&SubtaskRecord> for Run {
             node: Some(subtask.node),
             is_held: subtask.is_out(),
             started: subtask.place != SubtaskPlace::Assigned,
-            // On the primary's node the task itself holds the slot.
+            // Subtask 0 takes no slot, because the task itself holds the slot on the primary node.
             slots: u16::from(subtask.number > 0),
             ending: (subtask.place == SubtaskPlace::Ending).then_some(Ending::Closed),
         }
@@ -148,7 +148,7 @@ impl Cluster {
         self.latest_run(attempt.task).filter(|run| run.attempt == attempt)
     }
 
-    /// Fences a node's message about an attempt: `None` unless the attempt is the latest and was assigned to that node.
+    /// Returns the run only if `attempt` is the latest attempt and was assigned to `node`. Used to reject outdated messages.
     fn run_on(&self, node: NodeKey, attempt: AttemptRef) -> Option<Run> {
         self.run(attempt).filter(|run| run.node == Some(node))
     }

@@ -1,4 +1,4 @@
-//! Stores the attempts of a task that came before its last one. A task that ran once has no such rows.
+//! Stores the earlier attempts of tasks that ran more than once.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -7,7 +7,7 @@ use crate::state::step::Step;
 use lote_types::model::{AttemptOutcome, NodeKey, RestartCause, TaskKey, Timestamp};
 
 impl PastOutcome {
-    /// `None` for an outcome that always completes the task.
+    /// Converts an attempt's outcome to its stored form; `None` for an outcome that always completes the task.
     pub(in crate::state) fn of(outcome: &AttemptOutcome) -> Option<PastOutcome> {
         match outcome {
             AttemptOutcome::Exited { exit_code, .. } => Some(PastOutcome::Exited { exit_code: *exit_code }),
@@ -24,7 +24,7 @@ impl PastOutcome {
         }
     }
 
-    /// `None` if the attempt's command never ran.
+    /// The restart cause for this outcome; `None` if the attempt's command never ran.
     fn cause(&self) -> Option<RestartCause> {
         match self {
             PastOutcome::Exited { .. } => Some(RestartCause::Failed),

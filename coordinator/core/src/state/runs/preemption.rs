@@ -82,10 +82,10 @@ impl Cluster {
         (runs && !is_manager).then_some(Victim { attempt, slots, priority, started: task.started? })
     }
 
-    /// Whether a task of `job` that starts at `started` gives its claim up for the waiting job `waiter`.
+    /// Whether a task of `job` with the start time `started` may be preempted for the waiting job `waiter`.
     ///
-    /// A task with `allowTaskPreemption` gives way to a higher priority in its pool. A preemptible task gives way to a higher priority
-    /// in its account, and to a job that is not preemptible and was already waiting when the task started.
+    /// A task with `allowTaskPreemption` yields to a higher-priority job in its pool. A preemptible task yields to a higher-priority job in
+    /// its account, and to a non-preemptible job that was already waiting when the task started.
     pub fn gives_way(&self, job: JobKey, started: Timestamp, waiter: JobKey) -> bool {
         let Some(job) = self.jobs.get(&job).filter(|job| job.may_be_preempted()) else { return false };
         let Some(waiter) = self.jobs.get(&waiter).filter(|waiter| waiter.may_start()) else { return false };
@@ -114,7 +114,7 @@ impl Cluster {
         jobs.any(|job| job.may_be_preempted())
     }
 
-    /// Requeues the attempts that give way to a waiting job and have run long enough.
+    /// Requeues the attempts that may be preempted for a waiting job and have run for the minimum time.
     pub(in crate::state) fn make_room(
         &mut self,
         step: &mut Step,

@@ -1,6 +1,7 @@
 //! Takes attempts of tasks back from their nodes: to return them to the queue, or to end them for good.
 //!
-//! The state only asks. The task stays on its node until the node confirms the end, so that two attempts never run at once.
+//! A recall is only a request to the node. The task stays on its node until the node confirms the end, so that two attempts never run at
+//! once.
 
 use super::RunKind;
 use super::ends::Completion;
@@ -125,7 +126,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the task's job is from Slurm's commands. Such jobs exist from cluster version 11 on.
+    /// Whether the task's job was submitted by a Slurm command. Such jobs exist from cluster version 11 on.
     pub(super) fn is_of_slurm(&self, task: TaskKey) -> bool {
         self.tasks.get(task).and_then(|task| self.job(task.job)).is_some_and(|job| job.spec.slurm.is_some())
     }
@@ -136,7 +137,7 @@ impl Cluster {
             Some(
                 TaskPlace::Preparing { .. } | TaskPlace::Coordinating { .. } | TaskPlace::Running { .. },
             ) => self.end_task(step, key, end),
-            // The task may already be running, and its output must then show that it was cancelled.
+            // Terminate an assigned Slurm task too: it may already be running, and its output must then show the cancellation.
             Some(TaskPlace::Assigned { .. }) if end == FinalEnd::Ended && self.is_of_slurm(key) => {
                 self.end_task(step, key, end)
             }

@@ -68,7 +68,7 @@ impl Cluster {
         }
     }
 
-    /// Applies a report that has passed the fence to its task. `began` is the attempt's start time, from this or another entry.
+    /// Applies a report on a task's current attempt. `began` is the attempt's start time, from this or another entry of the report.
     fn report_task(
         &mut self,
         step: &mut Step,
@@ -80,7 +80,7 @@ impl Cluster {
         let key = task.key;
         match (task.place, task.ending, &report.end) {
             (_, Some(Ending::Closed), Some(_)) => {
-                // `sacct` shows the run of a job that was cancelled before its start was reported.
+                // Record the start time of a Slurm job that was cancelled before its start was reported, so that `sacct` shows the run.
                 let started = report
                     .started
                     .min(task.ended)

@@ -1,6 +1,6 @@
-//! Counts every new start of a task with its cause, and fails a task that must not run twice. From cluster version 11 on.
+//! Counts task restarts and records their causes, and fails a task that must not run twice. Since cluster version 11.
 //!
-//! The task's own counters are those of the Batch interface, which leave out the faults of machines.
+//! The counters in the task's record are not enough: they follow the Batch API, which omits restarts caused by machine faults.
 
 use super::ends::Completion;
 use super::exits::FinalEnd;
@@ -14,7 +14,7 @@ use lote_types::model::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The earlier runs of one task.
+/// The restart count and latest restart cause of one task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::state) struct Restarts {
     count: u32,
@@ -29,7 +29,7 @@ pub(in crate::state) struct Restarts {
 }
 
 impl Cluster {
-    /// How often the task has started again, or is about to.
+    /// The number of times that the task has restarted, including a pending restart.
     pub fn restart_count(&self, task: &TaskRecord) -> u32 {
         let counted = task.requeue_count.saturating_add(task.retry_count);
         self.restarts.get(&task.key).map_or(counted, |restarts| restarts.count.max(counted))
@@ -44,7 +44,7 @@ impl Cluster {
         self.restarts.get(&task).map(|restarts| restarts.charged_until).unwrap_or_default()
     }
 
-    /// Counts the task's latest attempt, which has run and is followed by another.
+    /// Records a restart: the task's latest attempt has run, and another attempt will follow.
     pub(in crate::state) fn count_restart(&mut self, step: &mut Step, key: TaskKey, cause: RestartCause) {
         let Some(task) = self.tasks.get(key).filter(|_| self.version() >= ClusterVersion::V11) else {
             return;
@@ -61,7 +61,7 @@ impl Cluster {
         self.restarts.insert(key, restarts);
     }
 
-    /// Takes back the count of the task's latest attempt, which has continued after all. Returns whether it had been counted.
+    /// Undoes `count_restart` for an attempt that continued after all. Returns whether a restart had been counted.
     pub(super) fn take_back_restart(&mut self, step: &mut Step, key: TaskKey) -> bool {
         let Some(task) = self.tasks.get(key) else { return false };
         let counted = self.restarts.get_mut(&key).filter(|restarts| restarts.attempt == task.attempt);

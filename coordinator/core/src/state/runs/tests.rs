@@ -1,4 +1,4 @@
-//! The rules that all kinds of run share, tried on each kind.
+//! Tests the rules that tasks, subtasks, and preparation and release tasks share, once for each kind.
 
 use super::{Run, RunKind};
 use crate::scheduling::LaunchBatch;

@@ -1,5 +1,5 @@
 //! The records of all tasks. Most tasks in a cluster have ended, so ended tasks are packed: they take a few dozen bytes instead of
-//! hundreds. Readers do not notice; a change unpacks the task's group.
+//! hundreds. Packing is transparent to readers; a change unpacks the task's group.
 //!
 //! Packing is not part of the replicated state: coordinators may pack different tasks at different times.
 
@@ -10,7 +10,7 @@ use lote_types::model::TaskKey;
 use std::borrow::Borrow;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Most groups that may stay unpacked after being read.
+/// Maximum number of groups that may stay unpacked after being read.
 const OPENED_MAX: usize = 256;
 
 impl Counted for Group {
@@ -153,7 +153,7 @@ impl Tasks {
         }
     }
 
-    /// Adds a group's ended tasks to its packed tasks, once they make up half a group or all tasks of a full group have ended.
+    /// Packs a group's ended tasks. Waits until the unpacked ended tasks fill half a group, or all tasks of a full group have ended.
     fn pack(&mut self, group: Group, is_full: bool) {
         let here = || group.keys().filter_map(|key| self.loose.get(key));
         let ended = here().filter(|task| has_ended(task)).count();
@@ -185,7 +185,7 @@ impl Tasks {
         self.from(TaskKey::default())
     }
 
-    /// This task and all later ones.
+    /// Iterates over the tasks in key order, starting at `key`.
     pub fn from(&self, key: TaskKey) -> impl Iterator<Item = &TaskRecord> {
         let group = Group::of(key);
         let packed = self.packed.since_page_of(group).skip_while(move |packed| packed.group < group);

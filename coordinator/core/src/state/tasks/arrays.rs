@@ -212,7 +212,7 @@ impl Arrays {
         stretch.record.set_apart(offset).then_some(stretch.record.first)
     }
 
-    /// Whether an array has no tasks. Relies on all tasks of one array coming before those of the next.
+    /// Whether an array has no tasks. Assumes that the task keys of different arrays do not interleave.
     fn has_none(&self, array: TaskKey) -> bool {
         let next = self.stretches.range((Bound::Included(array), Bound::Unbounded)).next();
         next.is_none_or(|(_, stretch)| stretch.record.array != array)
@@ -390,7 +390,7 @@ impl Cluster {
             {
                 job.dependencies.enter(key, ties.clone());
             }
-            // All tasks of the segment get the same result, because satisfied dependencies reach the newest waiting tasks last.
+            // One `dependent` flag serves the whole segment: its tasks are the newest, so satisfied dependencies reach them last.
             record.dependent = self.place_by_dependencies(step, job_key, key) == TaskPlace::Dependent;
             let task = record.task(&array, offset);
             if let Some(job) = self.jobs.get_mut(&job_key) {

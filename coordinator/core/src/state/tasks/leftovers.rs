@@ -38,7 +38,7 @@ impl Cluster {
             && self.job_on_node(node, job).is_none_or(|job| job.state == JobState::Completed)
     }
 
-    /// The job that a node knows by this id.
+    /// Looks up a job by the id that `node` uses for it.
     pub fn job_on_node(&self, node: NodeKey, id: &str) -> Option<&JobRecord> {
         self.job_by_id(self.node(node)?.account, &JobId::new(id).ok()?)
     }

@@ -19,7 +19,7 @@ impl Group {
         Group(task.0 / GROUP_TASKS)
     }
 
-    /// The keys of its tasks.
+    /// The keys of the group's tasks.
     pub fn keys(self) -> impl Iterator<Item = TaskKey> {
         (self.0 * GROUP_TASKS..(self.0 + 1) * GROUP_TASKS).map(TaskKey)
     }
@@ -43,7 +43,7 @@ fn bit(task: TaskKey) -> u64 {
 }
 
 impl Packed {
-    /// `records` are in the order of their keys.
+    /// Packs `records`, which must be sorted by key.
     pub fn new(group: Group, records: &[TaskRecord]) -> Result<Packed, codec::Error> {
         let (mut bytes, mut has) = (Vec::with_capacity(records.len() * 64), 0);
         // Encode names separately: a longer name would shift the rest of the row and spoil the delta.

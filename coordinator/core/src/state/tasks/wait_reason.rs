@@ -1,4 +1,4 @@
-//! Why tasks wait, in words.
+//! The reasons why tasks wait, and the messages that explain them.
 
 use crate::state::jobs::dependencies::Dependency;
 use crate::state::jobs::start::Obstacle;
@@ -12,7 +12,7 @@ pub enum WaitReason {
     JobNotActive {
         state: JobState,
     },
-    /// A start condition of its job is not met.
+    /// A start condition of the task's job is not met.
     Start(Obstacle),
     /// The task's retry is due at `until`.
     Backoff {
@@ -117,7 +117,7 @@ pub enum WaitReason {
     NoGpuType {
         wanted: String,
     },
-    /// A machine has room. Only the planner knows whether the task may use it (`scheduling::Forecast`).
+    /// A machine has capacity, but the planner decides whether this task may use it (`scheduling::Forecast`).
     InLine,
     /// The workers are too old to report their machines' resources.
     MachineUnknown,
@@ -127,7 +127,7 @@ pub enum WaitReason {
     OldWorkers,
     /// No machine that the job may use can mount its snapshot.
     NoMounts,
-    /// The job could not start on the hosts that take tasks now.
+    /// The job's tasks have failed to start on the hosts that currently accept tasks.
     CannotStart,
     /// The task is about to be assigned.
     Dispatching,
@@ -138,7 +138,7 @@ impl WaitReason {
     pub fn needs_a_change(&self) -> bool {
         match self {
             WaitReason::Dependency { state, .. } => *state == Some(TaskState::Completed),
-            // A pool without nodes may still grow.
+            // An empty pool needs no intervention, because it may still grow.
             WaitReason::NoReadyNode { nodes, disabled, failed, resizing_to } => {
                 *nodes > 0 && disabled + failed >= *nodes && resizing_to.is_none()
             }

@@ -507,7 +507,7 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
             Action::RetryDue { tasks: cluster.all_tasks().map(|task| task.key).chain(chores).collect() }
         }
         31..=33 | 39..=48 => {
-            // Mostly ready tasks, as a dispatcher would choose.
+            // Pick mostly ready tasks, as a dispatcher would.
             let fits = |task: &&TaskRecord| c.is_multiple_of(5) || matches!(task.place, TaskPlace::Ready);
             let tasks = cluster.all_tasks().filter(fits).map(|task| task.key).chain([TaskKey(9_999)]);
             Action::Assign { node, tasks: tasks.skip(usize::from(b % 4)).take(usize::from(c % 6)).collect() }

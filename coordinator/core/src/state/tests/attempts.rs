@@ -1,4 +1,4 @@
-//! Scenarios of `task-execution.md` §19 and its tables §9.1, §15 as far as the core decides them.
+//! Tests the scenarios of `task-execution.md` §19 and its tables §9.1, §15 (only the parts that the state machine decides).
 
 use crate::state::command::{Action, TaskAdd};
 use crate::state::testing::*;
@@ -34,7 +34,7 @@ fn the_end_of_an_attempt_decides_by_table_9_1() {
     let upload = || Some(FailureInfo::server("FileUploadMiscError", "no"));
     let missing = FailureInfo::user("BlobNotFound", "gone");
     let cases = [
-        // outcome, retries, place, exit code, failure code
+        // Columns: outcome, retries, expected task state, exit code, failure code.
         (exited(0), 0, SUCCEEDED, Some(0), None),
         (
             AttemptOutcome::Exited { exit_code: 0, upload: upload().map(Box::new) },

@@ -1,4 +1,4 @@
-//! Scenarios of `task-execution.md` §19.3 as far as the core decides them.
+//! Tests the scenarios of `task-execution.md` §19.3 (only the parts that the state machine decides).
 
 use crate::scheduling::LaunchBatch;
 use crate::state::command::{Action, Condition, NodeChange, ScheduleChange};
@@ -263,7 +263,7 @@ fn the_directory_of_a_preparation_goes_after_its_retention_from_the_end_of_the_j
     assert!(w.take_events().iter().any(is_it));
     assert_eq!(w.cluster.deadlines().next(), None);
     assert_eq!(code(w.act(clean)), RefusalCode::Fenced, "once is enough");
-    // A host that missed the cleanup learns of it when it reports its directories. The release's directory stays until the job is deleted.
+    // A host that missed the cleanup catches up when it reports its directories. The release's directory stays until the job is deleted.
     let kept = [preparation, chore.key, TaskKey(999)];
     assert_eq!(w.cluster.leftovers(host, node, &kept), [preparation, TaskKey(999)]);
     assert_eq!(w.cluster.leftovers(HostKey(99), node, &kept), []);

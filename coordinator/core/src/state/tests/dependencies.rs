@@ -1,4 +1,4 @@
-//! Scenarios of `jobs-and-tasks.md` §13.3 as far as the core decides them, and large dependency fan-outs.
+//! Tests the scenarios of `jobs-and-tasks.md` §13.3 (only the parts that the state machine decides), and large dependency fan-outs.
 
 use crate::state::command::TaskAdd;
 use crate::state::command::{Action, Condition, CursorKey};

@@ -1,4 +1,5 @@
-//! Scenarios of `task-execution.md` §19.4 and other cases of multi-instance tasks, as far as the core decides them.
+//! Tests the scenarios of `task-execution.md` §19.4 and other cases of multi-instance tasks (only the parts that the state machine
+//! decides).
 
 use crate::state::command::{Action, NodeChange, TaskAdd};
 use crate::state::invariants::Watch;
@@ -159,7 +160,7 @@ fn spec_e_m3_it_waits_for_as_many_empty_nodes_as_it_needs() {
     assert!(assign(&mut w, task, &nodes).is_some());
     let more = w.gang("j", task_add("more"), 5);
     assert_eq!(w.cluster.explain_task(more), Some(WaitReason::TooFewNodes { needs: 5, nodes: 4 }));
-    // No other task is assigned to its nodes, not even as a prefetch.
+    // No other task is assigned to the multi-node task's nodes, not even as a prefetch.
     let late = w.task("j", "late");
     assert_eq!(nodes.iter().flat_map(|node| w.assign(*node, &[late])).count(), 0);
     check(&w);

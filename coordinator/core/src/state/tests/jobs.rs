@@ -1,4 +1,4 @@
-//! Scenarios of `jobs-and-tasks.md` §13.1 as far as the core decides them.
+//! Tests the scenarios of `jobs-and-tasks.md` §13.1 (only the parts that the state machine decides).
 
 use crate::state::command::{Action, Condition, TaskAdd};
 use crate::state::testing::*;
@@ -93,7 +93,7 @@ fn spec_j_j7_disable_wait_lets_running_tasks_finish() {
     w.job("j", "p");
     let (a, b) = (w.task("j", "a"), w.task("j", "b"));
     let run = w.run(node, a);
-    // B was prefetched; it must be given back.
+    // Prefetch task B, which the node must later return.
     w.assign(node, &[b]);
     w.disable("j", DisableTasks::Wait).unwrap();
     w.obey();

@@ -1,4 +1,4 @@
-//! Scenarios of the specs as far as the core decides them; named after their rows.
+//! Tests the state machine against the scenarios in the behaviour specs. Each test is named after its scenario's table row.
 
 mod applications;
 mod arrays;

@@ -1,4 +1,4 @@
-//! Scenarios of `pools-and-nodes.md` §19 as far as the core decides them.
+//! Tests the scenarios of `pools-and-nodes.md` §19 (only the parts that the state machine decides).
 
 use crate::state::command::{Action, Condition};
 use crate::state::testing::*;

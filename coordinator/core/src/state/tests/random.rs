@@ -47,7 +47,7 @@ proptest! {
 
 #[test]
 fn random_histories_reach_the_interesting_places() {
-    // A generator that only ever got refusals would prove nothing.
+    // Check that the random commands make progress: a generator whose commands are all refused would prove nothing.
     let mut next = numbers(7);
     let mut reached: BTreeMap<&str, BTreeSet<(u32, TaskKey)>> = BTreeMap::new();
     let goals = [

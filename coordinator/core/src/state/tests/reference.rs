@@ -64,7 +64,7 @@ struct ModelTask {
 struct Model {
     job: JobState,
     reason: Option<String>,
-    /// The option of the disable in progress.
+    /// How the pending job disable treats running tasks.
     disabling: DisableTasks,
     ends_when_done: bool,
     acts_on_exits: bool,
@@ -234,7 +234,7 @@ impl StateAndModel {
         };
         let mut both = StateAndModel { w, node, model, told: Vec::new() };
         if ends_when_done {
-            // A job without tasks would end at once.
+            // Add a first task, because a job without tasks would end at once.
             both.add("c", TaskTies::default(), 0);
             let patch =
                 JobPatch { on_all_tasks_complete: Some(AllTasksAction::TerminateJob), ..JobPatch::default() };

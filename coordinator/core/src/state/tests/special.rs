@@ -1,4 +1,4 @@
-//! Scenarios of `jobs-and-tasks.md` §13.4 and §13.5 on managers and auto pools, as far as the core decides them.
+//! Tests the scenarios of `jobs-and-tasks.md` §13.4 and §13.5 on managers and auto pools (only the parts that the state machine decides).
 
 use crate::state::command::{Action, Condition, PackageChange, ScheduleChange};
 use crate::state::testing::*;
@@ -197,7 +197,7 @@ fn spec_j_s10_s11_a_pool_lives_as_long_as_its_job_unless_it_is_kept() {
         w.delete("j").unwrap();
         w.obey();
         assert_eq!(w.cluster.pool_by_id(ACCOUNT, &pool).is_some(), keep);
-        // The same holds for a job that is deleted without being terminated first.
+        // The auto pool is also deleted if its job is deleted without being terminated first.
         let other = pool_of(&w, "k");
         w.delete("k").unwrap();
         w.obey();

@@ -1,4 +1,4 @@
-//! Hold, begin time and dependencies, each by itself and together; and retries that belong to their job.
+//! Tests start conditions (hold, begin time and dependencies), separately and combined, and job retries.
 
 use crate::leader::due;
 use crate::state::command::{FirstTasks, SteppedRange, TaskArray, WholeJob};

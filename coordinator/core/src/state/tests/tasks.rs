@@ -1,4 +1,4 @@
-//! Scenarios of `jobs-and-tasks.md` §13.2 and §13.4 as far as the core decides them.
+//! Tests the scenarios of `jobs-and-tasks.md` §13.2 and §13.4 (only the parts that the state machine decides).
 
 use crate::state::command::{Action, Condition, TaskAdd};
 use crate::state::testing::*;
@@ -141,7 +141,7 @@ fn spec_j_t7_tasks_capture_the_retry_count_of_their_job() {
     let b = w.task("j", "b");
     let count = |task| w.record(task).constraints.max_retry_count;
     assert_eq!((count(a), count(b)), (1, 5));
-    // The captured count also limits the actual retries.
+    // The retry limit that the task copied from its job also limits the actual retries.
     attempt(&mut w, node, a, 1);
     attempt(&mut w, node, a, 1);
     assert_eq!((w.record(a).place, w.record(a).retry_count), (FAILED, 1));

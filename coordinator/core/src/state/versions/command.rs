@@ -205,7 +205,7 @@ fn to_released(action: Action) -> Option<released::Action> {
     }))
 }
 
-/// Converts attempt details to the list of one old-format command; `None` if they mix kinds or include a kind that it lacks.
+/// Converts attempt details to the list of one old-format command; `None` if they mix kinds or include a kind that the old format lacks.
 fn one_list(attempts: &[(AttemptRef, AttemptFacts)]) -> Option<FactList> {
     if attempts.iter().any(|(_, facts)| facts.others.is_some()) {
         return None;

@@ -11,7 +11,7 @@ fn raise(w: &mut World, to: ClusterVersion) {
     w.ok(Action::VersionRaise { to, witnesses: Vec::new() });
 }
 
-/// The version byte of each row that holds a spec or a part of one.
+/// The version byte of each row that holds a spec or part of a spec.
 fn spec_rows(w: &World) -> Vec<(Table, u8)> {
     use Table::*;
     let tables = [
@@ -37,7 +37,7 @@ fn with_token(id: &str) -> TaskAdd {
     task
 }
 
-/// A pool, a job with a task, and a schedule that has made no job yet, each with all of its released rows.
+/// Creates a pool, a job with a task, and a schedule without jobs, each stored with all rows of the older releases' format.
 fn released_world() -> World {
     let mut w = World::unsaid();
     raise(&mut w, ClusterVersion::V9);
@@ -154,7 +154,7 @@ fn a_command_that_is_nested_too_deeply_is_an_error() {
 
 #[test]
 fn the_largest_commands_of_the_release_still_fit() {
-    // As text each of these characters takes six bytes.
+    // Use a control character, which takes six bytes in JSON, so that the command fits only in the old format.
     let text = "\u{1}".repeat(SIZE_MAX as usize - 200);
     let mut task = task_add("t");
     task.spec.command_line.clone_from(&text);

@@ -35,7 +35,7 @@ pub(super) fn assign(cluster: &Cluster, accepting: &[NodeKey], a: u16, b: u16) -
 
 /// Reports that a coordination command exited with code 0.
 pub(super) fn coordinated(cluster: &Cluster, node: NodeKey, b: u16) -> Action {
-    // Mostly pick a subtask that has not reported this yet.
+    // Mostly pick a subtask that has not reported its coordination yet.
     let open = |subtask: &&SubtaskRecord| {
         matches!(subtask.place, SubtaskPlace::Assigned | SubtaskPlace::Running) || b.is_multiple_of(9)
     };

@@ -10,7 +10,7 @@ use lote_types::spec::*;
 const UNTIL: [Until; 6] =
     [Until::Started, Until::Succeeded, Until::Failed, Until::Ended, Until::Each, Until::Each];
 
-/// Mostly the id of a task that the job has.
+/// Picks a task id, usually of a task that exists in the job.
 fn task_of(cluster: &Cluster, job: &JobId, n: u16) -> TaskId {
     let tasks = cluster.job_by_id(ACCOUNT, job).into_iter().flat_map(|job| cluster.tasks_of(job.key, None));
     tasks.take(usize::from(n % 4) + 1).last().map_or_else(|| task_id(&names(n)), |task| task.id.clone())
