@@ -325,7 +325,7 @@ pub(super) struct Job {
     pub open_chores: BTreeSet<TaskKey>,
     /// Nodes on which the job's release task has to run.
     pub owed_releases: BTreeSet<NodeKey>,
-    /// The job's total run and wait times. The next field holds the duration of each task's earlier attempts.
+    /// The job's total run and wait times. `past_times` holds the duration of each task's earlier attempts.
     pub times: Times,
     pub past_times: BTreeMap<TaskKey, u64>,
     /// Usage by all tasks that the job has ever had.

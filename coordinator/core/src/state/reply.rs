@@ -38,7 +38,7 @@ pub enum Outcome {
     Continued {
         more: bool,
     },
-    /// The version of the changed blob or container.
+    /// The version of the changed blob, or the block set's generation after a block was staged.
     Blob(Version),
     /// A member was admitted. `member` is the Raft id if the member is a coordinator.
     MemberAdmitted {

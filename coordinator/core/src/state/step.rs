@@ -33,7 +33,7 @@ pub(super) struct Step<'a> {
     pub managers: Marks<JobKey>,
     /// Jobs with a newly satisfied dependency that tasks wait for.
     pub deliveries: Marks<JobKey>,
-    /// Tasks whose per-task start conditions must be rechecked (`jobs::gates`). The next field lists jobs that recheck all their tasks.
+    /// Tasks whose per-task start conditions must be rechecked (`jobs::gates`). `gated_jobs` does the same for whole jobs.
     pub gates: Marks<TaskKey>,
     pub gated_jobs: Marks<JobKey>,
     pub schedules: Marks<ScheduleKey>,

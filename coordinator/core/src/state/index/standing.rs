@@ -131,7 +131,7 @@ impl Job {
                 if class.is_empty() {
                     self.ready.remove(&standing.slots);
                 }
-                // Replace the empty B-tree to free its root node, which would otherwise stay allocated as long as the job is stored.
+                // Clear the empty B-tree to free its root node, which would otherwise stay allocated as long as the job is stored.
                 if self.ready.is_empty() {
                     self.ready.clear();
                 }

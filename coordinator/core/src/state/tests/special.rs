@@ -197,7 +197,7 @@ fn spec_j_s10_s11_a_pool_lives_as_long_as_its_job_unless_it_is_kept() {
         w.delete("j").unwrap();
         w.obey();
         assert_eq!(w.cluster.pool_by_id(ACCOUNT, &pool).is_some(), keep);
-        // The auto pool is also deleted if its job is deleted without being terminated first.
+        // Deleting a job without terminating it first also deletes its auto pool, unless `keepAlive` is set.
         let other = pool_of(&w, "k");
         w.delete("k").unwrap();
         w.obey();
