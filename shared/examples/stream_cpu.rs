@@ -1,4 +1,4 @@
-//! CPU seconds of bulk bytes through a stream of the cluster's network, beside plain TCP with the same pieces at the same pace.
+//! Compares the CPU cost of a bulk transfer over a cluster stream with plain TCP, at the same write size and rate.
 //!
 //! ```sh
 //! cargo run --release -p lote-shared --example stream_cpu -- [MIB] [MIB_PER_SECOND]
@@ -50,7 +50,7 @@ async fn network() -> Network {
     Network::start(Config::new(Identity::ephemeral(), vec![listen])).await.expect("a network")
 }
 
-/// CPU seconds until all bytes have arrived.
+/// Transfers the bytes, and returns the CPU seconds used.
 async fn pump(
     mut to: impl AsyncWrite + Unpin + Send + 'static,
     mut from: impl AsyncRead + Unpin + Send + 'static,
@@ -77,7 +77,7 @@ async fn pump(
     cpu_seconds() - before
 }
 
-/// Of this process so far, in steps of 10 ms.
+/// Returns the CPU time that this process has used, with a resolution of 10 ms.
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux");
     let fields: Vec<&str> = stat.rsplit_once(')').expect("the name ends").1.split_whitespace().collect();

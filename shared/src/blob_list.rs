@@ -8,12 +8,12 @@ use quick_xml::events::Event;
 /// The maximum nesting depth of XML elements; a valid listing has five levels.
 const DEPTH_MAX: usize = 16;
 
-/// A blob, or a container, for which only the name is set.
+/// A listed blob or container. For a container only the name is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Entry {
     pub name: String,
     pub length: u64,
-    /// Base64; empty if the storage does not know it.
+    /// The blob's MD5 hash in Base64; empty if unknown.
     pub md5: String,
 }
 
@@ -80,7 +80,7 @@ pub fn read(xml: &str) -> Result<Page, Error> {
                         }
                         page.entries.push(std::mem::take(&mut entry));
                     }
-                    // A common name prefix, in a listing that was requested with a delimiter.
+                    // Skip a common name prefix, which appears in listings that were requested with a delimiter.
                     ["Blobs", _] => entry = Entry::default(),
                     ["NextMarker"] => {
                         page.next = Some(text.trim().to_owned()).filter(|next| !next.is_empty());
@@ -95,7 +95,7 @@ pub fn read(xml: &str) -> Result<Page, Error> {
     if path.is_empty() { Ok(page) } else { Err(wrong("it ends in the middle")) }
 }
 
-/// Names that XML cannot hold are percent-encoded.
+/// Decodes a blob's name. Names that XML cannot represent are percent-encoded.
 fn named(text: &str, is_encoded: bool) -> Result<String, Error> {
     if !is_encoded {
         return Ok(text.to_owned());

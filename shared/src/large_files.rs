@@ -22,12 +22,12 @@ impl std::fmt::Display for Large {
     }
 }
 
-/// The largest files below a folder and on its disk, the largest first. Links are not followed.
+/// Returns the largest files below a folder, largest first. Stays on the folder's file system, and follows no links.
 pub fn below(folder: &Path, count: usize) -> Vec<Large> {
     below_but(folder, count, &|_| false)
 }
 
-/// As [`below`], without the folders that are left out.
+/// Like [`below`], but skips the folders for which `is_left_out` returns true.
 pub fn below_but(folder: &Path, count: usize, is_left_out: &dyn Fn(&Path) -> bool) -> Vec<Large> {
     let mut found = BTreeSet::new();
     walk(folder, is_left_out, |file| {

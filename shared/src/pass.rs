@@ -6,7 +6,7 @@
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The name of a worker's socket for passes, next to that of [`crate::voucher`].
+/// The name of a worker's socket for passes, which is in the same folder as the socket of [`crate::voucher`].
 pub fn socket_of_people(peer: &str) -> String {
     format!("{peer}{SOCKET_END}")
 }
@@ -14,16 +14,17 @@ pub fn socket_of_people(peer: &str) -> String {
 pub const SOCKET_END: &str = ".people";
 /// The maximum size of a request, in bytes.
 pub const WISH_MAX: usize = 4 * 1024;
-/// Longest answer.
+/// The maximum size of an answer, in bytes.
 pub const ANSWER_MAX: usize = 64 * 1024;
 
 /// A program's request, sent as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Wish {
-    /// A pass for some hours, for programs of this machine. `account`: an account other than the first, if it lists the user.
+    /// Requests a pass for programs on this machine, valid for some hours. `account` selects an account other than the cluster's first;
+    /// that account must list the user.
     Pass { account: Option<String> },
-    /// A pass that also works on other machines, valid for `seconds`.
+    /// Requests a pass that is valid for `seconds`, and also works on other machines.
     Login { account: Option<String>, seconds: u64 },
     /// Revokes all of the user's logins.
     Logout,
@@ -38,7 +39,7 @@ pub struct Pass {
     pub cluster: String,
     pub token: String,
     pub expires: Timestamp,
-    /// The coordinator that issued the pass comes first.
+    /// The coordinators' URLs, starting with the coordinator that issued the pass.
     pub coordinators: Vec<Interfaces>,
     /// The SHA-256 hash of the CA certificate for HTTPS, in hexadecimal; `None` without HTTPS.
     pub authority: Option<String>,

@@ -10,7 +10,7 @@ use std::path::Path;
 /// The maximum plausible size of a CA bundle.
 const BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// Writes the file, for everybody to read. `authority` is in PEM.
+/// Writes the CA bundle as a world-readable file. `authority` is the cluster's CA certificate in PEM format.
 pub fn write(path: &Path, authority: &str) -> io::Result<()> {
     let known = openssl_probe::probe().cert_file.filter(|known| known != path);
     let is_list = |known: &Path| fs::metadata(known).is_ok_and(|facts| facts.len() <= BYTES_MAX);
@@ -18,7 +18,7 @@ pub fn write(path: &Path, authority: &str) -> io::Result<()> {
         Some(known) => String::from_utf8_lossy(&fs::read(known)?).into_owned(),
         None => String::new(),
     };
-    // The user's variables may point to a bundle that already has the cluster's CA.
+    // Add the cluster's CA only if it is missing: the user's variables may point to a bundle that already has it.
     if !text.contains(authority.trim()) {
         if !text.is_empty() && !text.ends_with('\n') {
             text.push('\n');
@@ -31,7 +31,7 @@ pub fn write(path: &Path, authority: &str) -> io::Result<()> {
     fs::rename(new, path)
 }
 
-/// The variables by which programs find the bundle: Python's requests, Node.js, and whatever uses OpenSSL or looks where it does (Go, .NET,
+/// The variables by which programs find the bundle: Python's requests, Node.js, and programs that follow OpenSSL's convention (Go, .NET,
 /// Python's ssl, curl).
 pub fn variables(path: &Path) -> [(&'static str, String); 3] {
     ["REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "SSL_CERT_FILE"]

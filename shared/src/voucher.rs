@@ -8,10 +8,10 @@ use crate::network::{Identity, PeerId};
 use lote_types::model::{Person, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Where the sockets of workers are, each named by its peer id.
+/// The folder of the workers' sockets. Each socket is named after its worker's peer id.
 pub const SOCKETS: &str = "/run/lote";
 
-/// The name of the socket that is for root alone. Only workers of a `lote up` that root runs have one.
+/// The name of the socket that only root may use. It exists only for the workers of a `lote up` that root runs.
 pub fn socket_of_root(peer: &str) -> String {
     format!("{peer}.root")
 }
@@ -49,7 +49,7 @@ fn statement(person: &Person, until: Timestamp, request: &[u8; 32]) -> String {
 }
 
 impl Voucher {
-    /// `request`: the BLAKE3 hash of the request.
+    /// Signs a voucher for `person`. `request` is the BLAKE3 hash of the request.
     pub fn sign(
         identity: &Identity,
         person: Person,
@@ -62,8 +62,8 @@ impl Voucher {
         Ok(Voucher { peer, public_key, person, until, signature })
     }
 
-    /// Checks everything but whether the worker is a member. `is_alone`: no other machine can join the cluster, so this machine's root user
-    /// is root on all workers.
+    /// Verifies the voucher; the caller must check that the worker is a member. `is_alone` means that no other machine can join the
+    /// cluster, so this machine's root user is root on all workers.
     pub fn check(&self, now: Timestamp, request: &[u8], is_alone: bool) -> Result<(), Refused> {
         let text = statement(&self.person, self.until, blake3::hash(request).as_bytes());
         let is_signed = self

@@ -1,23 +1,23 @@
 //! Requests that select jobs, to list them or to cancel them.
 //!
-//! A coordinator refuses members that it does not know, since an ignored condition would select too many jobs.
+//! A coordinator refuses unknown fields, since an ignored condition would select too many jobs.
 
 use crate::views::JobStatus;
 use serde::{Deserialize, Serialize};
 
-/// `GET`, with a [`JobQuery`] as JSON in the parameter `query`; the answer is a [`JobPage`](crate::views::JobPage).
+/// Lists jobs. Takes a `GET` with a [`JobQuery`] as JSON in the parameter `query`, and returns a [`JobPage`](crate::views::JobPage).
 pub const JOBS_PATH: &str = "/lote/queue/jobs";
-/// `POST`, with a [`Cancellation`]; the answer is [`Cancelled`].
+/// Cancels jobs. Takes a `POST` with a [`Cancellation`], and returns [`Cancelled`].
 pub const CANCEL_PATH: &str = "/lote/queue/cancel";
 
-/// A job must meet every condition. An empty list is no condition; otherwise one of its entries must match.
+/// Selects the jobs that match every field. An empty list matches all jobs; otherwise one of its entries must match.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct JobFilter {
     /// A job may match either `numbers` or `ids`. Entries that name no job are ignored. A task's number selects its array.
     pub numbers: Vec<u64>,
     pub ids: Vec<String>,
-    /// The job's owner or, for a job of the account itself, the user who called `sbatch`.
+    /// Matches the job's owner. If the account itself owns the job, matches the user who called `sbatch`.
     pub users: Vec<String>,
     /// If set, every job that the account itself owns also matches `users`.
     pub with_unowned: bool,
@@ -69,12 +69,12 @@ pub enum TaskDetail {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cursor {
-    /// A search goes through one index for each name or user of the filter.
+    /// The job index that is being scanned. A search scans one index for each name or user in the filter.
     pub index: usize,
     /// The job's end time and number: its key in the index.
     pub end: u64,
     pub job: u32,
-    /// The last task that was looked at, if the job has more.
+    /// The last task that was scanned, if the page ended in the middle of a job.
     pub task: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Requests about a job's folder: which machines have it, and which results have come back to it.
+//! Requests about a job's folder: which machines have it, and which results have been written back to it.
 
 use lote_types::model::{HostChoice, HostKey, TaskId, Timestamp};
 use lote_types::protocol::folder::{Delivery, Sight};
@@ -6,20 +6,20 @@ use lote_types::spec::JobDependency;
 use lote_types::spec::folder::{Awaited, Snapshot};
 use serde::{Deserialize, Serialize};
 
-/// `POST`, with a [`Look`] and perhaps a voucher; the answer is [`Sights`].
+/// Checks which hosts see a folder. Takes a `POST` with a [`Look`] and an optional voucher, and returns [`Sights`].
 pub const LOOK_PATH: &str = "/lote/folders/look";
 
-/// `GET`, with the name of the last known result as `after`; the answer is [`Results`].
+/// The path that lists a job's [`Results`]. A `GET` passes the name of the last known result in the parameter `after`.
 pub fn results_path(job: &str) -> String {
     format!("/lote/jobs/{job}/folder")
 }
 
-/// With the parameter `name`. `GET` gives the result's tree, and `POST` records a [`Delivery`] of it.
+/// The path of one result, selected by the parameter `name`. `GET` returns the result's tree, and `POST` records its [`Delivery`].
 pub fn result_path(job: &str) -> String {
     format!("/lote/jobs/{job}/folder/result")
 }
 
-/// Asks the hosts that a new job may use whether they see a file that the client has put into the job's folder.
+/// Asks a new job's candidate hosts whether they see the marker file that the client has put into the job's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Look {
@@ -38,7 +38,7 @@ pub struct Look {
 #[serde(rename_all = "camelCase", default)]
 pub struct Sights {
     pub hosts: Vec<HostSight>,
-    /// The other fields are those of a [`Snapshot`]. There is no container until the cluster is upgraded.
+    /// This and the following fields are values for the job's [`Snapshot`]. `container` is `None` until the cluster is upgraded.
     pub container: Option<String>,
     pub now: Timestamp,
     pub courier: Option<HostKey>,
@@ -61,15 +61,15 @@ pub struct HostSight {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Results {
-    /// `None` if the job runs in place.
+    /// `None` if the job runs directly in the submitter's folder.
     pub snapshot: Option<Snapshot>,
-    /// A worker is writing results back, or a task that has ended is storing its result. The list is then empty.
+    /// A worker is writing results back, or a task that has ended is storing its result. `results` is then empty.
     pub is_busy: bool,
     /// The ids of the job's first run and its retries, if one of them has a snapshot. Each has its own results.
     pub runs: Vec<String>,
     pub results: Vec<TaskResult>,
     pub has_more: bool,
-    /// False for an operator who asks about a person's job.
+    /// Whether the job belongs to the caller. False for an operator who asks about a person's job.
     pub is_callers: bool,
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// `job` is the job's id, encoded for a path.
+/// Returns the path for changing a job's labels. `job` is the URL-encoded job id.
 pub fn path(job: &str) -> String {
     format!("/lote/jobs/{job}/label")
 }
@@ -12,7 +12,7 @@ pub fn script_path(job: &str) -> String {
     format!("/lote/jobs/{job}/script")
 }
 
-/// `None` removes the label.
+/// A new value for one Slurm option of a job. A value of `None` removes the option.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Label {

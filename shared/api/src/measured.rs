@@ -16,7 +16,7 @@ pub struct MachineUse {
 }
 
 impl MachineUse {
-    /// One line for the processes, and one for each GPU.
+    /// Formats the usage as one line for the processes and one line for each GPU.
     pub fn lines(&self) -> Vec<String> {
         let machine = &self.machine;
         let Some(LiveUse { cpu_percent, memory_mib, gpus, .. }) = &self.used else {
@@ -47,11 +47,11 @@ fn cores(percent: u64) -> String {
 #[serde(rename_all = "camelCase", default)]
 pub struct JobUse {
     pub asked: Resources,
-    /// Task counts: ended, included in the figures, and with figures still to arrive.
+    /// The numbers of tasks that have ended, that were measured, and whose measurements have not arrived yet.
     pub ended: u64,
     pub measured: u64,
     pub awaited: u64,
-    /// Summed over the measured tasks. A multi-node task counts with its first machine.
+    /// The total run time of the measured tasks. For a multi-node task only the first machine is counted.
     pub run_ms: u64,
     pub cpu_ms: u64,
     /// The memory of the largest process; `None` if all processes were too small to measure.

@@ -23,7 +23,7 @@ pub struct PersonView {
 pub struct Removal {
     /// False if the name has never signed in, which may be a typing error.
     pub has_signed_in: bool,
-    /// Logins and signed-in browsers.
+    /// The number of revoked logins and browser sessions.
     pub logins: usize,
     pub schedules: usize,
     pub jobs: usize,

@@ -8,27 +8,27 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Retry {
-    /// The job's id once more, so that a voucher for this request covers it.
+    /// Repeats the job id from the path, so that the signature over the request (the voucher) covers the id.
     pub job: String,
     pub which: Which,
-    /// Only the tasks that this run submitted: one of [`Retried::parts`].
+    /// Limits the retry to the tasks that this run submitted. The value is an entry of [`Retried::parts`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part: Option<String>,
     /// Runs the tasks in a separate job with this id, whose results do not count for the original job.
     pub id: Option<String>,
     /// Files that have changed since the first run.
     pub files: Option<NewFiles>,
-    /// The folder as it is now, for a job that runs in a snapshot.
+    /// A new snapshot of the folder, for a job that runs in a snapshot.
     pub snapshot: Option<Snapshot>,
-    /// The caller's Unix user id. It only decides whether tasks are another person's when no worker vouches for the caller.
+    /// The caller's Unix user id. Used only without a voucher, to decide whether the tasks belong to another person.
     pub user: Option<u32>,
-    /// Runs the commands of another person too, as the caller.
+    /// Allows retrying another person's tasks, which then run as the caller.
     pub as_me: bool,
-    /// Only finds the tasks.
+    /// Finds the tasks without running them.
     pub dry_run: bool,
 }
 
-/// The tasks that run again, each judged by its latest run.
+/// Selects the tasks to retry, based on the latest run of each task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Which {
@@ -44,7 +44,7 @@ pub enum Which {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewFiles {
-    /// Replaces the container with the files that were sent for the job.
+    /// The container with the new files, which replaces the job's original container.
     pub container: String,
     /// The new hashes, for tasks that check their files.
     pub sums: Option<FileSums>,
@@ -70,7 +70,7 @@ pub struct Retried {
 }
 
 impl Retried {
-    /// Sentences about the jobs that were skipped because of this one.
+    /// Returns messages for the user about the dependent jobs that were skipped.
     pub fn notes(&self) -> Vec<String> {
         let waiting = Some(self.waiting_again.join(", ")).filter(|jobs| !jobs.is_empty());
         let waiting = waiting.map(|jobs| format!("these jobs were skipped and wait again: {jobs}"));
@@ -86,7 +86,7 @@ impl Retried {
 pub struct Runs {
     /// The ids of the retries, the oldest first.
     pub retries: Vec<String>,
-    /// The run that stands for the job: the latest that has not ended, or else the latest.
+    /// The run that represents the job: the latest unfinished run, or the latest run if all have ended.
     pub current: String,
     /// The state and terminate reason of the job as a whole, in the words of the Batch interface.
     pub state: String,

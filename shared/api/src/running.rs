@@ -1,4 +1,4 @@
-//! Requests to running tasks. The ids in paths are encoded.
+//! Requests to running tasks. The ids in paths are URL-encoded.
 
 use lote_types::model::SignalTarget;
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,6 @@ pub struct Signal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Signalled {
-    /// False if the signal was for steps, and none of them runs.
+    /// False if the signal targeted `srun` steps and no such step is running.
     pub is_sent: bool,
 }

@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
 
 pub const PATH: &str = "/lote/submissions";
 
-/// A range with more numbers is stored once, as an array.
+/// A range with more tasks than this is stored as one array instead of as separate tasks.
 const FEW_MAX: u64 = 100;
 /// Maximum number of tasks in one request that are stored one by one.
 pub const SINGLE_TASKS_MAX: u64 = 5_000;
-/// Maximum size of the list in one request. The request's limit is 1 MiB, and a voucher quotes the request once more.
+/// Maximum size of the task list in one request. The whole request must fit into 1 MiB, also when it is quoted again for a voucher.
 const LIST_BYTES_MAX: usize = 150_000;
 
 /// The coordinator sets the job's number and owner, and the user that its tasks run as. A request can set none of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Submission {
-    /// Chosen by the client. A caller who repeats a request with its key within ten minutes gets the first answer, and no second job.
+    /// An idempotency key, chosen by the client. Repeating a request within ten minutes returns the first answer and creates no second job.
     pub key: String,
-    /// Checks the job and gives the same refusals, but creates nothing.
+    /// Validates the job like a real submission, but creates nothing.
     pub dry_run: bool,
     pub id: String,
     /// A display name, which need not be unique.
@@ -35,9 +35,9 @@ pub struct Submission {
     pub tasks: Tasks,
     /// The job exists, and this request only adds tasks to it ([`Submission::into_requests`]).
     pub continues: bool,
-    /// A later request adds more tasks, so the job does not end with these.
+    /// A later request adds more tasks, so the job does not end when this request's tasks have ended.
     pub has_more: bool,
-    /// The tasks become a part of an earlier job; `id` is then that of [`NextRun`].
+    /// Adds the tasks to an earlier job. `id` must then be the id from [`NextRun`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resumes: Option<Resume>,
 
@@ -73,7 +73,7 @@ pub struct Submission {
     pub if_cut_off: Option<IfCutOff>,
     /// A task that may have started fails instead of starting again.
     pub no_requeue: bool,
-    /// With a voucher: the tasks need no files of their person, so they may run under their owner's numeric id instead.
+    /// Applies only with a voucher: the tasks do not need the submitter's files, so they may run under their owner's numeric id instead.
     pub is_person_optional: bool,
     pub notification: Option<Notification>,
     pub keep: bool,
@@ -169,7 +169,7 @@ pub struct Receipt {
     pub number: u64,
     /// The tasks of an array that the cluster is still adding by itself.
     pub tasks_to_come: u64,
-    /// Sentences for the user about a job that was accepted.
+    /// Warnings to show to the user although the job was accepted.
     pub warnings: Vec<String>,
 }
 
@@ -194,7 +194,7 @@ impl Submission {
         matches!(self.tasks, Tasks::Numbers { width: 0, .. }) && self.nodes() == 1 && range.count() > FEW_MAX
     }
 
-    /// Returns the requests that submit the job: one, unless it has more tasks than one request may have.
+    /// Splits the submission into several requests if its tasks do not fit into one request.
     pub fn into_requests(mut self) -> impl Iterator<Item = Submission> {
         let parts = match &mut self.tasks {
             Tasks::One => vec![Tasks::One],

@@ -34,7 +34,7 @@ pub struct TaskRow {
 }
 
 impl TaskRow {
-    /// The input of an array's task is its number.
+    /// Returns the task's input, or else its id: the input of an array task is its number.
     pub fn input_or_id(&self) -> &str {
         self.input.as_deref().unwrap_or(&self.id)
     }
@@ -64,7 +64,7 @@ impl TaskStatus {
         }
     }
 
-    /// The name of the state in text for people.
+    /// The human-readable name of the state.
     pub fn word(self) -> &'static str {
         match self {
             TaskStatus::Waiting => "waiting",

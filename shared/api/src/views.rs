@@ -18,7 +18,7 @@ pub struct JobPage {
     /// The cluster's time.
     pub now: u64,
     pub jobs: Vec<JobView>,
-    /// The first job is the last of the page before, with more of its tasks.
+    /// Whether this page starts with further tasks of the previous page's last job.
     pub continues: bool,
     /// Where the next page begins; `None` on the last page.
     pub next: Option<Cursor>,
@@ -33,7 +33,7 @@ pub struct JobList {
 }
 
 impl JobList {
-    /// Adds a page, and returns where the next one begins. A job that ended between two pages comes twice; the later view counts.
+    /// Adds a page, and returns the next page's cursor. A job that ended between two pages appears twice; the later entry wins.
     pub fn add(&mut self, page: JobPage) -> Option<Cursor> {
         self.now = page.now;
         for (place, mut job) in page.jobs.into_iter().enumerate() {
@@ -76,7 +76,7 @@ impl JobList {
 pub struct JobView {
     pub number: u64,
     pub id: String,
-    /// The id, if the job has no name or the caller may not read the job.
+    /// The job's name. Falls back to the id if the job has no name or the caller may not read the job.
     pub name: String,
     /// `None` if the account itself owns the job.
     pub owner: Option<String>,
@@ -96,9 +96,9 @@ pub struct JobView {
     pub limits: Vec<String>,
     /// The numbers of the jobs that this job waits for.
     pub after: Vec<u64>,
-    /// When the machines that are reserved for the job are free, or else the time before which it may not start.
+    /// The time when the job's reserved machines become free. Without a reservation, the job's earliest allowed start.
     pub starts_at: Option<u64>,
-    /// Whether another job of its pool has reserved machines, and this job has not.
+    /// Whether another job in the pool has a reservation of machines while this job has no reservation.
     pub is_behind: bool,
     /// Whether the job was submitted with `--no-requeue`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -144,7 +144,7 @@ pub struct TaskView {
     /// All hosts of a multi-node task.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
-    /// The cores of a task that has whole machines.
+    /// The number of cores, if the task uses its machines exclusively.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cores: Option<u32>,
     /// The id of the retry in which the task ran last.
@@ -180,7 +180,7 @@ pub struct WaitingTasks {
     pub why: WaitCause,
 }
 
-/// Why a task waits, in a word.
+/// The reason why a task waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum WaitCause {
@@ -189,7 +189,7 @@ pub enum WaitCause {
     Never,
     Held,
     Backoff,
-    /// The job runs as many tasks at once as it may.
+    /// The job has reached its limit of parallel tasks.
     Parallel,
     Limit,
     Pool,
@@ -198,7 +198,7 @@ pub enum WaitCause {
     Resources,
 }
 
-/// Why a task failed, in a word.
+/// The reason why a task failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum FailureCause {
@@ -206,7 +206,7 @@ pub enum FailureCause {
     WallClock,
     /// A user or a program ended the task.
     Ended,
-    /// The task lost its host too often, or once if it must not run twice.
+    /// The task lost its host too often. One loss is enough if the task must not run twice.
     Host,
     /// The task's process did not start.
     Start,
@@ -251,7 +251,7 @@ impl JobStatus {
         JobStatus::TimedOut,
     ];
 
-    /// The name of the state in text for people.
+    /// The human-readable name of the state.
     pub fn word(self) -> &'static str {
         if self == JobStatus::Disabled { "held" } else { self.as_str() }
     }

@@ -57,7 +57,7 @@ impl Partial {
         self.bytes.lock().get(index).cloned()
     }
 
-    /// All units, once they are here.
+    /// Returns all units, or `None` if some have not arrived yet.
     pub fn whole(&self) -> Option<Vec<Bytes>> {
         let units = self.bytes.lock();
         (units.len() == self.seal.units.len()).then(|| units.clone())

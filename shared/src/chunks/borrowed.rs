@@ -1,8 +1,8 @@
 //! Borrowed chunks: chunks that the cache reads from a task's file until it has its own copy.
 //!
-//! Where the file system cannot share blocks, content that comes for a task is written once: into the task's file. The cache reads it there
-//! until there is time to copy it ([`ChunkStore::settle`]). The task may do with its file what it likes: each read is verified, and a
-//! modified chunk is dropped from the cache. Nothing of this survives a crash.
+//! If the file system has no reflinks, a download is written only once, into the task's file. The cache reads the chunks from that file
+//! until there is time to copy them ([`ChunkStore::settle`]). The task may change its file, so each read is verified, and a modified chunk
+//! is dropped from the cache. Borrowed chunks are forgotten after a crash.
 
 use super::seal::Seal;
 use super::store::read_units;
@@ -51,7 +51,7 @@ impl Borrowed {
         match read_units(&loan.file, loan.start, &loan.seal, range.unwrap_or(0..loan.seal.length)) {
             Ok(Some(bytes)) => Ok(Some((bytes, Seal::clone(&loan.seal)))),
             Err(error @ Error::OutOfRange { .. }) => Err(error),
-            // The task has modified the file, so its other chunks are probably invalid too.
+            // Forget all chunks of this file: the task has modified it, so the other chunks are probably invalid too.
             Ok(None) | Err(_) => {
                 self.0.lock().retain(|_, other| !Arc::ptr_eq(&other.file, &loan.file));
                 Ok(None)
@@ -126,7 +126,7 @@ impl ChunkStore {
         !self.inner().borrowed.0.lock().is_empty()
     }
 
-    /// Copies one borrowed chunk into the folder; false if there is none. Blocks.
+    /// Copies one borrowed chunk into the store's folder. Returns false if no chunk is borrowed. Blocks.
     pub fn settle(&self) -> Result<bool, Error> {
         let borrowed = &self.inner().borrowed;
         let Some(id) = borrowed.0.lock().first_key_value().map(|(id, _)| *id) else { return Ok(false) };
@@ -134,7 +134,7 @@ impl ChunkStore {
             let mut group = self.cache_group();
             let kept = group.write(id, &seal, &[bytes]).and_then(|()| group.commit());
             if kept.is_err() {
-                // The disk may be full of deleted files that only the borrowed chunks keep open.
+                // Drop all borrowed chunks: the disk may be full of deleted files that only these chunks keep open.
                 borrowed.0.lock().clear();
             }
             borrowed.forget(id);
@@ -150,7 +150,7 @@ mod tests {
     use crate::chunks::{CHUNK, Position, UNIT};
     use std::path::Path;
 
-    /// A chunk in the middle of a file, and its store.
+    /// Creates a store that borrows one chunk from the middle of a file.
     fn placed(folder: &Path) -> (ChunkStore, Target, ChunkId, Vec<u8>) {
         let store = ChunkStore::open(&folder.join("cache")).unwrap();
         let path = folder.join("file");
@@ -177,7 +177,7 @@ mod tests {
         assert!(store.read(id).unwrap().0 == bytes);
         assert!(store.read_range(id, 77..UNIT + 99).unwrap() == bytes[77..UNIT + 99]);
         assert!(matches!(store.read_range(id, 0..CHUNK + 1), Err(Error::OutOfRange { .. })));
-        // The task may have ended long ago, and its file be deleted.
+        // Copying must work even after the task's file has been deleted.
         std::fs::remove_file(file).unwrap();
         assert!(store.settle().unwrap() && !store.settle().unwrap() && !store.borrows());
         assert!(store.path(id).exists() && store.read(id).unwrap().0 == bytes);

@@ -6,12 +6,12 @@ use super::store::Group;
 use super::tree::{CHUNK, Folder, Position};
 use super::{ChunkStore, Error};
 
-/// The maximum number of chunks in a checked manifest: 4 TiB of full chunks. A list can name the same node many times, so its own size
-/// bounds nothing.
+/// The maximum number of chunks in a checked manifest: 4 TiB of full chunks. A list can name the same node many times, so even a small list
+/// can describe a huge file.
 const CHUNKS_MAX: u64 = 4 * 1024 * 1024;
 
-/// Checks that every chunk of the manifest is here, that lengths add up, and that a plain file's chunks lie at their
-/// places and fold to its root; takes them all into the group. Reads trailers and lists, not data.
+/// Checks that every chunk of the manifest is stored, that the lengths add up, and that a plain file's chunks have the right offsets and
+/// hash to its root. Adds the chunks to `group`. Reads only trailers and lists, not data.
 pub fn check(store: &ChunkStore, group: &mut Group, manifest: &Manifest) -> Result<(), Error> {
     let bad = |why| Error::BadList { id: manifest.root, why };
     if !manifest.is_plausible() {

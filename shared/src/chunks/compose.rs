@@ -1,7 +1,7 @@
-//! One file from parts of others, without copying their bytes: how a block list becomes a blob.
+//! Concatenates parts of stored files without copying their bytes. This turns a block list into a blob.
 //!
-//! The parts' chunks are listed one after the other (`docs/development/decisions/0003-blob-extents.md`). Where that would
-//! leave many small chunks the bytes are written anew, which also gives the file its plain BLAKE3.
+//! The parts' chunks are listed one after the other (`docs/development/decisions/0003-blob-extents.md`). If that would leave many small
+//! chunks, the bytes are rewritten, which also gives the file its plain BLAKE3 hash.
 
 use super::list::{Builder, Entry};
 use super::manifest::{Manifest, Tree};
@@ -32,8 +32,8 @@ impl Part {
     }
 }
 
-/// The manifest of the parts in this order, durable when this returns. Reads the parts' lists; their bytes only if
-/// the parts are mostly smaller than a unit or the result is short.
+/// Concatenates the parts durably, and returns the new manifest. Reads the parts' chunk lists. Copies their bytes only if the parts are
+/// mostly smaller than a unit, a part begins or ends inside a chunk, or the result is short.
 pub fn compose(store: &ChunkStore, parts: &[Part]) -> Result<Manifest, Error> {
     let length = parts.iter().map(Part::length).fold(0, u64::saturating_add);
     let filled: Vec<&Part> = parts.iter().filter(|part| part.length() > 0).collect();
@@ -85,7 +85,7 @@ fn recut(store: &ChunkStore, part: &Part) -> Result<Part, Error> {
     Ok(Part::whole(FileWriter::new(store, ()).copy_from(reader)?.0))
 }
 
-/// The parts' bytes, for writing them anew.
+/// Reads the parts' bytes in order, so that they can be rewritten as new chunks.
 struct PartsReader<'a, I> {
     store: &'a ChunkStore,
     parts: I,

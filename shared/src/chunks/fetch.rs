@@ -1,7 +1,7 @@
 //! The client side of `/lote/data/1`: downloads and uploads of content.
 //!
-//! Works over any stream, one conversation at a time. Everything that arrives is verified, unit by unit, before it is stored; a peer that
-//! sends anything else is an error and its chunk is not kept. Chunks already in the store are skipped, so an interrupted fetch resumes.
+//! Works over any stream, one conversation at a time. Each received unit is verified before it is stored; a mismatch is an error, and the
+//! chunk is discarded. Chunks already in the store are skipped, so an interrupted fetch resumes.
 
 use super::list::Node;
 use super::manifest::Manifest;
@@ -42,7 +42,7 @@ impl From<std::io::Error> for Error {
     }
 }
 
-/// One conversation with a peer.
+/// A client that sends data requests to one peer over one stream.
 #[derive(Debug)]
 pub struct Client<S> {
     stream: S,
@@ -86,7 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// A page of a container's blobs, and the name at which the next one starts.
+    /// Returns a page of a container's blobs, and the name at which the next page starts.
     pub async fn list(
         &mut self,
         url: &str,
@@ -162,7 +162,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// Asks the peer to make the uploaded chunks durable, and the chunks that it already had.
+    /// Asks the peer to make the chunks durable, both the uploaded chunks and the chunks that it already had.
     pub async fn keep(&mut self) -> Result<(), Error> {
         match self.ask(&Request::Keep).await? {
             Response::Kept => Ok(()),
@@ -216,7 +216,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Client<S> {
-    /// Brings every chunk of the manifest into the store, as a cache that may be lost in a power failure.
+    /// Downloads every chunk of the manifest into the store. The chunks are not synced, so a power failure may lose them.
     pub async fn fetch(&mut self, store: &ChunkStore, manifest: &Manifest) -> Result<(), Error> {
         bring(store, manifest, &mut Fetch { client: self, store }).await
     }
@@ -277,7 +277,7 @@ pub async fn bring(store: &ChunkStore, manifest: &Manifest, from: &mut impl Get)
     Ok(())
 }
 
-/// Chunks asked for and those that arrived.
+/// The state of a download: the outstanding requests, and the write group for received chunks.
 struct PendingChunks {
     store: ChunkStore,
     asked: VecDeque<ChunkId>,

@@ -24,7 +24,7 @@ pub struct Entry {
     pub length: u64,
 }
 
-/// A decoded node; see the module's comment.
+/// A decoded list node. The module comment describes its format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
     pub depth: u8,
@@ -44,7 +44,7 @@ impl Node {
         out
     }
 
-    /// Reads a node that must have this depth and stand for this many bytes.
+    /// Decodes a node, and checks that it has this depth and covers `length` bytes of the file.
     pub fn decode(bytes: &[u8], depth: u8, length: u64) -> Result<Node, &'static str> {
         let (header, body) = bytes.split_first_chunk::<HEADER>().ok_or("too short")?;
         let [m0, m1, m2, m3, found_depth, c0, c1, c2, c3] = *header;
@@ -78,7 +78,7 @@ impl Node {
     }
 }
 
-/// Collects entries and gives out a node whenever one is full.
+/// Builds a chunk list from entries, and emits each node once it is full.
 #[derive(Debug, Default)]
 pub struct Builder {
     /// Entries of the unfinished node of each depth, depth 1 first.
@@ -88,7 +88,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Adds a data chunk. `put` stores a finished node and gives its name.
+    /// Adds a data chunk. `put` stores a finished node and returns its id.
     pub fn push<E>(
         &mut self,
         entry: Entry,
@@ -108,7 +108,7 @@ impl Builder {
         if self.levels.len() <= level {
             self.levels.push(Vec::new());
         }
-        // A full node is stored only when one more entry comes, so that the last one can become the top.
+        // Store a full node only when another entry arrives, so that the last node can become the root.
         if self.levels[level].len() == FAN_OUT {
             let node = self.store(level, put)?;
             self.push_at(level + 1, node, put)?;
@@ -198,7 +198,7 @@ mod tests {
                 Ok::<_, Infallible>(id)
             };
             let mut builder = Builder::default();
-            // The largest case shares its entries, to stay quick.
+            // Reuse one entry in the largest case, to keep the test fast.
             let shared = entry(1);
             let make = |n| if count > fan * 4 { shared } else { entry(n) };
             for n in 0..count {

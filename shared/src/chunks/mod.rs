@@ -1,9 +1,8 @@
-//! The content-addressed chunk store: how the bytes of blobs, resource files and output files lie on a disk.
+//! The content-addressed chunk store, which keeps the bytes of blobs, resource files and output files on disk.
 //!
-//! A file is cut into **chunks** of 1 MiB. A chunk is named by the BLAKE3 subtree value of its bytes *at its
-//! place in the file*, so that folding the names of a file's chunks gives the plain BLAKE3 of the file; a file of
-//! at most one chunk is named by exactly that hash. Chunks are checked in **units** of 64 KiB, whose values fold to
-//! the chunk's name, so a short read never has to look at a whole chunk.
+//! A file is split into **chunks** of 1 MiB. A chunk's id is the BLAKE3 subtree hash of its bytes *at their offset in the file*, so
+//! combining the ids of all chunks gives the file's plain BLAKE3 hash. A file of at most one chunk has exactly that hash as its id. Chunks
+//! are verified in **units** of 64 KiB, whose hashes combine to the chunk's id, so a short read need not read a whole chunk.
 //!
 //! ```text
 //!   Manifest { length, root, tree }          small; lives in replicated state
@@ -14,19 +13,19 @@
 //!   list node ──► list nodes … ──► data chunks        entries carry lengths, so a range is found by skipping
 //! ```
 //!
-//! * [`tree`]: values and folding; [`manifest`]: the type `Manifest`. Both are of `lote-types`.
+//! * [`tree`]: computes and combines hashes; [`manifest`]: the type `Manifest`. Both come from `lote-types`.
 //! * [`seal`]: the trailer that makes a chunk file verifiable alone. Pure.
 //! * [`list`]: list nodes and the builder that cuts a long list into them. Pure.
 //! * [`store`]: [`ChunkStore`], the folder on disk, and the group commit of new chunks.
 //! * [`write`]: cutting a stream of bytes into chunks; [`read`]: verified ranges and the walk over a manifest;
-//!   [`compose`]: one manifest from many; [`check`]: whether a manifest from elsewhere is true.
+//!   [`compose`]: one manifest from many; [`check`]: verifies a peer's manifest.
 //! * [`fetch`]: the calling side of `protocol::data`; [`swarm`]: both sides of `protocol::swarm`, over [`arriving`], the
-//!   chunks on their way.
+//!   chunks in transit.
 //! * [`borrowed`]: chunks that a cache reads from a task's file until it has copied them.
 //!
-//! **Crash safety.** A chunk has its name only after its bytes are on stable storage, and a writer's
-//! `finish` returns only after the folders that hold the names are too. What a crash leaves in `tmp/` is removed at
-//! the next open. A damaged chunk is never served: reading it is an error and moves it to `damaged/`.
+//! **Crash safety.** A chunk is renamed into place only after its bytes are synced, and a writer's `finish` returns only after the folders
+//! are synced too. Opening the store removes the files that a crash left in `tmp/`. A damaged chunk is never served: reading it fails and
+//! moves it to `damaged/`.
 
 pub mod arriving;
 pub mod borrowed;
@@ -53,7 +52,7 @@ pub enum Error {
     /// The bytes do not match the chunk's hash. Never served; the file was moved aside.
     #[error("chunk {id} is damaged: {why}")]
     Damaged { id: ChunkId, why: &'static str },
-    /// A list that does not fit the manifest that names it.
+    /// A chunk list is inconsistent with its manifest.
     #[error("list {id} is unusable: {why}")]
     BadList { id: ChunkId, why: &'static str },
     #[error("bytes {start} to {end} are not all inside a file of {length}")]
@@ -63,7 +62,7 @@ pub enum Error {
     /// [`store::Room`] refused the write. The text gives the reason and a remedy.
     #[error("{0}")]
     Full(String),
-    /// The thread that worked for an asynchronous caller ended; the process is stopping or it panicked.
+    /// The background thread of an asynchronous call has ended, because of a shutdown or a panic.
     #[error("the chunk store's worker ended")]
     Stopped,
 }

@@ -9,22 +9,22 @@ use futures::Stream;
 use std::io::{self, SeekFrom};
 use std::ops::Range;
 
-/// A chunk of a file and where it lies in it.
+/// A chunk and its position in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Piece {
     pub id: ChunkId,
-    /// Offset of its first byte in the file.
+    /// The offset of the chunk's first byte in the file.
     pub start: u64,
-    /// Bytes.
+    /// The chunk's length in bytes.
     pub length: u64,
 }
 
-/// Goes through the chunks that a range touches, in order. Holds one list node per depth.
+/// Iterates in order over the chunks that overlap a byte range. Holds one list node per depth.
 #[derive(Debug)]
 pub struct Walk {
     store: ChunkStore,
     range: Range<u64>,
-    /// Nodes from the top down: depth, the node, the next entry, and the offset of that entry in the file.
+    /// The list nodes from the top down, each with the index of its next entry and that entry's offset in the file.
     path: Vec<Step>,
     /// The only chunk of a file without a list.
     single: Option<Piece>,
@@ -78,7 +78,7 @@ impl Walk {
             if start >= self.range.end {
                 self.path.clear();
             } else if start + entry.length <= self.range.start {
-                // Wholly before the range: skipped without a look inside.
+                // Skip an entry that ends before the range, without reading it.
             } else if depth == 1 {
                 return Ok(Some(Piece { id: entry.id, start, length: entry.length }));
             } else {
@@ -88,7 +88,7 @@ impl Walk {
         Ok(None)
     }
 
-    /// The verified bytes of the next chunk that lie in the range.
+    /// Reads and verifies the part of the next chunk that overlaps the range.
     pub fn next_bytes(&mut self) -> Result<Option<Bytes>, Error> {
         let Some(piece) = self.next_piece()? else { return Ok(None) };
         let start = self.range.start.max(piece.start) - piece.start;
@@ -143,8 +143,7 @@ impl io::Seek for Reader {
     }
 }
 
-/// The bytes of a range, a chunk at a time, read on other threads as the consumer asks for them. Ends after the
-/// first error.
+/// Streams a byte range chunk by chunk, reading on background threads on demand. Ends after the first error.
 pub fn stream(
     store: ChunkStore,
     manifest: Manifest,
@@ -180,8 +179,8 @@ pub fn read_all(store: &ChunkStore, manifest: &Manifest, length_max: u64) -> Res
     Ok(out)
 }
 
-/// Calls `each` with every chunk the manifest needs, list nodes included. For the collector and for replication of
-/// chunks. A missing list node is an error: what is below it cannot be known.
+/// Calls `each` with every chunk that the manifest needs, including list nodes. Used for garbage collection and replication. Fails if a
+/// list node is missing, because its children are then unknown.
 pub fn references(
     store: &ChunkStore,
     manifest: &Manifest,

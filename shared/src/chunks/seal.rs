@@ -5,17 +5,17 @@
 //! [whole u8][version u8][0 u16][magic 8 bytes]          integers little-endian
 //! ```
 //!
-//! With the trailer a chunk file can be checked with nothing but its name: the unit values fold to the name, and each unit hashes to its
-//! value at the offset that the trailer claims. A wrong offset, length or value can only lead to a mismatch. The data come first so that a
-//! file of one chunk can be created as a reflink.
+//! The trailer lets a reader verify a chunk file from its id alone: the unit hashes must combine to the id, and each unit must match its
+//! hash at the trailer's offset. A wrong offset, length or hash can only cause a mismatch. The data come first, so that a file of one chunk
+//! can be created as a reflink.
 
 use super::tree::{self, CHUNK, ChunkId, Position, UNIT};
 
 const MAGIC: [u8; 8] = *b"LoteChnk";
 const VERSION: u8 = 1;
-/// Length of the fixed part.
+/// The length of the trailer's fixed part, in bytes.
 pub const FIXED: usize = 24;
-/// Largest trailer.
+/// The maximum length of a trailer, in bytes.
 pub const MAX: usize = FIXED + 32 * (CHUNK / UNIT);
 
 /// The decoded trailer of a chunk.
@@ -44,7 +44,7 @@ impl Seal {
     /// Computes the id and the seal of a chunk.
     pub fn of(chunk: &[u8], position: Position) -> (ChunkId, Seal) {
         let units = tree::unit_values(chunk, position);
-        // There is at least one unit, so there is something to fold.
+        // The fallback is never used, because a chunk has at least one unit.
         let id = tree::fold_units(&units, position).unwrap_or(ChunkId([0; 32]));
         (id, Seal { position, length: chunk.len(), units })
     }
@@ -65,8 +65,8 @@ impl Seal {
         out
     }
 
-    /// Reads the trailer of chunk `id` from the last bytes of its file, `file_length` in all, and checks that the
-    /// unit values fold to the name. The units themselves are checked by [`Seal::check_unit`].
+    /// Decodes the trailer from `tail`, the end of a chunk file of `file_length` bytes, and checks that the unit hashes combine to `id`.
+    /// [`Seal::check_unit`] verifies the units themselves.
     pub fn decode(id: ChunkId, tail: &[u8], file_length: u64) -> Result<Seal, &'static str> {
         let (before, fixed) = tail.split_last_chunk::<FIXED>().ok_or("shorter than a trailer")?;
         let (offset, rest) = fixed.split_first_chunk::<8>().ok_or("shorter than a trailer")?;
@@ -102,13 +102,13 @@ impl Seal {
         }
     }
 
-    /// Bytes of the unit with this number.
+    /// Returns the byte range of unit `index` within the chunk.
     pub fn unit_range(&self, index: usize) -> std::ops::Range<usize> {
         let start = (index * UNIT).min(self.length);
         start..(start + UNIT).min(self.length)
     }
 
-    /// Whether these bytes are the unit with this number.
+    /// Whether `unit` has the length and hash of unit `index`.
     pub fn check_unit(&self, index: usize, unit: &[u8]) -> bool {
         self.units.get(index).is_some_and(|value| {
             unit.len() == self.unit_range(index).len()
@@ -141,7 +141,7 @@ mod tests {
                 let mut bad = tail.clone();
                 bad[bit / 8] ^= 1 << (bit % 8);
                 if let Ok(seal) = Seal::decode(id, &bad, file_length) {
-                    // Only a corrupted offset still decodes, and then no unit verifies.
+                    // A trailer with a corrupted offset still decodes, so verifying the units must fail.
                     let fits = (0..seal.units.len()).all(|i| seal.check_unit(i, &data[seal.unit_range(i)]));
                     assert!(!fits, "bit {bit} of length {length}");
                 }

@@ -6,8 +6,8 @@
 //!   <root>/damaged/               chunks that failed verification, for a person to look at
 //! ```
 //!
-//! Calls block; asynchronous callers use [`super::write::Upload`] and [`super::read`], which work on other threads.
-//! The store keeps no index: the folder is the truth.
+//! Calls block; asynchronous callers use [`super::write::Upload`] and [`super::read`], which work on other threads. The store keeps no
+//! index: the folder is the only record of the stored chunks.
 
 use super::borrowed::Borrowed;
 use super::seal::{self, Seal};
@@ -28,9 +28,9 @@ use tokio::sync::Notify;
 
 /// The read size for comparing a stored chunk with new bytes.
 const COMPARED_BYTES: usize = 64 * 1024;
-/// Chunk files that are made durable together; bounds the files a writer holds open.
+/// The maximum number of chunk files that are synced together. Limits a writer's open files.
 const GROUP: usize = 32;
-/// Threads that flush one group: file systems join concurrent flushes into few journal commits.
+/// The number of threads that sync one group. File systems merge concurrent syncs into few journal commits.
 const FLUSH_THREADS: usize = 4;
 
 /// A source for chunks that are missing locally.
@@ -88,13 +88,13 @@ impl Drop for Hold {
     }
 }
 
-/// A chunk as its folder lists it.
+/// A chunk's entry in a listing of the store's folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Listed {
     pub id: ChunkId,
     /// When the chunk was last written or reused by a writer.
     pub written: SystemTime,
-    /// Bytes of its file.
+    /// The size of the chunk's file.
     pub bytes: u64,
 }
 
@@ -211,7 +211,7 @@ impl ChunkStore {
         self.inner.root.join("chunks").join(format!("{byte:02x}"))
     }
 
-    /// Where a chunk's file is; its data are the first bytes.
+    /// Returns the path of a chunk's file, which starts with the chunk's data.
     pub fn path(&self, id: ChunkId) -> PathBuf {
         self.folder(id.0[0]).join(id.to_string())
     }
@@ -221,7 +221,7 @@ impl ChunkStore {
         self.inner.borrowed.contains(id) || self.path(id).is_file()
     }
 
-    /// All of a chunk, verified, and its trailer.
+    /// Reads and verifies a whole chunk, and returns it with its trailer.
     pub fn read(&self, id: ChunkId) -> Result<(Vec<u8>, Seal), Error> {
         let read = || {
             if let Some(read) = self.inner.borrowed.read(id, None)? {
@@ -235,7 +235,7 @@ impl ChunkStore {
         self.reading(id, read, |bytes, seal| Ok((bytes, seal)))
     }
 
-    /// Bytes of a chunk. Reads and verifies only the units they are in; `range` must lie in the chunk.
+    /// Reads a range of a chunk, verifying only the units that overlap it. `range` must lie within the chunk.
     pub fn read_range(&self, id: ChunkId, range: Range<usize>) -> Result<Vec<u8>, Error> {
         let read = || {
             if let Some((bytes, _)) = self.inner.borrowed.read(id, Some(range.clone()))? {
@@ -276,7 +276,7 @@ impl ChunkStore {
         bytes.ok_or_else(|| self.damaged(id, "a unit does not have its value"))
     }
 
-    /// Moves a chunk that failed verification aside, so that a later write of it puts a good one in its place.
+    /// Moves a chunk that failed verification to `damaged/`, so that a later write can store a good copy.
     fn damaged(&self, id: ChunkId, why: &'static str) -> Error {
         let _names = self.inner.names.lock();
         // Check again, because a writer may have just replaced the chunk with a good copy.
@@ -339,7 +339,7 @@ impl ChunkStore {
         self.inner.refused.notified().await;
     }
 
-    /// Chunks in `damaged/`.
+    /// Counts the chunks in `damaged/`.
     pub fn damaged_count(&self) -> u64 {
         fs::read_dir(self.inner.root.join("damaged")).map_or(0, |entries| entries.count() as u64)
     }
@@ -366,13 +366,13 @@ impl ChunkStore {
         self.reading(id, read, |_, seal| Ok(seal))
     }
 
-    /// A group of chunks to be made durable together.
+    /// Starts a batch of chunk writes that become durable together.
     pub fn group(&self) -> Group {
         Group { store: self.clone(), durable: true, pending: Vec::new(), folders: BTreeSet::new() }
     }
 
-    /// As [`ChunkStore::group`], for a cache of chunks that are durable elsewhere: nothing is flushed, and a chunk that a crash tore is
-    /// noticed when it is read and fetched again.
+    /// Like [`ChunkStore::group`], but without syncing, for a cache of chunks that are durable elsewhere. A chunk that a crash corrupts
+    /// fails verification on the next read, and is fetched again.
     pub fn cache_group(&self) -> Group {
         Group { durable: false, ..self.group() }
     }
@@ -446,8 +446,8 @@ fn sync_folder(path: &Path) -> Result<(), Error> {
     File::open(path).and_then(|folder| folder.sync_all()).map_err(Error::io("flushing a folder"))
 }
 
-/// A batch of chunk writes. They are not durable until [`Group::commit`] returns; a dropped group leaves chunks that nothing refers to, for
-/// the collector.
+/// A batch of chunk writes. They are not durable until [`Group::commit`] returns; a dropped group leaves unreferenced chunks for garbage
+/// collection.
 #[derive(Debug)]
 pub struct Group {
     store: ChunkStore,
@@ -488,7 +488,7 @@ impl Group {
         self.add_units(id, seal, &[chunk])
     }
 
-    /// Adds a chunk that is missing or damaged here.
+    /// Fetches a missing or damaged chunk from a peer, and adds it to the group.
     pub fn bring(&mut self, id: ChunkId) -> Result<(), Error> {
         let found = self.store.elsewhere.as_ref().and_then(|elsewhere| elsewhere.fetch(id));
         let (bytes, seal) = found.ok_or(Error::Missing(id))?;
@@ -521,7 +521,7 @@ impl Group {
             && seal.encode().chunks(COMPARED_BYTES).all(is_next)
     }
 
-    /// Writes a chunk, whether it is here or not.
+    /// Writes a chunk, even if it is already stored.
     pub(super) fn write(
         &mut self,
         id: ChunkId,
@@ -549,8 +549,8 @@ impl Group {
         Ok(())
     }
 
-    /// Takes a chunk that is here already into the group, so that it is durable after the commit and safe from the
-    /// collector for its grace period. Gives its trailer.
+    /// Adds an already stored chunk to the group, and returns its trailer. The chunk is durable after the commit, and safe from garbage
+    /// collection for the grace period.
     pub fn adopt(&mut self, id: ChunkId) -> Result<Seal, Error> {
         let seal = self.store.seal(id)?;
         match self.renew(id, &seal) {
@@ -562,13 +562,13 @@ impl Group {
         }
     }
 
-    /// Whether the chunk is here already; if so it counts as written now, so that no collector takes it.
+    /// Refreshes a chunk's modification time, to protect it from garbage collection. Returns whether the chunk is stored.
     #[expect(
         clippy::disallowed_methods,
         reason = "a renewed chunk takes the time the file system would give to a new one; only the collector's grace period compares it"
     )]
     fn renew(&self, id: ChunkId, seal: &Seal) -> bool {
-        // A borrowed chunk is not durable, and the collector does not see it.
+        // Accept a borrowed chunk only for a cache, since it is not durable. It needs no refresh: garbage collection does not see it.
         if !self.durable && self.store.inner.borrowed.contains(id) {
             return true;
         }

@@ -1,4 +1,4 @@
-//! Both sides of a pull over `/lote/swarm/1`: chunks passed on while they arrive.
+//! The client and server of `/lote/swarm/1`, which forwards chunks while they are still arriving.
 
 use super::ChunkStore;
 use super::arriving::{Arriving, Partial};
@@ -48,11 +48,11 @@ impl From<io::Error> for Leave {
     }
 }
 
-/// The side that pulls, from one source.
+/// Downloads chunks from one source.
 #[derive(Debug)]
 pub struct Puller<S> {
     stream: S,
-    /// The task's file, which receives the chunks that it expects instead of the store's folder.
+    /// The task's file. Its expected chunks are written there instead of into the store's folder.
     target: Option<Arc<Target>>,
     /// The write of the previous chunk, which runs while the next chunk arrives.
     keeping: Option<JoinHandle<Result<(), Error>>>,
@@ -162,7 +162,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
         Ok(seal.length as u64)
     }
 
-    /// The bytes of a unit, which are not verified yet.
+    /// Reads the bytes of one unit, without verifying them.
     async fn unit(&mut self, length: usize, limit: &Rate) -> io::Result<Bytes> {
         limit.take(length).await;
         let mut unit = BytesMut::with_capacity(length);
@@ -199,8 +199,8 @@ fn keep(store: &ChunkStore, target: Option<&Target>, id: ChunkId, chunk: &Partia
     Ok(group.commit()?)
 }
 
-/// The side that holds content: answers pulls until the peer ends the conversation. `first` is a request that was read already. While
-/// `gives` returns false, no chunk is served.
+/// Serves chunk requests until the peer ends the conversation. `first` is a request that was read already. While `gives` returns false, no
+/// chunk is served.
 pub async fn serve_pulls<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     store: &ChunkStore,
@@ -300,7 +300,7 @@ async fn mark<S: AsyncWrite + Unpin>(stream: &mut S) -> Result<(), StreamError> 
     Ok(stream.flush().await?)
 }
 
-/// Passes on the units of a chunk as they come.
+/// Forwards the units of a chunk as they arrive.
 async fn pass_on<S: AsyncWrite + Unpin>(
     stream: &mut S,
     limit: &Rate,

@@ -1,4 +1,4 @@
-//! The chunk store on a real folder.
+//! Tests of the chunk store on a real folder.
 
 #![expect(
     clippy::disallowed_methods,
@@ -143,7 +143,7 @@ fn a_flipped_bit_is_an_error_is_moved_aside_and_heals_by_writing_again() {
         assert_eq!(put(&store, &data), manifest);
         assert_eq!(read::read_all(&store, &manifest, u64::MAX).unwrap(), data);
     }
-    // Truncated files, and another chunk's content under this id.
+    // Reading must reject truncated files, and another chunk's content under this id.
     for bad in [good[..good.len() - 1].to_vec(), good[..10].to_vec(), Vec::new()] {
         std::fs::write(&path, &bad).unwrap();
         assert!(matches!(store.read(manifest.root), Err(Error::Damaged { .. })));

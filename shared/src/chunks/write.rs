@@ -1,4 +1,4 @@
-//! Cutting a stream of bytes into chunks, in bounded memory.
+//! Splits a stream of bytes into chunks, in bounded memory.
 //!
 //! [`FileWriter`] blocks; [`Upload`] is its asynchronous form: one buffer fills while the chunk before it is hashed
 //! and written on another thread, so a slow disk slows the sender down and an upload holds about three chunks.
@@ -10,7 +10,7 @@ use super::tree::{CHUNK, ChunkId, Folder, Position};
 use super::{ChunkStore, Error};
 use tokio::task::JoinHandle;
 
-/// Sees all bytes of a file in order, on the thread that hashes them. For an MD5, say.
+/// Observes all bytes of a file in order, on the hashing thread, for example to compute an MD5 hash.
 pub trait Tap: Send + 'static {
     fn data(&mut self, bytes: &[u8]);
 }
@@ -73,7 +73,7 @@ impl<T: Tap> FileWriter<T> {
         let group = &mut self.group;
         let top = self.list.finish(&mut |node: Vec<u8>| group.add(&node, Position::Whole))?;
         self.group.commit()?;
-        // At least one chunk was pushed, so there is a top and a root.
+        // The fallbacks are never used: at least one chunk was pushed, so the top node and the root hash exist.
         let ((top, depth), Some(root)) = (top.unwrap_or((ChunkId([0; 32]), 0)), self.folder.root()) else {
             return Err(Error::Stopped);
         };
@@ -82,7 +82,7 @@ impl<T: Tap> FileWriter<T> {
 
     /// Writes everything from a reader.
     pub fn copy_from(mut self, mut reader: impl std::io::Read) -> Result<(Manifest, T), Error> {
-        // One byte more than a chunk shows whether the chunk is the last one.
+        // Read one byte beyond the chunk, to detect whether the file ends with this chunk.
         let mut buffer = Vec::with_capacity(CHUNK + 1);
         loop {
             let wanted = (CHUNK + 1 - buffer.len()) as u64;
@@ -113,12 +113,12 @@ impl<T: Tap> Upload<T> {
         Upload { idle, busy: None, buffer: Vec::new(), length: 0 }
     }
 
-    /// Bytes given so far.
+    /// The number of bytes written so far.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// Takes more bytes; waits while the disk is behind.
+    /// Appends bytes, and waits if the disk cannot keep up.
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         self.length += bytes.len() as u64;
         while !bytes.is_empty() {
@@ -147,7 +147,7 @@ impl<T: Tap> Upload<T> {
         if let Some(busy) = self.busy.take() {
             return busy.await.map_err(|_| Error::Stopped)?;
         }
-        // Missing only after an error, when the caller should have stopped.
+        // The writer is missing only after an error, when the caller should have stopped.
         self.idle.take().ok_or(Error::Stopped)
     }
 

@@ -5,7 +5,7 @@
 use super::index::{BYTES_MAX, Content, Entry, Index, as_path, invalid};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
-/// Returns the bytes that follow the contents, and the tree's id.
+/// Returns the archive's trailer (the index and its length), and the tree's id.
 pub fn ending(index: &Index) -> io::Result<(Vec<u8>, String)> {
     let mut bytes = index.encode()?;
     let id = blake3::hash(&bytes).to_string();

@@ -27,15 +27,15 @@ pub enum Content {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Relative to the folder; any bytes that Linux allows.
+    /// The path relative to the folder. It may contain any bytes that Linux allows.
     pub path: Vec<u8>,
     /// `None`: a task has deleted the entry.
     pub content: Option<Content>,
     pub mode: u32,
     pub modified_ns: i64,
-    /// In a result: the content with which the task started.
+    /// The entry's content when the task started. Set only in a task's result.
     pub base: Option<Content>,
-    /// In a result: the file is a task's output, and the content begins at this byte of it.
+    /// The offset in the task's output file at which this content begins. Set only for output files in a task's result.
     pub log_from: Option<u64>,
 }
 
@@ -44,17 +44,17 @@ pub struct Index {
     /// Ordered by path, so each folder comes before its entries.
     #[serde(deserialize_with = "bounded")]
     pub entries: Vec<Entry>,
-    /// In a result: new files of the home folder.
+    /// The files that the task created in the home folder. Set only in a task's result.
     #[serde(deserialize_with = "bounded")]
     pub home: Vec<Entry>,
-    /// In a result: the paths of other trees that the task changed.
+    /// The paths that the task changed in other trees; these changes are discarded. Set only in a task's result.
     #[serde(deserialize_with = "bounded")]
     pub dropped: Vec<String>,
-    /// The task still runs, and its result will have these files again.
+    /// Whether the task is still running. Its final result will contain these files again.
     pub is_interim: bool,
 }
 
-/// An empty entry takes far more memory than bytes, so the limit of the bytes is not enough.
+/// Deserialises a list with a limit on its length. A size limit is not enough: an empty entry is far larger in memory than encoded.
 fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Vec<T>, D::Error> {
     struct List<T>(Vec<T>);
     impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
@@ -115,7 +115,7 @@ impl Content {
 }
 
 impl Entry {
-    /// Only files keep their time. Otherwise each submission would change the tree, by its marker.
+    /// Records the modification time only for files. Otherwise the marker file of each submission would change the tree.
     pub fn new(path: Vec<u8>, content: Content, found: &Metadata) -> Entry {
         let modified_ns = match content {
             Content::File { .. } => {
@@ -126,7 +126,7 @@ impl Entry {
         Entry { path, content: Some(content), mode: found.mode() & 0o777, modified_ns, ..Entry::default() }
     }
 
-    /// The bytes that the entry takes in its tree.
+    /// The size of the entry's content in the archive, in bytes.
     pub fn length(&self) -> u64 {
         if let Some(Content::File { length, .. }) = self.content { length } else { 0 }
     }
@@ -144,7 +144,7 @@ impl Entry {
         };
         futimens(file, &Timestamps { last_access: time, last_modification: time })?;
         match fchmod(file, Mode::from_raw_mode(self.mode)) {
-            // Some file systems have no modes.
+            // Ignore these errors: some file systems do not support permission bits.
             Err(rustix::io::Errno::PERM | rustix::io::Errno::OPNOTSUPP) => Ok(()),
             result => Ok(result?),
         }
@@ -172,7 +172,7 @@ impl Index {
             let (mut folders, mut last) = (BTreeSet::from([&b""[..]]), &b""[..]);
             for entry in entries {
                 let path = &entry.path[..];
-                // An entry below a link would be written through the link.
+                // Reject an entry below a symlink, because writing it would follow the link.
                 let is_sound = last < path
                     && path.len() <= PATH_MAX
                     && path.split(|byte| *byte == b'/').all(is_name)
@@ -200,14 +200,14 @@ impl Index {
         self.entries[first..].iter().take_while(move |entry| entry.path.starts_with(&prefix))
     }
 
-    /// The entries of the folder and then of the home folder, each with the place of its bytes in the tree.
+    /// The entries of the folder and then of the home folder, each with the offset of its content in the archive.
     pub fn with_offsets(&self) -> impl Iterator<Item = (&Entry, u64)> {
         self.entries.iter().chain(&self.home).scan(0_u64, |next, entry| {
             Some((entry, std::mem::replace(next, next.saturating_add(entry.length()))))
         })
     }
 
-    /// The bytes of all files.
+    /// The total size of all files, in bytes.
     pub fn length(&self) -> u64 {
         self.entries.iter().chain(&self.home).map(Entry::length).fold(0, u64::saturating_add)
     }

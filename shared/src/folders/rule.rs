@@ -1,6 +1,7 @@
 //! Decides what one entry of a result may do to the user's folder. Pure.
 //!
-//! A version gives way only to a task that started with that very version. Every other version stays, the user's and the task's.
+//! A file is replaced or deleted only if the task started with exactly that version. Otherwise both the user's and the task's version are
+//! kept.
 
 use super::index::Content;
 
@@ -15,16 +16,16 @@ pub enum Found {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The folder agrees with the result already.
+    /// The folder already matches the result.
     Done,
     Create,
     Replace,
     Remove,
-    /// The folder stays as it is. If the task has a version, that version goes to the conflicts.
+    /// The user's file stays unchanged. The task's version, if any, is saved in the conflicts folder.
     Conflict,
 }
 
-/// `base` is the version with which the task started, and `result` the one with which it ended.
+/// Decides how to update one path. `base` is its content when the task started, and `result` its content when the task ended.
 pub fn judge(base: Option<&Content>, result: Option<&Content>, found: &Found) -> Verdict {
     match (found, result) {
         (Found::Nothing, None) => Verdict::Done,

@@ -19,7 +19,7 @@ enum Node {
 }
 
 type Folder = BTreeMap<String, Node>;
-/// A path, and what becomes of it.
+/// A path, and a number that selects how to change it.
 type Edit = (String, u8);
 
 impl Node {
@@ -32,7 +32,7 @@ impl Node {
     }
 }
 
-/// Each edit writes a version that exists nowhere else. Links lead out of the folder.
+/// Applies the edits. Each edit writes unique content, and symlinks point outside the folder.
 fn edited(mut folder: Folder, edits: &[Edit], author: &str, outside: &Path) -> Folder {
     for (number, (path, how)) in edits.iter().enumerate() {
         folder.retain(|known, _| !Path::new(known).starts_with(path));
@@ -118,7 +118,7 @@ proptest! {
     ) {
         let place = tempfile::tempdir().unwrap();
         let (root, outside) = (place.path().join("folder"), place.path().join("outside"));
-        // An empty file is the beginning of every log.
+        // Use an empty file: it is a prefix of every log, so an append through a link would change it.
         let others = Folder::from([("a".to_owned(), Node::File(String::new()))]);
         write(&outside, &others);
         let base = edited(Folder::new(), &first, "first", &outside);

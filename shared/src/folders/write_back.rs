@@ -1,7 +1,7 @@
 //! Writes a result into the user's folder by the [rule](super::rule), with the rights of the calling thread. Blocking.
 //!
-//! Every path is opened name by name from the folder's descriptor, and no link is followed. Writing a result twice loses nothing, so a
-//! delivery that broke off starts again.
+//! Every path is opened one component at a time from the folder's descriptor, without following links. Writing a result twice loses
+//! nothing, so an interrupted delivery is simply repeated.
 
 use super::archive;
 use super::index::{Content, Entry, as_path, join, split};
@@ -17,13 +17,13 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Begins the name of a file that has not taken its place yet.
+/// The name prefix of a temporary file that has not been renamed into place yet.
 pub const DRAFT_PREFIX: &str = ".lote-draft-";
-/// Folders of conflicts that one task may have, one for each run that wrote another version.
+/// The maximum number of conflict folders per task. Each run that wrote a different version needs its own folder.
 const SHELVES_MAX: u32 = 10_000;
 const PLAIN: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC).union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
 
-/// An entry with the place of its bytes in the tree.
+/// An entry with the offset of its content in the archive.
 type Item<'a> = (&'a Entry, u64);
 
 pub fn write_back(
@@ -47,7 +47,7 @@ pub fn write_back(
     };
     let items: Vec<Item> = index.with_offsets().collect();
     let (own, home) = items.split_at(index.entries.len());
-    // The innermost entries go first, so that their folders are empty in turn.
+    // Remove the deepest entries first, so that each folder is empty when it is removed.
     let removals = own.iter().rev().filter(|(entry, _)| entry.content.is_none());
     for item in removals.chain(own.iter().filter(|(entry, _)| entry.content.is_some())) {
         writer.apply(*item).map_err(|error| at(&item.0.path, error))?;
@@ -71,7 +71,7 @@ struct Writer<R> {
     root: OwnedFd,
     shelf: String,
     is_interim: bool,
-    /// Folders that the task has not seen, such as `.git`. Its files of the same paths are conflicts.
+    /// Folders that the task has not seen, such as `.git`. The task's files below these paths are treated as conflicts.
     closed: Vec<Vec<u8>>,
     delivery: Delivery,
 }
@@ -103,7 +103,7 @@ impl<R: Read + Seek> Writer<R> {
         Ok(())
     }
 
-    /// Writes an entry among the conflicts, and returns its path.
+    /// Saves an entry in the conflicts folder, and returns its path there.
     fn shelve(&mut self, path: &[u8], item: Item) -> io::Result<Vec<u8>> {
         for number in 1..=SHELVES_MAX {
             let shelf = if number == 1 { self.shelf.clone() } else { format!("{}.{number}", self.shelf) };
@@ -132,7 +132,8 @@ impl<R: Read + Seek> Writer<R> {
         })
     }
 
-    /// Continues an output file in place, so that `tail -f` follows it. Returns false unless the file ends as the entry begins.
+    /// Appends to an output file in place, so that `tail -f` keeps working. Returns false unless the file's bytes after offset `from` are a
+    /// prefix of the entry.
     fn append(&mut self, (entry, offset): Item, from: u64) -> io::Result<bool> {
         let (folder, name) = split(&entry.path);
         let flags = OFlags::RDWR | OFlags::APPEND | PLAIN;
@@ -141,7 +142,7 @@ impl<R: Read + Seek> Writer<R> {
         let Ok(mut file) = file.map(File::from) else { return Ok(false) };
         let found = file.metadata()?;
         let shared = found.len().checked_sub(from).filter(|shared| *shared <= entry.length());
-        // Another name of the file may be outside the folder.
+        // Do not append to a file with several hard links: another link may be outside the folder.
         let Some(shared) = shared.filter(|_| found.is_file() && found.nlink() == 1) else { return Ok(false) };
         file.seek(SeekFrom::Start(from))?;
         self.tree.seek(SeekFrom::Start(offset))?;
@@ -154,7 +155,7 @@ impl<R: Read + Seek> Writer<R> {
     fn put(&mut self, path: &[u8], base: Option<&Content>, item: Item) -> io::Result<Verdict> {
         self.try_put(path, base, item).or_else(|error| match Errno::from_io_error(&error) {
             Some(Errno::NOENT | Errno::NOTDIR) if item.0.content.is_none() => Ok(Verdict::Done),
-            // Something else is in the way, or the user has just changed the path.
+            // Report a conflict: the path is obstructed, or the user has just changed it.
             Some(
                 Errno::NOENT
                 | Errno::NOTDIR
@@ -184,7 +185,7 @@ impl<R: Read + Seek> Writer<R> {
             && matches!(found, Found::Content(Content::File { .. }))
             && old.is_some_and(|old| old.st_nlink == 1)
         {
-            // `make` goes by the time, so a `touch` comes back too. Another user's file keeps its time.
+            // Copy the time of an unchanged file too, because `make` relies on it. Ignore a failure, as on another user's file.
             let _ = entry.stamp(&fs::openat(folder, name, PLAIN, Mode::empty())?.into());
         }
         if matches!(verdict, Verdict::Done | Verdict::Conflict) {
@@ -219,7 +220,7 @@ impl<R: Read + Seek> Writer<R> {
         let mut file = File::from(fs::openat(place.folder, place.draft, flags, Mode::RUSR | Mode::WUSR)?);
         archive::extract(&mut self.tree, item, &mut file)?;
         item.0.stamp(&file)?;
-        // A crash must not leave an empty file in the place of the old version.
+        // Sync before replacing a file, so that a crash cannot leave an empty file instead of the old version.
         if replaces { file.sync_data() } else { Ok(()) }
     }
 }
@@ -240,10 +241,10 @@ fn look(folder: &OwnedFd, name: &[u8]) -> io::Result<(Found, Option<Stat>)> {
     Ok((Found::Content(content), Some(stat)))
 }
 
-/// A name in a folder, and a draft beside it.
+/// A destination file, and the temporary file (the draft) next to it.
 ///
-/// The user may save the file at any moment. So the old version first moves to the draft's name, and goes only if it is still the one that
-/// was judged. Otherwise it moves back, and the method fails with `EEXIST`.
+/// The user may save the file at any moment. So the old version is first renamed to the draft's name, and deleted only if it has not
+/// changed since the comparison. Otherwise it is renamed back, and the method fails with `EEXIST`.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     folder: &'a OwnedFd,
@@ -257,7 +258,7 @@ impl Place<'_> {
     }
 
     fn discard(self) {
-        // A draft that stays behind only takes room.
+        // Ignore a failure: a leftover temporary file only wastes space.
         let _ = fs::unlinkat(self.folder, self.draft, AtFlags::empty());
     }
 
@@ -269,7 +270,7 @@ impl Place<'_> {
 
     fn create(self) -> io::Result<()> {
         Ok(match self.rename(RenameFlags::NOREPLACE) {
-            // NFS has no flags for renaming.
+            // Fall back to a hard link, because NFS does not support rename flags.
             Err(Errno::INVAL) => {
                 fs::linkat(self.folder, self.draft, self.folder, self.name, AtFlags::empty())
                     .map(|()| self.discard())

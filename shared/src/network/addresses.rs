@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Addresses kept for one peer; the oldest is forgotten first.
+/// The maximum number of addresses per peer; the oldest address is evicted first.
 const ADDRESSES_PER_PEER_MAX: usize = 8;
 /// The maximum number of peers in the address book. Members are far fewer; this only bounds a faulty caller.
 const PEERS_MAX: usize = 65_536;
@@ -42,7 +42,7 @@ fn enter(book: &mut Addresses, peer: PeerId, address: Multiaddr, most: usize) ->
 }
 
 impl AddressBook {
-    /// Remembers an address; one that is known already becomes the newest. A final `/p2p/…` part is taken off.
+    /// Adds an address without its final `/p2p/…` part. An address that is already known becomes the newest.
     pub(super) fn add(&self, peer: PeerId, address: Multiaddr) {
         let Some(address) = without_peer(peer, address) else { return };
         if !enter(&mut self.told.lock(), peer, address, PEERS_MAX) {
@@ -116,7 +116,7 @@ pub(super) fn bare(mut address: Multiaddr) -> Multiaddr {
     address
 }
 
-/// The name a resolver has to look up, if the address starts with one.
+/// Returns the DNS name at the start of the address, if any.
 fn name_of(address: &Multiaddr) -> Option<String> {
     match address.iter().next() {
         Some(
@@ -130,7 +130,7 @@ pub(super) fn need_resolving(addresses: &[Multiaddr]) -> bool {
     addresses.iter().any(|address| name_of(address).is_some())
 }
 
-/// Replaces each name by the addresses it stands for; names that cannot be resolved are left out.
+/// Resolves DNS names to IP addresses, and drops the names that cannot be resolved.
 pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> Vec<Multiaddr> {
     let mut resolved = Vec::new();
     for address in addresses {

@@ -1,7 +1,7 @@
 //! Admits inbound streams: checks the peer's role and limits, then queues the stream for its protocol's server.
 //!
-//! The first byte on every stream is our answer, so that the opener knows whether it was taken, must wait, or may not. A place in the queue
-//! is reserved before the answer is sent: a stream answered with `ACCEPTED` is always delivered.
+//! The first byte on every stream is our answer, so that the opener knows whether the stream is accepted, the server is busy, or the stream
+//! is forbidden. A place in the queue is reserved before the answer is sent: a stream answered with `ACCEPTED` is always delivered.
 
 use super::members::Members;
 use super::protocol::{Protocol, Role};
@@ -26,7 +26,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Accepted = (PeerId, Stream);
 
-/// Where accepted streams go, by protocol.
+/// The queue of accepted streams for each protocol.
 #[derive(Default)]
 pub(super) struct Acceptors([Mutex<Option<mpsc::Sender<Accepted>>>; Protocol::ALL.len()]);
 

@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio_util::sync::CancellationToken;
 
-/// Requests for streams that wait for their connections' tasks.
+/// The maximum number of stream requests that are queued for connection tasks.
 const REQUESTS_MAX: usize = 4_096;
 
-/// The order matters: a stranger is turned away by `streams` before any other part sees the connection.
+/// The field order matters: `streams` rejects a non-member before any other behaviour sees the connection.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
     pub(super) streams: Streams,
@@ -55,9 +55,9 @@ pub(super) struct Stranger(PeerId);
 
 /// Refuses non-members, routes stream requests to connections, and tracks which connections are usable.
 ///
-/// A connection can be *given up* before it is closed: closing writes a farewell, and to a peer that is gone or does
-/// not read that may take until the system's own timeout. From the moment it is given up its streams fail, requests
-/// go elsewhere, and the peer counts as disconnected if it was the last.
+/// A connection can be *given up* before it is closed, because closing writes a final frame, which can block until the system's timeout if
+/// the peer is gone or does not read. From then on its streams fail and requests use other connections. If no connection is left, the peer
+/// counts as disconnected.
 pub(super) struct Streams {
     shared: Arc<Shared>,
     /// The tokens of newly admitted connections, until they are established or fail.
@@ -72,7 +72,7 @@ struct Connection {
     id: ConnectionId,
     /// Fires when the connection is given up or the peer's membership ends.
     cut: CancellationToken,
-    /// Checks since its last answered ping.
+    /// The number of liveness checks since the peer last answered a ping on this connection.
     quiet_checks: u32,
 }
 
@@ -92,7 +92,7 @@ impl Streams {
     }
 
     /// Passes the request to the peer's newest connection: an older connection may have died unnoticed. Gives the request back if the peer
-    /// is not connected or too much is waiting.
+    /// is not connected or the queue is full.
     ///
     /// Called only by the swarm's task, which polls the swarm right after; so no waker is needed.
     pub(super) fn open(&mut self, peer: PeerId, request: Request) -> Result<(), Request> {
@@ -106,7 +106,7 @@ impl Streams {
         }
     }
 
-    /// Gives up one connection, if that has not been done.
+    /// Marks a connection as dead and fails its streams. Idempotent.
     fn give_up(&mut self, peer: PeerId, id: ConnectionId) {
         let Some(connections) = self.connections.get_mut(&peer) else { return };
         connections.retain(|connection| {
@@ -119,7 +119,7 @@ impl Streams {
             self.connections.remove(&peer);
             self.events.push_back(ConnectionEvent::Disconnected(peer));
         }
-        // Dropping a request tells its opener that the connection is gone.
+        // Drop the connection's queued requests, which tells their callers that the connection is gone.
         self.requests.retain(|(_, connection, _)| *connection != id);
     }
 
@@ -128,7 +128,7 @@ impl Streams {
         self.give_up_where(|connection| connection.cut.is_cancelled())
     }
 
-    /// A ping on this connection was answered.
+    /// Records that a ping on this connection was answered.
     pub(super) fn heard(&mut self, peer: PeerId, id: ConnectionId) {
         let connections = self.connections.get_mut(&peer).into_iter().flatten();
         for connection in connections.filter(|connection| connection.id == id) {
@@ -136,9 +136,8 @@ impl Streams {
         }
     }
 
-    /// Called at even intervals: gives up the connections without an answered ping in the last `checks_max`, and
-    /// returns them to be closed. Checks are counted rather than time, so that a pause of this process (which
-    /// delays its own checks as well) is not taken for the silence of everybody else.
+    /// Gives up the connections that answered no ping during the last `checks_max` checks, and returns them to be closed. Called at regular
+    /// intervals. Counts checks instead of time, so that a pause of this process does not make all peers look silent.
     pub(super) fn give_up_silent(&mut self, checks_max: u32) -> Vec<(PeerId, ConnectionId)> {
         for connection in self.connections.values_mut().flatten() {
             connection.quiet_checks = connection.quiet_checks.saturating_add(1);
@@ -197,7 +196,8 @@ impl NetworkBehaviour for Streams {
             FromSwarm::ConnectionEstablished(ConnectionEstablished { peer_id, connection_id, .. }) => {
                 let Some(cut) = self.admitted.remove(&connection_id) else { return };
                 if cut.is_cancelled() {
-                    // The peer's membership ended during the handshake, and the sweep for non-members may have run already.
+                    // Trigger another sweep for non-members: the membership ended during the handshake, so the last sweep may have missed
+                    // this connection.
                     self.shared.members.changed.notify_one();
                 }
                 let connections = self.connections.entry(peer_id).or_default();
@@ -209,7 +209,7 @@ impl NetworkBehaviour for Streams {
             FromSwarm::ConnectionClosed(ConnectionClosed { peer_id, connection_id, .. }) => {
                 self.give_up(peer_id, connection_id);
             }
-            // Another behaviour, such as a connection limit, denied a connection that was admitted here.
+            // Forget an admitted connection that another behaviour, such as a connection limit, has denied.
             FromSwarm::DialFailure(DialFailure { connection_id, .. })
             | FromSwarm::ListenFailure(ListenFailure { connection_id, .. }) => {
                 self.admitted.remove(&connection_id);

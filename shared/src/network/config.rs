@@ -13,7 +13,7 @@ pub struct Config {
     pub listen: Vec<Multiaddr>,
     /// The maximum total number of established connections.
     pub connections_max: u32,
-    /// Connections to one peer. More than one, because two members may dial each other at the same time and a
+    /// The maximum number of connections per peer. Several are needed, because two members may dial each other at the same time and a
     /// broken connection may linger until a ping fails.
     pub connections_per_peer_max: u32,
     /// The maximum number of concurrent handshakes in each direction. One address may use at most half of them.

@@ -22,7 +22,7 @@ pub fn neighbourhood(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Too many handshakes of one neighbourhood are under way.
+/// Too many handshakes from one IPv4 address or IPv6 /64 prefix are in progress.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} has {1} handshakes under way already")]
 struct Crowded(IpAddr, usize);

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-/// Requests that wait for one peer to be connected.
+/// The maximum number of requests that may wait for a connection to one peer.
 const WAITING_PER_PEER_MAX: usize = 256;
 
 /// A request from a handle to the driver.
@@ -56,7 +56,7 @@ pub(super) struct Dial {
 impl Driver {
     /// Runs until it is told to stop or every handle is gone. Dropping the swarm then ends all connections.
     pub(super) async fn run(mut self) {
-        // Fires also if this task is ended by a panic or with its runtime, so that nobody waits for it for ever.
+        // Signal `stopped` even after a panic or a runtime shutdown, so that no caller waits for ever.
         let _stopped = self.shared.stopped.clone().drop_guard();
         let mut check = tokio::time::interval(self.check_interval);
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -108,7 +108,7 @@ impl Driver {
     }
 
     fn on_resolved(&mut self, peer: PeerId, addresses: Vec<Multiaddr>) {
-        // Without an entry the peer connected by itself in the meantime.
+        // Skip the dial if its entry is gone: the peer has connected to us during name resolution.
         if let Some(dial) = self.dials.remove(&peer) {
             self.dial(peer, dial, addresses);
         }
@@ -116,10 +116,10 @@ impl Driver {
 
     fn dial(&mut self, peer: PeerId, mut dial: Dial, addresses: Vec<Multiaddr>) {
         let options = DialOpts::peer_id(peer)
-            // The driver has already decided that a dial is needed, from the same events that libp2p would use.
+            // Always dial: the driver has already decided that a dial is needed, from the same events that libp2p would use.
             .condition(PeerCondition::Always)
             .addresses(addresses)
-            // Dialling from the listening port makes two members that dial each other collide.
+            // Use a new port: two members that dial each other from their listening ports would collide.
             .allocate_new_port()
             .build();
         dial.connection = Some(options.connection_id());
@@ -132,13 +132,13 @@ impl Driver {
     }
 
     fn on_dial_failed(&mut self, peer: PeerId, connection: ConnectionId, error: &DialError) {
-        // An error of an earlier attempt says nothing about the current one.
+        // Ignore an error from an earlier dial attempt.
         if self.dials.get(&peer).is_none_or(|dial| dial.connection != Some(connection)) {
             return;
         }
         let Some(mut dial) = self.dials.remove(&peer) else { return };
         if let DialError::WrongPeerId { address, .. } = error {
-            // The first address that connects decides a dial; go on with the others.
+            // A dial ends at the first address that connects, even to the wrong peer. So retry with the remaining addresses.
             dial.wrong.push(super::addresses::bare(address.clone()));
             let mut others = self.shared.addresses.get(&peer);
             others.retain(|address| !dial.wrong.contains(address));

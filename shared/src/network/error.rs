@@ -17,10 +17,10 @@ pub enum Error {
 /// Why a stream could not be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// Our own allow-list or rules forbid it; nothing was sent.
+    /// The local allow-list or role rules forbid the stream; nothing was sent.
     #[error("peer `{peer}` is not a member that serves {protocol}")]
     NotAllowed { peer: PeerId, protocol: Protocol },
-    /// The peer's allow-list or rules forbid it.
+    /// The peer's allow-list or role rules forbid the stream.
     #[error("peer `{peer}` refused {protocol}: this machine's role may not open it")]
     Refused { peer: PeerId, protocol: Protocol },
     #[error("an operator has removed this machine from the cluster")]
@@ -41,10 +41,10 @@ pub enum OpenError {
     /// The peer does not (yet) accept this protocol.
     #[error("the peer does not serve this protocol now")]
     NotServed,
-    /// Too many streams at the peer, or too many requests here.
+    /// The peer has too many open streams, or too many requests are queued locally.
     #[error("too many streams at once")]
     Busy,
-    /// The connection broke, or the peer does not count us a member and cut it.
+    /// The connection broke, or the peer closed it because we are not on its allow-list.
     #[error("the connection was lost")]
     ConnectionLost,
     #[error("opening the stream took too long")]

@@ -22,11 +22,11 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Commands that wait for the driver; a full queue makes `open` wait.
+/// The capacity of the driver's command queue. `open` waits while the queue is full.
 const COMMANDS_MAX: usize = 1_024;
-/// Connection events kept for a slow receiver; one that falls behind sees `Lagged` and asks `connected()`.
+/// The number of buffered connection events. A receiver that falls further behind gets `Lagged`, and must call `connected()`.
 const CONNECTION_EVENTS_MAX: usize = 1_024;
-/// Streams of one connection, both directions and all protocols together.
+/// The maximum number of streams per connection, over both directions and all protocols.
 const STREAMS_PER_CONNECTION_MAX: usize = 256 + Protocol::Tunnel.streams_per_peer_max();
 /// Members stay connected, since closing idle connections saves nothing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -35,9 +35,9 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between multicast queries, if discovery is enabled.
 const QUERY_EVERY: Duration = Duration::from_secs(30);
 
-/// Tries of one `open` where the peer is busy or the connection breaks under it.
+/// The maximum number of tries per `open` if the peer is busy or the connection breaks.
 const TRIES_MAX: u32 = 5;
-/// Wait after the first try, doubled with each, ±50 %.
+/// The delay before the first retry. It doubles with each retry, and has ±50 % jitter.
 const RETRY_DELAY_MS: u64 = 20;
 
 /// A running network. Clones are cheap and share the same network; it ends with [`Network::shutdown`], or when the last clone is dropped.
@@ -58,13 +58,13 @@ impl std::fmt::Debug for Network {
     }
 }
 
-/// Streams of one protocol that peers open to us, in order of arrival. Peers of a wrong role and streams above the
-/// limits never get here. Dropping it lets the protocol be accepted anew.
+/// The inbound streams of one protocol, in order of arrival. They have passed the checks of roles and limits. After this value is dropped,
+/// the protocol can be accepted again.
 pub struct Incoming(mpsc::Receiver<(PeerId, Stream)>);
 
 impl Incoming {
-    /// The next stream; `None` once the network was shut down. Call it in a loop that does nothing but spawn: the
-    /// queue behind it is bounded, and a full one turns peers away.
+    /// Returns the next stream, or `None` after shutdown. Handle each stream in a spawned task: the queue is bounded, and peers are refused
+    /// while it is full.
     pub async fn next(&mut self) -> Option<(PeerId, Stream)> {
         self.0.recv().await
     }
@@ -159,7 +159,7 @@ impl Network {
         self.shared.addresses.all_found()
     }
 
-    /// Our own id.
+    /// The local peer id.
     pub fn peer(&self) -> PeerId {
         self.peer
     }
@@ -198,8 +198,8 @@ impl Network {
         Ok(Incoming(receiver))
     }
 
-    /// Opens a stream, connecting first if need be. Returns once the peer has taken it, so that an error here means
-    /// that nobody at the peer saw the stream. A busy peer and a broken connection are tried again a few times.
+    /// Opens a stream, connecting first if necessary. Returns once the peer has accepted the stream, so an error means that no handler at
+    /// the peer saw it. Retries a few times if the peer is busy or the connection breaks.
     pub async fn open(&self, peer: PeerId, protocol: Protocol) -> Result<Stream, OpenError> {
         match tokio::time::timeout(self.open_timeout, self.open_with_retries(peer, protocol)).await {
             Ok(result) => result,
@@ -247,14 +247,14 @@ impl Network {
         if !protocol.may_serve(member.role) {
             return Err(not_allowed);
         }
-        // Held until the peer's answer. Streams on their way are thereby bounded on both sides: the multiplexer ends
-        // the whole connection when it has too many.
+        // Hold a permit until the peer answers, to limit the pending streams on both sides. The multiplexer closes a connection that has
+        // too many streams.
         let _turn = member.take_turn().await;
         let (reply, answer) = oneshot::channel();
         let request = Request { protocol, reply };
         let command = Command::Open { peer, request };
         self.commands.send(command).await.map_err(|_| OpenError::ShutDown)?;
-        // A request that was dropped was on its way to a connection that closed.
+        // If the request was dropped, its connection closed before it could be handled.
         let Opened { mut stream, cut } = match answer.await {
             Ok(result) => result?,
             Err(_) if self.shared.stopped.is_cancelled() => return Err(OpenError::ShutDown),
@@ -276,7 +276,7 @@ impl Network {
                     Err(OpenError::NotServed)
                 }
             },
-            // Reset before the answer: the peer had no room, or the connection broke.
+            // The stream was reset before the answer: the peer was at its limit, or the connection broke.
             _ => Err(OpenError::ConnectionLost),
         }
     }

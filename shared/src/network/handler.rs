@@ -1,8 +1,7 @@
-//! The part of the network that lives in each connection's own task: it negotiates streams.
+//! The connection handler, which runs in each connection's task and negotiates streams.
 //!
-//! This stands in for the `libp2p-stream` crate. That crate's accept queue has no buffer and resets a stream that
-//! meets a full one, drops a dial request that meets another, and keeps a channel for every connection there ever
-//! was; and it hands streams out before anybody could look at the peer's role.
+//! This replaces the `libp2p-stream` crate. That crate resets streams when its unbuffered accept queue is busy, drops concurrent dial
+//! requests, leaks a channel per connection, and hands out streams before the peer's role can be checked.
 
 use super::Shared;
 use super::admission::greet;
@@ -26,8 +25,8 @@ use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-/// Inbound streams of one connection that wait for their answer to be written. Any above this are reset, which the
-/// opener takes for "busy".
+/// The maximum number of inbound streams per connection that wait for their answer byte. Further streams are reset, which the opener treats
+/// as "busy".
 const GREETINGS_MAX: usize = 64;
 
 /// The channel for the opened stream or the error.
@@ -128,7 +127,7 @@ impl ConnectionHandler for Handler {
                 protocol: (stream, _),
                 info: reply,
             }) => {
-                // An opener that gave up drops the stream, which resets it.
+                // If the caller no longer waits, the stream is dropped here, which resets it.
                 reply.send(Ok(Opened { stream: stream.into(), cut: self.cut.clone() })).ok();
             }
             ConnectionEvent::DialUpgradeError(DialUpgradeError { info: reply, error }) => {
@@ -150,7 +149,7 @@ impl ConnectionHandler for Handler {
 /// Negotiates one of these protocols and returns the raw stream.
 pub(super) struct Negotiation(&'static [Protocol]);
 
-/// A protocol as the negotiation sees it.
+/// Provides a protocol's name for libp2p's negotiation.
 #[derive(Clone, Copy)]
 pub(super) struct Name(Protocol);
 

@@ -39,7 +39,7 @@ impl Identity {
         Self(Keypair::generate_ed25519())
     }
 
-    /// Reads the identity kept in `path`, or makes one there. Blocks on the disk.
+    /// Loads the identity from `path`, or creates the file if it is missing. Blocks on the disk.
     pub fn load_or_create(path: &Path) -> Result<Self, Error> {
         match Self::load(path) {
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Self::create(path),
@@ -83,8 +83,8 @@ impl Identity {
         Ok(Self(keypair))
     }
 
-    /// Writes a fresh key beside `path` and links it into place, so that a crash leaves either no file or a whole
-    /// one, and of two processes that start at once both end up with the key of the first.
+    /// Writes a new key to a temporary file, and hard-links it to `path`. So a crash never leaves a partial file, and two processes that
+    /// start at once both get the key that was linked first.
     fn create(path: &Path) -> Result<Self, Error> {
         let io_error = |action| move |source| Error::Io { action, path: path.to_owned(), source };
         let folder = match path.parent() {

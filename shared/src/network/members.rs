@@ -1,8 +1,8 @@
 //! The allow-list: the members, their roles, and their open inbound streams.
 //!
-//! Written by [`super::Network::set_allowed`], read by every connection before it hands out a stream. Replacing the
-//! list acts at once: streams of a member that left, or whose role changed, fail from that moment, whether or not
-//! the connection below them can still be closed in good order.
+//! Written by [`super::Network::set_allowed`], read by every connection before it hands out a stream. Replacing the list acts at once:
+//! streams of a member that left, or whose role changed, fail from that moment, whether or not the connection below them can still be
+//! closed cleanly.
 
 use super::protocol::{Protocol, Role};
 use libp2p::PeerId;
@@ -12,14 +12,14 @@ use std::sync::Arc;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
-/// Streams to one peer that wait for its answer at a time; further ones wait for their turn.
+/// The maximum number of streams to one peer that await its answer. Further calls to open a stream wait.
 const OPENING_MAX: usize = 32;
 
 /// The current allow-list.
 #[derive(Default)]
 pub(super) struct Members {
     current: RwLock<BTreeMap<PeerId, Arc<Member>>>,
-    /// Former members. They may connect, and every stream that they open is answered with their removal.
+    /// Former members. They may connect, and every stream that they open is answered with a notice that they were removed.
     removed: RwLock<BTreeMap<PeerId, Arc<Member>>>,
     /// Tells the swarm's task to close connections of former members.
     pub(super) changed: Notify,
@@ -28,7 +28,7 @@ pub(super) struct Members {
 /// One period of a peer's membership, which ends when the peer leaves the list or changes its role.
 pub(super) struct Member {
     pub(super) role: Role,
-    /// Streams this peer may still open to us, by [`Protocol::index`].
+    /// The permits for this peer's inbound streams, indexed by [`Protocol::index`].
     slots: [Arc<Semaphore>; Protocol::ALL.len()],
     /// Bounds the streams to this peer that wait for its answer.
     opening: Semaphore,
@@ -42,12 +42,12 @@ impl Member {
         Self { role, slots, opening: Semaphore::new(OPENING_MAX), left: CancellationToken::new() }
     }
 
-    /// Takes one of the inbound streams this peer may have; it is given back on drop.
+    /// Takes a permit for one inbound stream; `None` if the peer is at its limit. Dropping the permit releases it.
     pub(super) fn take_slot(&self, protocol: Protocol) -> Option<OwnedSemaphorePermit> {
         self.slots[protocol.index()].clone().try_acquire_owned().ok()
     }
 
-    /// Waits for the turn to open a stream to this peer. (The semaphore is never closed; `None` does not occur.)
+    /// Waits for a permit to open a stream to this peer. Never returns `None`, because the semaphore is never closed.
     pub(super) async fn take_turn(&self) -> Option<SemaphorePermit<'_>> {
         self.opening.acquire().await.ok()
     }

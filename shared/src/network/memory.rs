@@ -1,9 +1,8 @@
 //! A network in memory, for the simulator: the same handles, admission and streams as over libp2p, over links that the simulator can delay
 //! or cut ([`Conditions`]).
 //!
-//! It behaves as TCP does: what is sent arrives in order, late or not at all, and a connection on which nothing gets through is given up
-//! after a while, or at once when the process at its other end is killed. On a runtime with one thread and a paused clock it is
-//! deterministic.
+//! Links behave like TCP: data arrive in order, though possibly late or never. A silent connection times out, and a connection to a killed
+//! process breaks at once. The network is deterministic on a single-threaded runtime with a paused clock.
 
 use super::admission::greet;
 use super::driver::Command;
@@ -48,7 +47,7 @@ pub struct Fabric(Arc<Inner>);
 
 struct Inner {
     conditions: Box<dyn Conditions>,
-    /// A connection is given up after so long without a sign of life.
+    /// A connection is closed after it has been silent for this long.
     quiet_max: Duration,
     hosts: Mutex<BTreeMap<PeerId, Host>>,
     /// Keyed by the two peer ids, the smaller id first.
@@ -184,7 +183,7 @@ impl Fabric {
         Ok((there, cut))
     }
 
-    /// Gives a connection up that is silent for too long.
+    /// Closes the connection once it has been silent for too long.
     async fn watch(self, (a, b): (PeerId, PeerId), cut: CancellationToken) {
         let watching = async {
             let mut heard = Instant::now();

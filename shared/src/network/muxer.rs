@@ -1,7 +1,7 @@
 //! The Yamux multiplexer, with larger frames than libp2p's default.
 //!
-//! libp2p's own adapter leaves yamux at frames of 16 KiB, and each frame costs a queue, a buffer, a flush. With larger ones bulk bytes take
-//! a fifth less CPU (`docs/development/decisions/0009-swarm.md`). Other streams wait for no more than one frame.
+//! libp2p's own adapter leaves yamux at frames of 16 KiB, and each frame costs a queue, a buffer, a flush. With larger frames, bulk
+//! transfers take a fifth less CPU (`docs/development/decisions/0009-swarm.md`). Other streams wait for no more than one frame.
 
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerEvent};

@@ -24,7 +24,7 @@ impl Patient {
         self.stream
     }
 
-    /// Any progress resets the timeout.
+    /// Applies the idle timeout to a poll result. Any progress resets the timeout.
     fn watch<T>(
         &mut self,
         cx: &mut Context<'_>,

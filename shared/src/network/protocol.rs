@@ -23,7 +23,7 @@ pub enum Protocol {
     /// Like `Data`, from a worker to a coordinator that refuses the output of fenced attempts. The separate name tells a worker, before it
     /// uploads, whether the coordinator supports that.
     Output,
-    /// Content between hosts, and the plan of who pulls it from whom (`protocol::swarm`).
+    /// Content transfers between hosts, and the plan that assigns their sources (`protocol::swarm`).
     Swarm,
     /// Requests between coordinators about the chunks they keep (`protocol::storage`).
     Storage,
@@ -107,9 +107,9 @@ impl Protocol {
         }
     }
 
-    /// Most streams that one peer may hold open to us at a time.
+    /// The maximum number of concurrent inbound streams per peer.
     ///
-    /// A session needs one; the spare ones let a host come back before its broken connection was noticed here.
+    /// A session needs only one stream. The spare streams let a host reconnect before its broken connection is detected here.
     pub const fn streams_per_peer_max(self) -> usize {
         match self {
             Protocol::Session
@@ -117,7 +117,7 @@ impl Protocol {
             | Protocol::Build
             | Protocol::Storage
             | Protocol::Condition => 4,
-            // Several times the limit per person, so that one person cannot block the others.
+            // Allow several times one person's limit of tunnels, so that one person cannot block other people.
             Protocol::Tunnel => 2_048,
             Protocol::Files
             | Protocol::Data
@@ -129,7 +129,7 @@ impl Protocol {
         }
     }
 
-    /// Accepted streams that wait for [`super::Incoming::next`]; when full, further ones are refused as busy.
+    /// The capacity of the queue behind [`super::Incoming::next`]. While it is full, new streams are refused as busy.
     pub(super) const fn accept_queue_max(self) -> usize {
         match self {
             Protocol::Session | Protocol::Tunnel => 256,
@@ -188,7 +188,7 @@ mod tests {
     fn roles_per_protocol() {
         use Role::{Coordinator, Worker};
         let cases = [
-            // protocol, coordinator opens, worker opens, coordinator serves, worker serves
+            // Columns: protocol, coordinator opens, worker opens, coordinator serves, worker serves
             (Protocol::Session, false, true, true, false),
             (Protocol::Files, true, false, true, true),
             (Protocol::Data, true, true, true, true),

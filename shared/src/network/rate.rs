@@ -1,4 +1,4 @@
-//! A limit of bytes a second that several streams share.
+//! A bandwidth limit, in bytes per second, that several streams share.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 /// How far a burst may run ahead of the rate.
 const BURST: Duration = Duration::from_millis(50);
 
-/// Clones share one limit. Streams take turns by the unit, so that a small file is never behind a large one.
+/// A rate limiter; clones share one limit. Streams alternate after each 64 KiB unit, so that a large file cannot block a small file.
 #[derive(Debug, Clone, Default)]
 pub struct Rate(Option<Arc<Limit>>);
 
@@ -20,7 +20,7 @@ struct Limit {
 }
 
 impl Rate {
-    /// `None`: unlimited.
+    /// Creates a rate limiter; `None` means unlimited.
     pub fn new(bytes_per_second: Option<u64>) -> Rate {
         let limit = |bytes_per_second: u64| Limit { bytes_per_second, booked: Mutex::new(None) };
         Rate(bytes_per_second.map(|rate| Arc::new(limit(rate.max(1)))))
@@ -55,7 +55,7 @@ mod tests {
         let limit = Limit { bytes_per_second: 1_000_000, booked: Mutex::new(None) };
         let begun = Instant::now();
         let mut ends = [begun; 2];
-        // Two streams that each ask for the next unit when the last one passed.
+        // Simulate two streams that each request their next unit as soon as their previous unit has passed.
         for round in 0..100 {
             for end in &mut ends {
                 *end = limit.book(*end, 10_000);

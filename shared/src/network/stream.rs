@@ -1,9 +1,8 @@
 //! One stream between two members: framed messages, or raw bytes, in both directions.
 //!
-//! A frame is a length of four bytes, big-endian, and then what [`codec::encode`] wrote. The length is checked
-//! against the protocol's limit before anything is allocated, and the buffer grows with what really arrives. A
-//! length of zero is the *end mark*: the multiplexer below reports a reset and a broken connection in the same way
-//! as an orderly end, so only the mark makes an end clean.
+//! A frame is a length of four bytes, big-endian, and then the output of [`codec::encode`]. The length is checked against the protocol's
+//! limit before anything is allocated, and the buffer grows only as bytes arrive. A length of zero is the *end mark*: the multiplexer below
+//! reports a reset and a broken connection in the same way as an orderly end, so only the mark makes an end clean.
 //!
 //! Frames and raw bytes may follow each other (`protocol::files` announces raw bytes in a frame). Only the preceding frame gives the number
 //! of raw bytes.
@@ -32,7 +31,7 @@ const READ_FIRST_BYTES: usize = 1024;
 const READ_STEP_BYTES: usize = 64 * 1024;
 /// A buffer that grew above this is freed once it is empty.
 const BUFFER_KEPT_BYTES: usize = 256 * 1024;
-/// An orderly end waits this long for a peer that does not read.
+/// The timeout for closing a stream whose peer does not read.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a frame could not be sent or received. The stream is of no further use.
@@ -55,17 +54,17 @@ pub struct Stream {
     receive: ReceiveHalf,
 }
 
-/// The direction to the peer.
+/// The sending half of a stream.
 pub struct SendHalf {
     io: Guarded<tokio::io::WriteHalf<Wire>>,
-    /// A frame on its way out, from `position` on.
+    /// The frame that is being sent. The bytes from `position` on are not written yet.
     outgoing: Vec<u8>,
     position: usize,
-    /// Whether the last thing written was raw bytes, so that an end mark would be taken for content.
+    /// Whether the last write was raw bytes. If so, no end mark is sent, because the peer would read it as content.
     raw: bool,
 }
 
-/// The direction from the peer.
+/// The receiving half of a stream.
 pub struct ReceiveHalf {
     io: Guarded<tokio::io::ReadHalf<Wire>>,
     buffer: BytesMut,
@@ -121,7 +120,7 @@ impl Stream {
         self.send.close().await;
     }
 
-    /// Both directions for use by two tasks, or by two branches of one `select!`.
+    /// Splits the stream into its halves, for use by two tasks, or by two branches of one `select!`.
     pub fn split(self) -> (SendHalf, ReceiveHalf) {
         (self.send, self.receive)
     }
@@ -138,9 +137,8 @@ impl SendHalf {
         Ok(self.io.flush().await?)
     }
 
-    /// Ends this direction in good order. After frames this writes the end mark; after raw bytes it does not, since
-    /// the peer knows how many to expect. Errors are of no interest any more, and a peer that does not read is
-    /// waited for only briefly.
+    /// Closes the sending half cleanly. Writes the end mark after frames, but not after raw bytes, whose length the peer knows. Ignores
+    /// errors, and waits only briefly for a peer that does not read.
     pub async fn close(&mut self) {
         let ending = async {
             poll_fn(|cx| self.poll_drain(cx)).await?;
@@ -156,7 +154,7 @@ impl SendHalf {
         }
     }
 
-    /// Writes what is left of the frame on its way out.
+    /// Writes the rest of the pending frame.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some(rest) = self.outgoing.get(self.position..).filter(|rest| !rest.is_empty()) {
             let written = ready!(Pin::new(&mut self.io).poll_write(cx, rest))?;
@@ -210,7 +208,7 @@ impl ReceiveHalf {
                     }
                 }
             };
-            // A claimed length alone allocates nothing: the buffer grows as it fills.
+            // Grow the buffer only as bytes arrive, so that a false length cannot force a large allocation.
             if self.buffer.capacity() == self.buffer.len() {
                 self.buffer.reserve(missing.clamp(READ_FIRST_BYTES, READ_STEP_BYTES));
             }
@@ -281,8 +279,8 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// A direction that fails from the moment its connection is given up, also where the connection itself can no longer
-/// be closed in good order because the peer does not read.
+/// Wraps a stream half so that it fails as soon as its connection is given up, even if the connection cannot close cleanly because the peer
+/// does not read.
 struct Guarded<I> {
     io: I,
     origin: Arc<Origin>,

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const ANY_LOOPBACK_PORT: &str = "/ip4/127.0.0.1/tcp/0";
 
-/// No test waits longer than this for anything; none asserts how fast something was.
+/// The timeout for every wait in these tests. No test asserts a speed.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -28,7 +28,7 @@ async fn start() -> Network {
     Network::start(config()).await.unwrap()
 }
 
-/// Makes all of these members of one cluster that know each other's addresses.
+/// Gives each network the allow-list and the addresses of all `members`.
 fn introduce(members: &[(&Network, Role)]) {
     let allowed: BTreeMap<PeerId, Role> =
         members.iter().map(|(network, role)| (network.peer(), *role)).collect();
@@ -139,7 +139,7 @@ async fn roles_are_checked_at_both_ends() {
         assert_eq!(error, OpenError::Refused { peer: coordinator.peer(), protocol });
         assert!(!error.is_retryable());
     }
-    // Nothing of this harmed the connection.
+    // The connection still works after the refusals.
     within("echo", echo_once(&worker, coordinator.peer(), Protocol::Session)).await.unwrap();
 }
 
@@ -276,7 +276,7 @@ async fn streams_per_peer_are_limited_and_come_back() {
     let _session = coordinator.accept(Protocol::Session).unwrap();
     within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
 
-    // The place is free when both halves of the accepted stream are gone.
+    // The stream's permit is released only when both halves of the accepted stream are dropped.
     let (_mine, (_, accepted)) = held.pop().unwrap();
     let (send, receive) = accepted.split();
     drop(send);
@@ -380,7 +380,7 @@ async fn an_oversized_length_is_refused_before_anything_is_allocated() {
             other => panic!("{claimed}: {other}"),
         }
     }
-    // Nor can such a frame be sent.
+    // Sending an oversized frame fails too.
     let mut mine = within("open", a.open(b.peer(), Protocol::Data)).await.unwrap();
     let (_, mut theirs) = within("accept", incoming.next()).await.unwrap();
     let error = mine.send(&vec![0_u8; limit as usize]).await.unwrap_err();

@@ -49,7 +49,7 @@ pub async fn receive<T: DeserializeOwned>(
         length if length > FRAME_MAX => return Err(StreamError::TooLong(length)),
         _ => {}
     }
-    // The claimed length alone allocates nothing: the buffer grows with what arrives.
+    // Grow the buffer only as bytes arrive, so that a false length cannot force a large allocation.
     let mut body = Vec::new();
     stream.take(u64::from(length)).read_to_end(&mut body).await?;
     if body.len() as u64 != u64::from(length) {

@@ -6,7 +6,7 @@ pub use lote_types::protocol::members::*;
 
 use crate::network::{Multiaddr, PeerId};
 
-/// A member of a list that was read.
+/// A validated entry of a received member list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParsedMember {
     pub peer: PeerId,

@@ -1,6 +1,6 @@
-//! Numbers as people read them, in the console and in a terminal.
+//! Formats numbers for display in the console and in a terminal.
 
-/// `312 bytes`, `1.4 MiB`.
+/// Formats a size, such as `312 bytes` or `1.4 MiB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut shown = bytes as f64;
@@ -14,7 +14,7 @@ pub fn size(bytes: u64) -> String {
     unit.map_or_else(|| format!("{bytes} bytes"), |unit| format!("{shown:.1} {unit}"))
 }
 
-/// `1 h 22 min`, `4 min 10 s`, `3.2 s`, `40 ms`.
+/// Formats a duration, such as `1 h 22 min`, `4 min 10 s`, `3.2 s` or `40 ms`.
 pub fn duration(ms: u64) -> String {
     let (seconds, minutes) = (ms / 1_000, ms / 60_000);
     match seconds {

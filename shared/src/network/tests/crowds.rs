@@ -15,7 +15,7 @@ fn neighbours_count_as_one() {
 async fn silent_connections_of_one_address_keep_nobody_else_out() {
     let mut short = config();
     short.handshakes_max = 8;
-    // Longer than the member keeps trying, so that no silent handshake times out first.
+    // Make the timeout outlast the member's retries, so that no silent handshake times out first.
     short.connect_timeout = 4 * PATIENCE;
     let (coordinator, worker) = (Network::start(short).await.unwrap(), start().await);
     introduce(&[(&coordinator, Role::Coordinator), (&worker, Role::Worker)]);

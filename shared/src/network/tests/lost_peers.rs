@@ -68,7 +68,7 @@ async fn a_dead_peer_is_noticed_and_found_again() {
     assert!(error.to_string().contains("refused"), "the system's reason is lost: {error}");
     assert!(error.is_retryable());
 
-    // The same machine at the same address again: the next open connects by itself.
+    // Restart the peer with the same identity and address. The next `open` reconnects automatically.
     let coordinator = Elsewhere::start(Config::new(identity, vec![address]));
     introduce(&[(&worker, Role::Worker), (&coordinator.network, Role::Coordinator)]);
     coordinator.echo(Protocol::Session);
@@ -85,8 +85,8 @@ pub(super) fn socket(address: &Multiaddr) -> (std::net::Ipv4Addr, u16) {
     }
 }
 
-/// A runtime that is shut down in the background closes its listener a little later; until then connections are
-/// taken and reset, not refused.
+/// Waits until the address refuses connections. A runtime that shuts down in the background closes its listener late, and until then
+/// connections are accepted and reset.
 async fn refused(address: &Multiaddr) {
     while tokio::net::TcpStream::connect(socket(address)).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -138,7 +138,7 @@ async fn a_silent_peer_is_given_up_even_if_nothing_can_be_written_to_it() {
     assert_eq!(within("event", events.recv()).await.unwrap(), ConnectionEvent::Connected(coordinator.peer()));
     assert_eq!(worker.connected(), [coordinator.peer()].into());
 
-    // Written until long after the link froze, so that the sockets' buffers are full and no farewell gets through.
+    // Keep writing after the link freezes, so that the socket buffers fill up and the connection cannot close cleanly.
     let writing = tokio::spawn(async move {
         let block = vec![0; 64 * 1024];
         loop {

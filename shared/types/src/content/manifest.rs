@@ -16,7 +16,7 @@ pub struct Manifest {
     pub tree: Tree,
 }
 
-/// How the chunks are found. Persisted: grows only at the end.
+/// How a file's chunks are found. This enum is persisted, so add variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tree {
     /// At most one chunk, named by the root; no chunk at all if the file is empty.
@@ -33,7 +33,7 @@ impl Manifest {
         Manifest { length: 0, root: ChunkId(*blake3::hash(b"").as_bytes()), tree: Tree::Chunk }
     }
 
-    /// Plain BLAKE3 of the file, if the manifest knows it.
+    /// The file's plain BLAKE3 hash; `None` for a composed file.
     pub fn content_id(&self) -> Option<ChunkId> {
         match self.tree {
             Tree::Chunk | Tree::List { .. } => Some(self.root),

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Bytes that are verified together.
+/// The size of a unit, the smallest part of a file that can be verified, in bytes.
 pub const UNIT: usize = 64 * 1024;
-/// Bytes that are stored together.
+/// The size of a full chunk, which is stored as one file, in bytes.
 pub const CHUNK: usize = 1024 * 1024;
 
 /// A hash in the tree: a chunk's id, a file's content id, or an inner node.
@@ -68,7 +68,7 @@ impl Position {
     }
 }
 
-/// The hash of one unit, number `index` of a chunk at `position`. `only`: the chunk has no other unit.
+/// Hashes unit `index` of the chunk at `position`. `only` means that the chunk has no other unit.
 pub fn unit_value(unit: &[u8], position: Position, index: usize, only: bool) -> ChunkId {
     debug_assert!(unit.len() <= UNIT && position.is_valid());
     let start = (index * UNIT) as u64;
@@ -110,7 +110,7 @@ pub fn fold_units(values: &[ChunkId], position: Position) -> Option<ChunkId> {
 /// Hashes a chunk to get its id.
 pub fn chunk_id(chunk: &[u8], position: Position) -> ChunkId {
     let values = unit_values(chunk, position);
-    // `unit_values` gives at least one value, so there is something to fold.
+    // The fallback is never used, because `unit_values` returns at least one hash.
     fold_units(&values, position).unwrap_or(ChunkId([0; 32]))
 }
 

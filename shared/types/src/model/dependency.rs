@@ -39,7 +39,7 @@ pub enum DependencyAction {
 }
 
 impl DependencyAction {
-    /// The exact value on the wire.
+    /// Returns the action's name in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             DependencyAction::Satisfy => "satisfy",
@@ -57,7 +57,7 @@ pub enum ExitJobAction {
 }
 
 impl ExitJobAction {
-    /// The exact value on the wire.
+    /// Returns the action's name in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             ExitJobAction::None => "none",

@@ -33,7 +33,7 @@ impl Span {
         self == Span::UNLIMITED
     }
 
-    /// Whole milliseconds, rounded up, `None` for no limit; negative spans give 0.
+    /// Converts the span to milliseconds, rounding up. Returns `None` for an unlimited span, and 0 for a negative span.
     pub fn as_limit_ms(self) -> Option<u64> {
         if self.is_unlimited() {
             return None;
@@ -85,7 +85,7 @@ impl Span {
     }
 }
 
-/// Splits `1H30M` into its numbers and the seconds of their units, units in the order given, each at most once.
+/// Splits a text such as `1H30M` into pairs of a number and its unit in seconds. Each unit may occur once, in the order of `units`.
 fn components(text: &str, units: &[(char, i64)]) -> Option<Vec<(String, i64)>> {
     let mut found = Vec::new();
     let mut units = units.iter();

@@ -43,12 +43,12 @@ pub struct FaultRules {
     /// A task that may have started fails instead of starting again.
     #[serde(skip_serializing_if = "is_default")]
     pub runs_once: bool,
-    /// A task that cannot start on one machine goes to another.
+    /// A task that cannot start on one machine is moved to another machine.
     #[serde(skip_serializing_if = "is_default")]
     pub tries_other_hosts: bool,
 }
 
-/// Why a run of a task ended and was not its last. Stored and sent by position: add variants only at the end.
+/// Why a task was restarted. Variants are encoded by position, so add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum RestartCause {
@@ -70,7 +70,7 @@ pub enum RestartCause {
 }
 
 impl RestartCause {
-    /// The failure of a task that this cause has ended, and that must not run twice.
+    /// Converts the cause to a failure, for a task that must not run twice and so cannot restart.
     pub fn as_failure(self) -> FailureInfo {
         let message = format!("The task ended because {self}, and its job must not run twice");
         match self {
@@ -120,20 +120,20 @@ pub struct Assignment {
     pub cause: Option<RestartCause>,
     #[serde(skip_serializing_if = "is_default")]
     pub gpus: VisibleGpus,
-    /// Set for a person's job in a pool that asks for no containers.
+    /// Forbids running the task in a container. Set for a person's job in a pool that is not configured for containers.
     #[serde(skip_serializing_if = "is_default")]
     pub forbids_containers: bool,
     /// See [`PoolRules::private_tmp`](super::PoolRules::private_tmp).
     #[serde(skip_serializing_if = "is_default")]
     pub private_tmp: bool,
-    /// The job is from Slurm's commands.
+    /// Whether `sbatch`, `srun` or `salloc` submitted the job.
     #[serde(skip_serializing_if = "is_default")]
     pub is_of_slurm: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub mounted: Option<Box<Mounted>>,
 }
 
-/// The GPUs that a task is offered if it has asked for none.
+/// The GPUs that are visible to a task that has requested no GPUs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum VisibleGpus {
@@ -142,17 +142,17 @@ pub enum VisibleGpus {
     All,
     /// The GPUs that no other task holds when this task starts.
     Free,
-    /// The task is fenced: it sees only the GPUs that it has asked for.
+    /// The task is isolated from all GPUs that it has not requested.
     Nothing,
 }
 
-/// A process that exited before it became the task's program, as it could not reach a file or folder.
+/// The task's process exited before it executed the program, because it could not access a file or folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetupFailure {
     pub exit_code: i32,
     /// The failure to upload the output files, if any.
     pub upload: Option<Box<FailureInfo>>,
-    /// The line that the process wrote.
+    /// The error message that the process wrote.
     pub reason: String,
     pub lack: SetupLack,
 }
@@ -163,6 +163,6 @@ pub enum SetupLack {
     Program,
     /// The task's folder, input or output.
     Path,
-    /// The task's folder, in which a task has run on this machine before.
+    /// The task's folder is inaccessible, although a task has run in it on this machine before.
     KnownFolder,
 }

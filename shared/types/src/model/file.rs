@@ -18,7 +18,6 @@ pub enum ResourceSource {
     },
     /// All blobs whose names start with `prefix`, from a container in the account's own storage.
     AutoStorage {
-        /// Container name.
         container: String,
         /// Only blobs whose names start with this prefix are downloaded; empty means all blobs.
         prefix: String,
@@ -56,11 +55,11 @@ impl ResourceFile {
 /// When an output file is uploaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UploadCondition {
-    /// Exit code 0.
+    /// Upload if the exit code is 0.
     TaskSuccess,
-    /// Exit code other than 0, or a time-out.
+    /// Upload after a non-zero exit code or a time-out.
     TaskFailure,
-    /// After success or failure.
+    /// Upload after both success and failure.
     TaskCompletion,
 }
 

@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 pub struct HostCondition {
     /// The kernel enforces tasks' memory and core limits. Otherwise the keeper measures their memory, and sets their affinity.
     pub has_kernel_limits: bool,
-    /// The kernel refuses a fenced task the GPUs that it has not asked for.
+    /// Whether the kernel can block a task's access to the GPUs that it has not requested.
     pub has_gpu_filter: bool,
     /// The keeper is of an earlier release than its worker.
     pub has_old_keeper: bool,
-    /// The GPUs that can be handed out.
+    /// The number of GPUs that can be assigned to tasks.
     pub usable_gpus: u32,
     /// The problems of GPUs, each with the worker's name for the GPU.
     pub gpu_troubles: Vec<(String, GpuTrouble)>,
 }
 
-/// Stored by position: add variants only at the end.
+/// A problem with a GPU. Variants are encoded by position, so add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GpuTrouble {
     /// The driver no longer reaches the GPU.

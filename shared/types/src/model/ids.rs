@@ -59,7 +59,8 @@ pub fn beginning_of(text: &str) -> u64 {
 fn lower_eight(text: u64) -> u64 {
     const EACH: u64 = 0x0101_0101_0101_0101;
     const HIGHEST: u64 = EACH * 0x80;
-    // Clear each byte's top bit, so that additions cannot carry into the next byte. That bit then shows if the byte reaches a letter.
+    // Clear each byte's top bit, so that additions cannot carry into the next byte. That bit then shows whether the byte is at least `A`,
+    // or above `Z`.
     let low = text & !HIGHEST;
     let from_a = low + EACH * (0x80 - u64::from(b'A'));
     let beyond_z = low + EACH * (0x7f - u64::from(b'Z'));

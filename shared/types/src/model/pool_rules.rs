@@ -5,11 +5,11 @@ use super::faults::IfCutOff;
 use crate::spec::is_default;
 use serde::{Deserialize, Serialize};
 
-/// A pool's scheduling rules. An operator sets them; a new pool of machines begins with `if_cut_off`.
+/// A pool's scheduling rules. An operator sets them; a new pool of machines starts with `if_cut_off` set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PoolRules {
-    /// Jobs that name no pool go to this one. At most one pool of an account has this set.
+    /// Whether this pool gets the jobs that name no pool. An account has at most one default pool.
     #[serde(skip_serializing_if = "is_default")]
     pub is_default: bool,
     /// The time limit of tasks that set no limit, in seconds.
@@ -36,10 +36,10 @@ pub struct PoolRules {
 }
 
 impl PoolRules {
-    /// A job is overdue after a day unless its pool says otherwise.
+    /// The default for `overdue_s`: one day.
     pub const OVERDUE_S: u32 = 86_400;
 
-    /// The wait for a silent machine, as Slurm's `SlurmdTimeout`.
+    /// The default for `wait_s`, the same as Slurm's `SlurmdTimeout`.
     pub const WAIT_S: u32 = 300;
 
     pub fn wait_ms(&self) -> u64 {

@@ -130,7 +130,8 @@ pub struct Machine {
 }
 
 impl Mib {
-    /// Says that a task went over this limit. The kernel stops a task at its limit, so then there is no larger amount to name.
+    /// Describes how a task exceeded this limit. Omits the usage unless it is above the limit, because the kernel stops a task at the
+    /// limit.
     pub fn exceeded_by(self, used_mib: u64) -> String {
         match used_mib > self.0 {
             true => format!("over its {self} of memory: {}", Mib(used_mib)),

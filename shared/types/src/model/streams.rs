@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 /// The placeholder for the host name in paths.
 const HOST: &str = "%N";
 
-/// A task's `outputTo` property: files of the user whom the task runs as. A stream without a path stays in the task's directory.
+/// A task's `outputTo` property: the user's files to which stdout and stderr are redirected. A stream without a path stays in the task's
+/// directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OutputTo {

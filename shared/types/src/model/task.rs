@@ -42,7 +42,7 @@ pub struct TaskConstraints {
 impl TaskConstraints {
     /// How long a task directory is kept by default: seven days (`files-and-storage.md` §6).
     pub const DEFAULT_RETENTION: Span = Span::from_secs(7 * 86_400);
-    /// The retention of a kept job: a hundred years, which stands for as long as the node's disk has room.
+    /// The retention time of a job that the user wants kept: a hundred years, so in effect until the node's disk is full.
     pub const KEPT_RETENTION: Span = Span::from_secs(36_500 * 86_400);
 
     /// Whether no retry is left after `retry_count` retries; the negation of [`may_retry`].
@@ -113,7 +113,7 @@ pub struct FailureInfo {
 }
 
 impl FailureInfo {
-    /// Only the category and the code, for users who may not read the task: the text can name its files and programs.
+    /// Removes the message and the details, for users who may not read the task: the text can name its files and programs.
     #[must_use]
     pub fn without_text(self) -> FailureInfo {
         FailureInfo { message: String::new(), details: Vec::new(), ..self }
@@ -191,14 +191,14 @@ pub enum AttemptOutcome {
     Lost { reason: String },
     /// The attempt used more memory than it had requested, and was ended.
     OverMemory { exit_code: i32, used_mib: u64, limit_mib: u64 },
-    /// The worker ended the attempt for a reason of its own; without an exit code no process had started. Since protocol 11.
+    /// The worker itself decided to end the attempt. `exit_code` is `None` if no process had started. Since protocol 11.
     Interrupted { exit_code: Option<i32>, cause: RestartCause },
-    /// Since protocol 11.
+    /// The process failed before it could execute the task's program. Since protocol 11.
     SetupFailed(Box<SetupFailure>),
 }
 
 impl AttemptOutcome {
-    /// Whether the attempt ended without a result of its own.
+    /// Whether the attempt was interrupted before it could succeed or fail.
     pub fn is_cut_short(&self) -> bool {
         matches!(
             self,

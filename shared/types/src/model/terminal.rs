@@ -15,14 +15,14 @@ pub struct TerminalSize {
 pub struct Terminal {
     #[serde(flatten)]
     pub size: TerminalSize,
-    /// The variable `TERM`; empty: [`Terminal::TERM_USUAL`].
+    /// The value of `TERM`; empty means [`Terminal::TERM_USUAL`].
     #[serde(default)]
     pub term: String,
 }
 
 impl Terminal {
     pub const MEMBER: &str = "terminal";
-    /// Most rows and columns.
+    /// The maximum number of rows, and of columns.
     pub const SIDE_MAX: u16 = 10_000;
     pub const TERM_USUAL: &str = "xterm-256color";
 

@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Milliseconds since 1970-01-01T00:00:00Z, as stamped by the leader. Cores only ever see these; no core reads a
+/// Milliseconds since 1970-01-01T00:00:00Z, as stamped by the leader. The decision logic uses only these timestamps, and never reads a
 /// clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// The latest time that can be written.
+    /// The latest time that can be formatted as a date.
     pub const MAX: Timestamp = Timestamp(253_402_207_200_999);
 
     /// Returns this time plus `ms` milliseconds.

@@ -31,7 +31,7 @@ impl Usage {
     }
 }
 
-/// A task that ran this long is worth comparing with what it asked for, so its worker reports its usage at once.
+/// If a task ran at least this long, its worker reports its usage at once, for comparison with the requested resources.
 pub const NOTABLE_RUN_MS: u64 = 1_000;
 
 /// The property of an attempt's result that has the mean load of its GPUs.
@@ -41,7 +41,7 @@ pub const GPU_PERCENT: &str = "gpuPercent";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LiveUse {
-    /// 100 is one busy core.
+    /// The CPU usage in percent, where 100 means one fully busy core.
     pub cpu_percent: u32,
     #[serde(rename = "memoryMiB")]
     pub memory_mib: u64,
@@ -64,6 +64,6 @@ pub struct GpuUse {
     pub used_mib: Option<u64>,
     #[serde(rename = "memoryMiB")]
     pub all_mib: Option<u64>,
-    /// Set once the task has left the GPU idle for an hour.
+    /// How long the GPU has been idle. Set only after the task has not used it for an hour.
     pub idle_ms: Option<u64>,
 }

@@ -18,7 +18,7 @@ pub fn signal_number(text: &str) -> Option<i32> {
     known.map(|(number, _)| number)
 }
 
-/// The property of an attempt's result that has the signal which ended its main process.
+/// The name of the property in an attempt's result that holds the signal that ended the main process.
 pub const ENDING_SIGNAL: &str = "signal";
 
 /// The processes of a task that get a signal.

@@ -54,7 +54,7 @@ pub fn with_encoded<T: Serialize, R>(
     Ok(look(&encode_within(version, value, LIMIT_DEFAULT)?))
 }
 
-/// As [`encode`], for a large value with a limit of its own.
+/// Like [`encode`], but with a custom size limit, for large values.
 pub fn encode_within<T: Serialize>(version: u8, value: &T, limit: u64) -> Result<Vec<u8>, Error> {
     let mut out = Vec::with_capacity(2 * USUAL_BYTES);
     encode_into(&mut out, version, value)?;
@@ -105,7 +105,7 @@ pub fn version_of(bytes: &[u8]) -> Option<u8> {
     bytes.get(1).copied()
 }
 
-/// Decodes what [`encode`] wrote with the same `version`; refuses anything longer than `limit`.
+/// Decodes the output of [`encode`] with the same `version`; refuses anything longer than `limit`.
 pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8], limit: u64) -> Result<T, Error> {
     let size = bytes.len() as u64;
     if size > limit {
@@ -123,8 +123,8 @@ pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8], limit: u64) -> Res
     }
 }
 
-/// Decodes a field of a type that contains itself, for `#[serde(deserialize_with)]`. The size limit does not protect the stack: each level
-/// takes only a few bytes.
+/// Decodes a field of a recursive type with a depth limit, for `#[serde(deserialize_with)]`. The size limit does not protect the stack:
+/// each level takes only a few bytes.
 pub fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
     const DEPTH_MAX: u8 = 8;
     thread_local! {
@@ -210,7 +210,7 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Small bytes are valid variants and lengths, so that many of these messages can be read.
+        /// Prefers small byte values: they are valid variant tags and lengths, so that many of the random inputs decode.
         #[test]
         fn any_bytes_are_refused_or_read_as_a_message_that_comes_back(
             bytes in proptest::collection::vec(proptest::prop_oneof![4 => 0..4_u8, 1 => 0..=u8::MAX], 0..24),

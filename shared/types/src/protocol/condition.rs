@@ -60,7 +60,7 @@ pub struct Copies {
     pub keepers: u64,
     /// Whether a complete pass with this set of coordinators found no copy missing.
     pub are_whole: bool,
-    /// Chunks with fewer copies than there should be, and those that no coordinator has.
+    /// The number of under-replicated chunks. `lost` counts the chunks that no coordinator has.
     pub missing: u64,
     pub lost: u64,
 }

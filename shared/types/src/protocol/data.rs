@@ -1,8 +1,8 @@
 //! `/lote/data/1`: transfers content between members. It resolves URLs of the cluster's own storage, and moves chunks by id.
 //!
-//! The caller writes one [`Request`] frame at a time, or several ahead; the other side answers each in order with one
-//! [`Response`] frame. Where a frame announces bytes they follow it raw. A chunk's bytes are preceded by its trailer
-//! (`chunks::seal`), whose unit values fold to the chunk's name, so every 64 KiB are verified as they arrive.
+//! The caller writes one [`Request`] frame at a time, or pipelines several; the other side answers each in order with one [`Response`]
+//! frame. Where a frame announces bytes they follow it raw. A chunk's bytes are preceded by its trailer (`chunks::seal`), whose unit hashes
+//! combine to the chunk's id, so every 64 KiB are verified as they arrive.
 //!
 //! Access control: a URL carries its own credentials, which are checked exactly as over HTTP. Any member that knows a chunk's id may fetch
 //! it; only the manifest reveals that 256-bit id. Only a coordinator may store chunks without a commit. A coordinator is served from the
@@ -16,18 +16,18 @@ use serde::{Deserialize, Serialize};
 
 /// Version of the messages.
 pub const VERSION: u8 = 1;
-/// Largest frame.
+/// The maximum size of a frame, in bytes.
 pub const FRAME_MAX: u32 = 1024 * 1024;
-/// Most names in one [`Request::Have`].
+/// The maximum number of chunk ids in one [`Request::Have`].
 pub const HAVE_MAX: usize = 1024;
-/// Most entries of one answer to [`Request::List`].
+/// The maximum number of entries in one answer to [`Request::List`].
 pub const LIST_MAX: u32 = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Looks up the blob at this URL. Needs read permission.
     Resolve { url: String },
-    /// The blobs of a container, by name from `from` on; needs the right to list.
+    /// Lists a container's blobs in name order, starting at `from`. Needs list permission.
     List { url: String, prefix: String, from: String, max: u32 },
     /// Fetches a chunk.
     Chunk { id: ChunkId },
@@ -40,7 +40,7 @@ pub enum Request {
     /// Makes durable the chunks that this stream has uploaded or found with `Have`. Only for coordinators: a worker's chunks become durable
     /// with its `Commit`, which needs a signature.
     Keep,
-    /// Like `Commit`, for an output of one of the caller's attempts. Accepted only while a report of that attempt would be.
+    /// Like `Commit`, for an output of one of the caller's attempts. Accepted only while a report of that attempt would be accepted.
     Output {
         producer: Producer,
         url: String,
@@ -48,8 +48,8 @@ pub enum Request {
         headers: BlobHeaders,
         metadata: Vec<(String, String)>,
     },
-    /// Stores the tree with this attempt's changes to its job's snapshot; answered by `Kept`. `is_log`: the attempt still runs, and the
-    /// tree has the new lines of its output files. Since protocol 11.
+    /// Stores the tree with this attempt's changes to its job's snapshot; answered by `Kept`. `is_log` means that the attempt still runs,
+    /// and the tree has the new lines of its output files. Since protocol 11.
     Result { producer: Producer, manifest: Manifest, is_log: bool },
 }
 
@@ -61,7 +61,7 @@ pub enum Response {
         blobs: Vec<(String, Blob)>,
         next: Option<String>,
     },
-    /// `length` raw bytes follow.
+    /// The requested chunk; `length` raw bytes follow this frame.
     Chunk {
         length: u32,
         trailer: Vec<u8>,
@@ -96,7 +96,7 @@ pub struct BlobHeaders {
     pub content_md5: Option<[u8; 16]>,
 }
 
-/// Why a request was refused; the stream stays usable, except after a `Put` whose bytes do not fit.
+/// Why a request was refused; the stream stays usable, except after a `Put` whose bytes fail verification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
     #[error("the URL is not one of this storage")]

@@ -65,7 +65,8 @@ pub enum Operation {
         signal: u8,
         to: SignalTarget,
     },
-    /// Goes to this host, whichever node the request names: the submitting machine may have no node. Since protocol 11.
+    /// A folder request. It is routed to this host and ignores the node, because the submitting machine may have no node. Since protocol
+    /// 11.
     Folder(HostKey, folder::Request),
 }
 
@@ -123,7 +124,7 @@ pub enum Response {
     },
     LoginDone,
     Measured(LiveUse),
-    /// False if the signal was for steps, and none of them runs.
+    /// Whether the signal was sent. False if it targeted `srun` steps and no such step is running.
     Signalled(bool),
     Folder(folder::Response),
 }

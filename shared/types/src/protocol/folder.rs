@@ -12,7 +12,7 @@ pub const MARKER_PREFIX: &str = ".lote-look-";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     pub folder: String,
-    /// The user whose rights count; `None`: the worker's own.
+    /// The user whose permissions apply; `None` means the worker's own user.
     pub person: Option<Person>,
     pub action: Action,
 }
@@ -35,7 +35,7 @@ pub enum Response {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Sight {
-    /// `is_owner`: the worker can act as the user who wrote the marker.
+    /// The host sees the submitter's folder. `is_owner` means that the worker can act as the user who wrote the marker file.
     Same {
         inode: u64,
         is_owner: bool,
@@ -57,7 +57,7 @@ pub fn marker_name(marker: u64) -> String {
 pub struct Delivery {
     pub written: Tally,
     pub removed: Tally,
-    /// Files that had changed in the folder too, with the path where the task's versions were saved.
+    /// Files that changed both in the task and in the user's folder, with the path where the task's versions were saved.
     pub conflicts: Tally,
     /// New files in the home folder, with the path where they were saved.
     pub from_home: Tally,

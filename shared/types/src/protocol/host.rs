@@ -289,7 +289,7 @@ pub enum HostMessage {
     Load(MachineLoad),
     /// Asks which of these jobs have ended, so that the node can pack their directories.
     HaveJobsEnded { node: NodeKey, jobs: Vec<SmolStr> },
-    /// The machine's health check, prolog or epilog has failed, so it is to be drained. Since protocol 11.
+    /// The machine's health check, prolog or epilog has failed, so the leader must drain the machine. Since protocol 11.
     Failed { reason: String },
     /// The machine's condition. Sent after a welcome, when it changes, and once a minute. Since protocol 11.
     Condition(HostCondition),
@@ -315,7 +315,7 @@ pub enum NodePhase {
     Starting,
     /// The start task runs and must succeed first.
     WaitingForStartTask,
-    /// The start task failed for good.
+    /// The start task has failed, and will not be retried.
     StartTaskFailed,
     /// Accepts tasks.
     Ready,

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Most members that are read from one list; no cluster has more.
+/// The maximum number of members to read from one list; no cluster has more.
 pub const MEMBERS_MAX: usize = 10_000;
-/// Most addresses that are read per member.
+/// The maximum number of addresses to read per member.
 pub const ADDRESSES_MAX: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! `/lote/storage/1`: what coordinators ask each other about the chunks they keep.
+//! `/lote/storage/1`: requests between coordinators about the chunks they keep.
 //!
 //! The caller writes one [`Request`] frame at a time; each is answered with one [`Response`]. Asking changes nothing: unlike
 //! `data::Request::Have`, it does not protect a chunk from garbage collection. Message formats must not change; add enum variants only at
@@ -7,7 +7,7 @@
 use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};
 
-/// Most names in one [`Request::Holds`].
+/// The maximum number of chunk ids in one [`Request::Holds`].
 pub const HOLDS_MAX: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,15 +73,15 @@ pub struct Status {
     /// The chunks that garbage collection has removed since the process started.
     pub collected: u64,
     pub collected_bytes: u64,
-    /// References of all files to chunks in the last pass of repair, the same chunk counted as often as it is referred to.
+    /// The number of references from files to chunks in the last repair pass. A shared chunk counts once per reference.
     pub references: u64,
     /// The numbers of sampled references and of distinct chunks among them. Their quotient is the deduplication ratio.
     pub sampled: u64,
     pub sampled_distinct: u64,
-    /// Chunks on fewer coordinators than there should be, and those found nowhere, by the last pass of repair.
+    /// The number of under-replicated chunks in the last repair pass. `lost` counts the chunks that no coordinator had.
     pub under_replicated: u64,
     pub lost: u64,
-    /// Copies made here since the process began.
+    /// The number of chunks that repair has copied to this coordinator since the process started.
     pub repaired: u64,
     /// Chunks set aside as damaged.
     pub damaged: u64,

@@ -24,9 +24,9 @@ pub const MARK_EVERY: Duration = Duration::from_millis(200);
 pub const UNIT_FOLLOWS: u8 = 1;
 /// The keep-alive byte that is sent while no unit is ready.
 pub const WAIT: u8 = 0;
-/// Most sources of one answer.
+/// The maximum number of sources in one answer.
 pub const SOURCES_MAX: usize = 8;
-/// Most addresses of one host.
+/// The maximum number of addresses per host.
 pub const ADDRESSES_MAX: usize = 8;
 /// Maximum accepted length of an address.
 pub const ADDRESS_MAX: usize = 256;
@@ -58,7 +58,7 @@ pub enum Trouble {
     Lying,
 }
 
-/// Where to pull from.
+/// A peer from which a host can download content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Source {
     /// The coordinator that sent this list.
@@ -71,7 +71,7 @@ pub enum Source {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
-    /// Best first; the last is always the coordinator.
+    /// The sources to download from, best first. The last source is always the coordinator.
     Sources(Vec<Source>),
     Chunk {
         length: u32,
@@ -79,6 +79,6 @@ pub enum Response {
     },
     Waiting,
     Missing,
-    /// The request makes no sense here.
+    /// The request is not valid on this stream.
     Invalid(String),
 }

@@ -6,7 +6,7 @@
 use crate::model::{AttemptRef, NodeKey, TerminalSize};
 use serde::{Deserialize, Serialize};
 
-/// Most bytes in one frame.
+/// The maximum number of data bytes in one frame.
 pub const BLOCK_MAX: usize = 32 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub enum Answer {
 pub enum Frame {
     Bytes(Vec<u8>),
     Size(TerminalSize),
-    /// The caller will write no more, and still reads.
+    /// A half-close: the caller has finished writing, but still reads.
     End,
     /// Acknowledges that this many bytes of terminal output were shown. Unacknowledged output may be requested again, so the terminal
     /// blocks before too much of it accumulates.

@@ -8,7 +8,7 @@ use std::path::{Component, Path};
 
 /// The host label that says whether tasks can mount snapshots: empty if they can, or else the reason.
 pub const MOUNTS_LABEL: &str = "lote.mounts";
-/// Set in a task that runs in a snapshot.
+/// The environment variable that is set for a task that runs in a snapshot.
 pub const SNAPSHOT_VARIABLE: &str = "LOTE_SNAPSHOT";
 const TREES_MAX: usize = 64;
 const AWAITED_MAX: usize = 2_000;
@@ -19,9 +19,9 @@ const SYSTEM_FOLDERS: [&str; 12] =
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Snapshot {
-    /// The folder in which the tasks run. Only changes to this tree come back.
+    /// The folder in which the tasks run. Only changes to this tree are written back.
     pub folder: SentTree,
-    /// Environments, and the folders of `--with`.
+    /// The additional trees: software environments, and the folders given with `--with`.
     #[serde(skip_serializing_if = "is_default")]
     pub others: Vec<SentTree>,
     /// The cluster's time just before the client read the folder.
@@ -31,7 +31,7 @@ pub struct Snapshot {
     pub after: Vec<Awaited>,
     /// The submitter's home folder.
     pub home: Option<String>,
-    /// The worker on the submitting machine, which writes the results back. `None`: `lote job pull` does.
+    /// The worker on the submitting machine, which writes the results back. If `None`, the user fetches them with `lote job pull`.
     pub courier: Option<HostKey>,
     /// The system's interpreters that the environments use.
     #[serde(skip_serializing_if = "is_default")]
@@ -47,7 +47,7 @@ pub struct Snapshot {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentTree {
     pub path: String,
-    /// The hash of the tree's index in hexadecimal digits, and the name of its blob.
+    /// The hexadecimal hash of the tree's index, which is also the name of the tree's blob.
     pub id: String,
 }
 
@@ -55,7 +55,7 @@ pub struct SentTree {
 #[serde(rename_all = "camelCase")]
 pub struct Awaited {
     pub job: JobId,
-    /// A task gets only the results of the task with its id.
+    /// If set, each task gets only the results of the awaited job's task with the same id.
     pub is_each: bool,
 }
 
@@ -63,23 +63,23 @@ pub struct Awaited {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mounted {
     pub snapshot: Snapshot,
-    /// The error says why the attempt cannot start.
+    /// The content to mount, or the reason why the attempt cannot start.
     pub contents: Result<Contents, String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
-    /// In the order of [`Snapshot::trees`].
+    /// The trees' manifests, in the order of [`Snapshot::trees`].
     pub trees: Vec<Manifest>,
     /// The results of awaited jobs and of earlier attempts, the oldest first.
     pub results: Vec<Manifest>,
 }
 
-/// Lets a host that was not asked at submission tell the submitter's folder from a copy.
+/// Identifies the submitter's folder, so that a host that was not checked at submission can distinguish the folder from a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SameFolder {
     pub inode: u64,
-    /// The hosts that have seen the folder, as ranges from the first to the last.
+    /// The hosts that have seen the folder, as inclusive ranges of host keys.
     pub seen_by: Vec<(HostKey, HostKey)>,
 }
 
@@ -95,7 +95,7 @@ impl SameFolder {
     }
 }
 
-/// Whether a task may get a tree at this path: an absolute one outside the system's folders.
+/// Whether a folder may be sent with a job: its path must be absolute and outside the system's folders.
 pub fn may_travel(path: &Path) -> bool {
     let mut parts = path.components();
     parts.next() == Some(Component::RootDir)

@@ -19,10 +19,10 @@ pub struct JobSpec {
     pub pool: PoolId,
     #[serde(default, skip_serializing_if = "is_default")]
     pub auto_pool: Option<Box<AutoPool>>,
-    /// −1000 … 1000.
+    /// The job's priority, from −1000 to 1000.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i16,
-    /// −1 = without limit.
+    /// The maximum number of tasks that run at once; −1 means unlimited.
     pub max_parallel_tasks: i32,
     #[serde(default, skip_serializing_if = "is_default")]
     pub constraints: JobConstraints,
@@ -52,7 +52,7 @@ pub struct JobSpec {
     /// The conditions that still keep the job, or some of its tasks, from starting. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start: Option<Box<StartConditions>>,
-    /// The job whose tasks this job runs again, and of which it counts as a part. Since cluster version 11.
+    /// The original job, if this job is a retry. A retry counts as a part of the original job. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry_of: Option<JobKey>,
     /// This run was submitted with `--resume`, so its specs are new instead of copied from the earlier run.
@@ -64,7 +64,7 @@ pub struct JobSpec {
     /// Set if the job's folder is sent with the job. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshot: Option<Box<Snapshot>>,
-    /// The job's submitter is still adding tasks, so none starts yet. Since cluster version 11.
+    /// The job's submitter is still adding tasks, so no task starts yet. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_partial: bool,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -81,7 +81,7 @@ impl JobSpec {
     /// The property of `others` in which older releases keep the owner's name.
     pub const OWNER: &str = "owner";
 
-    /// `None`: the account itself owns the job.
+    /// Returns the job's owner; `None` if the account itself owns the job.
     pub fn owner(&self) -> Option<Owner> {
         let name = self.others.get::<String>(JobSpec::OWNER).filter(|name| !name.is_empty())?;
         Some(Owner { name, later_id: self.later_owner_id })

@@ -33,7 +33,7 @@ pub struct PoolPatch {
     pub job_order: Option<JobOrder>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub inter_node_communication: Option<bool>,
-    /// Raw JSON properties, merged into the pool's one by one: see [`Others::merge`].
+    /// Raw JSON properties, merged into the pool's properties: see [`Others::merge`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub others: Option<Others>,
 }
@@ -88,10 +88,10 @@ pub struct JobPatch {
     pub slurm: Option<Box<Order>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub display_name: Option<String>,
-    /// May change only while no task of the job is on a node.
+    /// The new resource request. Allowed only while no task of the job is on a node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Box<Demand>>,
-    /// Raw JSON properties, merged into the job's one by one: see [`Others::merge`].
+    /// Raw JSON properties, merged into the job's properties: see [`Others::merge`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub others: Option<Others>,
 }

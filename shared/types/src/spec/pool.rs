@@ -110,7 +110,7 @@ pub struct StartTask {
     pub environment: Vec<EnvironmentSetting>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub user_identity: UserIdentity,
-    /// −1 = without limit.
+    /// The maximum number of retries; −1 means unlimited.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_retry_count: i32,
     pub wait_for_success: bool,

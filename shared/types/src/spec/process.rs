@@ -30,7 +30,7 @@ pub struct Process {
     /// The absolute path at which the command runs; `None`: the task's working directory.
     #[serde(skip_serializing_if = "is_default")]
     pub folder: Option<String>,
-    /// The leader removes this for the hosts that have seen the folder.
+    /// Lets the worker check that `folder` is the submitter's folder. The leader omits it for hosts that were checked at submission.
     #[serde(skip_serializing_if = "is_default")]
     pub same_folder: Option<SameFolder>,
     #[serde(skip_serializing_if = "is_default")]
@@ -49,7 +49,7 @@ pub struct Process {
     /// Soft resource limits in the kernel's units; a value of `None` is unlimited. The machine's hard limits cap them.
     #[serde(skip_serializing_if = "is_default")]
     pub limits: BTreeMap<Limit, Option<u64>>,
-    /// Files of the task's user that take the output. With [`Process::slurm`] the paths have Slurm's patterns, and may be relative.
+    /// The user's files to which the output is redirected. With [`Process::slurm`] the paths have Slurm's patterns, and may be relative.
     #[serde(skip_serializing_if = "is_default")]
     pub output: Option<OutputTo>,
     /// Exported shell functions. They are apart from the other variables because `sh` drops variables with such names.
@@ -64,7 +64,7 @@ pub struct Process {
     /// Set for a script from `sbatch`, `srun` or `salloc`, which then starts with Slurm's variables.
     #[serde(skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,
-    /// Set for the task that follows this array, so that its worker mails the array's result.
+    /// Set for a notification task: the array whose result the task's worker reports by mail.
     #[serde(skip_serializing_if = "is_default")]
     pub mails_about: Option<Box<Order>>,
 }
@@ -85,7 +85,7 @@ pub enum Start {
 }
 
 impl Start {
-    /// The file in the task's working directory that this start needs.
+    /// Returns the script or input file that must exist in the task's working directory, if any.
     pub fn file(self) -> Option<&'static str> {
         match self {
             Start::Command => None,
@@ -102,9 +102,9 @@ impl Start {
 /// Identifies the content of [`SUMS_FILE`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSums {
-    /// The SHA-256 hash of that file, in hexadecimal digits.
+    /// The SHA-256 hash of [`SUMS_FILE`], in hexadecimal digits.
     pub hash: String,
-    /// The number of files that it lists.
+    /// The number of files that [`SUMS_FILE`] lists.
     pub count: u32,
 }
 
@@ -154,7 +154,7 @@ impl Process {
         Some(to.map(|pattern| folder.join(name(pattern)).display().to_string()))
     }
 
-    /// The variables that tell the command about this process.
+    /// Returns the environment variables that pass these settings to the command.
     pub fn variables(&self) -> impl Iterator<Item = EnvironmentSetting> {
         let order = self.slurm.as_ref().and_then(|order| serde_json::to_string(order).ok());
         let all = [(FOLDER_VARIABLE, self.folder.clone()), (slurm::VARIABLE, order)];

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::LazyLock;
 
-/// The variable of a task that has its [`Order`] as JSON.
+/// The environment variable that holds a task's [`Order`] as JSON.
 pub const VARIABLE: &str = "LOTE_SLURM";
 
 /// The Slurm options of a job, as given to `sbatch`. Options that were not given are absent.
@@ -46,7 +46,7 @@ pub struct Order {
     pub cpus_per_task: Option<u32>,
     /// The job's total cores: the number of tasks times the cores per task.
     pub cpus: u32,
-    /// The job has all cores and GPUs of its machines, whatever their numbers.
+    /// Whether the job gets all cores and GPUs of its machines.
     #[serde(skip_serializing_if = "super::is_default")]
     pub is_exclusive: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,7 +60,7 @@ pub struct Order {
     pub gpus_asked: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_limit_s: Option<u64>,
-    /// The signal before the time limit, if it is for steps: the shell of the script ignores it.
+    /// The warning signal before the time limit, if it targets the `srun` steps. The script's shell ignores this signal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub steps_signal: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -71,7 +71,7 @@ pub struct Order {
     pub comment: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wckey: Option<String>,
-    /// Boxed, because a coordinator holds the orders of all jobs in memory.
+    /// The rarely used options. They are boxed, because a coordinator keeps the options of all jobs in memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rare: Option<Box<RareOptions>>,
 }
@@ -105,7 +105,7 @@ impl RareOptions {
 }
 
 impl Order {
-    /// The part that every person may see: the job's name and account, and what it asks for.
+    /// Returns only the options that every user may see: the job's name, account and requested resources.
     #[must_use]
     pub fn outline(&self) -> Order {
         Order {
@@ -132,7 +132,7 @@ impl Order {
         .with_size_of(self)
     }
 
-    /// Takes the cores and the memory of another order.
+    /// Copies the requested cores and memory from `other`.
     #[must_use]
     pub fn with_size_of(self, other: &Order) -> Order {
         let Order { cpus, cpus_per_task, mem_per_node_mib, mem_per_cpu_mib, .. } = *other;
@@ -149,7 +149,7 @@ impl Order {
         self.array.as_ref().and_then(|_| task.parse().ok())
     }
 
-    /// `12` or `12_3`.
+    /// Formats the Slurm job id: `12`, or `12_3` for a task of an array.
     pub fn id(&self, task: &str) -> String {
         self.index(task).map_or_else(|| self.number.to_string(), |index| format!("{}_{index}", self.number))
     }
@@ -160,7 +160,7 @@ impl Order {
         Order { cpus: resources.cores.max(1), nodes: 1, gpus, ..Order::default() }
     }
 
-    /// The number of the task `index` of the array `job`, by which Slurm's commands know it besides `JOB_INDEX`.
+    /// Returns the numeric Slurm job id of task `index` in the array `job`. Slurm's commands accept it as well as the form `JOB_INDEX`.
     pub fn element_number(&self, job: u64, index: u64) -> u64 {
         let short = self.array.as_ref().and_then(|array| {
             let numbers = array.element_numbers()?;
@@ -171,7 +171,7 @@ impl Order {
     }
 }
 
-/// The time between SIGTERM and SIGKILL, unless the worker was given another.
+/// The default time between SIGTERM and SIGKILL; the worker's settings can override it.
 pub const GRACE_MS: u64 = 30_000;
 
 /// The priority of a job with this `--nice`. There are far fewer priorities than nice values, so large values are compressed.
@@ -180,7 +180,7 @@ pub fn priority_of_nice(nice: i32) -> i16 {
     let size = nice.unsigned_abs();
     let size = match (size / LINEAR).checked_ilog2() {
         None => size,
-        // Each doubling takes 20 priorities.
+        // Above `LINEAR` the scale is logarithmic: doubling the nice value moves the priority by 20.
         Some(doublings) => LINEAR + 20 * doublings + ((size >> doublings) - LINEAR) / 25,
     };
     let size = i16::try_from(size).unwrap_or(i16::MAX);
@@ -191,7 +191,7 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// The numbers of `--array`.
+/// The task indexes given with `--array`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Array {
@@ -202,26 +202,26 @@ pub struct Array {
     /// The limit on tasks that run at once: 8 in `0-99%8`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub most: Option<u32>,
-    /// The number of the task `min`; the others follow by their indexes. The cluster sets it, from version 11 on.
+    /// The Slurm job id of the task with index `min`; later indexes count up from it. The cluster sets it since version 11.
     #[serde(skip_serializing_if = "is_zero")]
     pub first_number: u64,
 }
 
-/// The numbers that tasks of arrays get. Programs keep `SLURM_JOB_ID` in a signed 32-bit integer.
+/// The range of Slurm job ids for array tasks. It ends at 2^31, because programs store `SLURM_JOB_ID` in a signed 32-bit integer.
 pub const ELEMENT_NUMBERS: Range<u64> = 1 << 30..1 << 31;
 
 impl Array {
-    /// How many numbers the array takes: one for each index from the least to the greatest.
+    /// How many Slurm job ids the array reserves: one id for each index from `min` to `max`.
     pub fn span(&self) -> u64 {
         self.max.saturating_sub(self.min).saturating_add(1)
     }
 
-    /// `None` if the array's tasks have only the long numbers.
+    /// Returns the Slurm job ids of the array's tasks; `None` if the tasks have only long ids (see `OF_TASKS`).
     pub fn element_numbers(&self) -> Option<Range<u64>> {
         (self.first_number > 0).then(|| self.first_number..self.first_number.saturating_add(self.span()))
     }
 
-    /// The index of the task that has this number.
+    /// Returns the index of the array task with this Slurm job id.
     pub fn index_of(&self, number: u64) -> Option<u64> {
         self.element_numbers()
             .filter(|numbers| numbers.contains(&number))
@@ -229,10 +229,10 @@ impl Array {
     }
 }
 
-/// The long number of a task is its job's number times this, plus its index. Release 8974e15 gave only these.
+/// An array task's long id is its job's number times this factor, plus its index. Release 8974e15 assigned only long ids.
 const OF_TASKS: u64 = 10_000_000_000;
 
-/// The job that a number names, and its task if it is a long number.
+/// Splits a Slurm job id into the job's number and, for an array task's long id, the task's index.
 pub fn job_of(number: u64) -> (u64, Option<u64>) {
     match number / OF_TASKS {
         0 => (number, None),
@@ -253,7 +253,7 @@ pub fn file_name(pattern: &str, order: &Order, job: u64, index: Option<u64>) -> 
             'b' => (index? % 10).to_string(),
             'x' => order.name.clone(),
             'u' => order.user.clone(),
-            // The script is the first task on the first node.
+            // The node and task numbers are 0, because the script is the first task on the first node.
             'n' | 't' => "0".to_owned(),
             's' => "batch".to_owned(),
             _ => return None,

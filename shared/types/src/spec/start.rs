@@ -1,11 +1,12 @@
-//! When a job may start: a hold, a begin time and dependencies. Each is set and lifted by itself, and the job starts when none is left.
+//! A job's start conditions: a hold, a begin time and dependencies. Each is set and removed separately, and the job starts when no
+//! condition is left.
 
 use super::is_default;
 use crate::model::{AwaitedJob, JobEnd, JobId, JobKey, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The conditions that keep a job from starting. The default has none. The state removes each condition once it is met.
+/// The conditions that keep a job from starting. The default is empty. The state removes each condition once it is met.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StartConditions {
@@ -15,7 +16,7 @@ pub struct StartConditions {
     pub not_before: Option<Timestamp>,
     #[serde(skip_serializing_if = "is_default")]
     pub after: Vec<JobDependency>,
-    /// One met dependency is enough; otherwise the job needs all of them.
+    /// If set, one satisfied dependency is enough; otherwise all dependencies must be satisfied.
     #[serde(skip_serializing_if = "is_default")]
     pub after_any: bool,
     #[serde(skip_serializing_if = "is_default")]
@@ -54,13 +55,13 @@ impl StartConditions {
 pub struct Hold {
     #[serde(skip_serializing_if = "is_default")]
     pub all: bool,
-    /// The tasks for which the opposite of `all` is true.
+    /// The exceptions: the released tasks if `all` is set, and otherwise the held tasks.
     #[serde(skip_serializing_if = "is_default")]
     pub except: BTreeSet<TaskId>,
 }
 
 impl Hold {
-    /// Holds the whole job, or nothing of it.
+    /// Holds every task if `all` is true, and otherwise no task.
     pub fn of_job(all: bool) -> Hold {
         Hold { all, except: BTreeSet::new() }
     }
@@ -124,9 +125,9 @@ impl From<&AwaitedJob> for JobDependency {
 #[serde(rename_all = "camelCase")]
 pub enum OtherJob {
     Id(JobId),
-    /// The state stores the job's id instead.
+    /// A job number, which the state machine replaces with the job's id before storing it.
     Number(JobKey),
-    /// All earlier jobs with the same name and owner. Goes with [`Until::Ended`].
+    /// All earlier jobs with the same name and owner. Used with [`Until::Ended`].
     Singleton,
 }
 
@@ -140,7 +141,8 @@ pub enum Until {
     /// The job or task has ended without succeeding.
     Failed,
     Ended,
-    /// Each task waits until the other job's task with the same id has succeeded; without such a task, until that whole job has.
+    /// Each task waits for the other job's task with the same id to succeed. If there is no such task, it waits for the whole job to
+    /// succeed.
     Each,
 }
 
@@ -173,9 +175,9 @@ pub enum IfNever {
 pub enum StartChange {
     /// Holds these tasks; the whole job if the list is empty. Running tasks continue.
     Hold(Vec<TaskId>),
-    /// Lifts the hold of these tasks; of the whole job if the list is empty.
+    /// Releases these tasks from their hold, or the whole job if the list is empty.
     Release(Vec<TaskId>),
-    /// Lifts the hold if there is one, and otherwise the other two conditions.
+    /// Releases a held job. If there is no hold, removes the begin time and the dependencies.
     Proceed,
     NotBefore(Option<Timestamp>),
     /// Replaces the dependencies; an empty list lifts them.

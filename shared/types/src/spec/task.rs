@@ -19,7 +19,7 @@ pub struct TaskSpec {
     /// Where and how the command starts; `None` for a task from the Batch interface, which starts in its working directory.
     #[serde(default, skip_serializing_if = "is_default")]
     pub process: Option<Box<Process>>,
-    /// The leader adds this when it sends the task to a worker; it is never stored.
+    /// The attempt's details, which the leader adds when it sends the task to a worker. They are never stored.
     #[serde(default, skip_serializing_if = "is_default")]
     pub assignment: Option<Box<Assignment>>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -75,7 +75,7 @@ impl TaskSpec {
         }
     }
 
-    /// The files of the task's user that take its output, if any.
+    /// Returns the user's files to which the task's output is redirected, if any.
     pub fn output_to(&self) -> Option<OutputTo> {
         match &self.process {
             Some(process) => process.output_of(self.id.as_str()),
@@ -91,7 +91,7 @@ impl TaskSpec {
         }
     }
 
-    /// Replaces `{}` by the task's id in the paths to which the task writes and stores. Slurm's jobs have other patterns.
+    /// Replaces `{}` by the task's id in the output and upload paths. Slurm's jobs have other patterns.
     pub fn fill_outputs(&mut self) {
         let fill = |path: String| path.replace("{}", self.id.as_str());
         for file in &mut self.output_files {

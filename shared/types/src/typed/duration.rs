@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
 
-/// Whole seconds.
+/// A duration in whole seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
 #[serde(try_from = "String")]
 pub struct Seconds(pub u64);
@@ -40,7 +40,7 @@ fn number(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 
-/// `1h30m`: the largest unit comes first.
+/// Parses a duration such as `1h30m`, whose units must be in descending order.
 fn of_units(text: &str) -> Option<u64> {
     let (mut rest, mut last, mut sum) = (text, u64::MAX, 0_u64);
     while !rest.is_empty() || last == u64::MAX {
@@ -61,7 +61,7 @@ fn of_units(text: &str) -> Option<u64> {
     Some(sum)
 }
 
-/// Parses `01:30:00` or `1-12:00:00`. Two numbers alone are ambiguous: hours and minutes, or minutes and seconds.
+/// Parses `01:30:00` or `1-12:00:00`. Rejects two numbers alone as ambiguous: hours and minutes, or minutes and seconds.
 fn of_clock(text: &str) -> Option<u64> {
     let (days, time) = text.split_once('-').unwrap_or(("0", text));
     let parts = time.split(':').map(number).collect::<Option<Vec<u64>>>()?;

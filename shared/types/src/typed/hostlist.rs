@@ -69,7 +69,7 @@ pub fn join(mut hosts: Vec<String>) -> String {
     fold(&hosts)
 }
 
-/// The shortest way to write the names in their order.
+/// Formats the names as the shortest host list that keeps their order.
 pub fn fold(hosts: &[String]) -> String {
     let names: Vec<(&str, &str)> = hosts.iter().map(|host| split_number(host)).collect();
     let groups = names.chunk_by(|one, other| one.0 == other.0 && !one.1.is_empty() && !other.1.is_empty());

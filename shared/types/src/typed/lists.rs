@@ -1,4 +1,4 @@
-//! Commands for each element of a list, by the rules of GNU parallel.
+//! Expands a command template for each element of a list, by the rules of GNU parallel.
 
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +53,7 @@ pub fn placeholders(word: &str) -> impl Iterator<Item = (&str, Option<isize>)> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Piece<'a> {
     Text(&'a str),
-    /// `{#}`
+    /// The placeholder `{#}`: the entry's sequence number.
     Number,
     /// `{}`, `{2}`, `{-1}`, `{.}`, `{2/.}`: the column of the value, and the modifier that selects a part of it.
     Value(Option<isize>, &'a str),
@@ -80,7 +80,7 @@ fn pieces(word: &str) -> impl Iterator<Item = Piece<'_>> {
 
 /// The placeholder at the start of a text, and its length.
 fn marked(text: &str) -> Option<(Piece<'_>, usize)> {
-    // Search only 32 bytes: no mark is longer, and a word may contain thousands of `{`.
+    // Search only 32 bytes: no placeholder is longer, and a word may contain thousands of `{`.
     let end = text.bytes().take(32).position(|byte| byte == b'}')?;
     let inside = text[..end].strip_prefix('{')?;
     let digits = inside.len() - inside.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-').len();

@@ -1,12 +1,12 @@
-//! The numbers of `lote job submit --array`: ranges and single ones, in any order.
+//! Parses the task numbers of `lote job submit --array`: ranges and single numbers, in any order.
 
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
-/// Most tasks per job.
+/// The maximum number of tasks per job.
 const TASKS_MAX: u64 = 10_000_000;
 
-/// Most digits of a number that is written with leading zeros.
+/// The maximum number of digits in a zero-padded number.
 const WIDTH_MAX: usize = 64;
 
 /// The separators before a range's step: `1-9:2` as in Slurm, `1-9x2` as in renderers.
@@ -104,7 +104,7 @@ impl Numbers {
         self.width
     }
 
-    /// The numbers of these ranges as they are written.
+    /// Formats each number of these ranges, padded with zeros to `width`.
     pub fn texts<'a>(&'a self, ranges: &'a [Range]) -> impl Iterator<Item = String> + 'a {
         ranges
             .iter()

@@ -3,8 +3,8 @@
 /// The maximum width to which a number is padded with zeros.
 const WIDTH_MAX: usize = 10;
 
-/// Puts values in the place of patterns; those without a value stay. Numbers are as wide as the pattern says. `\\` at the start turns
-/// patterns off.
+/// Replaces each pattern with its value, and pads numbers to the pattern's width. Patterns without a value stay unchanged. A leading `\\`
+/// disables replacement.
 pub fn fill(text: &str, value: impl Fn(char) -> Option<String>) -> String {
     if let Some(plain) = text.strip_prefix("\\\\") {
         return plain.to_owned();

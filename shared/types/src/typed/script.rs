@@ -2,11 +2,11 @@
 
 use super::{lists, shell};
 
-/// The words that run `script` in a shell, with its marks (`{}`, `{.}` and so on) as arguments. Marks in the script itself would make
-/// the shell split a value at its spaces, and run what follows a `;` in it.
+/// Builds a shell command that runs `script` and passes its placeholders (`{}`, `{.}` and so on) as arguments. If values were inserted into
+/// the script, the shell would split them at spaces, and execute any text after a `;`.
 ///
-/// `None` if the command is to stay as it was typed: it has no mark, all values are plain words, or it has a here-document, in which a
-/// shell may replace no variable.
+/// Returns `None` to leave the command unchanged: if it has no placeholder, if all values are plain words, or if it has a here-document, in
+/// which the shell might not expand variables.
 pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
     if values.iter().all(|value| shell::is_plain(value)) || script.contains("<<") {
         return None;
@@ -22,7 +22,7 @@ pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
             continue;
         }
         let (next, escapes) = (&rest[letter.len_utf8()..], letter == '\\' && place.has_escapes());
-        // A mark is replaced behind a backslash too, which must not escape the variable.
+        // Drop a backslash before a placeholder, so that it does not escape the variable that replaces the placeholder.
         if escapes && lists::mark(next).is_some() {
             rest = next;
             continue;
@@ -30,7 +30,7 @@ pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
         let escaped = next.chars().next().filter(|_| escapes);
         let (taken, behind) = rest.split_at(letter.len_utf8() + escaped.map_or(0, char::len_utf8));
         place = match (place, letter) {
-            // `$(…)` has quotes of its own, also inside double quotes.
+            // Start a new quoting context: `$(…)` has its own quotes, even inside double quotes.
             (Place::Words | Place::DoubleQuotes, '(') if place == Place::Words || changed.ends_with('$') => {
                 outer.push(place);
                 Place::Words
@@ -45,19 +45,19 @@ pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
         changed += taken;
         rest = behind;
     }
-    // Variables, because `$1` means something else in a function of the script.
+    // Copy the arguments into variables, because inside a shell function `$1` is the function's own argument.
     let variables = (1..=marks.len()).map(|number| format!("value_{number}=$1; shift; "));
     let script = variables.chain([changed]).collect::<String>();
     let words = ["/bin/sh", "-c", &script, "sh"].map(str::to_owned);
     (!marks.is_empty()).then(|| words.into_iter().chain(marks).collect())
 }
 
-/// Whether a script has a mark.
+/// Whether a script contains a placeholder such as `{}`.
 pub fn has_mark(script: &str) -> bool {
     script.match_indices('{').any(|(at, _)| lists::mark(&script[at..]).is_some())
 }
 
-/// Where in a script a character stands, as far as quoting depends on it.
+/// The quoting context of a character in a script.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     Words,
@@ -84,7 +84,7 @@ impl Place {
         }
     }
 
-    /// Text that the shell replaces here with the value of this number, and does not split.
+    /// Returns a reference to the variable for value `number`, quoted for this context so that the shell does not split the value.
     fn variable(self, number: usize) -> String {
         match self {
             Place::Words | Place::Comment => format!("\"${{value_{number}}}\""),
@@ -101,7 +101,7 @@ mod tests {
 
     const VALUE: &str = "in/it's  $0; echo \"*\".csv";
 
-    /// The output of a real shell for [`VALUE`].
+    /// Runs the script with [`VALUE`] in a real shell, and returns its output.
     fn written(script: &str) -> String {
         let values = vec![VALUE.to_owned()];
         let command = with_arguments(script, &values).unwrap();

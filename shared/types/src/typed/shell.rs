@@ -8,17 +8,17 @@ pub fn line(command: &str) -> String {
     }
 }
 
-/// The words of a command line, as nodes read it. `None`: a quote is not closed.
+/// Splits a command line into words, as nodes do. Returns `None` if a quote is not closed.
 pub fn split(line: &str) -> Option<Vec<String>> {
     shell_words::split(line).ok()
 }
 
-/// The command line that nodes read as these words.
+/// Quotes and joins words into a command line for nodes.
 pub fn join(words: &[String]) -> String {
     shell_words::join(words)
 }
 
-/// The line that people type for these words, without the shell that [`line`] gives it.
+/// Formats a command as a user would type it, without the shell wrapper that [`line`] adds.
 pub fn typed(words: &[String]) -> String {
     match words {
         [shell, option, script] if shell == "/bin/sh" && option == "-c" && needs_shell(script) => {
@@ -49,7 +49,7 @@ pub(super) fn is_plain(word: &str) -> bool {
 pub fn needs_shell(command: &str) -> bool {
     let program = command.split_whitespace().next().unwrap_or_default();
     let is_shell = ["sh", "bash", "dash"].contains(&program.rsplit('/').next().unwrap_or_default());
-    // `A=1 command`
+    // A leading variable assignment, as in `A=1 command`, needs a shell.
     if program.split_once('=').is_some_and(|(name, _)| !name.is_empty() && !name.contains(['/', '\'', '"'])) {
         return true;
     }

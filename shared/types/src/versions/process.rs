@@ -19,7 +19,7 @@ const FUNCTIONS: &str = "LOTE_FUNCTIONS";
 /// The property of `others` that holds the process in a worker's record of a running attempt.
 const SAVED: &str = "process";
 const SAVED_ASSIGNMENT: &str = "assignment";
-/// Workers before release 8974e15 do not set `LOTE_HOST`.
+/// The shell expression for the host name. It falls back to `uname`, because workers before release 8974e15 do not set `LOTE_HOST`.
 const HOST: &str = "\"${LOTE_HOST:-$(uname -n)}\"";
 const ENTER: &str = "cd -- \"$LOTE_SUBMIT_DIR\" || { echo \"lote: this task runs as $(id -un 2>/dev/null || id -u), who cannot \
                      enter $LOTE_SUBMIT_DIR\" >&2; exit 126; }; ";
@@ -128,7 +128,7 @@ fn ulimit(limit: Limit, value: Option<u64>) -> String {
     };
     let value = value.map_or_else(|| "unlimited".to_owned(), |value| (value / unit).to_string());
     let otherwise = match limit {
-        // dash has another letter for this limit.
+        // Fall back to `-p`, which is the option for this limit in dash.
         Limit::Nproc => format!("-p {value}"),
         _ => format!("-{option} $(ulimit -H -{option})"),
     };
@@ -141,7 +141,7 @@ pub(super) fn save(task: &mut TaskSpec) {
         task.others.set(SAVED_ASSIGNMENT, serde_json::to_value(assignment).unwrap_or_default());
     }
     let Some(process) = task.process.take() else { return };
-    // The process has started, so the record needs only the places of its results, and when to warn it.
+    // The process has already started, so save only the settings for its output locations and its warning signal.
     let Process { folder, output, slurm, warns_of_requeue, .. } = *process;
     let kept = Process { folder, output, slurm, warns_of_requeue, ..Process::default() };
     task.others.set(SAVED, serde_json::to_value(kept).unwrap_or_default());

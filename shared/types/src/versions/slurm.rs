@@ -20,7 +20,7 @@ impl JobSpec {
     /// The options of a job from Slurm's commands, whichever build stored them.
     pub fn slurm_order(&self) -> Option<Cow<'_, Order>> {
         match (self.slurm.as_deref(), self.order_in_metadata()) {
-            // The release's `scontrol update` writes these three into the metadata of any job.
+            // Take these three fields from the metadata, where `scontrol update` of release 8974e15 writes them for any job.
             (Some(own), Some(Order { comment, account, qos, .. })) => {
                 Some(Cow::Owned(Order { comment, account, qos, ..own.clone() }))
             }

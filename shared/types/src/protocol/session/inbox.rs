@@ -1,4 +1,4 @@
-//! Which messages have arrived, and which of them will never have to be sent again.
+//! Tracks which messages have arrived, and which are durable and need no resending.
 
 use super::{Error, Limits};
 use std::collections::BTreeSet;
@@ -13,13 +13,13 @@ pub enum Accept {
 
 /// Tracks the sequence numbers of incoming messages.
 ///
-/// Two levels: everything up to `received` has arrived; everything up to `durable` is settled, so that the sender
-/// may forget it. Messages become durable in any order.
+/// All messages up to `received` have arrived. All messages up to `durable` have a durable effect, so the sender may drop them. Messages
+/// become durable in any order.
 #[derive(Debug)]
 pub struct Inbox {
     received: u64,
     durable: u64,
-    /// Durable numbers after a gap: all in `durable + 2 ..= received`.
+    /// The numbers of messages that became durable out of order; all are in `durable + 2 ..= received`.
     ahead: BTreeSet<u64>,
     held_max: u64,
 }
@@ -52,7 +52,7 @@ impl Inbox {
             return Err(Error::DurableBeforeReceived { number, received: self.received });
         }
         let before = self.durable;
-        // Messages usually become durable in their order of arrival.
+        // Fast path: messages usually become durable in their order of arrival.
         if number == self.durable + 1 {
             self.durable = number;
         } else if number > self.durable {

@@ -24,7 +24,7 @@ use crate::model::HostKey;
 use crate::protocol::host::Lease;
 use std::collections::BTreeMap;
 
-/// Added to lease × 1.1 before a host is lost.
+/// The safety margin that is added to 1.1 lease periods before a host counts as lost.
 const GRACE_MS: u64 = 1_000;
 /// The minimum time that a host waits for a renewal before it abandons a session.
 const PATIENCE_MIN_MS: u64 = 3_000;
@@ -48,7 +48,7 @@ impl LeaseClock {
         Self::default()
     }
 
-    /// Notes that a ping with this reading goes out.
+    /// Records that a ping was sent at `sent_ms`.
     pub fn asked(&mut self, sent_ms: u64) {
         self.asked_ms = self.asked_ms.max(Some(sent_ms));
     }
@@ -84,7 +84,7 @@ impl LeaseClock {
         renewed_ms.saturating_add(patience_ms).saturating_sub(now_ms)
     }
 
-    /// Every third of a lease a ping is due.
+    /// Returns the interval between pings: a third of the lease.
     pub fn ping_interval_ms(lease_ms: u64) -> u64 {
         (lease_ms / 3).max(1)
     }
@@ -112,12 +112,12 @@ impl LeaseBook {
         Self { lease_ms, elected_ms, hosts: BTreeMap::new() }
     }
 
-    /// The lease for renewals from now on. Leases that are granted already keep their length.
+    /// Sets the length of future leases. Leases that are already granted keep their length.
     pub fn set_lease_ms(&mut self, lease_ms: u64) {
         self.lease_ms = lease_ms;
     }
 
-    /// Allows for a lease of this length that any host may have been granted up to now.
+    /// Postpones the time at which each host counts as lost, in case the host has just been granted a lease of `lease_ms`.
     pub fn allow_for(&mut self, now_ms: u64, lease_ms: u64) {
         let lost_ms = now_ms.saturating_add(lost_after_ms(lease_ms));
         self.hosts.values_mut().for_each(|entry| entry.lost_ms = entry.lost_ms.max(lost_ms));
@@ -127,16 +127,16 @@ impl LeaseBook {
         self.lease_ms
     }
 
-    /// Watches a host that the state knows, say right after the election. Another leader may have renewed its lease
-    /// up to then, so it has a whole lease from the election on (or from now, if it joined later).
+    /// Starts tracking a host, for example after an election. The previous leader may have renewed its lease until the election, so the
+    /// host gets a full lease from then, or from now if it joined later.
     pub fn watch(&mut self, host: HostKey, now_ms: u64) {
         let from_ms = now_ms.max(self.elected_ms);
         let lost_ms = from_ms.saturating_add(lost_after_ms(self.lease_ms));
         self.hosts.entry(host).or_insert(Entry { heard_ms: from_ms, lost_ms });
     }
 
-    /// Handles a host's ping at `now_ms`. `quorum_ms` is when the last heartbeat round was *sent* that a quorum answered (a lone
-    /// coordinator: now). Returns the `lease_ms` to answer with; `None` if nothing can be granted, and then the ping is not to be answered.
+    /// Handles a host's ping at `now_ms`. `quorum_ms` is the *send* time of the last heartbeat that a quorum answered, or now for a single
+    /// coordinator. Returns the `lease_ms` to answer with; `None` if nothing can be granted, and then the ping is not to be answered.
     pub fn renew(&mut self, host: HostKey, now_ms: u64, quorum_ms: u64) -> Option<u64> {
         self.watch(host, now_ms);
         let quorum_ms = quorum_ms.min(now_ms);
@@ -151,7 +151,7 @@ impl LeaseBook {
         Some(granted_ms)
     }
 
-    /// Hosts whose lease ran out: × 1.1 + 1 s have passed. They stay listed until removed or renewed.
+    /// Returns the hosts without a renewal for 1.1 lease periods plus 1 s. They stay listed until they are removed or renewed.
     pub fn lost(&self, now_ms: u64) -> Vec<HostKey> {
         self.hosts_where(|entry| now_ms >= entry.lost_ms)
     }
@@ -173,7 +173,7 @@ impl LeaseBook {
         })
     }
 
-    /// Stops watching: the host left, or its loss is dealt with.
+    /// Stops tracking a host that has left, or whose loss has been handled.
     pub fn remove(&mut self, host: HostKey) {
         self.hosts.remove(&host);
     }
@@ -203,12 +203,12 @@ mod tests {
         clock.asked(21_000);
         assert!(clock.renewed(&lease(21_000, LEASE_MS)));
         assert_eq!(clock.deadline_ms(), Some(81_000));
-        // The answer to the earlier ping comes late; a later one grants less.
+        // Neither a late answer to an earlier ping nor a shorter grant moves the deadline.
         assert!(!clock.renewed(&lease(1_000, LEASE_MS)));
         clock.asked(41_000);
         assert!(!clock.renewed(&lease(41_000, 10_000)));
         assert_eq!(clock.deadline_ms(), Some(81_000));
-        // A ping that was never sent.
+        // An answer to a ping that was never sent is ignored.
         assert!(!clock.renewed(&lease(41_001, LEASE_MS)));
         assert_eq!([80_999, 81_000, 90_000].map(|now_ms| clock.remaining(now_ms)), [1, 0, 0]);
     }
@@ -227,7 +227,7 @@ mod tests {
         clock.asked(25_000);
         clock.renewed(&lease(25_000, 37_000));
         assert_eq!(clock.patience(25_000, LEASE_MS), 7_000);
-        // Short leases.
+        // With a short lease, the minimum wait applies.
         let mut clock = LeaseClock::new();
         clock.asked(1_000);
         clock.renewed(&lease(1_000, 2_000));
@@ -254,7 +254,7 @@ mod tests {
     fn nobody_is_lost_before_a_lease_and_a_tenth_after_an_election() {
         let mut book = LeaseBook::new(500_000, LEASE_MS);
         book.watch(HostKey(1), 500_010);
-        // A watch that claims an earlier time, and one after the election.
+        // Add one host with a time before the election, and another host with a time after it.
         book.watch(HostKey(2), 0);
         book.watch(HostKey(3), 560_000);
         assert_eq!(book.lost(500_000 + LEASE_MS + LEASE_MS / 10), []);
@@ -272,7 +272,7 @@ mod tests {
         assert_eq!(book.renew(host, 159_999, quorum_ms), Some(1));
         assert_eq!(book.renew(host, 160_000, quorum_ms), None);
         assert_eq!(book.renew(host, 170_000, quorum_ms), None);
-        // Counted from the quorum, whenever the host pinged.
+        // The lease counts from the quorum's confirmation, not from the host's ping.
         assert_eq!(book.lost(166_999), []);
         assert_eq!(book.lost(167_000), [host]);
         // A quorum time in the future is clamped, so the grant is at most one lease from now.
@@ -332,7 +332,7 @@ mod tests {
                 }
                 let _arrives_at = answered + back;
             }
-            // Walk in real time to where each leader counts the host as lost.
+            // Step through real time, and check that the host has stopped whenever a leader counts it as lost.
             for at in (0..600_000).step_by(97) {
                 let stopped = deadline_by_old.is_none_or(|deadline| host_clock(at) >= deadline);
                 prop_assert!(stopped || !new.lost(new_clock(at)).contains(&host), "new leader at {at}");

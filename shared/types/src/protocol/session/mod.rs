@@ -14,15 +14,15 @@
 //! **Within one session** each message is delivered once and in order: unacknowledged messages are resent after a reconnect, duplicates are
 //! dropped, and a gap is an error, since streams keep order. A message is acknowledged when its effect is durable, not when it arrives
 //! ([`Inbox::durable`]); until then it is held by the receiving process, which is alive as long as the session is. One acknowledgement is
-//! sent for all that became durable within a moment ([`Acks`]).
+//! sent for all messages that became durable within a short interval ([`Acks`]).
 //!
-//! **When a side has lost its half** (its process ended, another coordinator leads) the session is over, and a new one with a new id begins
-//! with number 1 in both directions. Each side is handed back the messages that were not acknowledged; it may not know whether they had an
-//! effect, so it decides by the inventories of `Hello` and `Welcome` which of them to resend. Across sessions a message may thus have its
-//! effect twice, and must be harmless then: attempts and grants are fenced by their numbers.
+//! **When a side has lost its session state** (its process ended, or the leader changed), the session is over, and a new one with a new id
+//! begins with number 1 in both directions. Each side is handed back the messages that were not acknowledged; it may not know whether they
+//! had an effect, so it decides by the inventories of `Hello` and `Welcome` which of them to resend. Across sessions a message may thus
+//! have its effect twice, and must be harmless then: attempts and grants are fenced by their numbers.
 //!
-//! The accepting side draws the id, and a session continues only if both sides hold the same id. So a handshake that breaks off in the
-//! middle leaves different ids behind, and the next one starts again; two halves that don't belong together are never joined.
+//! The accepting side picks a random id, and a session continues only if both sides hold the same id. An interrupted handshake leaves
+//! different ids, so the next handshake starts a new session instead of joining two unrelated states.
 
 mod acks;
 mod inbox;
@@ -67,7 +67,7 @@ pub enum Resumed<M> {
 /// Limits on the messages that one side buffers for the other. Both sides use the same limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Most unacknowledged messages.
+    /// The maximum number of unacknowledged messages.
     pub messages_max: usize,
     /// The maximum total size of unacknowledged messages.
     pub bytes_max: u64,
@@ -79,7 +79,7 @@ impl Default for Limits {
     }
 }
 
-/// The peer broke the rules. Close the stream; the next one starts a new session.
+/// The peer violated the protocol. The caller must close the stream; the next stream starts a new session.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("message {number} arrived where {expected} was expected")]
@@ -94,7 +94,7 @@ pub enum Error {
     NoSession,
 }
 
-/// One side's half of a session. It lives as long as the process (or the leadership) and sees many streams.
+/// One side's session state. It survives reconnects, and lives as long as the process or the leadership.
 #[derive(Debug)]
 pub struct Session<M> {
     id: Option<SessionId>,
@@ -104,7 +104,7 @@ pub struct Session<M> {
 }
 
 impl<M> Session<M> {
-    /// A half that belongs to no session yet. Messages may be pushed already; the first handshake hands them back.
+    /// Creates the state without a session id. Messages may already be pushed; the first handshake returns them to the caller.
     pub fn new(limits: Limits) -> Self {
         Self { id: None, limits, outbox: Outbox::new(limits), inbox: Inbox::new(limits) }
     }
@@ -141,7 +141,7 @@ impl<M> Session<M> {
         }
     }
 
-    /// Ends the session from this side, say after an [`Error`] of the inbox or outbox: the next stream starts a new one.
+    /// Ends the session from this side, for example after an [`Error`] of the inbox or outbox. The next stream starts a new session.
     pub fn give_up(&mut self) {
         self.id = None;
     }

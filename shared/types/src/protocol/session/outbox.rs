@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 /// Pushed messages that are not acknowledged, bounded by count and by size.
 #[derive(Debug)]
 pub struct Outbox<M> {
-    /// In order; the number of the first is `acknowledged + 1`.
+    /// The unacknowledged messages in order. The first has the number `acknowledged + 1`.
     waiting: VecDeque<Waiting<M>>,
     acknowledged: u64,
     bytes: u64,

@@ -83,7 +83,7 @@ fn a_peer_that_ignores_acknowledgements_is_stopped() {
     assert_eq!(inbox.accept(9), Ok(Accept::New));
 }
 
-/// Both sides agree on a session over a stream that lives long enough.
+/// Runs a complete handshake between the host and the leader.
 fn shake_hands(
     host: &mut Session<u32>,
     leader: &mut Session<u32>,
@@ -154,8 +154,8 @@ fn a_handshake_that_breaks_off_never_joins_what_does_not_belong_together() {
     shake_hands(&mut host, &mut leader, 1);
     let number = host.outbox.push(10, 1).unwrap();
     leader.inbox.accept(number).unwrap();
-    // A second process with the host's identity takes the session over, then the first one is back; the answer to
-    // it is lost, so it still holds session 1 while the leader's numbers began again.
+    // A second process with the host's identity takes over the session. Then the first process reconnects, but the leader's answer is lost.
+    // So that process still holds session 1, while the leader has restarted its numbering.
     let mut intruder: Session<u32> = Session::new(LIMITS);
     shake_hands(&mut intruder, &mut leader, 2);
     leader.on_offer(host.offer(), SessionId(3)).unwrap();
@@ -211,7 +211,7 @@ impl Side {
     }
 
     fn say(&mut self, out: &mut VecDeque<Wire>) {
-        // Messages cannot be numbered before the first handshake creates a session.
+        // Send nothing yet: messages cannot be numbered before the first handshake creates a session.
         if self.session.id().is_none() {
             return;
         }
@@ -242,7 +242,7 @@ impl Side {
             }
             Resumed::Restarted { unacknowledged } => {
                 self.restarts += 1;
-                // The pending numbers belonged to the old session.
+                // Drop the pending message numbers, which belonged to the old session.
                 self.undurable.clear();
                 for message in unacknowledged {
                     let number = self.session.outbox.push(message, 1).unwrap();
@@ -283,7 +283,7 @@ enum Step {
     ToLeader,
     HostSettles(usize),
     LeaderSettles(usize),
-    /// The stream breaks, with everything on the way, and a new one is opened.
+    /// The stream breaks and loses all frames in flight, and a new stream opens.
     Break,
     /// Another coordinator leads: the leader's session state is lost, but its durable messages remain.
     LeaderChanges,
@@ -403,7 +403,7 @@ proptest! {
     ) {
         let mut world = after_first_handshake();
         for step in steps {
-            // A leader speaks only to a host that has presented itself.
+            // Skip the leader's messages: a leader sends only to a host that has completed the handshake.
             if !matches!(step, Step::LeaderSays) {
                 world.step(step);
             }

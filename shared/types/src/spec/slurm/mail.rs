@@ -22,7 +22,7 @@ pub enum Event {
 pub struct Mail {
     pub to: Vec<String>,
     pub events: Vec<Event>,
-    /// Each task of an array has its own mails.
+    /// Whether mail is sent for each task of an array, instead of for the whole array.
     pub is_for_each_task: bool,
 }
 

@@ -1,5 +1,5 @@
-//! The records of a job's steps. Each `srun` appends one to a log in the task's directory when its step starts, and one when it ends. So
-//! a step needs no coordinator. The worker reports the records with the end of the task.
+//! The records of a job's steps. Each `srun` appends a record to a log in the task's directory when its step starts, and another when it
+//! ends. So a step needs no coordinator. The worker reports the records with the end of the task.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 pub const FOLDER: &str = "slurm-steps";
 pub const LOG: &str = "slurm-steps/log";
 pub const PIPE_END: &str = ".signals";
-/// The cluster stores the records of a log up to this size. A longer log is read from its machine.
+/// The maximum size of a step log that the cluster stores. A longer log is read from the task's machine.
 pub const REPORTED_BYTES_MAX: u64 = 48 << 10;
 
 /// The pipe of a running step. Its `srun` reads each byte as a signal number to send to the step's tasks.
@@ -16,7 +16,7 @@ pub fn signal_pipe(step: u64) -> String {
     format!("{FOLDER}/{step}{PIPE_END}")
 }
 
-/// Times are in milliseconds since 1970.
+/// The record of one `srun` step. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StepRecord {
@@ -101,7 +101,7 @@ impl std::fmt::Display for Exit {
 #[serde(rename_all = "camelCase")]
 pub enum ReportedSteps {
     All(Vec<StepRecord>),
-    /// See [`REPORTED_BYTES_MAX`].
+    /// The log exceeds [`REPORTED_BYTES_MAX`], so the steps must be read from the task's machine.
     OnlyInLog,
 }
 

@@ -5,12 +5,13 @@ use crate::typed::hostlist;
 
 /// The variable with the id of the script's process.
 pub const PROCESS_ID: &str = "SLURM_TASK_PID";
-/// The value of `TMPDIR` for a job that has none.
+/// The default value of `TMPDIR`.
 pub const TMPDIR: &str = "/tmp";
-/// The names that describe a job or a step begin with `SLURM_` and one of these. Others, such as `SLURM_TMPDIR`, are the user's.
+/// The prefixes, after `SLURM_`, of the variables that describe a job or a step. Other variables, such as `SLURM_TMPDIR`, belong to the
+/// user.
 const OF_JOBS: &str = "ARRAY_ CLUSTER_NAME CPUS_ DISTRIBUTION GPUS GTIDS JOB LAUNCH_ LOCALID MEM_PER_ NNODES NODE NPROCS NTASKS \
                        OVERCOMMIT PROCID RESTART_COUNT SRUN_ STEP SUBMIT_ TASK";
-/// The name prefix of the variables that one `srun` leaves for another.
+/// The name prefix of the variables that one `srun` passes to another `srun`.
 pub const OF_SRUN: &str = "LOTE_STEP_";
 /// Slurm treats a job without a time limit as having one year.
 const LIMIT_S: u64 = 365 * 86_400;
@@ -38,7 +39,7 @@ pub struct Here {
 }
 
 impl Here {
-    /// Reads the facts from the variables that the worker gives every task. The caller adds the others.
+    /// Fills the fields that come from the worker's task variables. The caller sets the remaining fields.
     pub fn read(variable: impl Fn(&str) -> Option<String>) -> Here {
         let text = |name: &str| variable(name).unwrap_or_default();
         Here {
@@ -54,7 +55,7 @@ impl Here {
     }
 }
 
-/// How many tasks each host has.
+/// Distributes the tasks evenly over the hosts, and returns the count for each host.
 pub fn spread(tasks: u32, hosts: u32) -> Vec<u32> {
     (0..hosts).map(|place| tasks / hosts + u32::from(place < tasks % hosts)).collect()
 }
@@ -86,7 +87,7 @@ pub fn is_for_one_node(name: &str, value: &str) -> bool {
     value == NO_SRUN && USUAL.contains(&(name, value))
 }
 
-/// The variables of the script.
+/// Returns Slurm's environment variables for the job's script.
 pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
     let array = order.array.as_ref().zip(here.task.parse::<u64>().ok());
     let id = array.map_or(order.number, |(_, index)| order.element_number(order.number, index)).to_string();
