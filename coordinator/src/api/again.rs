@@ -31,7 +31,7 @@ const REACTIVATIONS_AT_ONCE: usize = 64;
 /// Maximum number of skipped jobs that one request puts back to waiting.
 const FOLLOWERS_MAX: usize = 1_000;
 
-/// How a later run of a job came about. The coordinator names each run by its kind.
+/// The kind of a job's later run. The kind is part of the run's id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RunKind {
     Retry,
@@ -53,7 +53,7 @@ pub fn name(job: &str, number: usize) -> String {
 }
 
 fn run_id(job: &str, kind: RunKind, number: usize) -> String {
-    // The ids of scheduled jobs contain a colon, which other job ids must not have.
+    // Replace colons: only the ids of scheduled jobs may contain them.
     let kept: String = job.replace(':', "-").chars().take(NAME_KEPT).collect();
     format!("{kept}-{}-{number}", kind.word())
 }
@@ -82,7 +82,7 @@ pub(crate) async fn revive(api: &BatchApi, who: &Who, job: &JobRecord, person: O
     answer
 }
 
-/// `person` is the user for whom a worker has vouched.
+/// Retries tasks of a job. `person` is the user whose identity a worker has confirmed.
 pub(crate) async fn retry(
     api: &BatchApi,
     caller: &Caller,
@@ -99,7 +99,7 @@ pub(crate) async fn retry(
     let subject = AccessProperties::of(&job.spec);
     let check = |right| access::check(&who, right, Thing::Job(job.id.as_str()), &subject);
     check(Right::Read)?;
-    // A person who may only read the job gets a job of their own.
+    // If the caller may only read the job, the retry becomes a separate job that the caller owns.
     let may_change = check(Right::Change).is_ok();
     if !may_change {
         access::check(&who, Right::Add, Thing::Cluster, &AccessProperties::default())?;
@@ -310,7 +310,7 @@ impl Retrier<'_> {
                 let result = match revived.len() {
                     _ if revived.contains(&first.key) => continue,
                     FOLLOWERS_MAX => Err(format!("One retry lets at most {FOLLOWERS_MAX} jobs wait again.")),
-                    // The job's submitter was still adding tasks.
+                    // Do not revive a job that was skipped while its submitter was still adding tasks.
                     _ if run.is_skipped() && run.spec.on_all_tasks_complete == AllTasksAction::NoAction => {
                         Err("It may lack some of its tasks; submit it again.".to_owned())
                     }
@@ -336,7 +336,7 @@ impl Retrier<'_> {
         answer.still_skipped = left.into_iter().map(|(id, why)| (id.to_string(), why)).collect();
     }
 
-    /// The skipped followers of `other` that belong to the owner of `job`, each as its first and its latest run.
+    /// Returns the first and the latest run of each skipped job that depends on `other` and has the same owner as `job`.
     fn skipped_followers(&self, job: &JobRecord, other: JobKey) -> Vec<(JobRecord, JobRecord)> {
         self.api.engine.read(|cluster| {
             let runs = cluster.skipped_followers(other).into_iter();

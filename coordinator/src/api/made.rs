@@ -17,7 +17,7 @@ const OF_TASK: [&str; 5] =
 const OF_JOB: [&str; 7] =
     ["displayName", "poolInfo", "priority", "share", "keep", "commonEnvironmentSettings", "metadata"];
 
-/// The `jobSpecification` of a schedule whose jobs run one command each: that of `task`.
+/// Builds the `jobSpecification` of a schedule whose jobs each run the command of `task`.
 pub fn specification(job: &Value, task: &Value) -> Value {
     let only = |of: &Value, names: &[&str]| -> Value {
         let there = names.iter().filter(|name| !of[**name].is_null());
@@ -27,7 +27,7 @@ pub fn specification(job: &Value, task: &Value) -> Value {
     specification["jobManagerTask"] = only(task, &OF_TASK);
     let manager = &mut specification["jobManagerTask"];
     manager["id"] = json!("1");
-    // The job ends with its command, which shares a node with others.
+    // End the job when its command ends, and let the command share its node with other tasks.
     manager["killJobOnCompletion"] = json!(true);
     manager["runExclusive"] = json!(false);
     specification
@@ -63,7 +63,8 @@ pub fn input_of(files: &Value) -> Option<String> {
 /// Where the account's results are stored by default.
 pub const RESULTS: &str = "results";
 
-/// The query of a URL that lets tasks write into a container, and do nothing else. With `owner`, only while the container is that person's.
+/// Returns a signed URL query that gives tasks write-only access to a container. With `owner`, the signature is valid only while that
+/// person owns the container.
 pub fn store_query(
     (account, key): (&str, &[u8]),
     container: &str,
@@ -96,7 +97,7 @@ pub fn store_of(file: &Value, job: &str, task: &str) -> Option<(String, String)>
     Some((name.to_owned(), file["filePattern"].as_str()?.to_owned()))
 }
 
-/// The Batch interface requires an image, but any image stands for the hosts' own system.
+/// Returns a placeholder VM configuration. The Batch interface requires an image, but nodes always run the host's own system.
 pub fn machine() -> Value {
     json!({
         "imageReference": {

@@ -72,7 +72,7 @@ impl Pages {
         results::service(config);
         console::service(config, self.console.clone());
         management::service(config);
-        // Last, because it matches every remaining path.
+        // Register the Batch interface last, because it matches every remaining path.
         batch::service(config, self.batch.clone());
     }
 }

@@ -1,4 +1,4 @@
-//! SharedKey as the Batch clients sign it (`batch-wire.md` §3).
+//! Verifies the SharedKey signatures of Batch clients (`batch-wire.md` §3).
 //!
 //! Client generations differ in details: the case of query names, how a missing length is written, and whether empty values are signed. So
 //! the signature is compared with every form that a client may have used before the request is rejected. The first form is the common one;
@@ -161,7 +161,7 @@ fn header<'a>(request: &Request<'a>, name: &str) -> Option<&'a str> {
     request.headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// The signed headers between the method and the `ocp-` ones, in order.
+/// The standard headers in the string to sign, in order. They follow the method and precede the `ocp-` headers.
 const SIGNED_HEADERS: [&str; 11] = [
     "content-encoding",
     "content-language",

@@ -42,7 +42,7 @@ pub enum Door {
 
 impl Door {
     pub fn of(token: &AccessToken) -> Door {
-        // The number is random, so no user's token has such a name by chance.
+        // Recognize console tokens by name. The name contains a random number, so a user's token cannot match by chance.
         let is = |door: &Door| door.name(token.number) == token.name;
         [Door::Console, Door::Link].into_iter().find(is).unwrap_or(Door::Interfaces)
     }

@@ -58,7 +58,7 @@ pub enum DateError {
     Skewed { date: Timestamp, now: Timestamp },
 }
 
-/// Checks the date a request was signed with. A re-sent request carries the same date, so there is no replay cache.
+/// Checks a request's signed date. There is no replay cache, because a legitimate retry carries the same date.
 pub fn check_date(text: Option<&str>, now: Timestamp) -> Result<(), DateError> {
     let text = text.ok_or(DateError::Missing)?;
     let date = Timestamp::parse(text).ok_or_else(|| DateError::Malformed(text.chars().take(64).collect()))?;

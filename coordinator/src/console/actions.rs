@@ -47,7 +47,7 @@ impl Form {
     }
 }
 
-/// CSRF protection: other sites can post forms here, but not with our origin.
+/// CSRF protection: checks that the request has the console's origin, which a form on another site cannot fake.
 pub fn is_from_here(request: &HttpRequest) -> bool {
     let origin = request.headers().get(header::ORIGIN).and_then(|origin| origin.to_str().ok());
     origin.is_some_and(|origin| origin.eq_ignore_ascii_case(&batch::base(request)))
@@ -61,7 +61,7 @@ pub async fn act(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> Ht
         }
         false => Err(Code::InsufficientAccountPermissions.into()),
     };
-    // If the page's script sent the form, it shows the message without leaving the page.
+    // If the page's script sent the form, answer with JSON, so that the script can show the message without leaving the page.
     let headers = ask.request.headers();
     let is_script = headers.get(header::ACCEPT).is_some_and(|accept| accept == "application/json");
     match outcome {
@@ -199,7 +199,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             Said::here("The node restarts once its tasks have ended.")
         }
         "node-reimage" => {
-            // Propose directly, as `lote node reimage` does: the Batch operation works only if an operator has enabled it.
+            // Propose the change directly, as `lote node reimage` does: the Batch operation works only if an operator has enabled it.
             ask.needs_key()?;
             let change = NodeChange::Reimage(DeallocationOption::Requeue);
             let pool = PoolId::new(pool).map_err(|_| Code::PoolNotFound)?;

@@ -95,7 +95,7 @@ pub async fn end(ask: &PageRequest, job: &str, tasks: &[TaskId]) -> Result<usize
             let job = run.as_ref().map_or(job, |run| run.as_str());
             match ask.perform(Operation::TaskTerminate, &[job, task.as_str()], nothing).await {
                 Ok(_) => Ok(1),
-                // The task ended by itself first.
+                // Do not count a task that has already ended.
                 Err(error) if error.code == Code::TaskCompleted => Ok(0),
                 Err(error) => Err(error),
             }

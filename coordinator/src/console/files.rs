@@ -25,10 +25,10 @@ const LENGTH: &str = "x-lote-length";
 const OBSTACLE: &str = "x-lote-obstacle";
 /// The page size of the Batch interface's file lists.
 const PAGE: usize = 1_000;
-/// How long a link to a blob is good.
+/// How long a link to a blob is valid.
 const LINK_MS: u64 = 10 * 60_000;
 
-/// The log of a task, which the page's script fills and follows.
+/// Renders the element for a task's log. The page's script loads the text and appends new output.
 pub fn log(job: &str, task: &str, name: &str, is_running: bool) -> Markup {
     let file = |name: &str| format!("{ROOT}/file/{}/{}/{name}", encoded(job), encoded(task));
     html! {

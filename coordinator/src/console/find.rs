@@ -72,7 +72,7 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let wanted = address.get("q").trim().to_lowercase();
     let (mut found, mut has_more) = (SearchHits::new(), false);
     if !wanted.is_empty() {
-        // `job task` and `job/task` name a task.
+        // Look up a query of the form `job task` or `job/task` as a task.
         let named = ask.console.api.engine.read(|cluster| {
             let (job, task) = wanted.split_once(['/', ' '])?;
             let job = cluster.job_by_id(ask.visitor.caller.account, &JobId::new(job.trim()).ok()?)?;

@@ -133,7 +133,7 @@ mod tests {
         assert!(html.contains("<table>"), "{html}");
     }
 
-    /// Every link between pages leads to a page, and to a heading of it.
+    /// Every link between manual pages points to an existing page and heading.
     #[test]
     fn links_between_pages_hold() {
         let manual = of_this_checkout();

@@ -1,6 +1,6 @@
 //! Names tasks by their input: the file, line or parameters for which a task runs, which is the display name in its spec.
 //!
-//! Only a visitor who may read the job gets an input. These functions lock the state, so do not call them inside `Engine::read`.
+//! Inputs are shown only to visitors who may read the job. These functions lock the state, so do not call them inside `Engine::read`.
 
 use super::specs::SpecRedaction;
 use super::sweep::Input;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 const KEPT_MAX: usize = 30_000;
 
-/// Specs are on disk, and open pages need their inputs twice a second. A task's input never changes.
+/// Caches each task's input, which never changes. Without the cache, open pages would read task specs from disk twice a second.
 #[derive(Default)]
 pub struct InputCache(Mutex<BTreeMap<TaskKey, Option<Arc<Input>>>>);
 
@@ -22,7 +22,7 @@ pub fn of_task(ask: &PageRequest, task: TaskKey) -> Option<Arc<Input>> {
     let (engine, caller, cache) = (&ask.console.api.engine, &ask.visitor.caller, &ask.console.inputs.0);
     engine.read(|cluster| {
         let job = cluster.job(cluster.task(task)?.job)?;
-        // The tasks of an array differ only in their numbers.
+        // Skip tasks of an array: they share one spec, so they have no input of their own.
         let has_own_spec = cluster.array_of(task).is_none();
         (has_own_spec && job.account == caller.account && caller.may_read(cluster, job.id.as_str()))
             .then_some(())

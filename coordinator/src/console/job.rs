@@ -81,7 +81,7 @@ impl View<'_> {
             [("job", id)],
             [("job", self.cluster.job(job.key).map_or(id, |job| self.cluster.current_run(job).id.as_str()))],
         );
-        // The run that has not ended is the one to pause or cancel.
+        // The pause and cancel buttons act on the job's unfinished run.
         let deed = |what, asks| FormAction {
             what,
             names: if ["pause", "resume", "end"].contains(&what) { &of_run } else { &names },

@@ -15,7 +15,7 @@ use maud::{Markup, html};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// Most tasks of a group that are read to describe it.
+/// Maximum number of tasks that are read to describe a failure group.
 const DESCRIBED_BY: usize = 500;
 const NAMED: usize = 3;
 
@@ -110,7 +110,7 @@ fn named(some: Vec<String>, more: u64) -> String {
     if more > 0 { format!("{}, {} more", some.join(", "), count(more)) } else { some.join(", ") }
 }
 
-/// Returns the range of a group's ids, if the sample `some` has all `all` tasks and their ids are consecutive numbers.
+/// Returns a failure group's task ids as a range, if the sample `some` is the whole group and the ids are consecutive numbers.
 fn range(some: &[&TaskRecord], all: u64) -> Option<String> {
     let numbers: BTreeSet<i64> =
         some.iter().map(|task| task.id.as_str().parse().ok()).collect::<Option<_>>()?;

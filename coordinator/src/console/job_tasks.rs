@@ -59,7 +59,7 @@ fn some(cluster: &Cluster, job: JobKey, wanted: TaskFilter, after: &str, most: u
     };
     let key = |task: &&TaskRecord| Some(task.key);
     let by_key = |task: &&TaskRecord| task.key.to_string();
-    // The indexes have the tasks of one run only.
+    // The indexes by task state cover a single run, so use them only if the job has no retries.
     let has_retries = cluster.runs(job).nth(1).is_some();
     let place = TaskKey(after.parse().unwrap_or(0));
     match wanted {
@@ -87,7 +87,7 @@ fn some(cluster: &Cluster, job: JobKey, wanted: TaskFilter, after: &str, most: u
     }
 }
 
-/// Lists tasks in the order of adding, starting at `from`. `before` is the number of the job's tasks that precede it.
+/// Lists tasks in creation order, starting at `from`. `before` is the number of the job's tasks that precede it.
 fn in_order(
     cluster: &Cluster,
     job: JobKey,

@@ -8,7 +8,7 @@ use actix_web::http::header;
 use actix_web::{HttpResponse, HttpResponseBuilder, web};
 use maud::{DOCTYPE, Markup, html};
 
-/// A page: its title and its sections. Each section gets live updates separately.
+/// A page's title and sections. Each section gets live updates separately.
 pub struct Page {
     pub title: String,
     pub sections: Vec<Section>,
@@ -146,7 +146,7 @@ fn outdated(ask: &PageRequest) -> Markup {
     }
 }
 
-/// The Batch interfaces of the other coordinators.
+/// Returns the Batch URLs of the other coordinators.
 fn others(ask: &PageRequest) -> Vec<String> {
     let here = batch::base(&ask.request);
     ask.console.api.engine.read(|cluster| {
@@ -167,7 +167,7 @@ fn plain(title: &str, body: &Markup, more: &Markup) -> String {
     html! { (DOCTYPE) html lang="en" { (head(title, more)) body { main { (body) } } } }.into_string()
 }
 
-/// A page without a script, which is not updated.
+/// Renders a static page, without JavaScript or live updates.
 pub fn still(title: &str, body: &Markup) -> HttpResponse {
     guarded(HttpResponse::Ok()).content_type("text/html; charset=utf-8").body(plain(title, body, &html! {}))
 }

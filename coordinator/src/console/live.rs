@@ -1,4 +1,4 @@
-//! Keeps open pages up to date: each is an event stream of the sections that have changed, at most two times a second.
+//! Keeps open pages up to date: sends each page its changed sections as server-sent events, at most twice a second.
 //!
 //! A page is rendered once for all visitors who have it open.
 
@@ -24,7 +24,7 @@ const AT_LEAST_EVERY: Duration = Duration::from_secs(5);
 /// Maximum number of rendered pages cached for other visitors.
 const PAGES_MAX: usize = 1_000;
 
-/// A page's sections by their ids, as events of a stream.
+/// Each section's id with its content, encoded as a server-sent event.
 type Sections = Arc<Vec<(&'static str, Arc<str>)>>;
 
 /// The update tick ("beat") that all streams follow, and the pages rendered for it.
@@ -99,7 +99,7 @@ pub fn follow(ask: PageRequest) -> HttpResponse {
                     news.push_str(event);
                 }
             }
-            // A heartbeat: a page that misses it for long marks itself as outdated.
+            // Send a heartbeat. A page marks itself as outdated if the heartbeats stop.
             news.push_str("event: now\ndata: -\n\n");
             // Stop if the browser has disconnected or the coordinator shuts down.
             let news = Bytes::from(std::mem::take(&mut news));

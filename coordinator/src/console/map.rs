@@ -1,7 +1,7 @@
 //! Drawings that read every task of a job: the task grid, which the page's script draws ([`grid`]), the same tasks
 //! in one line ([`strip`]), their run times ([`times`]) and their dependencies ([`graph`]).
 //!
-//! Each drawing is computed in short steps and cached. Except for strips, a drawing is reused for twenty times as long as it took.
+//! Each drawing is computed in short steps and cached. Except for strips, a drawing is reused for twenty times its computation time.
 
 mod graph;
 mod grid;
@@ -61,7 +61,7 @@ fn find(ask: &PageRequest, job: &str) -> Option<JobKey> {
     ask.console.api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key))
 }
 
-/// Visits the first run of each task of a job, in the order of adding, in short batches.
+/// Visits the first run of each task of a job, in creation order, in short batches.
 struct Walk {
     job: JobKey,
     from: TaskKey,

@@ -195,7 +195,7 @@ impl PageRequest {
         person.as_ref().is_none_or(|person| people::has_right(engine, *account, container, right, person))
     }
 
-    /// A copy of this request with `may_act` narrowed for the given page: users may change only their own jobs and containers.
+    /// Returns a copy of this request with `may_act` restricted for the given page: users may change only their own jobs and containers.
     fn at(&self, address: &Address, parts: &[&str]) -> PageRequest {
         let mut ask = self.clone();
         ask.visitor.may_act &= match (&self.visitor.caller.person, parts) {

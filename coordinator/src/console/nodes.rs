@@ -50,7 +50,7 @@ fn rank(class: &str) -> Option<usize> {
     ["failed", "unknown", "waiting", "running", "idle"].iter().position(|one| *one == class)
 }
 
-/// Looks at each node, one pool after the other.
+/// Calls `look` for each node, pool by pool.
 pub async fn each(ask: &PageRequest, pools: Vec<PoolKey>, mut look: impl FnMut(&Cluster, &NodeRecord)) {
     let (mut pools, mut seen) = (pools.into_iter().peekable(), None);
     let looking = ask.console.api.engine.by_turns(|cluster, turn| {

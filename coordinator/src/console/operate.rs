@@ -27,7 +27,7 @@ async fn heard(answer: HttpResponse) -> Result<Value, Error> {
 
 pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     let what = form.get("what");
-    // Each account chooses its own number of copies, so its key is enough.
+    // Setting the number of copies affects only the caller's account, so that action needs no operator rights.
     ask.needs_key()?;
     if !ask.is_operator() && what != "storage-copies" {
         return Err(Code::InsufficientAccountPermissions.into());

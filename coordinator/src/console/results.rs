@@ -1,7 +1,7 @@
-//! Results of tasks: the files in their folders, or those that `outputFiles` has stored if a folder is gone.
+//! Finds the result files of tasks: in a task's folder or, if the folder is gone, in the containers that `outputFiles` names.
 //!
 //! ```text
-//! a task ─► its folder, without what it was given ─┐
+//! a task ─► its folder, without its input files ───┐
 //!       └─► or the containers that it stored in ───┴─► a sheet of pictures and a list (sheet)
 //!                                                  └─► one zip (zip)
 //! ```
@@ -44,7 +44,7 @@ pub enum ResultLocation {
     Container(String),
 }
 
-/// A file that a task has made.
+/// A result file of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Made {
     pub place: ResultLocation,
@@ -98,7 +98,7 @@ pub async fn open(
             }
             let with = (Query::default(), &headers);
             match ask.perform_with(Operation::TaskFileGet, &[job, task, path], &Value::Null, with).await {
-                // Every range is invalid for an empty file.
+                // An empty file rejects every range, so return an empty stream.
                 Err(error) if error.code == Code::InvalidRange => Ok(nothing()),
                 Err(error) => Err(error),
                 Ok(answer) => match answer.body {
@@ -215,7 +215,8 @@ impl<'a> Finder<'a> {
         }
     }
 
-    /// Input files from the account's own storage, with their lengths: a file of another length has been changed.
+    /// Returns the names and lengths of the input files from the account's own storage. A different length shows that a task changed a
+    /// file.
     fn given(&self, files: &Value) -> Arc<BTreeMap<String, u64>> {
         let key = files.to_string();
         if let Some(known) = self.given.lock().get(&key) {

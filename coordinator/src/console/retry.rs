@@ -1,4 +1,4 @@
-//! Retries tasks of a job from the console. No worker vouches for a visitor, so tasks that ran as a person need `lote job retry`.
+//! Retries tasks of a job from the console. A browser cannot prove a Unix identity, so tasks that ran as a user need `lote job retry`.
 
 use super::PageRequest;
 use crate::api::again;

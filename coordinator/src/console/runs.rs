@@ -15,7 +15,7 @@ pub fn task_count(cluster: &Cluster, job: JobKey) -> usize {
     }
 }
 
-/// Returns the task with this id in the earliest run that has one.
+/// Returns the task with this id from the earliest run of the job that contains it.
 pub fn first<'a>(cluster: &'a Cluster, job: JobKey, id: &TaskId) -> Option<&'a TaskRecord> {
     cluster.runs(job).find_map(|run| cluster.task_by_id(run.key, id))
 }

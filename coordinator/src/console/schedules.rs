@@ -17,7 +17,7 @@ use lote_shared::words::duration;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
-/// Most jobs listed on a schedule's page.
+/// Maximum number of jobs listed on a schedule's page.
 const JOBS_SHOWN: usize = 100;
 
 fn text(value: &Value) -> &str {

@@ -1,4 +1,4 @@
-//! Turns the inputs of a sweep into the columns of a table.
+//! Turns the task inputs of a parameter sweep into the columns of a table.
 //!
 //! A task stores its parameters joined by spaces. Its command shows which spaces belong to a value, and which option takes the value.
 
@@ -7,7 +7,7 @@ use lote_shared::typed::shell;
 
 /// An input of more words than this is shown as one value.
 const WORDS_MAX: usize = 12;
-/// Maximum length of an option that becomes a heading, and the most options that are kept for one value.
+/// Maximum length of an option that becomes a heading, and maximum number of options kept per value.
 const OPTION_BYTES_MAX: usize = 32;
 const OPTIONS_MAX: usize = 4;
 
@@ -30,7 +30,7 @@ impl Input {
             let mut prefixes = arguments.iter().filter_map(|argument| argument.strip_suffix(value));
             prefixes.any(|prefix| prefix.is_empty() || prefix.ends_with(['=', '/']))
         };
-        // A title that a program gave its task has words that are not in the command.
+        // Treat the name as parameters only if all its words occur in the command. Otherwise it is a free-form title.
         let is_sweep = words.len() <= WORDS_MAX
             && words.iter().all(|word| arguments.iter().any(|argument| argument.contains(word)));
         let (mut parameters, mut rest) = (Vec::new(), if is_sweep { &words[..] } else { &[] });
@@ -44,7 +44,7 @@ impl Input {
         Input { text: text.to_owned(), parameters }
     }
 
-    /// Returns a parameter by its number from 1, or the whole input for column 0.
+    /// Returns the parameter with this 1-based number, or the whole input for column 0.
     pub fn cell(&self, column: usize) -> &str {
         match column.checked_sub(1) {
             Some(index) => self.parameters.get(index).map_or("", |parameter| &parameter.value),

@@ -20,7 +20,7 @@ use lote_shared::words::size;
 use maud::{Markup, html};
 use serde_json::Value;
 
-/// Most files listed.
+/// Maximum number of files listed.
 const FILES: usize = 200;
 /// The task settings shown, most frequently needed first.
 const MADE_WITH: [&str; 12] = [

@@ -110,7 +110,7 @@ fn machines(cluster: &Cluster, account: AccountId, pool: Option<&PoolId>) -> Vec
     wanted.map(|hosts| Machine::of(cluster, &hosts)).collect()
 }
 
-/// Copies the facts that a visitor of `account` may see.
+/// Copies the timeline data that a visitor of `account` may see from the state.
 struct Reader<'a> {
     cluster: &'a Cluster,
     account: AccountId,
@@ -122,7 +122,7 @@ impl Reader<'_> {
         let (cluster, now) = (self.cluster, self.now);
         let mut by_job: BTreeMap<JobKey, Vec<Bar>> = BTreeMap::new();
         for (task, work) in machine.hosts.iter().flat_map(|host| cluster.occupants(*host)) {
-            // Nodes prefetch tasks, and such tasks hold no resources until they start.
+            // Skip prefetched tasks: they hold no resources until they start.
             if matches!(task.place, TaskPlace::Assigned { .. }) {
                 continue;
             }
@@ -170,7 +170,7 @@ impl Reader<'_> {
         Some(Reserved { holder: self.holder(reservation.job), bar })
     }
 
-    /// Accounts do not see each other's jobs or users.
+    /// Returns a job's id and user for display. Both are hidden if the job belongs to another account.
     fn holder(&self, job: JobKey) -> Holder {
         match self.cluster.job(job).filter(|job| job.account == self.account) {
             Some(record) => {

@@ -19,7 +19,7 @@ pub(super) struct Piece {
     /// An id that all parts of one upload share; empty if the request has the whole file.
     #[serde(default)]
     upload: String,
-    /// Which part this is.
+    /// The number of the part in this request.
     part: Option<u32>,
     /// The total number of parts. The request that completes the upload sends it instead of `part`.
     parts: Option<u32>,

@@ -39,7 +39,7 @@ async fn slots(ask: &PageRequest, account: AccountId) -> (u64, u64) {
     let (mut busy, mut all) = (0, 0);
     let looking = nodes::each(ask, pools, |cluster, node| {
         if matches!(node.state, NodeState::Idle | NodeState::Running) {
-            // In a pool of machines a slot is a core, and a task takes as many as it claims.
+            // In a pool of machines, a slot is a core, so count the cores that tasks have claimed.
             let machine = cluster.machine_of(node.host).filter(|_| cluster.is_of_machines(node.pool));
             let claimed = machine.map_or(0, |(has, free)| has.minus(&free).cores).min(node.slots.into());
             busy += u64::from(cluster.node_load(node.key).slots().max(claimed));

@@ -16,11 +16,11 @@ use maud::{Markup, html};
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The table has this many of the newest jobs, and as many of the visitor's own.
+/// The table shows up to this many of the newest jobs, plus up to this many of the visitor's own jobs.
 const SHOWN: usize = 20;
 const LOOKED_AT: usize = 10_000;
 
-/// The planner's forecast for one page. A plan reads every machine, so all rows of a page share one.
+/// The planner's forecast for one page. Planning reads every machine, so all rows of the page share the forecast.
 pub struct Outlook<'a> {
     ask: &'a PageRequest,
     pub now: Timestamp,
@@ -37,7 +37,7 @@ impl<'a> Outlook<'a> {
         self.forecast.get_or_init(|| Forecast::of(cluster, self.now))
     }
 
-    /// Finding a reason may scan all nodes of a pool, so a page does it once for each job.
+    /// Returns why a run waits. The result is cached per page, because finding the reason may scan all nodes of a pool.
     fn reason(&self, cluster: &Cluster, run: JobKey) -> Option<WaitReason> {
         let find = || cluster.waiting(run).next().map(|first| first.reason);
         self.reasons.borrow_mut().entry(run).or_insert_with(find).clone()
@@ -78,7 +78,7 @@ impl<'a> Outlook<'a> {
         let engine = &self.ask.console.api.engine;
         let run = engine.read(|cluster| {
             let run = cluster.current_run(cluster.job(job)?);
-            // If nothing runs, the page's warning already gives the reason.
+            // Omit the reason if no task runs: the page's warning already shows it.
             let why = || (run.counts.running > 0).then(|| self.why(cluster, run)).flatten();
             waits(cluster, run).then(|| (run.key, run.id.clone(), why()))
         });

@@ -1,4 +1,4 @@
-//! Numbers, times and states as pages show them.
+//! Formats numbers, times and states for pages.
 
 use crate::api::native::jobs::JobStatus;
 use crate::state::{TaskCounts, TaskPlace, TaskRecord};

@@ -1,6 +1,6 @@
 //! The manual that is embedded in the program. Its files keep their repository paths, so that links between them work.
 //!
-//! `lote` provides the files when it starts. This crate does not contain them, or every change of a page would compile it again.
+//! The `lote` binary provides the files at startup. Embedding them here would recompile this crate whenever a page changes.
 
 mod search;
 
@@ -28,7 +28,7 @@ impl Manual {
 
     /// Installs these pages as the manual of this process.
     pub fn carry(self) {
-        // Only a second call would fail, and it would bring the same pages.
+        // Ignore the error of a second call, which would install the same pages.
         let _ = CARRIED.set(self);
     }
 
@@ -50,7 +50,7 @@ impl Manual {
         self.files.keys().filter_map(|path| Some((path.as_str(), self.page(path)?)))
     }
 
-    /// The files of a folder and below it.
+    /// Lists the files of a folder recursively.
     pub fn below<'a>(&'a self, folder: &'a str) -> impl Iterator<Item = &'a str> {
         let paths = self.files.keys().map(String::as_str);
         paths.filter(move |path| {
@@ -58,7 +58,7 @@ impl Manual {
         })
     }
 
-    /// Whether the page on troubleshooting explains an error: the first cell of a row there quotes messages.
+    /// Whether the troubleshooting page explains `error`. The first column of its tables quotes the error messages.
     pub fn explains(&self, error: &str) -> bool {
         let page = self.page(TROUBLESHOOTING).unwrap_or_default();
         let cells = page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 /// Maximum number of sections in a search result.
 const SHOWN_MAX: usize = 12;
-/// Longest question that is read.
+/// Maximum length of a search query.
 const QUESTION_MAX: usize = 200;
 /// Maximum number of search words. Anyone may search, and each word costs time.
 const WORDS_MAX: usize = 12;
@@ -17,14 +17,14 @@ const COMMON: [&str; 41] = [
     "to", "use", "what", "when", "where", "which", "who", "why", "will", "with",
 ];
 
-/// A section that fits a question.
+/// A section that matches a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SearchHit<'a> {
     pub path: &'a str,
     /// The page's title.
     pub title: &'static str,
     pub heading: &'static str,
-    /// The line that fits best.
+    /// The best matching line.
     pub line: &'static str,
 }
 
@@ -88,7 +88,7 @@ impl Section<'_> {
         let line = self.lines.iter().copied().max_by_key(|line| (fits(wanted, line), Reverse(line.len())));
         let line = line.unwrap_or_default();
         let place = 2 * fits(wanted, self.heading) + fits(wanted, self.title) + fits(wanted, line);
-        // The detailed rules of the interfaces come after the guides.
+        // Rank guides above the detailed behaviour reference.
         let is_guide = !self.path.contains("/behaviour/");
         Some(((3 * all + place) * if is_guide { 3 } else { 2 }, line))
     }
@@ -100,7 +100,7 @@ fn is_for_users(path: &str) -> bool {
 }
 
 impl Manual {
-    /// The sections that fit a question, the best first.
+    /// Returns the sections that match a query, the best match first.
     pub fn search(&self, question: &str) -> Vec<SearchHit<'_>> {
         let question = question.chars().take(QUESTION_MAX).collect::<String>().to_lowercase();
         let stems: BTreeSet<String> =

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::ControlFlow;
 
-/// More consecutive tasks of an array than this are retried as an array, whose spec is stored once.
+/// If more than this many consecutive tasks of an array are retried, they form a new array, whose spec is stored once.
 const FEW_MAX: usize = 100;
 /// Maximum number of commands shown per person.
 const SHOWN_MAX: usize = 10;
@@ -24,14 +24,14 @@ const READ_AT_ONCE: usize = 200;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Wanted<'a> {
     Asked(&'a Which),
-    /// The tasks that did not run because a dependency of this run, the job's latest, had failed.
+    /// Selects the tasks of this run (the job's latest) that were skipped because a dependency failed.
     Skipped(&'a JobRecord),
 }
 
 /// A task that runs again.
 #[derive(Debug)]
 pub(super) struct Chosen {
-    /// The task as it was last submitted. Its spec is copied, not that of a retry, which another person may have made.
+    /// The task as it was last submitted. Copy this spec and not a retry's spec, because another person may have created the retry.
     pub key: TaskKey,
     pub id: TaskId,
     constraints: TaskConstraints,
@@ -64,7 +64,7 @@ impl fmt::Display for Commands {
 
 #[derive(Debug, Default)]
 pub(super) struct Choice {
-    /// In the order in which they were added.
+    /// The tasks to retry, in creation order.
     pub tasks: Vec<Chosen>,
     pub pieces: Vec<Piece>,
     /// Whether all chosen tasks have failed in the named job, and that job is still open.
@@ -74,7 +74,7 @@ pub(super) struct Choice {
 }
 
 impl Choice {
-    /// Chooses among the tasks that `part` of the job submitted.
+    /// Chooses the tasks to retry among the tasks that the run `part` submitted.
     pub async fn of(
         engine: &Engine,
         job: &JobRecord,
@@ -99,7 +99,7 @@ impl Choice {
     }
 
     fn note(&mut self, spec: &TaskSpec) {
-        // Earlier releases stored a task's script in an environment variable.
+        // Also check the environment variable in which earlier releases stored a task's script.
         let in_variable =
             || spec.environment.iter().find(|setting| setting.name == TEXT_VARIABLE).map(|text| &text.value);
         let text = spec.process.as_ref().and_then(|process| process.text.as_ref()).or_else(in_variable);
@@ -144,7 +144,7 @@ fn chosen(cluster: &Cluster, task: &TaskRecord) -> Chosen {
     }
 }
 
-/// The task with this id in the latest part of the job that has one.
+/// Returns the task with this id from the latest part of the job that contains it.
 fn submitted<'a>(cluster: &'a Cluster, job: &JobRecord, id: &TaskId) -> Option<&'a TaskRecord> {
     super::parts(cluster, job.key).rev().find_map(|part| cluster.task_by_id(part.key, id))
 }
@@ -184,7 +184,7 @@ async fn matching(engine: &Engine, job: &JobRecord, part: JobKey, wanted: Wanted
             Wanted::Asked(_) => has_failed(task) || never_ran,
             Wanted::Skipped(run) if never_ran => run.is_skipped() && task.job == run.key,
             Wanted::Skipped(run) => {
-                // A task would be skipped again at once if the matching task of the job it depends on is still failed.
+                // Leave out a task whose matching task in a dependency is still failed: it would be skipped again at once.
                 let mut each = run
                     .spec
                     .start

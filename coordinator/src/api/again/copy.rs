@@ -36,7 +36,7 @@ impl<'a> Copier<'a> {
         let is_part = *belongs && api.engine.version() >= ClusterVersion::V11;
         let mut spec = JobSpec {
             id,
-            // The manager runs again as an ordinary task, if at all.
+            // A retry has no job manager. If the manager is retried, it runs as an ordinary task.
             manager: None,
             on_all_tasks_complete: AllTasksAction::NoAction,
             start: self.conditions(wanted),
@@ -46,7 +46,7 @@ impl<'a> Copier<'a> {
             ..(*self.old.spec).clone()
         };
         spec.others.set("enableAt", Value::Null);
-        // The owner of a job can start its tasks, so a job in which tasks run as the caller cannot be another person's.
+        // If tasks run as the caller, no other person may own the job, because an owner can start the job's tasks.
         let runs_as = person.filter(|_| !self.choice.people.is_empty());
         let runs_as =
             runs_as.map(|person| api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)));
@@ -68,7 +68,7 @@ impl<'a> Copier<'a> {
         Ok(spec)
     }
 
-    /// Only its owner may run tasks in a snapshot again, since their results are written into the owner's folder.
+    /// Returns the retry's folder snapshot. Only the snapshot's owner may reuse it, because results are written into the owner's folder.
     fn snapshot(&self, old: Snapshot, new: &JobSpec) -> Result<Snapshot, Error> {
         let Retrier { request, person, .. } = self.retrier;
         let is_same_user =
@@ -94,7 +94,7 @@ impl<'a> Copier<'a> {
         match wanted {
             Wanted::Skipped(run) => {
                 let start = run.spec.start.as_deref()?;
-                // One of several alternatives may have been deleted.
+                // If any one dependency is enough (`after_any`), drop the dependencies on deleted jobs.
                 let unmet = start.unmet().filter(|on| !start.after_any || on.found.is_none() || is_there(on));
                 StartConditions {
                     after: unmet.map(by_number).collect(),
@@ -118,7 +118,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// A variable tells tasks how the job's dependencies ended. Removes the entries of the jobs that the new job waits for again.
+    /// Edits the variable that tells tasks how the job's dependencies ended: removes the jobs that the new job waits for again.
     fn forget_outcomes(&self, spec: &mut JobSpec) {
         let unmet = self.old.spec.start.iter().flat_map(|start| start.unmet());
         let ids: Vec<&str> = unmet
@@ -134,7 +134,7 @@ impl<'a> Copier<'a> {
         });
     }
 
-    /// All tasks, if they fit into one command beside the job.
+    /// Returns all tasks if they fit into one command together with the job.
     pub fn few(&self, job: &JobSpec) -> Result<Option<Vec<TaskAdd>>, Error> {
         if self.choice.tasks.len() > TASKS_PER_COMMAND {
             return Ok(None);
@@ -143,7 +143,7 @@ impl<'a> Copier<'a> {
         Ok((weigh(&tasks) + weigh(job) <= COMMAND_BYTES).then_some(tasks))
     }
 
-    /// The tasks that are stored one by one.
+    /// Returns the tasks that are stored individually, not as an array.
     pub fn singles(&self) -> impl Iterator<Item = Result<TaskAdd, Error>> {
         self.choice.pieces.iter().filter_map(move |piece| {
             let Piece::One(key) = *piece else { return None };
@@ -179,7 +179,7 @@ impl<'a> Copier<'a> {
             ties: ties.unwrap_or_default(),
         };
         task.ties.depends_on = self.ids.among(&task.ties.depends_on);
-        // No terminal is connected to a retry.
+        // Remove the terminal setting: no terminal is connected to a retry.
         task.spec.others.set(Terminal::MEMBER, Value::Null);
         if let UserIdentity::Person(stored) = &task.spec.user_identity {
             // `check_authors` does not cover a task whose person is optional, so that task must not run as anyone but its author.
@@ -228,7 +228,7 @@ impl FromIterator<TaskId> for Ids {
 }
 
 impl Ids {
-    /// The dependencies that run again too. A task does not wait for the others, which are not in its new job.
+    /// Keeps only the dependencies that are retried too. The other dependencies are not in the new job, so a task cannot wait for them.
     fn among(&self, on: &DependsOn) -> DependsOn {
         let mut ranges: Vec<TaskIdRange> = Vec::new();
         for range in on.ranges.iter().filter(|range| range.start <= range.end) {

@@ -1,5 +1,5 @@
-//! Errors as clients see them: one table gives each code its status and its sentence, everything that refuses a
-//! request goes through [`Error`], and every body has the form of `batch-wire.md` §11.
+//! Errors of the Batch API. One table maps each code to its HTTP status and message. Every refusal is an [`Error`], with a body as in
+//! `batch-wire.md` §11.
 
 use super::json::Object;
 use crate::engine::Unavailable;
@@ -8,7 +8,7 @@ use lote_shared::model::Timestamp;
 
 macro_rules! codes {
     ($($code:ident $status:literal $sentence:literal)*) => {
-        /// Every error code this service sends. The text on the wire is the name.
+        /// Every error code that this service sends. A code is sent as its variant's name.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Code { $($code,)* }
 
@@ -153,7 +153,7 @@ impl Error {
         Error::of_property(Code::InvalidPropertyValue, name, value, reason)
     }
 
-    /// As [`Error::property`] with a code of its own.
+    /// Like [`Error::property`], but with the given error code.
     pub fn of_property(code: Code, name: &str, value: &str, reason: impl Into<String>) -> Error {
         Error::new(code)
             .with("PropertyName", name)
@@ -181,7 +181,7 @@ impl Error {
             .with("Reason", reason)
     }
 
-    /// An unmet condition of a GET or HEAD.
+    /// The 304 response for a GET or HEAD whose condition is not met.
     pub fn not_modified() -> Error {
         Error { status: 304, ..Error::new(Code::ConditionNotMet) }
     }
@@ -232,7 +232,7 @@ impl Error {
         });
     }
 
-    /// The whole body. `base` is scheme, host and port as the client used them.
+    /// Serialises the error body. `base` is scheme, host and port as the client used them.
     pub fn body(&self, base: &str, request_id: &str, now: Timestamp) -> Vec<u8> {
         let fragment = "Microsoft.Azure.Batch.Protocol.Entities.Container.errors/@Element";
         super::json::object(None, |object| {

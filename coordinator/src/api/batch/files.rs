@@ -28,12 +28,12 @@ impl std::fmt::Debug for Content {
 pub trait NodeFiles: Send + Sync + 'static {
     async fn stat(&self, node: NodeKey, path: &str) -> Result<Properties, Error>;
 
-    /// Bytes `start .. end` of a file as it is now (`end` excluded, clamped to the length; `None` = to the end).
-    /// Dropping the stream ends the transfer; reading it slowly slows the host down.
+    /// Reads the current bytes `start .. end` of a file. `end` is exclusive and clamped to the length; `None` reads to the end. Dropping
+    /// the stream ends the transfer, and a slow reader applies backpressure to the host.
     async fn read(&self, node: NodeKey, path: &str, start: u64, end: Option<u64>) -> Result<Content, Error>;
 
-    /// At most `max` entries below a directory, sorted by name, whose names (relative to it) start with `prefix`
-    /// and come after `after`; and whether there are more.
+    /// Lists up to `max` entries below a directory, sorted by name, and returns whether more exist. The names are relative to the
+    /// directory, start with `prefix` and sort after `after`.
     async fn list(&self, node: NodeKey, listing: Listing) -> Result<(Vec<Entry>, bool), Error>;
 
     async fn delete(&self, node: NodeKey, path: &str, recursive: bool) -> Result<(), Error>;
@@ -66,7 +66,7 @@ pub struct Listing {
     pub max: u32,
 }
 
-/// No host is ever connected: for a coordinator without workers.
+/// A stub for a coordinator without workers: it treats every host as disconnected.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoFiles;
 

@@ -1,4 +1,4 @@
-//! `identityReference` of files: the URL is read or written by the pool's identity and needs no signature.
+//! Handles the `identityReference` of files. Such a URL is accessed with the pool's identity and needs no signature.
 //!
 //! The reference is stored as the URL's fragment, which HTTP clients never send. In messages to hosts, a signature replaces it.
 

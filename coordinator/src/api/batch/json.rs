@@ -8,7 +8,7 @@ use lote_shared::model::{Span, Timestamp};
 pub struct Select(Vec<String>);
 
 impl Select {
-    /// Reads `$select`. A nested path counts as its first member.
+    /// Parses `$select`. A nested path selects its whole top-level property.
     pub fn parse(text: &str) -> Option<Select> {
         let names = text.split(',').map(|name| name.trim().split('/').next().unwrap_or(""));
         let names: Vec<String> = names.filter(|name| !name.is_empty()).map(str::to_owned).collect();
@@ -22,7 +22,7 @@ impl Select {
         Select(names.map(|name| (*name).to_owned()).collect())
     }
 
-    /// Whether the client asked for this member.
+    /// Whether the client selected this property.
     pub fn wants(&self, name: &str) -> bool {
         name.starts_with("odata.") || self.0.iter().any(|wanted| wanted == name)
     }
@@ -56,7 +56,7 @@ fn write_text(out: &mut Vec<u8>, text: &str) {
 }
 
 impl Object<'_> {
-    /// Begins a member; false if the client did not ask for it.
+    /// Starts writing a property. Returns false if the client did not select the property.
     fn member(&mut self, name: &str) -> bool {
         if self.select.is_some_and(|select| !select.wants(name)) {
             return false;
@@ -204,7 +204,7 @@ impl Object<'_> {
     }
 }
 
-/// `name`/`value` pairs, the way the API writes most lists.
+/// Writes a `name`/`value` pair, the item format of most lists in the API.
 pub fn name_value(object: &mut Object, (name, value): &(String, String)) {
     object.text("name", name);
     object.text("value", value);

@@ -182,7 +182,7 @@ pub(crate) async fn caller(request: &HttpRequest, api: &BatchApi) -> Result<Call
             api.engine.linearize().await?;
             authenticate(request, api, (api.clock)())
         }
-        // A token from before cluster version 11 has not recorded its user's id.
+        // Record the user's id now if it is unknown: tokens issued before cluster version 11 did not record it.
         Ok(Caller { rights: Rights::Person(user), .. })
             if api.engine.read(|cluster| cluster.is_newcomer(&user)) =>
         {
@@ -363,7 +363,7 @@ pub(crate) async fn drain(payload: &mut dev::Payload) {
             }
         }
     };
-    // A slower client loses its connection, which is harmless.
+    // Ignore the timeout: a slow client merely loses its connection.
     let _ = tokio::time::timeout(DRAIN_WAIT, all).await;
 }
 

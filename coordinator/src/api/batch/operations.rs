@@ -112,12 +112,12 @@ operations! {
     TaskFileList "File_ListFromTask" Read
 }
 
-/// A row of the table.
+/// A row of the operation table.
 #[derive(Debug)]
 pub struct Route {
     method: &'static str,
     segments: Vec<Segment>,
-    /// Name in the table.
+    /// The operation's name in `operations.txt`.
     pub name: &'static str,
     /// The HTTP status of a successful response.
     pub success: u16,
@@ -182,7 +182,7 @@ fn read(line: &'static str) -> Option<Route> {
     Some(Route { method, segments: segments.collect(), name, success, operation })
 }
 
-/// Finds the row for a method and a raw path. Parameters are decoded after the path was cut at its slashes.
+/// Finds the route for a method and a raw path. Splits the path at its slashes before decoding the parameters.
 pub fn find(method: &str, raw_path: &str) -> Match {
     let Some(path) = raw_path.strip_prefix('/') else { return Match::Nothing };
     let given: Vec<&str> = path.split('/').collect();

@@ -23,7 +23,7 @@ use lote_shared::model::Timestamp;
 /// Who may call a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum For {
-    /// Every authenticated caller, also a task with the token of its job.
+    /// Every authenticated caller, including a task with its job's token.
     Everyone,
     /// Callers with this right on the job named by `{job}` in the path, or on the cluster if the path names no job. Read-only access tokens
     /// may call only the pages that read.
@@ -71,7 +71,7 @@ async fn guard_page(
             Ok(audit::on_behalf(agent, next.call(request)).await?.map_into_boxed_body())
         }
         Err(error) => {
-            // The body of a GET is a WebSocket, which has no end to wait for.
+            // Do not drain a GET: its payload may be a WebSocket, which never ends.
             if request.method() != Method::GET {
                 drain(&mut request.take_payload()).await;
             }
@@ -97,7 +97,7 @@ async fn admit(request: &HttpRequest, api: &BatchApi, rule: For) -> Result<Calle
     Ok(caller)
 }
 
-/// Extracts the caller whom the middleware has admitted. A route that was not registered as a page has none, so its handler does not run.
+/// Extracts the caller that the middleware admitted. Fails on a route that is not registered as a page, so its handler does not run.
 impl FromRequest for Caller {
     type Error = actix_web::Error;
     type Future = Ready<Result<Caller, actix_web::Error>>;

@@ -21,7 +21,7 @@ pub struct Answer {
     pub body: Body,
 }
 
-/// The body of an answer.
+/// The body of a response.
 pub enum Body {
     Empty,
     Json(Vec<u8>),

@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 
 const TABLES: &str = include_str!("schema.txt");
 
-/// Type of a member.
+/// The type of a JSON property.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Type {
     Text,
@@ -32,7 +32,7 @@ pub enum Type {
     Enum(&'static str),
 }
 
-/// When a member must be there.
+/// When a property is required.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
     Optional,
@@ -54,7 +54,7 @@ pub struct Schema {
     enums: BTreeMap<&'static str, Vec<&'static str>>,
 }
 
-/// The tables, read once.
+/// Returns the schema, which is parsed on first use.
 pub fn schema() -> &'static Schema {
     static SCHEMA: OnceLock<Schema> = OnceLock::new();
     SCHEMA.get_or_init(|| Schema::read(TABLES))
@@ -110,7 +110,7 @@ impl Schema {
         }
     }
 
-    /// Members of a model.
+    /// Returns the properties of a model.
     pub fn model(&self, name: &str) -> Option<&BTreeMap<&'static str, Field>> {
         self.models.get(name)
     }
@@ -235,12 +235,12 @@ impl Schema {
     }
 }
 
-/// An integer however it is written: `3`, `3.0`, `"3"`.
+/// Parses an integer in any of the forms `3`, `3.0` and `"3"`.
 fn integer(value: &Value) -> Option<i64> {
     match value {
         Value::Number(number) => number.as_i64().or_else(|| {
             let float = number.as_f64()?;
-            // Exact up to 2^53, far beyond what any member takes.
+            // Accept a float only below about 2^53, where integers are exact. No property needs larger values.
             (float.fract() == 0.0 && float.abs() < 9.0e15).then_some(float as i64)
         }),
         Value::String(text) => text.trim().parse().ok(),

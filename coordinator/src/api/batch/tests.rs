@@ -1,5 +1,4 @@
-//! The interface as clients use it: the real actix application over the real state machine, without a log and
-//! without a network.
+//! Tests the Batch interface through the real actix application and the real state machine, without a log or a network.
 
 mod files;
 mod jobs;

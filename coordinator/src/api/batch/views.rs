@@ -25,7 +25,7 @@ pub struct PoolView {
     pub record: PoolRecord,
     pub scaling: ScalingRecord,
     pub current_dedicated: u32,
-    /// Preempted nodes included.
+    /// The number of low-priority nodes, including preempted nodes.
     pub current_low_priority: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Append blobs: made empty, then grown at the end, block by block.
+//! Append blobs, which are created empty and grow by appending blocks.
 //!
 //! A new block is joined to the existing content, like the blocks of a block list. Each coordinator serialises its appends to one blob. If
 //! another coordinator appends first, the state refuses this append, and the content is composed again.

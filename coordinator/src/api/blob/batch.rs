@@ -1,5 +1,5 @@
-//! Many deletions or changes of tiers in one request (`blob-wire.md` §9): each part is a request of its own with its own
-//! credentials, and is answered by itself.
+//! Blob Batch: several deletions or tier changes in one request (`blob-wire.md` §9). Each part is a subrequest with its own credentials and
+//! its own response.
 
 use super::body::Body;
 use super::call::{Call, Head};
@@ -95,6 +95,6 @@ fn line(text: &mut String, line: &str) {
 }
 
 fn header(text: &mut String, name: &str, value: &str) {
-    // Writing to a string has no errors.
+    // Writing to a string cannot fail.
     let _ = write!(text, "{name}: {value}\r\n");
 }

@@ -1,4 +1,4 @@
-//! Operations on blobs, without block lists.
+//! Operations on blobs, except for block list operations.
 
 use super::BlobApi;
 use super::body::{Body, Stored};
@@ -24,7 +24,7 @@ use std::ops::Range;
 /// Largest body of Put Blob: 5 000 MiB.
 pub const PUT_MAX: u64 = 5_000 * 1024 * 1024;
 
-/// Longest range that is sent with its checksum.
+/// Maximum length of a range for which a client can request a checksum.
 const SUMMED_MAX: u64 = 4 * 1024 * 1024;
 
 /// Refuses a missing container or an unmet condition early, before the body is uploaded. The state machine makes the final check.
@@ -241,7 +241,7 @@ pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
 pub async fn delete(call: &Call<'_>) -> Result<HttpResponse, Error> {
     match call.header("x-ms-delete-snapshots") {
         None | Some("include") => {}
-        // Blobs never have snapshots in Lote.
+        // There is nothing to delete, because Lote has no blob snapshots. Only check that the blob exists.
         Some("only") => {
             find(call).await?;
             return Ok(respond::written(StatusCode::ACCEPTED, None));

@@ -1,7 +1,7 @@
 //! Staging blocks and committing block lists.
 //!
-//! A commit is composed here and judged by the state: if a block was staged or the blob was written in between, the state refuses and the
-//! list is composed again (`docs/development/decisions/0003-blob-extents.md`).
+//! This module composes a commit, and the state machine validates it. If a block was staged or the blob was written in between, the commit
+//! is refused and composed again (`docs/development/decisions/0003-blob-extents.md`).
 
 use super::BlobApi;
 use super::blobs::{check_target, version_of};
@@ -28,18 +28,18 @@ use std::collections::BTreeMap;
 
 /// Largest block: 4 000 MiB.
 pub const BLOCK_MAX: u64 = 4_000 * 1024 * 1024;
-/// Longest body of a commit.
+/// Maximum size of a Put Block List body, in bytes.
 const LIST_BODY_MAX: usize = 16 * 1024 * 1024;
 /// Longest stored list of committed blocks.
 const LIST_MAX: u64 = 16 * 1024 * 1024;
-/// Version of the encoding of that list.
+/// The encoding version of stored block lists.
 const LIST_VERSION: u8 = 1;
 /// Block ids have at most 64 bytes before base64.
 const ID_MAX: usize = 64;
 /// Maximum number of tries to compose a commit; after that, the client has to retry.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Ids and lengths in content order.
+/// The id and length of each block, in content order.
 type BlockLengths = Vec<(String, u64)>;
 
 pub async fn put(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
@@ -87,7 +87,7 @@ struct CommitSources {
 struct Committed {
     version: Version,
     content: Manifest,
-    /// File with the list of its blocks, if it was made from blocks.
+    /// The file that holds the blob's block list, if the blob was committed from blocks.
     list: Option<Manifest>,
 }
 
@@ -136,7 +136,7 @@ pub async fn put_for(
     Ok(())
 }
 
-/// Commits the blocks from [`put_for`] as a blob, also without checking rights.
+/// Commits the blocks from [`put_for`] as a blob, without checking rights.
 pub async fn commit_for(
     api: &BlobApi,
     to: (AccountId, &str, &str),
@@ -164,7 +164,7 @@ pub async fn commit_for(
     Err(changed())
 }
 
-/// The content of a blob that consists of these blocks as they are now.
+/// Composes a blob's content from the current versions of these blocks.
 async fn compose_now(
     api: &BlobApi,
     to: (AccountId, &str, &str),
@@ -202,7 +202,7 @@ fn look(
     found.unwrap_or_else(|| Err(Code::InternalError.into()))
 }
 
-/// The blob's content, the file with its block list, and the ETag it depends on.
+/// Returns the blob's new content, the file with its block list, and the ETag on which the commit depends.
 fn compose_list(
     chunks: &ChunkStore,
     wanted: &[(Source, String)],

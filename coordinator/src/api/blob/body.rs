@@ -29,7 +29,7 @@ const CROWDED_PAUSE: Duration = Duration::from_secs(5);
 const SLOW_AFTER_S: u64 = 10;
 const SLOW_BYTES: u64 = 16 * 1024;
 
-/// How long a body waits for memory.
+/// How long an upload waits for a share of the memory budget.
 const ROOM_WAIT: Duration = Duration::from_secs(20);
 /// Chunks that a long upload holds in memory: one being filled, one being written, and one in transit.
 const CHUNKS_HELD: u64 = 3;
@@ -125,8 +125,8 @@ impl Body {
         self.store_for(call.api, announced, length_max, wanted).await
     }
 
-    /// Writes the whole body to the chunk store, where it is durable when this returns. `announced` is the length that the
-    /// request's head gives.
+    /// Writes the whole body to the chunk store, where it is durable when this returns. `announced` is the length from the request's
+    /// headers.
     pub async fn store_for(
         &mut self,
         api: &BlobApi,
@@ -183,7 +183,7 @@ impl Body {
     }
 }
 
-/// Memory for a body; it is given back when this is dropped.
+/// A body's share of the upload memory budget, released on drop.
 struct Room<'a> {
     api: &'a BlobApi,
     since: Duration,

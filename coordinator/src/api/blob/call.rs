@@ -258,7 +258,8 @@ impl<'a> Call<'a> {
         } else if self.header("x-ms-lease-id").is_some()
             && condition.if_none_match.as_ref().is_some_and(|tags| *tags == ["*"])
         {
-            // Clients send `If-None-Match` with every upload that should not overwrite, but the lease holder may overwrite the blob.
+            // Ignore `If-None-Match`: clients send it with every upload that should not overwrite, but the lease holder may overwrite the
+            // blob.
             condition.if_none_match = None;
         }
         Ok(condition)
@@ -295,7 +296,7 @@ impl<'a> Call<'a> {
         Ok(Labels::of(self)?.join(self.metadata()?))
     }
 
-    /// The headers to store with a blob: `x-ms-blob-…`, and for Put Blob the plain ones where those are absent.
+    /// Reads the `x-ms-blob-…` headers to store with a blob. With `plain_too` (Put Blob), falls back to the standard HTTP headers.
     pub fn stored_headers(&self, plain_too: bool) -> Result<Headers, Error> {
         let find = |special: &str, plain: &str| {
             let value = self.header(special).or_else(|| self.header(plain).filter(|_| plain_too));
@@ -401,7 +402,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// A header's value, if it is there, is ASCII and is not empty.
+/// Returns a header's value; `None` if the header is missing, empty or not ASCII.
 pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok().filter(|value| !value.is_empty())
 }

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 const LENGTH_MAX: usize = 8 * 1024;
 const DEPTH_MAX: usize = 16;
-/// Stands for the name of the blob's container.
+/// The pseudo-tag that refers to the name of the blob's container.
 const CONTAINER: &str = "@container";
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// Most entries of a page.
+/// Maximum number of entries per page.
 const PAGE_MAX: usize = 5_000;
 
 pub fn account_info() -> Result<HttpResponse, Error> {
@@ -44,7 +44,7 @@ pub async fn set_metadata(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let (name, mut condition, metadata) = (call.container.clone(), call.condition()?, call.metadata()?);
     let (version, owner) = find(call, |container| container.owner()).await?;
     if owner.is_some() && condition.if_match.is_none() {
-        // Another container of the same name may have another owner.
+        // Require the version that was checked: the container may be recreated under the same name by another owner.
         condition.if_match = Some(vec![version.etag_text()]);
     }
     let metadata = owners::own(metadata, owner.as_ref());
@@ -56,7 +56,7 @@ pub fn answer(status: StatusCode, outcome: Outcome) -> Result<HttpResponse, Erro
     Ok(respond::written(status, version_of(&outcome)))
 }
 
-/// The container's version and what `look` finds in it.
+/// Returns the container's version and the result of calling `look` on the container.
 pub async fn find<T>(call: &Call<'_>, look: impl FnOnce(&Container) -> T) -> Result<(Version, T), Error> {
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
@@ -143,7 +143,7 @@ pub fn list_query(call: &Call) -> Result<ListQuery, Error> {
     if include.iter().any(|what| what == "uncommittedblobs") {
         return Err(Error::not_implemented("a listing of uncommitted blobs"));
     }
-    // Clients use this option to detect whether the account has directories.
+    // Refuse this option: clients use it to detect whether the account has a hierarchical namespace.
     if include.iter().any(|what| what == "permissions") {
         let why = "include=permissions is for accounts with a hierarchical namespace.";
         return Err(Error::new(Code::InvalidQueryParameterValue).because(why));
@@ -157,12 +157,12 @@ pub fn list_query(call: &Call) -> Result<ListQuery, Error> {
         max_results,
         with_metadata: includes("metadata"),
         with_copy: includes("copy"),
-        // Not refused, because releases without tags answered such a request.
+        // If the caller may not see tags, omit them instead of refusing: releases without tags accepted such a request.
         with_tags: includes("tags") && call.sees_tags(),
     })
 }
 
-/// Prefix, name to start at, and size of the page.
+/// Returns the prefix, the name to start at, and the page size.
 pub fn page_of(query: &ListQuery) -> Result<(&str, String, usize), Error> {
     let start = match &query.marker {
         None => String::new(),

@@ -1,8 +1,8 @@
-//! Copies: of whole blobs, and of ranges that become blocks.
+//! Copies whole blobs, and copies byte ranges into blocks.
 //!
-//! A source at the host the request came to is a blob of this cluster: its content gets another name, and no byte is
-//! moved. Any other source is fetched while the request waits, with whatever its URL carries as credentials. So every
-//! copy is complete when it is answered.
+//! If the source URL has the request's own host, the source is a blob of this cluster, and the copy shares its content without moving
+//! bytes. Any other source is fetched during the request, with the credentials in its URL. So every copy is complete before the response is
+//! sent.
 
 use super::blobs::{PUT_MAX, check_target, version_of, whole};
 use super::body::{Body, Stored};
@@ -176,7 +176,7 @@ async fn bring_own(
         .map_err(|_| Error::new(Code::InvalidRange).because(format!("The source has {size} bytes.")))?;
     let is_whole = part.is_none();
     let part = Part { manifest: content, range: part.unwrap_or(0..size) };
-    // A whole blob only gets another name, but a range may need its bytes written again, so only ranges are limited.
+    // Limit the size of ranges only: a whole blob shares the source's chunks, but a range may have to be rewritten.
     if !is_whole && part.range.end - part.range.start > length_max {
         return Err(Code::RequestBodyTooLarge.into());
     }
@@ -205,7 +205,7 @@ async fn bring_own(
     })
 }
 
-/// A blob of this cluster that the caller may read.
+/// Looks up a source blob in this cluster, and checks that the caller may read it.
 async fn find(call: &Call<'_>, parts: Parts<'_>) -> Result<(BlobFacts, Manifest), Error> {
     let api = call.api;
     let mut headers = HeaderMap::new();
@@ -325,7 +325,8 @@ impl Resolve for Outside {
 /// The IPv6 address of AWS's metadata service: the only metadata address that is not link-local.
 const SECRETS_OF_AWS: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 
-/// Loopback services trust every client that reaches them, and clouds serve a machine's secrets at a link-local address.
+/// Whether an address is external. Excludes loopback, whose services trust every client, and link-local addresses, where clouds serve a
+/// machine's secrets.
 fn is_outside(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local() || ip.is_unspecified()),
@@ -361,7 +362,7 @@ async fn fetch(
         request = request.header("range", range);
     }
     if let Some(token) = call.header(SOURCE_TOKEN) {
-        // As everywhere, a token is sent over HTTPS alone.
+        // Never send a token over plain HTTP.
         if !url.starts_with("https://") {
             return Err(unverified("A token is sent only to a source of https."));
         }
@@ -372,7 +373,7 @@ async fn fetch(
             request = request.header(name, value);
         }
     }
-    // The URL may hold a signature.
+    // Keep the URL out of the error, because the URL may contain a signature.
     let response = request.send().await.map_err(|error| unverified(root_cause(&error.without_url())))?;
     match response.status().as_u16() {
         200 if range.is_none() => {}

@@ -1,4 +1,4 @@
-//! Errors of the interface: status, code and sentence from one table.
+//! Errors of the Blob interface. One table defines each error's status, code and message.
 
 use super::named::Unnamed;
 use crate::auth::blob::Denied;
@@ -9,20 +9,20 @@ use crate::state::{Refusal, RefusalCode};
 use actix_web::http::StatusCode;
 use lote_shared::chunks;
 
-/// An answer other than success.
+/// An error response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
     pub code: Code,
     pub status: StatusCode,
     /// Details that follow the code's standard sentence; may be empty.
     pub detail: String,
-    /// Headers of this answer beside the common ones.
+    /// Headers to send in addition to the common response headers.
     pub headers: Vec<(&'static str, String)>,
 }
 
 macro_rules! codes {
     ($($code:ident $status:literal $sentence:literal,)*) => {
-        /// Codes as clients know them.
+        /// The error codes that are sent to clients.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Code { $($code,)* }
 
@@ -161,7 +161,7 @@ impl From<RefusalCode> for Error {
             RefusalCode::ConditionNotMet => Code::ConditionNotMet,
             RefusalCode::PersonalLimitReached => Code::AuthorizationFailure,
             RefusalCode::AccountNotFound => Code::ResourceNotFound,
-            // The block list changed under every attempt to commit it.
+            // Concurrent changes defeated every attempt to commit the block list, so ask the client to retry.
             RefusalCode::Fenced => Code::ServerBusy,
             RefusalCode::Lease(code) => match code {
                 LeaseCode::AlreadyPresent => Code::LeaseAlreadyPresent,

@@ -1,7 +1,7 @@
 //! Tiers and tags of blobs. They are stored and returned, but do not affect how a blob is kept.
 //!
-//! Stored formats never change, so both are kept in a blob's metadata, under names with capital letters. Users' metadata names come from
-//! headers and are lower case, so they never collide. Older coordinators show a tier as one more metadata entry.
+//! Stored formats never change, so the tier and the tags are kept in a blob's metadata, under names with capital letters. Users' metadata
+//! names come from headers and are lower case, so they never collide. Older coordinators show a tier as one more metadata entry.
 
 use super::body::Body;
 use super::call::Call;
@@ -120,7 +120,7 @@ fn checked(mut tags: Tags, code: Code) -> Result<Tags, Error> {
     Ok(tags)
 }
 
-/// Set Blob Metadata: tier and tags stay.
+/// Set Blob Metadata, which leaves the tier and the tags unchanged.
 pub async fn set_metadata(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let metadata = call.metadata()?;
     let outcome = change(call, false, |_, labels| labels.join(metadata.clone())).await?;

@@ -1,4 +1,4 @@
-//! Lease Blob and Lease Container, and the lease that any other request names.
+//! Implements Lease Blob and Lease Container, and checks the lease id of other requests.
 
 use super::call::Call;
 use super::error::{Code, Error};
@@ -98,14 +98,14 @@ impl Call<'_> {
         })
     }
 
-    /// Refuses a write that the state would refuse for the blob's lease.
+    /// Refuses a write early if the blob's lease would make the state machine refuse it.
     pub fn check_lease_of_write(&self, lease: Option<&Lease>) -> Result<(), Error> {
         let checked =
             leases::check(lease, id(self, NAMED)?, (Leased::Blob, true), (self.api.storage.clock)());
         checked.map_err(|code| Refusal::new(RefusalCode::Lease(code)).into())
     }
 
-    /// A read may also name a lease; it then fails if that lease is lost.
+    /// Fails a read that names a lease which is no longer held.
     pub async fn check_lease_of_read(&self) -> Result<(), Error> {
         let Some(named) = id(self, NAMED)? else { return Ok(()) };
         self.api.storage.backend.linearize().await?;

@@ -11,8 +11,8 @@
 //! upload holds about three chunks in memory, a download one. All uploads together hold at most [`ROOM_MIB`]; a further upload waits, and
 //! has to be retried if the wait times out.
 //!
-//! Not implemented, answered with 501 `NotImplemented`: page blobs, snapshots and versions, queries, statistics, keys of customers.
-//! Ignored: encryption scopes of writes. Kept without effect: tiers, and properties of the service.
+//! These features return 501 `NotImplemented`: page blobs, snapshots and versions, queries, statistics, customer-provided keys. Encryption
+//! scopes of writes are ignored. Tiers and service properties are stored but have no effect.
 
 mod append;
 mod batch;
@@ -71,7 +71,7 @@ pub struct BlobApi {
     appending: Arc<Turns<(AccountId, String, String)>>,
 }
 
-/// Most memory for bodies that are being stored, over all requests.
+/// The total memory budget of all uploads in progress, in MiB.
 const ROOM_MIB: usize = 256;
 
 impl BlobApi {
@@ -120,7 +120,7 @@ impl BlobApi {
         put.map_err(in_words)
     }
 
-    /// Stages a part of a blob, also without checking rights. [`BlobApi::commit_parts`] joins the parts.
+    /// Stages a part of a blob, without checking rights. [`BlobApi::commit_parts`] joins the parts.
     pub async fn put_part(
         &self,
         to: (AccountId, &str, &str),
@@ -146,7 +146,7 @@ impl BlobApi {
         blocks::commit_for(self, to, ids, content_type).await.map_err(in_words)
     }
 
-    /// Creates an empty container for a person or for the account itself, also without checking rights.
+    /// Creates an empty container for a person or for the account itself, without checking rights.
     pub async fn make_container(
         &self,
         account: AccountId,
@@ -172,7 +172,7 @@ fn in_words(error: Error) -> String {
     format!("{} {}", error.code.sentence(), error.detail).trim().to_owned()
 }
 
-/// Makes every path of this application a blob path.
+/// Registers the Blob interface for every path of the application.
 pub fn service(cfg: &mut ServiceConfig, state: BlobApi) {
     cfg.app_data(Data::new(state)).default_service(to(handle));
 }
@@ -184,7 +184,7 @@ async fn handle(request: HttpRequest, payload: Payload, api: Data<BlobApi>) -> H
     match result {
         Ok(response) => common.finish(response),
         Err(error) => {
-            // A client that is still sending would otherwise see a broken connection instead of the answer.
+            // Drain the body, or a client that is still sending would see a broken connection instead of the response.
             body.drain().await;
             common.refuse(&request, &error, (api.storage.clock)())
         }

@@ -1,11 +1,11 @@
-//! The body of a batch: requests as parts of a `multipart/mixed` (`blob-wire.md` §9). Pure.
+//! Parses the `multipart/mixed` body of a batch, in which each part is a request (`blob-wire.md` §9). Does no I/O.
 
 use super::error::{Code, Error};
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 
 /// Maximum number of parts in one request.
 const PARTS_MAX: usize = 256;
-/// A part has the limits that the HTTP server sets on the head of any other request.
+/// A part has the same limits as the HTTP server sets on the headers of an ordinary request.
 const PART_BYTES_MAX: usize = 128 * 1024;
 const HEADERS_MAX: usize = 96;
 
@@ -32,7 +32,7 @@ pub fn boundary(content_type: &str) -> Option<String> {
     ((1..=70).contains(&value.len()) && value.bytes().all(is_plain)).then(|| value.to_owned())
 }
 
-/// A line between parts, or behind the last.
+/// A boundary line between two parts, or after the last part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Delimiter {
     Next,
@@ -154,7 +154,7 @@ mod tests {
     }
 
     proptest! {
-        /// Names of blobs may have the boundary in them.
+        /// A blob's name may contain the multipart boundary.
         #[test]
         fn any_path_comes_back(boundary in "[a-c-]{1,3}", path in "/[a-c/-]{0,30}", value in "[a-c -]{0,9}") {
             let body = format!("--{boundary}\r\n\r\nDELETE {path} HTTP/1.1\r\nx: {value}\r\n\r\n--{boundary}--\r\n");

@@ -39,7 +39,7 @@ impl Named {
         let now = (api.storage.clock)();
         let check = || auth::bearer(head.headers).map(|token| api.storage.backend.bearer(token, now));
         let mut by_token = check();
-        // A coordinator that lags does not know every valid token yet.
+        // Catch up with the leader before rejecting a token: a lagging coordinator may not know it yet.
         if matches!(by_token, Some(None)) {
             api.storage.backend.linearize().await?;
             by_token = check();

@@ -57,7 +57,7 @@ pub struct Shape<'a> {
     pub copy_source: bool,
     /// `x-ms-requires-sync`, which distinguishes the two operations that copy a whole blob.
     pub is_synchronous: bool,
-    /// A snapshot or version is named.
+    /// Whether the request names a snapshot or a version.
     pub past: bool,
     /// The request has `action` or `resource`, which belong to the API for accounts with directories.
     pub has_directories: bool,
@@ -89,7 +89,7 @@ impl Operation {
                 ("PUT", "service", "properties") => Ok(Operation::SetServiceProperties),
                 ("GET", "", "blobs") => Ok(Operation::FindBlobs),
                 ("POST", "service", "userdelegationkey") => Ok(Operation::UserDelegationKey),
-                // The JavaScript SDK mistakes the account in a path for a container.
+                // Also accept `restype=container`: the JavaScript SDK mistakes the account in a path for a container.
                 ("POST", "" | "container", "batch") => Ok(Operation::Batch),
                 (_, _, "") => Err(Code::InvalidQueryParameterValue.into()),
                 _ => Err(Error::not_implemented(&format!("service operation `{restype}` `{comp}`"))),
@@ -109,7 +109,7 @@ impl Operation {
                 (_, "container", comp) => {
                     Err(Error::not_implemented(&format!("container operation `{comp}`")))
                 }
-                // Without restype the one segment would be a blob of the root container.
+                // Without `restype`, a path with a single segment names a blob of the root container.
                 _ => Err(Error::not_implemented("the root container")),
             },
             Level::Blob if restype == "account" && comp == "properties" => Ok(Operation::AccountInfo),

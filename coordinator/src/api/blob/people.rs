@@ -1,4 +1,4 @@
-//! Containers of people: each belongs to the person who made it, and others use it as [`crate::auth::rights`] says.
+//! Containers owned by users. A container belongs to its creator, and [`crate::auth::rights`] defines other users' access.
 
 use super::{BlobApi, reserved};
 use crate::auth::blob::{Access, Denied};
@@ -8,8 +8,8 @@ use crate::engine::Unavailable;
 use crate::state::blobs::{Blobs, Container};
 use lote_shared::model::{AccountId, Owner};
 
-/// The name of a policy that every container of this person has without storing it. A signature that names it ends when another owner
-/// creates a container of the same name.
+/// Returns the name of an implicit access policy that all containers of `owner` have. A signature with this policy stops working if another
+/// owner recreates the container.
 pub fn policy_of(owner: &Owner) -> String {
     format!("lote-{}", owner.tag())
 }
@@ -45,7 +45,7 @@ pub async fn access(
 ) -> Result<Result<Access, Denied>, Unavailable> {
     let Some(name) = name else { return Ok(Ok(Access::limited("lf", "s"))) };
     let backend = &api.storage.backend;
-    // An unknown container may have just been created at another coordinator.
+    // If the container is unknown, catch up with the leader: another coordinator may have just created it.
     if backend.read(|blobs| blobs.container(account, name).is_ok()) != Some(true) {
         backend.linearize().await?;
     }

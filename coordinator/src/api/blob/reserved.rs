@@ -1,4 +1,4 @@
-//! The names of containers that Lote itself uses, and who may have them. Pure.
+//! The container names that Lote reserves, and the rules for who may own them. Does no I/O.
 //!
 //! Lote writes to these containers by default, so a person who owned one would get other users' files.
 

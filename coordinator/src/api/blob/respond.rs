@@ -1,4 +1,4 @@
-//! Responses: the headers every exchange has (`blob-wire.md` §2), those of a blob, and errors.
+//! Builds responses: the common headers (`blob-wire.md` §2), blob headers, and errors.
 
 use super::error::Error;
 use super::labels::Labels;
@@ -88,7 +88,7 @@ pub fn error_body(error: &Error, request_id: &str, now: Timestamp) -> Vec<u8> {
     xml::error(error.code.name(), &message)
 }
 
-/// Sets a header; a value that no header can hold is left out.
+/// Sets a header, unless the value is not a valid header value.
 pub fn set(headers: &mut HeaderMap, name: &str, value: &str) {
     if let (Ok(name), Ok(value)) = (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value)) {
         headers.insert(name, value);
@@ -115,7 +115,7 @@ pub fn written(status: StatusCode, version: Option<Version>) -> HttpResponse {
 pub fn metadata_headers(headers: &mut HeaderMap, metadata: &[(String, String)]) {
     for (name, value) in metadata {
         let name = HeaderName::from_bytes(format!("x-ms-meta-{name}").as_bytes());
-        // Values may hold any bytes above the control characters.
+        // Use `from_bytes`, because a value may contain any bytes except control characters.
         if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value.as_bytes())) {
             headers.insert(name, value);
         }

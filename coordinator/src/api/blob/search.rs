@@ -1,4 +1,4 @@
-//! Finding blobs by their tags, in one container or in all.
+//! Finds blobs by their tags, in one container or in the whole account.
 
 use super::call::Call;
 use super::conditions::Expression;
@@ -13,7 +13,7 @@ use actix_web::HttpResponse;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// A blob that was found, with the tags that were asked for.
+/// A matching blob, with the tags that the search refers to.
 pub struct TaggedBlob {
     pub container: String,
     pub name: String,
@@ -27,7 +27,7 @@ pub async fn run(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let expression = Expression::parse(&text, Code::InvalidQueryParameterValue)?;
     let query = list_query(call)?;
     let (_, marker, max) = page_of(&query)?;
-    // Container names never contain a slash.
+    // Split the marker at its first slash: container names never contain a slash.
     let from = marker.split_once('/').unwrap_or_default();
     let only = Some(call.container.as_str()).filter(|name| !name.is_empty());
     let is_seen = |container: &Container| {

@@ -10,7 +10,7 @@ use quick_xml::se::to_string_with_root;
 use serde::{Deserialize, Serialize};
 
 const BODY_MAX: usize = 64 * 1024;
-/// Longest part that is stored, as XML.
+/// Maximum size of one stored section of the properties, as XML.
 const PART_MAX: usize = 16 * 1024;
 const RULES_MAX: usize = 5;
 const DAYS_MAX: u32 = 365;
@@ -125,7 +125,7 @@ impl Properties {
         }
     }
 
-    /// The name of each part that is there, with its XML.
+    /// Returns the name and the XML of each section that is present.
     fn parts(&self) -> Result<Vec<(String, String)>, Error> {
         let parts = [
             part("Logging", self.logging.as_ref()),

@@ -37,7 +37,7 @@ enum Next {
     Nothing,
 }
 
-/// Takes the content out of a structured body, and checks it.
+/// Decodes a structured body and verifies its checksums.
 pub struct Decoder {
     next: Next,
     /// The bytes of a header or checksum that has arrived only in part.

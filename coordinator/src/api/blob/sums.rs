@@ -97,7 +97,7 @@ impl Sums {
         Ok(())
     }
 
-    /// `Content-MD5` and `x-ms-content-crc64` of an answer.
+    /// Sets the response headers `Content-MD5` and `x-ms-content-crc64`.
     pub fn write(&self, headers: &mut HeaderMap) {
         if let Some(md5) = self.md5 {
             respond::set(headers, "content-md5", &STANDARD.encode(md5));

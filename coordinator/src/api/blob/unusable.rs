@@ -1,5 +1,4 @@
-//! Refuses requests with headers that Lote cannot follow. If such a header were ignored, the request would do something else than its
-//! sender meant. Pure.
+//! Refuses requests with headers that Lote cannot honour. Ignoring such a header would change the request's meaning. Does no I/O.
 
 use super::call::text;
 use super::error::{Code, Error};
@@ -23,7 +22,7 @@ pub fn refuse(headers: &HeaderMap, operation: Operation) -> Result<(), Error> {
     refuse_unsupported(headers, operation)
 }
 
-/// Refuses a condition, lease or checksum that is not ASCII, because [`text`] takes it for absent.
+/// Refuses a condition, lease or checksum that is not ASCII, because [`text`] would treat it as absent.
 fn refuse_unreadable(headers: &HeaderMap) -> Result<(), Error> {
     const PARTS: [&str; 5] = ["-if-", "-condition-", "-lease-", "-md5", "-crc64"];
     let guards = |name: &str| {
@@ -62,7 +61,7 @@ fn refuse_unsupported(headers: &HeaderMap, operation: Operation) -> Result<(), E
     if text(headers, "x-ms-tags").is_some() && !operation.makes_blob() {
         return Err(Error::not_implemented("tags of a blob with this operation"));
     }
-    // Like a new account in Azure, which allows no public access.
+    // Refuse public access, as a new Azure account does.
     match text(headers, "x-ms-blob-public-access") {
         Some(_) => Err(Code::PublicAccessNotPermitted.into()),
         None => Ok(()),

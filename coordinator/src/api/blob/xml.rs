@@ -1,4 +1,4 @@
-//! XML bodies (`blob-wire.md` §9), both ways.
+//! Parses and writes XML bodies (`blob-wire.md` §9).
 
 use super::error::{Code, Error};
 use super::lease;
@@ -16,7 +16,7 @@ use super::labels::Labels;
 use super::respond::{BlobFacts, DEFAULT_TIER, DEFAULT_TYPE, progress};
 use super::search::TaggedBlob;
 
-/// Most blocks of a blob.
+/// Maximum number of blocks in a blob.
 pub const BLOCKS_MAX: usize = 50_000;
 
 /// The characters that are percent-encoded in a name.
@@ -38,7 +38,7 @@ impl Document {
     }
 
     fn event(&mut self, event: Event) {
-        // Writing to a vector has no errors.
+        // Writing to a vector cannot fail.
         let _ = self.writer.write_event(event);
     }
 
@@ -69,7 +69,7 @@ impl Document {
         }
     }
 
-    /// A name, percent-encoded and marked so if XML cannot hold it.
+    /// Writes a name. If XML cannot hold the name, percent-encodes it and marks it as encoded.
     pub fn name(&mut self, element: &str, name: &str) {
         let impossible = |c: char| c < ' ' || matches!(c, '\u{7F}'..='\u{9F}') || IMPOSSIBLE.contains(&c);
         if name.contains(impossible) {
@@ -139,7 +139,7 @@ pub fn policies(policies: &[AccessPolicy]) -> Vec<u8> {
     document.finish()
 }
 
-/// The body of Set Container ACL, as it is written.
+/// The XML body of Set Container ACL.
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct SignedIdentifiers {
@@ -251,7 +251,7 @@ pub fn parse_policies(body: &[u8]) -> Result<Vec<AccessPolicy>, Error> {
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
-    // Anything else would read as an empty list, and take all policies away.
+    // Check the root element: any other document would parse as an empty list and remove all policies.
     if root(text).is_none_or(|root| root != "SignedIdentifiers") {
         return Err(bad("It is no SignedIdentifiers.".to_owned()));
     }
@@ -335,7 +335,7 @@ pub fn containers(url: &str, query: &ListQuery, entries: &[ContainerEntry], next
     document.finish()
 }
 
-/// One entry of a blob listing: a blob, or a prefix without facts.
+/// One entry of a blob listing: a blob with its properties, or a prefix (`None`).
 pub type BlobEntry = (String, Option<BlobFacts>);
 
 pub fn blobs(url: &str, container: &str, query: &ListQuery, entries: &[BlobEntry], next: &str) -> Vec<u8> {

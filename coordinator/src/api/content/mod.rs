@@ -1,8 +1,7 @@
 //! The server side of `/lote/data/1` (`lote_shared::protocol::data`).
 //!
-//! One call of [`conversation`] per stream. It holds at most one chunk in memory, and the chunks given but not yet
-//! committed as files on the disk; a conversation that breaks off leaves those for the collector. Requests are
-//! answered in order, so a slow reader slows only itself down.
+//! Each stream is served by one call of [`conversation`], which holds at most one chunk in memory. Received chunks wait on disk for the
+//! commit; if the stream breaks, garbage collection removes them. Requests are answered in order, so a slow reader slows only itself down.
 
 pub mod access;
 #[cfg(test)]
@@ -42,7 +41,7 @@ pub struct Caller {
     pub is_coordinator: bool,
 }
 
-/// Answers until the peer ends the conversation.
+/// Answers requests until the peer ends the conversation.
 pub async fn conversation<S>(stream: &mut S, api: &BlobApi, caller: Caller) -> Result<(), fetch::Error>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -62,7 +61,7 @@ where
 struct Server<'a> {
     api: &'a BlobApi,
     caller: Caller,
-    /// Chunks given since the last commit.
+    /// The chunks received since the last commit.
     group: Option<Group>,
     /// Protects chunks from garbage collection, from the first chunk sent or queried until the conversation ends.
     hold: Option<Hold>,
@@ -72,7 +71,7 @@ struct Server<'a> {
 type Answer = (Response, Option<Vec<u8>>);
 
 impl Server<'_> {
-    /// Only a `Put` whose bytes cannot be trusted ends the conversation; all else is answered.
+    /// Answers one request. Only a `Put` whose bytes cannot be trusted ends the conversation; other errors get a response.
     async fn answer<S>(&mut self, stream: &mut S, request: Request) -> Result<Answer, fetch::Error>
     where
         S: AsyncRead + Unpin,
@@ -113,7 +112,7 @@ impl Server<'_> {
         Ok((seal, bytes))
     }
 
-    /// Works with the group on another thread.
+    /// Runs a closure on the group of uncommitted chunks, on a blocking thread.
     async fn with_group<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Group) -> Result<T, chunks::Error> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Accounts, their keys, and what a location offers.
+//! Management routes for accounts, their keys, and the capabilities of a location.
 
 use super::{Ask, Said};
 use crate::api::batch;
@@ -14,7 +14,7 @@ pub const LOCATION: &str = "local";
 /// A placeholder id, because Lote treats all subscriptions as the same.
 const NONE: &str = "00000000-0000-0000-0000-000000000000";
 
-/// The only subscription, or the one that is asked for.
+/// Lists the single placeholder subscription, or returns the subscription that the path names.
 pub fn subscriptions(ask: &Ask<'_>, path: &[String]) -> Result<Said, Error> {
     let shown = |id: &str| json!({ "id": format!("/subscriptions/{id}"), "subscriptionId": id, "tenantId": NONE, "displayName": ask.caller.name, "state": "Enabled" });
     match path {
@@ -38,7 +38,7 @@ pub fn subscriptions(ask: &Ask<'_>, path: &[String]) -> Result<Said, Error> {
     }
 }
 
-/// The only service that can be managed here. Terraform and `az` ask whether a subscription may use it.
+/// Describes the Batch resource provider, Lote's only provider. Terraform and `az` check that a subscription may use it.
 pub fn provider(id: &str) -> Value {
     let kinds = ["batchAccounts", "batchAccounts/pools", "batchAccounts/applications"];
     let kinds = kinds
@@ -49,7 +49,7 @@ pub fn provider(id: &str) -> Value {
 pub fn shown(ask: &Ask<'_>) -> Value {
     let name = &ask.caller.name;
     let base = batch::base(ask.request);
-    // A host without a scheme: clients put `https://` before it.
+    // Strip the scheme, because clients prepend `https://`.
     let endpoint = base.split_once("://").map_or(base.as_str(), |(_, host)| host);
     let scope = match ask.scope.to_ascii_lowercase().contains("/resourcegroups/") {
         true => ask.scope.clone(),

@@ -12,10 +12,10 @@ use crate::state::{Action, ApplicationRecord, RefusalCode};
 use lote_shared::model::{ApplicationId, PackageVersion, Timestamp};
 use serde_json::{Value, json};
 
-/// How long the URL for an upload is good.
+/// How long an upload URL is valid.
 const UPLOAD_MS: u64 = 4 * 60 * 60 * 1000;
 
-/// `names` is `given` in lower case.
+/// Routes a request for applications. `given` holds the path's segments, and `names` holds them in lower case.
 pub async fn answer(ask: &Ask<'_>, method: &str, names: &[&str], given: &[&str]) -> Result<Said, Error> {
     let Some(name) = given.first() else {
         let all = ask.api.engine.read(|cluster| {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 const NONE: &str = "00000000-0000-0000-0000-000000000000";
 
-/// `GET /metadata/endpoints`: one form for each generation of clients.
+/// Handles `GET /metadata/endpoints`. The response format depends on the client's generation.
 pub async fn get(
     request: HttpRequest,
     api: web::Data<BatchApi>,

@@ -89,7 +89,7 @@ const WORDS: [&str; 41] = [
 ];
 /// The only enum whose values are lower case in the management interface too.
 const SMALL: &str = "DynamicVNetAssignmentScope";
-/// Names that Azure compares without case.
+/// Properties whose values Azure compares case-insensitively.
 const ANY_CASE: [&str; 5] = ["nodeAgentSKUId", "offer", "publisher", "sku", "vmSize"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,7 +98,7 @@ enum To {
     Management,
 }
 
-/// Spells the names and words of a value of this type as the other interface does. Users' own text stays as it is.
+/// Converts the property names and enum values in `value` to the spelling of the interface `to`. Leaves user-provided text unchanged.
 fn spell(value: &mut Value, kind: &Type, to: To) {
     match (kind, value) {
         (Type::Model(model), Value::Object(members)) => {
@@ -214,7 +214,7 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
     Ok(out)
 }
 
-/// A pool as this interface shows it. `scope` is its account's id.
+/// Converts a pool from Batch JSON to management JSON. `scope` is the resource id of its account.
 pub fn from_batch(scope: &str, pool: &Value) -> Value {
     let mut pool = pool.clone();
     spell(&mut pool, &Type::Model("BatchPool"), To::Management);
@@ -303,7 +303,7 @@ fn error_shown(error: &Value) -> Value {
 /// Whether a pool property needs an update. Both values are in the Batch interface's format.
 pub fn differs(name: &str, wanted: &Value, known: &Value) -> bool {
     match name {
-        // Their passwords are not kept, so they cannot be compared.
+        // Compare these properties without their passwords, which are not stored.
         "userAccounts" | "mountConfiguration" => {
             let mut wanted = wanted.clone();
             remove_secrets(&mut wanted);

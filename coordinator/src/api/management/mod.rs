@@ -1,5 +1,5 @@
-//! The management interface (`azure-mgmt-batch`, Terraform, `az`): accounts, their keys, pools and applications by the names that the
-//! cloud has for them, below `/subscriptions`.
+//! The management interface (`azure-mgmt-batch`, Terraform, `az`): accounts, their keys, pools and applications under their Azure resource
+//! paths, below `/subscriptions`.
 //!
 //! ```text
 //! /subscriptions/{any}/resourceGroups/{any}/providers/Microsoft.Batch/batchAccounts/{account}/pools/{pool}
@@ -62,7 +62,7 @@ impl Said {
 }
 
 impl Ask<'_> {
-    /// Does an operation of the Batch interface, and gives the body of its answer.
+    /// Performs a Batch operation and returns its response body.
     async fn perform(&self, operation: Operation, parameters: &[&str], body: &Value) -> Result<Value, Error> {
         self.perform_with(operation, parameters, body, Query::default()).await
     }
@@ -90,7 +90,7 @@ impl Ask<'_> {
     }
 }
 
-/// The Blob endpoint of the coordinator that is asked, without an account.
+/// Returns this coordinator's Blob endpoint, without an account name.
 fn storage(request: &HttpRequest, api: &BatchApi) -> Option<String> {
     let base = batch::base(request);
     api.engine.read(|cluster| {
@@ -123,7 +123,7 @@ async fn handle(request: HttpRequest, payload: web::Payload, api: web::Data<Batc
 
 /// Builds an error response in the management interface's format.
 fn refuse(error: &Error) -> HttpResponse {
-    // A missing or wrong token is 401 here.
+    // The management interface answers a missing or invalid token with 401.
     let status = if error.code == Code::AuthenticationFailed { 401 } else { error.status };
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     HttpResponse::build(status)
@@ -173,7 +173,7 @@ async fn answer(
     }
     match (request.method().as_str(), &lower[..]) {
         ("GET", []) => accounts::subscriptions(&ask, &given),
-        // Clients register providers before they use them.
+        // Accept the registration as a no-op: clients register providers before they use them.
         ("POST", ["register"]) => Ok(Said::ok(accounts::provider(&ask.scope))),
         ("GET", ["batchaccounts"]) => Ok(Said::ok(json!({ "value": [accounts::shown(&ask)] }))),
         ("GET", ["batchaccounts", _]) => Ok(Said::ok(accounts::shown(&ask))),

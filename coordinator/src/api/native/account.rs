@@ -14,7 +14,7 @@ use lote_shared::model::AccountId;
 use rand::RngCore;
 use serde_json::{Value, json};
 
-/// The same length as Azure's keys.
+/// Length of an account key in bytes, as in Azure.
 const KEY_BYTES: usize = 64;
 
 /// Registers the routes; call this before registering any catch-all route.
@@ -153,7 +153,7 @@ async fn disallow(names: web::Path<(String, String)>, api: web::Data<BatchApi>) 
     change_users(&names, &api, AccessChange::Disallow(names.1.clone())).await
 }
 
-/// Changes which users of the machines an account lists.
+/// Changes an account's list of operating-system users.
 async fn change_users((name, _): &(String, String), api: &BatchApi, change: AccessChange) -> HttpResponse {
     let Some(account) = api.engine.read(|cluster| cluster.account_by_name(name).map(|(id, _)| id)) else {
         return refuse(&Error::property("name", name, "there is no such account"));

@@ -41,7 +41,7 @@ async fn list(caller: Caller, wanted: web::Query<AuditQuery>, api: web::Data<Bat
     }
 }
 
-/// The latest entries first. Reads the store.
+/// Reads the matching audit entries from the store, newest first.
 fn find(engine: &Engine, caller: &Caller, wanted: &AuditQuery) -> Vec<Value> {
     let most = wanted.most.unwrap_or(SHOWN_MAX).min(SHOWN_MAX);
     let (who, numbers) =
@@ -69,7 +69,7 @@ fn find(engine: &Engine, caller: &Caller, wanted: &AuditQuery) -> Vec<Value> {
     entries.filter(of_job).filter(concerns).take(most).map(|noted| shown(&noted)).collect()
 }
 
-/// Whether the object is a job, or several with commas between them.
+/// Whether the audit entry is about a job or a comma-separated list of jobs.
 fn is_of_jobs(noted: &Noted) -> bool {
     noted.deed.action.ends_with(" job") || noted.deed.action.ends_with(" tasks")
 }

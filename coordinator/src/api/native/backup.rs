@@ -28,7 +28,7 @@ const PIECE: usize = 256 * 1024;
 pub struct Sources {
     /// The coordinator's data folder.
     pub folder: PathBuf,
-    /// Falls back to the other coordinators, because each stores only some of the chunks.
+    /// The chunk store. Reads fall back to other coordinators, because each coordinator stores only some chunks.
     pub chunks: ChunkStore,
     /// Used to defer the removal of chunks during a backup.
     pub upkeep: Upkeep,
@@ -78,7 +78,7 @@ async fn snapshot(watch: web::Data<StatusSources>, sources: web::Data<Sources>) 
     failed("no snapshot was made in time")
 }
 
-/// Streams a file, reading it on the blocking pool. The open file stays readable even if it is deleted meanwhile.
+/// Streams a file, reading it on the blocking pool. The open file stays readable even if it is deleted during the transfer.
 fn pieces(file: std::fs::File) -> impl futures::Stream<Item = Result<Bytes, std::io::Error>> {
     futures::stream::try_unfold(file, |mut file| async move {
         let read = move || {

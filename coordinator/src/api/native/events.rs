@@ -22,9 +22,9 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
-/// Most events in the buffer.
+/// Maximum number of events in the buffer.
 const KEPT_MAX: usize = 10_000;
-/// Most events in one response.
+/// Maximum number of events in one response.
 const ANSWER_MAX: usize = 1_000;
 /// Longest time that a request waits for new events.
 const WAIT_MAX_S: u64 = 25;
@@ -84,7 +84,7 @@ impl RecentEvents {
 
     /// Clears the buffer after the subscription lagged and skipped events.
     fn lose(&mut self) {
-        // No event has this id. It makes clients that have seen the last event learn of the gap at once.
+        // Mark the gap with an unused id after the last event, so that clients that have seen that event learn of the gap at once.
         let last = self.events.back().map_or(self.forgotten, |(last, _)| *last);
         self.forgotten = EventId { number: last.number.saturating_add(1), ..last };
         self.is_gapless = false;

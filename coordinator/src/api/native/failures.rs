@@ -56,7 +56,7 @@ struct After {
     after: u64,
 }
 
-/// The ids of a group's tasks, and where the next page begins.
+/// Returns a page of a failure group's task ids, and the start of the next page.
 async fn tasks(
     caller: Caller,
     path: web::Path<(String, u32)>,

@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
-/// The answers of the submitting machine and of the first other one decide, so they may take longer.
+/// The longer timeout for the submitting machine and the first other host, because their answers decide the result.
 const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 const RESULTS_MAX: usize = 1_000;
 
@@ -33,7 +33,7 @@ const RESULTS_MAX: usize = 1_000;
 pub fn service(config: &mut web::ServiceConfig, chunks: ChunkStore) {
     config.app_data(web::Data::new(chunks));
     config.page(For::May(Right::Add), Method::POST, LOOK_PATH, look);
-    // `--share` does not cover a job's folder.
+    // Require `Change` even for reading, because `--share` does not share a job's folder.
     config.page(For::May(Right::Change), Method::GET, &results_path("{job}"), list);
     config.page(For::May(Right::Change), Method::GET, &result_path("{job}"), tree);
     config.page(For::May(Right::Change), Method::POST, &result_path("{job}"), record);
@@ -53,7 +53,8 @@ pub(crate) async fn accept(
     let mut snapshot = Snapshot { container: container(caller), person: person.cloned(), ..wanted.clone() };
     api.engine.linearize().await?;
     api.engine.read(|cluster| {
-        // Without a voucher a worker writes as itself, which a person may ask only of workers that run that person's tasks.
+        // Without a voucher, a worker writes files as its own Unix user. So a person may choose only a worker that has nodes of their
+        // account.
         let runs_tasks =
             |host: &mut HostKey| cluster.nodes_on_host(*host).any(|node| node.account == caller.account);
         snapshot.courier.take_if(|host| person.is_none() && caller.person.is_some() && !runs_tasks(host));
@@ -96,7 +97,7 @@ async fn look(
             .find(|host| host.is_own && matches!(host.sight, Sight::Same { is_owner: true, .. }))
             .map(|host| host.key);
         hosts.retain(|host| usable.contains(&host.key));
-        // Results that are delivered up to now are in the folder already.
+        // Results delivered before this moment are already in the folder.
         Ok::<_, Error>(Sights {
             hosts,
             container: Some(container(&caller)),
@@ -108,7 +109,7 @@ async fn look(
     answer.await.map_or_else(|error| refuse(&error), |sights| HttpResponse::Ok().json(sights))
 }
 
-/// Returns the hosts to ask, and those of them that the job may use. A pool without nodes may get them on any host.
+/// Returns the hosts to query, and the subset that the job may use. A pool without nodes may later get nodes on any host.
 fn hosts_for(cluster: &Cluster, caller: &Caller, look: &Look) -> (Vec<HostSight>, BTreeSet<HostKey>) {
     let pool = PoolId::new(&look.pool).ok().and_then(|id| cluster.pool_by_id(caller.account, &id));
     let of_pool: BTreeSet<HostKey> =
@@ -131,7 +132,7 @@ fn hosts_for(cluster: &Cluster, caller: &Caller, look: &Look) -> (Vec<HostSight>
 
 async fn ask(files: &HostFiles, hosts: &mut [HostSight], request: Request) {
     let (begun, request) = (Instant::now(), &request);
-    // By `is_own`: whether no host of that kind has answered yet.
+    // Tracks whether a first answer is still missing from the other hosts (index 0) and from the submitter's own host (index 1).
     let mut is_awaited = [false, true].map(|is_own| hosts.iter().any(|host| host.is_own == is_own));
     let asked = hosts.iter_mut().filter(|host| !host.is_old).map(|host| async move {
         let Ok(Response::Seen(sight)) = files.ask_about_folder(host.key, request.clone()).await else {
@@ -213,7 +214,7 @@ async fn tree(
     match with_job(&api, &caller, &job, |cluster, job| Some(cluster.result(job, &asked.name)?.content)).await
     {
         Ok(content) => {
-            // A client continues a transfer that broke off.
+            // Honour a range, so that a client can resume an interrupted transfer.
             let range = request.headers().get("ocp-range").and_then(|range| {
                 range.to_str().ok()?.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok()
             });
@@ -239,7 +240,7 @@ async fn record(
         let delivery = crate::folders::bounded(&told);
         let actions = with_job(&api, &caller, &job, |cluster, job| {
             let result = cluster.result(job, &asked.name)?;
-            // The result has these lines too.
+            // Remove the task's earlier undelivered logs, because the delivered result already contains their lines.
             let logs = cluster
                 .waiting_results(job, Some(&result.task))
                 .filter(|log| log.is_log() && log.name < result.name);

@@ -1,4 +1,4 @@
-//! `/lote/jobs/{job}/after`: lets a job begin when others have ended. Signed like a Batch request.
+//! `/lote/jobs/{job}/after`: makes a job wait until other jobs have ended. Signed like a Batch request.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};

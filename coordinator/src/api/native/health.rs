@@ -18,9 +18,9 @@ use std::time::Duration;
 
 /// Timeout for confirming with the leader that the local state is current.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
-/// Shorter silences are not reported, because every change of leader causes them.
+/// Report an unresponsive worker only after this time, because every change of leader causes a short silence.
 const SILENT_AFTER_MS: u64 = 10_000;
-/// If the cluster's time is ahead by less than this, it corrects itself within minutes.
+/// Do not report a cluster time that is ahead by less than this: it corrects itself within minutes.
 const AHEAD_MAX_MS: u64 = 60_000;
 
 /// Kinds of problems. `/metrics` uses them as labels, and `docs/monitoring.md` explains them.
@@ -93,14 +93,14 @@ pub struct Problem {
 struct Coordinator {
     name: String,
     votes: bool,
-    /// Whether it remains in the cluster and keeps storing chunks.
+    /// Whether the coordinator remains in the cluster and keeps storing chunks.
     stays: bool,
-    /// Its self-reported condition; `None` if it does not answer.
+    /// The coordinator's self-reported condition; `None` if it does not answer.
     condition: Option<Condition>,
 }
 
 impl Coordinator {
-    /// Whether it answers and has disk space, and so can help to commit writes.
+    /// Whether the coordinator answers and has disk space, and so can help to commit writes.
     fn works(&self) -> bool {
         self.condition.as_ref().is_some_and(|condition| condition.full.is_none())
     }
@@ -335,7 +335,7 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
         let copies = copies::together(known, keepers(cluster));
         let now = crate::clock::wall();
         let members = || cluster.hosts().filter(|host| cluster.member(&host.peer).is_some());
-        // A drained machine may be switched off.
+        // Do not report drained machines as lost: they may have been switched off on purpose.
         let (off, lost): (Vec<&HostRecord>, Vec<&HostRecord>) = members()
             .filter(|host| host.state == HostState::Lost)
             .partition(|host| cluster.is_in_maintenance(host.key));
@@ -428,7 +428,7 @@ impl CoordinatorReports {
                 all.push(Coordinator { name: record.name.clone(), votes, stays, condition });
             }
         }
-        // The remaining voters are no longer, or not yet, in the state.
+        // Add the voters that the state does not list yet, or no longer lists.
         all.extend(voters.into_iter().map(|number| Coordinator {
             name: format!("{number}, which is no member,"),
             votes: true,

@@ -1,6 +1,6 @@
 //! `/lote/inspect/jobs`: the jobs of an account with their numbers, the newest first, for `lote job list`. Signed like a Batch request.
 //!
-//! The console's list and `lote status` read the jobs here as well.
+//! The console's job list and `lote status` also use this module.
 
 use super::{refuse, turn};
 use crate::api::batch::errors::{Code, Error};
@@ -26,7 +26,7 @@ pub struct JobStatusInputs<'a> {
     /// The name of the job's state in the Batch interface.
     pub state: &'a str,
     pub terminate_reason: &'a str,
-    /// A disabled job starts by itself, after other jobs or at its begin time.
+    /// Whether the disabled job will start automatically, after other jobs or at its begin time.
     pub waits_for_jobs: bool,
     pub active: u64,
     pub running: u64,
@@ -233,7 +233,7 @@ async fn list(caller: Caller, wanted: web::Query<JobsQuery>, api: web::Data<Batc
         Ok(filter) => filter,
         Err(error) => return refuse(&error),
     };
-    // The list must include a job that was created a moment ago.
+    // Catch up with the leader, so that the list includes a job that was just created.
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }

@@ -35,7 +35,7 @@ async fn post(
 
 async fn set(api: &BatchApi, caller: &Caller, job: &str, label: Label) -> Result<(), Error> {
     let account = caller.account;
-    // The label before this one may have been set through another coordinator.
+    // Catch up with the leader: the previous label may have been set through another coordinator.
     api.engine.linearize().await?;
     let spec = api.engine.read(|cluster| {
         Ok::<_, Error>(

@@ -1,5 +1,5 @@
-//! `/lote/jobs/{job}/use` and `…/tasks/{task}/use`: what ended tasks have used, and what a running one uses now. Also the notes about
-//! GPUs in `lote status`.
+//! `/lote/jobs/{job}/use` and `…/tasks/{task}/use`: the resource usage of ended tasks, and the current usage of a running task. This module
+//! also provides the notes about GPUs in `lote status`.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -58,7 +58,7 @@ async fn task(
     }
 }
 
-/// Measures a task on each of its machines; empty unless it runs.
+/// Measures a task's current usage on each of its machines. The result is empty if the task is not running.
 pub(crate) async fn of_task(
     engine: &Engine,
     hosts: &HostFiles,
@@ -113,7 +113,7 @@ fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error
     })?;
     let mut gpu_loads = Vec::new();
     for task in tasks {
-        // For a container task, the figures measure only the container runtime.
+        // Skip container tasks: their figures measure only the container runtime.
         if engine.task_spec(account, task.key)?.is_none_or(|spec| spec.container.is_some()) {
             continue;
         }

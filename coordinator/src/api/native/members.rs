@@ -216,7 +216,7 @@ async fn list(admin: &Admin, look: impl FnOnce(&Cluster) -> Value) -> HttpRespon
 }
 
 pub(crate) fn tokens(cluster: &Cluster) -> Vec<Value> {
-    // Cluster time advances only with commands, so it lags behind the wall clock in an idle cluster.
+    // Also use the wall clock: cluster time advances only with commands, so it lags in an idle cluster.
     let now = cluster.clock().max(clock::wall());
     let state = |token: &crate::state::TokenRecord| match token {
         token if token.revoked => "revoked",
@@ -471,7 +471,7 @@ async fn remove_coordinator(admin: &Admin, peer: String) -> HttpResponse {
         Ok(Err(refusal)) => return refused(&refusal),
         Err(error) => return unavailable(&error),
     }
-    // A removed coordinator gets no more log entries, not even its own removal, so it cannot wait for that.
+    // A coordinator cannot wait for its own removal, because it never receives that log entry.
     let is_own = peer == admin.peer;
     let is_gone = |cluster: &Cluster| cluster.member(&peer).is_none();
     let is_removed = !is_own && members::until(&admin.engine, GONE_WITHIN, is_gone).await;

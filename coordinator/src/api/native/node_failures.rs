@@ -38,7 +38,7 @@ pub(crate) fn of_preparation(cluster: &Cluster, caller: &Caller, job: &JobRecord
 /// Describes how a command failed. `file` locates its stderr, as arguments for `lote node cat`.
 fn end(exit_code: Option<i32>, failure: &FailureInfo, file: &str, may_read: bool) -> String {
     match exit_code {
-        // The message and the path can name programs, files and containers.
+        // Show only the failure code: the message and the path can reveal programs, files and containers.
         _ if !may_read => failure.code.to_string(),
         Some(code) => format!("exit code {code}; `lote node cat {file}` shows what it wrote"),
         None => format!("{}: {}", failure.code, failure.message),

@@ -56,7 +56,7 @@ impl HostTotals {
     }
 }
 
-/// `None`: the pool has been deleted since.
+/// Describes a pool and its machines; `None` if the pool has been deleted.
 async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Value> {
     let (mut shown, totals) = engine.read(|cluster| {
         let pool = cluster.pool(pool)?;
@@ -76,7 +76,7 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Value> {
         });
         Some((shown, totals))
     })?;
-    // A pool may have thousands of hosts, so others get the lock in between.
+    // A pool may have thousands of hosts, so read them in batches and release the lock between batches.
     let (mut left, mut hosts) = (totals.into_iter(), Vec::new());
     let some = |cluster: &Cluster, turn: &mut Turn| {
         for (host, on) in left.by_ref() {
@@ -117,7 +117,7 @@ fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Value> {
     }))
 }
 
-/// Since when and why the host takes no tasks.
+/// Returns the time at which the host stopped accepting tasks, and the reason.
 fn outage<'a>(cluster: &'a Cluster, host: &HostRecord) -> Option<(Timestamp, &'a str)> {
     let drain = cluster.planned_drain(host.key).filter(|drain| drain.has_begun);
     let silence = (host.state != HostState::Joined).then_some((host.changed, "Not responding"));

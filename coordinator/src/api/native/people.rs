@@ -151,7 +151,7 @@ pub(crate) fn run_as(add: &mut TaskAdd, person: &Person, who: &Who) -> Result<()
     Ok(())
 }
 
-/// Checks that the caller may add tasks to the job `id`, which run as `person` if there is one.
+/// Checks that the caller may add tasks to the job `id`. `person` is the user as whom the tasks run, if any.
 pub(super) async fn may_add(
     api: &BatchApi,
     caller: (&Who, AccountId),

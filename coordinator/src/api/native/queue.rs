@@ -35,7 +35,7 @@ const JOBS_MAX: usize = 1_000;
 const ROWS_MAX: usize = 10_000;
 /// The lower row limit that applies when each task's usage is read from disk.
 const USAGE_ROWS_MAX: usize = 2_000;
-/// Maximum number of steps of one job on a page. The caller reads further ones from their machines.
+/// Maximum number of steps of one job on a page. The caller reads any further steps from their machines.
 const STEP_ROWS_MAX: usize = 50_000;
 
 /// Registers the routes; call this before any catch-all service is registered.
@@ -59,7 +59,7 @@ async fn jobs(caller: Caller, parameters: web::Query<Parameters>, api: web::Data
             return refuse(&Error::query(Code::InvalidQueryParameterValue, "query", text, error.to_string()));
         }
     };
-    // The response must include a job that was submitted a moment ago.
+    // Catch up with the leader, so that the response includes a job that was just submitted.
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }
@@ -115,7 +115,7 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
     JobPage { now: clock::wall().0, ..page }
 }
 
-/// A job without its tasks, as far as the caller may see it.
+/// Builds the view of a job without its tasks, limited to the fields that the caller may see.
 fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
     let may_read = caller.may_read(cluster, job.id.as_str());
     let request = job.spec.request.as_deref();
@@ -123,7 +123,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
     let metadata = job.spec.metadata.iter().filter(|_| may_read);
     let order = job.spec.slurm_order();
     let counts = cluster.task_counts(job);
-    // All tasks of a job that one command submitted have the same time limit.
+    // Use the first task's time limit: all tasks of one submission have the same limit.
     let limit = cluster.first_task(job.key).and_then(|task| cluster.task(task));
     let limit = limit.and_then(|task| task.constraints.max_wall_clock.as_limit_ms());
     JobView {
@@ -253,8 +253,8 @@ fn add_usage(view: &mut TaskView, engine: &Engine, account: AccountId, task: Tas
     }
 }
 
-/// Ranges of waiting tasks by their first numbers. Tasks arrive in the order of their names, `10` before `2`, and are merged at once, so
-/// that a million of them take the room of a few.
+/// Ranges of waiting tasks, keyed by first number. Tasks arrive sorted as text (`10` before `2`) and are merged immediately, so a million
+/// tasks need little memory.
 #[derive(Debug, Default)]
 struct Ranges(BTreeMap<u64, WaitingTasks>);
 
@@ -265,7 +265,7 @@ impl Ranges {
         let last = next.map_or(number, |next| next.last);
         match self.0.range_mut(..=number).next_back() {
             Some((_, range)) if range.last + 1 == number && range.why == why => range.last = last,
-            // `7` and `007` are two tasks with one number.
+            // A range may already contain the number: the tasks `7` and `007` have the same number.
             Some((_, range)) if range.last >= number => range.last = range.last.max(last),
             _ => {
                 self.0.insert(number, WaitingTasks { first: number, last, why });
@@ -310,7 +310,7 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
     }
 }
 
-/// Why a task failed, in a word.
+/// Classifies a task's failure.
 fn cause(failure: &FailureInfo) -> FailureCause {
     match failure.code.as_str() {
         "FailureExitCode" => FailureCause::ExitCode,
@@ -322,7 +322,7 @@ fn cause(failure: &FailureInfo) -> FailureCause {
     }
 }
 
-/// Why a task waits, in a word.
+/// Classifies a task's wait reason.
 fn word(why: &WaitReason) -> WaitCause {
     match why {
         WaitReason::Start(Obstacle::Awaits { .. }) | WaitReason::Dependency { .. } => WaitCause::Dependency,

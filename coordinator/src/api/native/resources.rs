@@ -84,7 +84,7 @@ pub(super) async fn propose(api: &BatchApi, account: AccountId, action: Action, 
     }
 }
 
-/// Answers with the body that would make this request for another job, or with `null` if the job asks only for slots.
+/// Returns the job's resource request as a body that can be sent for another job, or `null` if the job requests only slots.
 async fn asked(
     Caller { account, .. }: Caller,
     job: web::Path<String>,

@@ -32,7 +32,7 @@ async fn answer(
     }
 }
 
-/// Creates the container if it is missing, and signs for writing into it. `None` stands for the caller's default container.
+/// Creates the container if it is missing, and returns a write signature for it. `None` selects the caller's default container.
 pub(crate) async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) -> Result<StoreGrant, Error> {
     let (account, user) = (caller.account, caller.rights.user());
     let default = reserved::results_of(user.map(|user| user.id));
@@ -59,14 +59,14 @@ pub(crate) async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) 
         check_use(cluster, caller, &container)?;
         let record = cluster.account(account).ok_or(Code::InternalError)?;
         let key = record.keys.first().ok_or(Code::InternalError)?;
-        // A coordinator of an earlier release does not know the owner's access policy.
+        // Use the owner's access policy only from cluster version 11 on, because older coordinators do not know it.
         let owner = caller.person.as_ref().filter(|_| cluster.version() >= ClusterVersion::V11);
         let query = made::store_query((&record.name, key), &container, owner, (api.clock)());
         Ok(StoreGrant { container: container.clone(), query })
     })
 }
 
-/// Refuses a container that the caller may not change, and one that a person owns although its name is the account's.
+/// Refuses a container if the caller may not change it, or if a person owns it although its name is reserved for the account.
 pub(crate) fn check_use(cluster: &Cluster, caller: &Caller, name: &str) -> Result<(), Error> {
     let Ok(container) = cluster.blobs().container(caller.account, name) else { return Ok(()) };
     if caller.person.is_none() {

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
-    // Only a caller who may change the job gets a retry that is a part of it.
+    // `Read` is enough: a caller who may not change the job gets the retry as a separate job.
     config.page(For::May(Right::Read), Method::POST, "/lote/jobs/{job}/retry", post);
     config.page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/runs", runs);
 }

@@ -1,4 +1,4 @@
-//! `/lote/people`: lists the people, removes one who has left, and allows a removed name again. For operators.
+//! `/lote/people`: lets operators list users, remove a user who has left, and readmit a removed user.
 
 use super::refuse;
 use super::resources::propose;
@@ -40,7 +40,7 @@ async fn list(api: web::Data<BatchApi>) -> HttpResponse {
         });
         views.collect()
     });
-    // Each sum reads all containers, so each takes the lock separately.
+    // Take the lock once per person, because each person's total reads all containers.
     for person in &mut people {
         api.engine.read(|cluster| {
             for (account, _) in cluster.accounts() {
@@ -66,7 +66,7 @@ async fn remove(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpRespon
     }
 }
 
-/// The first command blocks the person's requests, so that no new work appears while the later commands end the existing work.
+/// Removes a person. First blocks their requests, so that no new work appears while later commands end their existing work.
 async fn shut_out(api: &BatchApi, name: &str) -> Result<Removal, Error> {
     let action = Action::PersonChange { name: name.to_owned(), change: PersonChange::Remove };
     api.engine.propose(keys::CLUSTER, action).await??;

@@ -37,7 +37,7 @@ pub(crate) async fn change(
     let (job, before, others) = api.engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, account, job)?).ok_or(Code::JobNotFound)?;
         let run = cluster.current_run(job);
-        // A resumed job can have several open runs. Releasing one that is not held would lift its dependencies.
+        // A resumed job can have several open runs. Release only held runs: releasing any other run would remove its dependencies.
         let is_meant = |other: &&JobRecord| match &change {
             _ if other.key == run.key || other.takes_tasks().is_err() => false,
             StartChange::Hold(tasks) => tasks.is_empty(),

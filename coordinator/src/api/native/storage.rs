@@ -20,7 +20,7 @@ use lote_shared::protocol::storage::{Pass, Request, Response, Status, Work};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// A coordinator that takes longer is shown as silent.
+/// Timeout for a coordinator's answer. A slower coordinator is shown as not answering.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Gives the handlers access to the stores of all coordinators.

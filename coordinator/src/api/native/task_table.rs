@@ -66,13 +66,13 @@ fn page(engine: &Engine, caller: &Caller, job: &str, after: Option<&str>) -> Res
             break;
         }
         let spec = engine.task_spec(caller.account, task.key)?.ok_or(Code::TaskNotFound)?;
-        // For a container task, the figures measure only the container runtime.
+        // Skip container tasks: their figures measure only the container runtime.
         if row.run_ms.is_some() && spec.container.is_none() {
             row.peak_mib = measured::peak_mib(engine, caller.account, task.key, task.attempt);
             row.awaits_usage = row.peak_mib.is_none() && measured::has_just_ended(&task);
         }
         row.is_redirected = spec.output_to().is_some();
-        // The display name holds only the start of a long input.
+        // Prefer the input in the environment variable, because the display name truncates a long input.
         let entry = spec.environment.into_iter().rfind(|setting| setting.name == ENTRY);
         row.input = spec.display_name.map(|name| entry.map_or(name, |entry| entry.value));
         row.command = spec.command_line;

@@ -114,7 +114,7 @@ struct GuestQuery {
     voucher: String,
 }
 
-/// The right to change a job is not enough to run a program as its person.
+/// Checks that the caller may run a program in the task. The right to change the job is not enough to run as the task's user.
 fn check_guest(
     api: &BatchApi,
     caller: &Caller,

@@ -20,9 +20,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Most lines in one response.
+/// Maximum number of lines in one response.
 const SHOWN_MAX: usize = 10_000;
-/// Most attempts to read a ledger page. A new page reaches the store a moment after it appears in the state.
+/// Maximum number of attempts to read a ledger page. A new page reaches the store a moment after it appears in the state.
 const PAGE_LOOKS: u32 = 200;
 const PAGE_PAUSE: Duration = Duration::from_millis(10);
 

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each list has a table of its filterable members and their operators ([`Field`]). Filters come from the network: length, depth and number
-//! of comparisons are bounded. A member that is absent equals nothing and differs from everything.
+//! of comparisons are bounded. For an absent member, `eq` is always false and `ne` is always true.
 
 use lote_shared::model::Timestamp;
 use std::cmp::Ordering;
@@ -17,17 +17,17 @@ const LENGTH_MAX: usize = 16 * 1024;
 const DEPTH_MAX: usize = 32;
 const COMPARISONS_MAX: usize = 512;
 
-/// Type of a filterable member.
+/// The type of a filterable property.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Ids and enums: compared without case.
+    /// Ids and enums, which are compared case-insensitively.
     Text,
     Number,
     Boolean,
     Time,
 }
 
-/// Which operators a member takes.
+/// The operators that a property supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operators {
     /// `eq`
@@ -42,7 +42,7 @@ pub enum Operators {
     Prefix,
 }
 
-/// A member that a list can be filtered by.
+/// A property by which a list can be filtered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Field {
     /// The path as filters write it, such as `executionInfo/exitCode`.
@@ -51,7 +51,7 @@ pub struct Field {
     pub operators: Operators,
 }
 
-/// A member's value, as an evaluator looks it up.
+/// The value of a record's property during filter evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value<'a> {
     Absent,
@@ -223,7 +223,7 @@ impl Filter {
         pinned(&self.0, path)
     }
 
-    /// The text of a filter that is nothing but `startswith(path, 'text')`.
+    /// Returns the prefix if the whole filter is `startswith(path, 'prefix')`.
     pub fn only_prefix(&self, path: &str) -> Option<&str> {
         match &self.0 {
             Expression::StartsWith(found, prefix) if *found == path => Some(prefix),
@@ -279,7 +279,7 @@ fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
     Ok(tokens)
 }
 
-/// `DateTime'…'` is one literal: a quoted text directly behind that word.
+/// Makes a token from a quoted string: a time literal if the string directly follows `DateTime`, otherwise a text literal.
 fn time_or_text(tokens: &mut Vec<(Token, usize)>, content: String, at: usize) -> Result<Token, Error> {
     const PREFIX: &str = "datetime";
     let is_time = matches!(tokens.last(), Some((Token::Word(word), start))

@@ -5,7 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// Longest position; anything longer was not made by us.
+/// Maximum length of a position. This service never produces a longer position.
 const POSITION_MAX: usize = 4_096;
 
 /// The characters that are percent-encoded in a query value.
@@ -13,7 +13,7 @@ const VALUE: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').
 /// In parameter names, `$` also stays unencoded.
 const NAME: AsciiSet = VALUE.remove(b'$');
 
-/// A position as a token: base64url survives being decoded and encoded again.
+/// Encodes a position as a base64url token, which survives clients that decode and re-encode the URL.
 pub fn token(position: &str) -> String {
     URL_SAFE_NO_PAD.encode(position)
 }
@@ -27,7 +27,7 @@ pub fn position(token: &str) -> Option<String> {
     String::from_utf8(bytes).ok().filter(|text| text.len() <= POSITION_MAX)
 }
 
-/// The link to the page behind `after`. `address` is scheme, host, port and raw path; `query` the request's pairs.
+/// Builds the link to the page that follows `after`. `address` is the scheme, host, port and raw path; `query` is the request's query.
 pub fn next_link(address: &str, query: &[(String, String)], after: &str) -> String {
     let mut link = address.to_owned();
     let kept = query.iter().filter(|(name, _)| !name.eq_ignore_ascii_case("$skiptoken"));

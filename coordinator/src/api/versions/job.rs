@@ -1,4 +1,4 @@
-//! A job from Slurm's commands as release 8974e15 shows it in the Batch interface, and so in `lote job list --output json`.
+//! Converts a Slurm job to the format that release 8974e15 shows in the Batch interface and in `lote job list --output json`.
 
 use crate::engine::Engine;
 use crate::state::JobRecord;

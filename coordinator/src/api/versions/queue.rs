@@ -1,4 +1,4 @@
-//! `/lote/queue` of 8974e15: the pages of `/lote/queue/jobs` in one answer.
+//! `/lote/queue` of release 8974e15: combines the pages of `/lote/queue/jobs` into one response.
 
 use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::api::native::{queue, refuse};
@@ -11,7 +11,7 @@ use lote_shared::model::JobState;
 use lote_shared::versions::slurm::metadata_item;
 use serde::{Deserialize, Serialize};
 
-/// `/lote/queue` has no pages, so its answer ends with the page that reaches one of these numbers.
+/// `/lote/queue` is not paginated, so its response is truncated after the page that reaches one of these limits.
 const JOBS_MAX: usize = 20_000;
 const TASKS_MAX: usize = 100_000;
 
@@ -24,7 +24,7 @@ pub fn service(config: &mut web::ServiceConfig) {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct QueueQuery {
-    /// Separated by commas, as are `ids`.
+    /// Comma-separated job numbers. `ids` is comma-separated too.
     numbers: String,
     ids: String,
     owner: Option<String>,
@@ -39,7 +39,7 @@ struct QueueQuery {
 struct Queue {
     now: u64,
     jobs: Vec<JobView>,
-    /// Jobs or tasks are missing; `/lote/queue/jobs` has all of them.
+    /// Whether the response is truncated. `/lote/queue/jobs` returns all jobs and tasks.
     is_cut: bool,
 }
 
@@ -78,7 +78,7 @@ async fn whole_queue(
             is_cut = true;
             break;
         }
-        // That release kept listing jobs after it had reached its task limit.
+        // Keep listing jobs after reaching the task limit, as release 8974e15 did.
         if tasks >= TASKS_MAX {
             (is_cut, after.task, query.tasks) = (true, None, TaskDetail::Open);
         }

@@ -121,7 +121,7 @@ fn signed_as(
 fn forms_of_other_clients() {
     let head =
         |method: &str, length: &str| format!("{method}\n\n\n{length}\n\n\n\n\n\n\n\n\nocp-date:{DATE}\n");
-    // A body-less DELETE signed with an empty length although `0` arrives, and the other way round.
+    // A DELETE without a body may be signed with an empty length but sent with `0`, or the reverse.
     let text = head("DELETE", "") + "/contosobatch/jobs/j\napi-version:1";
     assert_eq!(
         signed_as(&text, "contosobatch", "DELETE", "/jobs/j?api-version=1", &[("content-length", "0")]),
@@ -129,13 +129,13 @@ fn forms_of_other_clients() {
     );
     let text = head("DELETE", "0") + "/contosobatch/jobs/j\napi-version:1";
     assert_eq!(signed_as(&text, "contosobatch", "DELETE", "/jobs/j?api-version=1", &[]), Ok(()));
-    // Lower-cased names, sorted again.
+    // A client may lower-case the query names before sorting them.
     let text = head("GET", "") + "/contosobatch/jobs\napi-version:1\nstarttime:x\ntimeout:30";
     assert_eq!(
         signed_as(&text, "contosobatch", "GET", "/jobs?timeOut=30&startTime=x&api-version=1", &[]),
         Ok(())
     );
-    // Lower-cased account in the path line only.
+    // A client may lower-case the account name in the signed path only.
     let text = head("GET", "") + "/contosobatch/jobs\napi-version:1";
     assert_eq!(signed_as(&text, "ContosoBatch", "GET", "/jobs?api-version=1", &[]), Ok(()));
     // Empty values may be dropped or kept. Only the first value of a repeated name is signed.

@@ -84,9 +84,9 @@ pub enum Level {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Needs {
     pub level: Level,
-    /// Any one of these permission letters is enough. If empty, no letter is.
+    /// The signature needs any one of these permission letters. If the string is empty, no letter grants access.
     pub letters: &'static str,
-    /// `c` is enough too, if the blob does not exist yet.
+    /// Whether the create permission (`c`) is also enough, provided that the blob does not exist yet.
     pub create_if_new: bool,
     /// Only the account's key or an account SAS is accepted.
     pub account_only: bool,
@@ -125,7 +125,7 @@ impl Access {
         }
     }
 
-    /// Whether the caller may learn the tags of blobs. A search by tags (`f`) shows them as well as reading them (`t`).
+    /// Whether the caller may see blob tags. Both the permission to read tags (`t`) and the permission to search by tags (`f`) reveal them.
     pub fn sees_tags(&self) -> bool {
         match self {
             Access::Owner | Access::Container => true,

@@ -10,7 +10,7 @@ use lote_shared::model::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::net::IpAddr;
 
-/// Version that we sign with.
+/// The SAS version of the signatures that Lote creates.
 const VERSION: &str = "2021-12-02";
 
 /// The characters to percent-encode in a query value: all except letters, digits and `-._~`.
@@ -36,7 +36,7 @@ pub struct Grant {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
-    /// `srt` of an account signature.
+    /// An account SAS, with its resource types (`srt`).
     Account {
         resource_types: String,
     },
@@ -169,7 +169,8 @@ pub(super) fn verify(
     if matches!(scope, Scope::Account { .. }) && !fields.get("ss").contains('b') {
         return Err(Denied::Service);
     }
-    // An account SAS does not sign these either. Its holder must not turn a stored file into a web page with `rsct=text/html`.
+    // Ignore header overrides in an account SAS, which does not sign them. Otherwise its holder could serve a stored file as a web page
+    // with `rsct=text/html`.
     let signed = |name: &str| fields.owned(name).filter(|_| scope.is_of_service());
     let overrides = Overrides {
         cache_control: signed("rscc"),
@@ -312,7 +313,7 @@ pub struct ContainerSas<'a> {
     /// One of the account's keys, decoded.
     pub key: &'a [u8],
     pub container: &'a str,
-    /// Letters in the service's order: `racwdl`.
+    /// Permission letters, in Azure's order: `racwdl`.
     pub permissions: &'a str,
     pub expiry: Timestamp,
     /// `None` allows http and https.

@@ -1,4 +1,4 @@
-//! SharedKey as Blob clients sign it (`blob-wire.md` §3).
+//! Verifies the SharedKey signatures of Blob clients (`blob-wire.md` §3).
 //!
 //! Clients differ in two ways: how they sort `x-ms-` headers with unusual names, and whether `+` in a query means a space. The signature is
 //! compared with every form that a client may have used before the request is rejected.

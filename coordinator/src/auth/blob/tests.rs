@@ -249,7 +249,7 @@ fn account_signatures() {
     }
 }
 
-/// The signature is checked on decoded names, so the search for the token that may be revoked must decode them, too.
+/// The signature check decodes parameter names. The token lookup must decode them too, or it would miss a revoked token.
 #[test]
 fn the_token_of_a_delegation_key_is_found_however_its_name_is_encoded() {
     for name in ["skoid", "%73koid"] {
@@ -292,7 +292,7 @@ fn permission_table() {
     let kind = Err(Denied::ResourceType);
     let account = |types: &str| sas::Scope::Account { resource_types: types.to_owned() };
     let table = [
-        // Scope, letters, then: read, put, set, delete, list, create container, list containers.
+        // Columns: scope, permission letters, and the verdicts for read, put, set, delete, list, create container, list containers.
         (sas::Scope::Blob, "r", [&ok, &no, &no, &no, &no, &only, &only]),
         (sas::Scope::Blob, "c", [&no, &new, &no, &no, &no, &only, &only]),
         (sas::Scope::Blob, "w", [&no, &ok, &ok, &no, &no, &only, &only]),

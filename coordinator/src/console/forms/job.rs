@@ -81,7 +81,7 @@ pub fn read(typed: &mut Typed) -> NewJob {
             typed.read::<Numbers>("numbers");
             Many::Numbers(typed.get("numbers").to_owned())
         }
-        // `list_files` lists the container's files later.
+        // Only require the container's name here: `list_files` lists its files later.
         "files" => {
             typed.needed("from", "Which container?");
             Many::One
@@ -169,7 +169,7 @@ fn containers(ask: &PageRequest) -> Vec<String> {
     names.into_iter().filter(is_own).collect()
 }
 
-/// Completes a job with a task for each line or file: lists the files, and keeps the shell from reading names as commands.
+/// Completes a job that has one task per line or file: lists the files, and prevents the shell from running their names as commands.
 pub fn expand(ask: &PageRequest, typed: &mut Typed, job: &mut NewJob) {
     list_files(ask, typed, job);
     if let (Many::Lines(lines), [_, _, script]) = (&job.many, &job.words[..])
@@ -180,7 +180,7 @@ pub fn expand(ask: &PageRequest, typed: &mut Typed, job: &mut NewJob) {
     }
 }
 
-/// Gives a job a task for each file of a container, if that was chosen.
+/// Adds one task per file of a container, if the user chose that option.
 fn list_files(ask: &PageRequest, typed: &mut Typed, job: &mut NewJob) {
     if typed.get("many") != "files" || typed.get("from").is_empty() {
         return;
@@ -271,7 +271,7 @@ pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
     }
 }
 
-/// Where each task stores its results, in a container that is made if it is missing.
+/// Returns the destination of the tasks' results, and creates its container if needed.
 async fn stores(ask: &PageRequest, typed: &mut Typed, job: &NewJob) -> Option<Store> {
     let (patterns, container) = &job.stores;
     if patterns.is_empty() {

@@ -66,7 +66,7 @@ impl NotCopyable {
 
 /// Returns the form values for a copy of job `id`. The copy's id is left empty, because the existing job already uses it.
 pub async fn like(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCopyable>, Error> {
-    // The command comes from the state below, where no route checks the right.
+    // Check the right here: the code below reads the command directly from the state, without a route's access check.
     ask.check(Right::Read, id.as_str())?;
     let mut spec = ask.perform(Operation::JobGet, &[id.as_str()], &Value::Null).await?;
     let found = ask.console.api.engine.read(|cluster| {
@@ -108,7 +108,8 @@ pub async fn like(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCop
     Ok(described(&spec, all, many, request).map(|job| with_process(job, first.and_then(|task| task.process))))
 }
 
-/// A task that runs as its submitter has the job's variables. A browser cannot prove a Unix user, so the copy names none.
+/// Removes the task's Unix user, whose identity a browser cannot prove. Such a task also holds the job's variables, so moves them back to
+/// the job.
 fn remove_person(job: &mut Value, task: &mut Value) {
     let all = task["environmentSettings"].as_array().cloned().unwrap_or_default();
     let (own, common): (Vec<_>, Vec<_>) =

@@ -1,9 +1,9 @@
-//! Forms that make jobs, pools and schedules. Each has an address, works without the page's script, and shows the command that it stands for.
+//! Forms that create jobs, pools and schedules. Each form has a URL, works without JavaScript, and shows the equivalent CLI command.
 //!
 //! ```text
-//! GET  ─► the form, empty or filled from what is there
-//! POST ─► read ─► wrong: the form with what was typed, and what is wrong beside it
-//!             └─► good: made, as by the command; on to its page
+//! GET  ─► the form, empty or prefilled from an existing object
+//! POST ─► read ─► invalid: the form again, with the input and its errors
+//!             └─► valid: create the object as the CLI would, and redirect to its page
 //! ```
 
 mod job;

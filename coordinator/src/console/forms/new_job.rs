@@ -1,4 +1,4 @@
-//! A job as people describe it: in a form, or by `lote job submit`. Pure.
+//! The description of a new job, as entered in a form or passed to `lote job submit`. This module does no I/O.
 
 use crate::api::made;
 use lote_api::submission::{Store, Submission, Tasks};
@@ -39,12 +39,12 @@ pub struct NewJob {
     pub variables: Vec<(String, String)>,
     /// The input files, in the syntax of [`made::input`].
     pub inputs: Vec<String>,
-    /// Patterns of files that are stored, and the container; empty for the user's default.
+    /// The patterns of the output files to store, and the target container. An empty container name means the user's default.
     pub stores: (Vec<String>, String),
 }
 
 impl NewJob {
-    /// The options that commands for jobs have in common.
+    /// Returns the CLI options that the job commands share.
     pub fn options(&self) -> Vec<String> {
         let Demand { resources, memory_growth, limits, .. } = &self.request;
         let number = |number: i64, usual: i64| (number != usual).then(|| number.to_string());
@@ -86,7 +86,7 @@ impl NewJob {
         }
         let mut words = ["lote", "job", "submit"].map(str::to_owned).to_vec();
         let options = self.options();
-        // The pool comes first.
+        // Put the pool option first on the command line.
         let (pool, others) = options.split_at(2);
         words.extend(pool.iter().chain(&own).chain(others).cloned());
         words.push("--".to_owned());
@@ -98,7 +98,7 @@ impl NewJob {
         shell::pasted(&words)
     }
 
-    /// The job with the id `id`. An error says what is wrong with the numbers.
+    /// Builds the submission of this job under `id`. Returns an error message if the task numbers are invalid.
     pub fn submission(&self, id: &str, store: Option<Store>) -> Result<Submission, String> {
         let tasks = match &self.many {
             Many::One => Tasks::One,

@@ -67,7 +67,7 @@ fn start(typed: &Typed) -> String {
 }
 
 pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>, Error> {
-    // Building the command validates the input.
+    // Build the command only to validate the input.
     command(typed);
     if !typed.is_good() {
         return Ok(None);

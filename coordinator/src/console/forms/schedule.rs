@@ -82,7 +82,7 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
     if !typed.is_good() {
         return Ok(None);
     }
-    // Only the numbers of several tasks can be wrong, and a schedule's job has one task.
+    // `submission` cannot fail here: it only rejects invalid task numbers, and a schedule's job has a single task.
     let specification = for_schedule(&job.submission("", None).unwrap_or_default());
     let body = json!({ "id": id, "schedule": times, "jobSpecification": specification });
     ask.perform(Operation::ScheduleAdd, &[], &body).await?;

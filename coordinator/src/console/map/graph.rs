@@ -55,7 +55,7 @@ fn seen(cluster: &Cluster, task: &TaskRecord) -> Seen {
     (task.id.clone(), Kind::of(task), cluster.task_ties(task).cloned())
 }
 
-/// The steps of a job; `None`: there are too many to draw.
+/// Returns the steps of a job, or `None` if there are too many to draw.
 async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>> {
     let mut walk = Walk::of(console, job);
     let single = walk.left() <= SINGLE;
@@ -119,7 +119,7 @@ fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
                 }
             }
         }
-        // If no step is ready, the remaining steps are blocked by a cycle.
+        // If no step is ready, the remaining steps are blocked by a cycle. Break the cycle at the first unplaced step.
         let Some(first) = all.find(|at| !is_placed[*at]) else { break };
         ready.push_back(first);
     }

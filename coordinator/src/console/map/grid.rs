@@ -1,5 +1,5 @@
-//! Encodes the data of a job's task grid: a line of states and a line of ids, both in the order of adding. Neighbours that are
-//! the same, or whose ids count up, are written as one, so a million tasks take some kilobytes.
+//! Encodes the data of a job's task grid: a line of states and a line of ids, both in creation order. Repeated states and consecutive ids
+//! are run-length encoded, so a million tasks take a few kilobytes.
 
 use super::super::Console;
 use super::super::words::Kind;

@@ -23,7 +23,7 @@ const EVERY: Duration = Duration::from_secs(10);
 const WITHIN: Duration = Duration::from_millis(50);
 const KEPT_MAX: usize = 10_000;
 
-/// If tasks of several kinds share a part of the strip, the kind that is last here gives the colour.
+/// Task states from least to most important. A segment with several tasks gets the colour of their most important state.
 const ORDER: [Kind; 5] = [Kind::Done, Kind::Waiting, Kind::Cancelled, Kind::Running, Kind::Failed];
 
 /// A strip without its text description.
@@ -31,7 +31,7 @@ const ORDER: [Kind; 5] = [Kind::Done, Kind::Waiting, Kind::Cancelled, Kind::Runn
 struct Drawn {
     width: usize,
     are_apart: bool,
-    /// A path for each kind of task, in the order of [`ORDER`].
+    /// An SVG path for each kind of task, in the order of [`ORDER`].
     paths: [String; ORDER.len()],
 }
 
@@ -134,7 +134,7 @@ pub async fn prepare(console: &Console, jobs: &[JobKey]) {
     let _ = tokio::time::timeout(WITHIN, making).await;
 }
 
-/// The latest strip of a job; an empty one until the first is made.
+/// Renders the job's cached strip, or an empty strip if the first drawing is not ready yet.
 pub fn strip(console: &Console, job: &JobRecord, sense: Sense) -> Markup {
     let drawn = console.strips.0.lock().get(&job.key).and_then(|strip| strip.drawn.clone());
     let drawn = drawn.unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Results of a job, up to a hundred tasks at a time: pictures as a sheet with gaps for tasks that have none, and a list of other files.
+//! Shows a job's results, up to a hundred tasks per page: a gallery of pictures with placeholders for missing pictures, and a list of the
+//! other files.
 
 use super::look::is_picture;
 use super::{Finder, Made, ResultLocation, Shared, Span, TaskResults, stored};
@@ -71,7 +72,7 @@ struct CachedResults {
     outcome: Arc<Outcome>,
 }
 
-/// Results of tasks that have ended, each with the time at which it is looked up again: open pages need them twice a second.
+/// Caches the results of ended tasks, because open pages need them twice a second. Each entry records when to refresh it.
 #[derive(Default)]
 pub struct ResultsCache(Mutex<BTreeMap<(TaskKey, Attempt), CachedResults>>);
 
@@ -94,7 +95,7 @@ impl Seen {
     }
 }
 
-/// A page's start: at or after a task, with the number of preceding tasks.
+/// The start of a page: the task at or after which the page begins, and the number of preceding tasks.
 #[derive(Clone, Copy)]
 struct Begin {
     task: TaskKey,
@@ -112,7 +113,7 @@ impl Begin {
     }
 }
 
-/// Tasks in the order of adding, and where the next page begins.
+/// Returns a page of tasks in creation order, and the start of the next page.
 async fn tasks(ask: &PageRequest, job: JobKey, begin: Begin) -> (Vec<Seen>, Option<Begin>) {
     let (mut from, mut found) = (begin.task, Vec::new());
     let looking = ask.console.api.engine.by_turns(|cluster, turn| {
@@ -157,7 +158,7 @@ async fn outcome(ask: &PageRequest, finder: &Finder<'_>, task: &Seen) -> Option<
     Some(outcome)
 }
 
-/// The page that shows one of the files.
+/// Returns the URL of the page that shows a result file.
 fn page_of(made: &Made) -> String {
     match &made.place {
         ResultLocation::Task { job, task } => {

@@ -44,7 +44,7 @@ pub struct Agreed {
     without: Option<usize>,
 }
 
-/// Lists the files that go into a zip by their names in it, and the tasks that are left out.
+/// The contents of a zip: the files with their names in the archive, and the tasks that are left out.
 #[derive(Default)]
 struct Plan {
     files: BTreeMap<String, Made>,
@@ -143,7 +143,7 @@ pub async fn of_job(ask: PageRequest, job: web::Path<String>, agreed: web::Query
     rt::spawn(async move {
         if let Err(error) = write(&ask, plan.files, &sender).await {
             tracing::warn!(job = %job.id, %error, "could not finish the zip of a job's files; the download fails");
-            // The connection closes before the zip's end, so the browser shows that the download failed.
+            // Abort the response, so that the browser reports a failed download.
             let _ = sender.send(Err(error::ErrorInternalServerError(error))).await;
         }
     });

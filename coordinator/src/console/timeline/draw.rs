@@ -21,7 +21,7 @@ pub const SPANS: [(u64, &str); 5] = [
     (24 * HOUR_MS, "24 h"),
     (192 * HOUR_MS, "8 days"),
 ];
-/// The position of the present, and the distance between two ticks, in percent.
+/// The horizontal position of the current time, and the distance between two ticks, in percent.
 const NOW: f64 = 20.0;
 /// A row has a band for each of these resources. Arrays of amounts have this order, and count thousandths.
 const BANDS: [&str; 2] = ["core", "GPU"];
@@ -58,7 +58,7 @@ pub struct Bar {
 
 pub struct Reserved {
     pub holder: Holder,
-    /// `None` if the planner knows no start.
+    /// `None` if the planner has no start time.
     pub bar: Option<Bar>,
 }
 
@@ -97,7 +97,7 @@ pub struct Scale {
 }
 
 impl Scale {
-    /// Takes the span named `wanted`, or else the shortest that shows every reservation and the ends of half of the tasks.
+    /// Chooses the time span named `wanted`, or else the shortest span that shows every reservation and the ends of half of the tasks.
     pub fn new(now: Timestamp, wanted: &str, rows: &[Row]) -> Scale {
         let mut ends: Vec<u64> = rows.iter().flat_map(Row::bars).map(|bar| bar.until.since_ms(now)).collect();
         ends.sort_unstable();
@@ -125,7 +125,7 @@ pub fn rows(rows: &[Row], scale: Scale) -> Markup {
     let mut owners: Vec<Who> = cores.keys().filter(|who| **who != Who::Others).cloned().collect();
     owners.sort_by_key(|who| Reverse(cores[who]));
     owners.truncate(COLORS);
-    // Colours go by name, so that they do not change when one user overtakes another.
+    // Assign colours in name order, so that a user's colour stays the same when the usage ranking changes.
     owners.sort();
     let painter = Painter { scale, owners };
     let others = (cores.len() > painter.owners.len()).then_some(&Who::Others);
@@ -202,7 +202,7 @@ impl Painter {
     fn band(&self, row: &Row, band: usize) -> Markup {
         let (has, used) = (row.has[band], row.bars().map(|bar| bar.amounts[band]).sum::<u64>());
         let height = (has as f64 / 1_000.0).clamp(2.0, 4.0) * UNIT;
-        // Pools of Azure's sizes can hold more than the machine has.
+        // Scale by the larger of capacity and use: pools with Azure's VM sizes can overcommit a machine.
         let pixels = |bar: &Bar| bar.amounts[band] as f64 * height / has.max(used) as f64;
         let (mut top, mut shapes) = (0.0, Vec::new());
         for block in self.blocks(row, band) {
@@ -237,7 +237,7 @@ impl Painter {
             .collect();
         let height: f64 = steps.iter().map(|step| step.height).sum();
         let (path, label_from) = (outline(&steps), scale.x(longest.from).max(NOW));
-        // Whole minutes keep the section unchanged between most live updates.
+        // Round up to whole minutes, so that most live updates need not resend the section.
         let left = duration(longest.until.since_ms(scale.now).div_ceil(MINUTE_MS).saturating_mul(MINUTE_MS));
         html! {
             a.(self.color(&block.holder.who())).estimate[longest.is_estimate].reserved[block.is_reserved] href=[block.holder.page()] {

@@ -1,4 +1,4 @@
-//! Renders each user's usage over time as a stacked area chart and as tables. Pure.
+//! Renders each user's usage over time as a stacked area chart and as tables. Does no I/O.
 
 use super::super::words::{count, moment};
 use lote_shared::model::Timestamp;
@@ -9,7 +9,7 @@ use std::fmt::Write;
 
 /// The number of users who get a colour of their own.
 pub const COLORS: usize = 7;
-/// Height of the drawing; it is as wide as it has columns.
+/// Height of the drawing. Its width equals the number of columns.
 const HEIGHT: u64 = 1_000;
 
 /// The resource that a chart shows.

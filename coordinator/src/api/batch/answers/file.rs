@@ -15,7 +15,7 @@ pub fn write(object: &mut Object, url: &str, name: &str, properties: &Properties
     }
     object.object("properties", |object| {
         object.time("lastModified", properties.modified);
-        // A 64-bit count, which this interface writes as text.
+        // The Batch API encodes 64-bit integers as strings.
         object.text("contentLength", &properties.length.to_string());
         object.text("contentType", CONTENT_TYPE);
         object.text("fileMode", &mode_text(properties.mode));

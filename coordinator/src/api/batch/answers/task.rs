@@ -68,7 +68,7 @@ pub fn write(object: &mut Object, base: &str, whole: &TaskWithSpec) {
         execution_info(object, record, whole.task.container.as_deref());
     });
     object.object("nodeInfo", |object| {
-        // A task that waits to run again has left its previous node.
+        // Omit the node if the task waits to run again: the task has left its previous node.
         if let Some(place) = whole.task.place.as_ref().filter(|_| record.state() != TaskState::Active) {
             let directory = task_directory(&whole.task.job, &record.id);
             node_info(object, base, place, &directory);

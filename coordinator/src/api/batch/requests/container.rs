@@ -10,7 +10,7 @@ const MOUNTS: &str = "containerHostBatchBindMounts";
 const FILES: [&str; 7] =
     ["containers-storage", "dir", "docker-archive", "docker-daemon", "oci", "oci-archive", "sif"];
 
-/// `containerSettings`, if the task has some.
+/// Parses the task's `containerSettings`, if present.
 pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
     let Some(mut settings) = task.object("containerSettings") else { return Ok(None) };
     let registries = settings.object("registry").map(registry).transpose()?;

@@ -52,7 +52,7 @@ fn json(bytes: &[u8]) -> Result<Value, Error> {
     })
 }
 
-/// The members of one object that passed the schema walk: types are as the tables say, nulls are gone.
+/// The properties of a JSON object that passed schema validation: their types are correct, and nulls are removed.
 #[derive(Debug)]
 pub struct Members {
     members: Map<String, Value>,
@@ -102,7 +102,7 @@ impl Members {
         self.members.remove(name)?.as_i64()
     }
 
-    /// An integer within bounds, both included.
+    /// Reads an integer in the range `least..=most`.
     pub fn within(&mut self, name: &str, least: i64, most: i64) -> Result<Option<i64>, Error> {
         let Some(number) = self.integer(name) else { return Ok(None) };
         if (least..=most).contains(&number) {
@@ -152,7 +152,7 @@ impl Members {
         texts.collect()
     }
 
-    /// Forgets members that mean nothing in this request.
+    /// Discards properties that have no effect in this request.
     pub fn ignore(&mut self, names: &[&str]) {
         names.iter().for_each(|name| drop(self.members.remove(*name)));
     }
@@ -173,7 +173,7 @@ impl Members {
         Ok(())
     }
 
-    /// The members of these names, without secrets.
+    /// Collects the named properties as raw JSON, without secrets.
     pub fn others(&mut self, names: &[&str]) -> Others {
         let mut kept = Map::new();
         for name in names {
@@ -209,7 +209,7 @@ impl Members {
         Value::Object(self.members)
     }
 
-    /// Puts a member back that was taken out and looked at.
+    /// Reinserts a property that was removed for inspection.
     pub fn put_back(&mut self, name: &str, object: Members) {
         self.members.insert(name.to_owned(), Value::Object(object.members));
     }

@@ -243,7 +243,7 @@ fn registries(pool: &mut Members) -> Result<Vec<Registry>, Error> {
     registries.unwrap_or_default().into_iter().map(registry).collect()
 }
 
-/// Whether a Linux host can serve the image. Images that only a cloud account has are refused.
+/// Whether a Linux host can stand in for the VM image. Refuses images that exist only in a cloud account.
 fn check_image(pool: &mut Members) -> Result<bool, Error> {
     const NAME: &str = "virtualMachineConfiguration";
     let mut machine = pool.object(NAME).ok_or_else(|| Error::missing(NAME))?;

@@ -8,7 +8,7 @@ const REGISTRIES: &str = "virtualMachineConfiguration/containerConfiguration/con
 const ITEMS_MAX: usize = 100;
 
 /// Inserts placeholders for the secrets that the schema requires in the pool at the JSON pointer `pool`. Secrets of users and mounts are
-/// never used or stored. Registry passwords are, so set `registries_too` only if the request cannot change them.
+/// never used or stored. Registry passwords are stored, so set `registries_too` only if the request cannot change them.
 pub fn fill<'a>(bytes: &'a [u8], pool: &str, registries_too: bool) -> Cow<'a, [u8]> {
     let parsed = serde_json::from_slice::<Value>(super::without_mark(bytes)).ok();
     let Some(mut body) = parsed.filter(|body| body.pointer(pool).is_some()) else { return bytes.into() };

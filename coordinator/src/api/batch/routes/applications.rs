@@ -1,4 +1,4 @@
-//! Applications as the data plane shows them (`files-and-storage.md` §8.1); `/lote/applications` changes them.
+//! Read-only Batch routes for applications (`files-and-storage.md` §8.1). Changes go through `/lote/applications`.
 
 use super::{collect, element, page_answer};
 use crate::api::batch::call::Call;

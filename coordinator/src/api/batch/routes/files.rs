@@ -25,22 +25,22 @@ const HEADER: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_')
 #[derive(Debug)]
 pub struct FileLocation {
     node: NodeKey,
-    /// Below the node's root; empty = the root itself.
+    /// The directory, relative to the node's root; empty for the root itself.
     directory: String,
     /// URL of the file operations of this task or node.
     url: String,
     /// Whether the retention time of the task has passed.
     retention_over: bool,
-    /// The file's path as the client gave it, slashes only; empty for lists.
+    /// The file path that the client requested; empty for list requests.
     path: String,
 }
 
-/// Files of a task, in the directory of its latest attempt.
+/// Locates a task's files: the directory of its latest attempt.
 pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
     let look = |cluster: &Cluster| lookup::task(cluster, call.account, call.parameter(0), call.parameter(1));
     let task = call.read(look).await??;
     let is_completed = matches!(task.record.place, TaskPlace::Completed { .. });
-    // If a task was terminated right after it started, its start may never have been reported.
+    // Fall back to the last assigned node: a task that was terminated right after starting may never have reported its start.
     let last_node = task.record.last_node.filter(|_| is_completed);
     let node =
         task.place.as_ref().and_then(|place| place.key).or(last_node).ok_or(Code::TaskFilesUnavailable)?;
@@ -57,7 +57,7 @@ pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
     })
 }
 
-/// Files of a node, from its root.
+/// Locates a node's files: its root directory.
 pub async fn of_node(call: &Call<'_>) -> Result<FileLocation, Error> {
     let look = |cluster: &Cluster| {
         let (pool, node) = lookup::node_record(cluster, call.account, call.parameter(0), call.parameter(1))?;
@@ -105,7 +105,7 @@ impl FileLocation {
         found.map_err(|error| self.refuse(error))
     }
 
-    /// A path below the node's root.
+    /// Converts `path` into a path relative to the node's root.
     fn below(&self, path: &str) -> String {
         match (self.directory.is_empty(), path.is_empty()) {
             (true, _) => path.to_owned(),
@@ -143,12 +143,12 @@ impl FileLocation {
         }
     }
 
-    /// Headers that describe a file.
+    /// Adds the response headers that describe a file.
     fn describe(&self, answer: Answer, properties: &Properties) -> Answer {
         let encoded = utf8_percent_encode(&self.url_of(&self.path), &HEADER).to_string();
         answer
             .header("last-modified", properties.modified.to_http_date())
-            // Linux does not report a creation time, but .NET clients fail without this header.
+            // Send the modification time: Linux does not report a creation time, but .NET clients fail without this header.
             .header("ocp-creation-time", properties.modified.to_http_date())
             .header("etag", format!("0x{:X}{:X}", properties.modified.0, properties.length))
             .header("ocp-batch-file-isdirectory", if properties.directory { "True" } else { "False" })
@@ -165,7 +165,7 @@ enum Range {
     Last(u64),
 }
 
-/// Reads `ocp-range: bytes=a-b`; both ends are included there.
+/// Parses the header `ocp-range: bytes=a-b`, whose bounds are inclusive.
 fn range(call: &Call) -> Result<Option<Range>, Error> {
     let Some(text) = call.headers.get("ocp-range").and_then(|value| value.to_str().ok()) else {
         return Ok(None);
@@ -224,7 +224,7 @@ pub async fn get(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error>
     Ok(place.describe(Answer { status: 200, headers: Vec::new(), body }, &content.properties))
 }
 
-/// The headers alone, with the file's real length.
+/// Responds with only the file's headers, including its real length.
 pub async fn properties(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error> {
     let properties = place.ask(async |path| call.api.files.stat(place.node, &path).await).await?;
     check_dates(call, &properties)?;
@@ -255,7 +255,7 @@ pub async fn list(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error
         }
     };
     if !stays_inside(&prefix) {
-        // No file that this request may list has such a prefix.
+        // Return an empty list: no file that this request may list has such a prefix.
         return Ok(list_answer(call, "files", &[], None));
     }
     let (narrowed, prefix) = match prefix.rsplit_once('/') {
@@ -271,7 +271,7 @@ pub async fn list(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error
     };
     let (entries, more) = match call.api.files.list(place.node, listing).await {
         Ok(found) => found,
-        // A prefix that names a directory which is not there selects nothing.
+        // Return an empty list if the prefix names a missing directory.
         Err(FileError::NotFound) if !narrowed.is_empty() => (Vec::new(), false),
         Err(error) => return Err(place.refuse(error)),
     };

@@ -15,7 +15,7 @@ async fn node(call: &Call<'_>) -> Result<NodeView, Error> {
     call.read(look).await?
 }
 
-/// A node that people may log in to, and the port of its SSH server.
+/// Returns a node that allows logins, and the port of its SSH server.
 async fn open_node(call: &Call<'_>) -> Result<(NodeView, u16), Error> {
     let node = node(call).await?;
     let closed = || {

@@ -48,7 +48,8 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     Ok(element(call, "nodes/@Element", |object| write(object, call, &node)))
 }
 
-/// Writes a node. People get neither the pool's start task, which can contain keys, nor the failures of tasks that they may not read.
+/// Writes a node. For a personal token, omits the pool's start task, which can contain keys, and the failures of tasks that the user may
+/// not read.
 fn write(object: &mut Object, call: &Call, node: &NodeView) {
     if call.needs(Right::Operate).is_ok() {
         return answers::write(object, &call.base, node);
@@ -123,7 +124,7 @@ async fn asked(call: &Call<'_>) -> Result<Vec<Value>, Error> {
         call.read(look).await??.pool_spec.others.get("virtualMachineConfiguration").unwrap_or_default();
     let extensions = machine["extensions"].as_array().cloned().unwrap_or_default();
     if !extensions.is_empty() {
-        // Their settings can contain keys.
+        // Require the `Operate` right, because extension settings can contain keys.
         call.needs(Right::Operate)?;
     }
     let shown = |extension: Value| {

@@ -71,7 +71,8 @@ fn shown(call: &Call) -> Option<Select> {
     }
 }
 
-/// Writes a pool. People see only Lote's own metadata and the image of the VM configuration, because the rest can contain keys.
+/// Writes a pool. Users with personal tokens see only Lote's own metadata and the image of the VM configuration, because the rest can
+/// contain keys.
 fn write(object: &mut Object, call: &Call, pool: &PoolView) {
     const MACHINE: &str = "virtualMachineConfiguration";
     let closed = call.needs(Right::Operate).is_err().then(|| {

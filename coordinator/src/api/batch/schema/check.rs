@@ -5,7 +5,7 @@ use super::{Presence, Schema, Type};
 use lote_shared::model::{Span, Timestamp};
 use serde_json::Value;
 
-/// Complaints about `value` as an answer of the given model; `all` = nothing was trimmed by `$select`.
+/// Lists the schema violations of `value` as a response of type `model`. `all` means that `$select` removed no property.
 pub fn complaints(schema: &Schema, model: &str, value: &Value, all: bool) -> Vec<String> {
     let mut found = Vec::new();
     check_model(schema, model, value, model, all, &mut found);

@@ -48,7 +48,7 @@ async fn a_pool_is_read_back_as_the_model_says() {
     assert_eq!(pool["startTask"]["userIdentity"]["autoUser"]["scope"], "pool");
     assert_eq!(pool["startTask"]["waitForSuccess"], true);
     assert!(pool.get("resizeErrors").is_none() && pool.get("stats").is_none());
-    // The same pool through an old version.
+    // Read the same pool with an old API version.
     let old = server
         .send_signed("GET", "/pools/P-1?api-version=2020-03-01.11.0", b"", &[])
         .await

@@ -1,4 +1,4 @@
-//! A server in the test's own process, and a client that signs.
+//! An in-process test server, and a client that signs its requests.
 
 use crate::api::batch::files::{Content, Listing, Logs, NodeFiles};
 use crate::api::batch::schema::{check, schema};
@@ -58,7 +58,7 @@ impl Store for Rows {
     }
 }
 
-/// Files by node and path from its root; a path that ends in `/` is a directory.
+/// Fake files, keyed by node and by path relative to the node's root. A path that ends in `/` is a directory.
 #[derive(Debug, Default)]
 pub struct FakeFiles(pub RwLock<BTreeMap<(NodeKey, String), Vec<u8>>>);
 
@@ -165,7 +165,7 @@ impl Answer {
         self.headers.get(name).map_or("", String::as_str)
     }
 
-    /// Checks the status; errors are shown whole.
+    /// Asserts the status, and prints the whole error on a mismatch.
     #[track_caller]
     pub fn expect(self, status: u16) -> Answer {
         assert_eq!(self.status, status, "{self:?}");
@@ -223,14 +223,14 @@ impl Server {
         Server { engine, files, api }
     }
 
-    /// Sends a request whose signature is that of account `lote`.
+    /// Sends a request signed with the key of account `lote`.
     pub async fn send(&self, method: &str, target: &str, body: &[u8], headers: &[(&str, &str)]) -> Answer {
         let glue = if target.contains('?') { '&' } else { '?' };
         let target = format!("{target}{glue}api-version={VERSION}");
         self.send_signed(method, &target, body, headers).await
     }
 
-    /// The headers of a signed request, its signature among them.
+    /// Returns the headers of a signed request, including the signature.
     pub fn signed_headers(method: &str, target: &str, more: &[(&str, &str)]) -> Vec<(String, String)> {
         let date = NOW.to_http_date();
         let mut all = vec![("host", "batch.test:1"), ("ocp-date", date.as_str())];

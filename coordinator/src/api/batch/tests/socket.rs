@@ -54,7 +54,7 @@ async fn head_carries_the_real_length_and_no_body() {
     assert!(answer.starts_with("HTTP/1.1 404") && answer.ends_with("\r\n\r\n"), "{answer}");
 }
 
-/// The client must see 413 and halve its batch, not a broken connection.
+/// The client must get a 413 instead of a broken connection, so that it can halve its batch.
 #[actix_rt::test]
 async fn a_body_that_is_too_large_is_taken_off_the_connection() {
     let (server, _) = with_files();

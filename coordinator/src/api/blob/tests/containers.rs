@@ -2,7 +2,7 @@
 
 use super::rig::Rig;
 
-/// Method, target, headers.
+/// A test request: method, target and headers.
 type Case<'a> = (&'a str, &'a str, &'a [(&'a str, &'a str)]);
 
 #[actix_rt::test]
@@ -108,7 +108,7 @@ async fn listing_blobs() {
     assert_eq!(inside.texts("Name"), ["dir/1", "dir/2", "dir/sub/"]);
     let late = rig.get(&format!("{list}&startFrom=dir%2F2")).await;
     assert_eq!(late.texts("Name"), all.texts("Name")[2..]);
-    // Page by page, also across a folded prefix; azcopy asks for pages of one.
+    // Paging must give the same list, even when a delimiter groups names. azcopy requests one entry per page.
     for query in ["", "&delimiter=/", "&prefix=dir", "&startFrom=dir%2F2"] {
         let whole = rig.get(&format!("{list}{query}")).await;
         let mut found = Vec::new();

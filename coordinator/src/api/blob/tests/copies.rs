@@ -86,7 +86,7 @@ async fn blocks_and_whole_blobs_from_ranges_and_sources() {
     let bare = [block_blob, ("x-ms-copy-source-blob-properties", "false")];
     copy(&rig, "/acct/cont/put", &source, &bare).await;
     assert_eq!(rig.get("/acct/cont/put").await.header("content-type"), "application/octet-stream");
-    // Appended from a URL.
+    // Append a block from a URL.
     rig.send("PUT", "/acct/cont/log", &[("x-ms-blob-type", "AppendBlob")], b"").await;
     let part = [("x-ms-source-range", "bytes=0-9")];
     assert_eq!(copy(&rig, "/acct/cont/log?comp=appendblock", &source, &part).await.status, 201);

@@ -1,4 +1,4 @@
-//! The interface end to end, in process: a real chunk store, the real records, requests signed anew.
+//! End-to-end tests of the Blob interface in one process, with a real chunk store, real records and signed requests.
 
 mod appends;
 mod batches;

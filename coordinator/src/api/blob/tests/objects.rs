@@ -44,7 +44,7 @@ async fn put_get_head_delete() {
         }
         assert_eq!(head.header("x-ms-access-tier"), "Hot");
     }
-    // There never are snapshots; the blob itself stays.
+    // Deleting only the snapshots leaves the blob intact. Lote has no snapshots.
     let only = [("x-ms-delete-snapshots", "only")];
     assert_eq!(rig.send("DELETE", "/acct/cont/b", &only, b"").await.status, 202);
     assert_eq!(rig.send("DELETE", "/acct/cont/none", &only, b"").await.outcome(), (404, "BlobNotFound"));
@@ -161,7 +161,7 @@ async fn conditions() {
     // The body does not match its MD5, but the condition fails before the body is read.
     let unread = [("if-none-match", "*"), ("content-md5", "AAAAAAAAAAAAAAAAAAAAAA==")];
     assert_eq!(rig.put("/acct/cont/b", &unread, b"2").await.outcome(), (409, "BlobAlreadyExists"));
-    // The blob has changed: its old ETag is no good, and it keeps its creation time.
+    // After an overwrite, the old ETag no longer matches, but the creation time is unchanged.
     let stale = rig.send("GET", "/acct/cont/b", &[("if-match", etag)], b"").await;
     assert_eq!(stale.status, 412);
     let now = rig.get("/acct/cont/b").await;
@@ -196,7 +196,7 @@ async fn metadata_and_headers_are_replaced() {
     rig.create("cont").await;
     let first = rig.put("/acct/cont/b", &[("x-ms-meta-a", "1"), ("content-encoding", "gzip")], b"1").await;
     let target = "/acct/cont/b?comp=metadata";
-    // One such value would make the list of its container unreadable.
+    // Refuse a value that XML cannot hold: it would make the container's listing unreadable.
     let impossible = rig.send("PUT", target, &[("x-ms-meta-a", "x\u{FFFF}")], b"").await;
     assert_eq!(impossible.outcome(), (400, "InvalidMetadata"));
     let changed = rig.send("PUT", target, &[("x-ms-meta-b", "2")], b"").await;
@@ -278,7 +278,7 @@ fn list(items: &[(&str, usize)]) -> String {
 async fn blocks() {
     let rig = Rig::new();
     rig.create("cont").await;
-    // Large enough to be composed of the blocks' chunks, with odd lengths.
+    // Use blocks of odd lengths that are large enough for the blob to reuse their chunks.
     let parts = [bytes(3 << 20), bytes(1_500_001), bytes(7), bytes(2 << 20)];
     for (n, part) in parts.iter().enumerate() {
         stage(&rig, "b", n, part).await;
@@ -385,12 +385,12 @@ async fn odd_names_round_trip() {
         rig.put(&format!("/acct/cont/{long}"), &[], b"").await.outcome(),
         (400, "InvalidResourceName")
     );
-    // A prefix in which a space is written either way.
+    // A space in a prefix may be encoded as `+` or as `%20`.
     for prefix in ["a+b.", "a%20b."] {
         let listed = rig.get(&format!("/acct/cont?restype=container&comp=list&prefix={prefix}")).await;
         assert_eq!(listed.texts("Name"), ["a b.txt"], "{prefix}");
     }
-    // A control character, which XML cannot hold.
+    // Use a name with a control character, which XML cannot hold.
     rig.put("/acct/cont/c%01", &[], b"").await;
     assert!(
         rig.get("/acct/cont?restype=container&comp=list&prefix=c")

@@ -12,7 +12,7 @@ fn identifiers(policies: &[(&str, &str)]) -> String {
     format!("<?xml version=\"1.0\" encoding=\"utf-8\"?>\n<SignedIdentifiers>{all}</SignedIdentifiers>")
 }
 
-/// A signature for the container that names a policy, with these values of its own.
+/// Builds a container signature that names `policy` and also sets the given permissions and expiry.
 fn by_policy(policy: &str, permissions: &str, expiry: &str) -> String {
     let text =
         format!("{permissions}\n\n{expiry}\n/blob/acct/cont\n{policy}\n\n\n2021-12-02\nc\n\n\n\n\n\n\n");

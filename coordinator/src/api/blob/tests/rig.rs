@@ -200,7 +200,7 @@ impl Rig {
         self.send_raw(method, target, &all, body).await
     }
 
-    /// Sends without adding anything.
+    /// Sends a request unsigned and without additional headers.
     pub async fn send_raw(
         &self,
         method: &str,

@@ -26,7 +26,7 @@ async fn a_container_signature_allows_what_it_says() {
     rig.put("/acct/cont/c", &[], b"data").await;
     let denied = (403, "AuthorizationPermissionMismatch");
     let table = [
-        // Letters, then: read, put over, put new, stage, commit over, delete, list, metadata.
+        // Columns: permission letters, and the statuses of read, overwrite, create, stage, commit over a blob, delete, list, metadata.
         ("r", [200, 403, 403, 403, 403, 403, 403, 403]),
         ("l", [403, 403, 403, 403, 403, 403, 200, 403]),
         ("c", [403, 403, 201, 201, 403, 403, 403, 403]),
@@ -169,7 +169,7 @@ async fn bad_credentials() {
         let answer = rig.send_raw("GET", "/acct?comp=list", &headers, b"").await;
         assert_eq!(answer.outcome(), (403, "AuthenticationFailed"), "{authorization}");
     }
-    // Host style: the path starts with the container.
+    // In a host-style URL, the path starts with the container.
     rig.create("cont").await;
     let query = sas(&rig, "l");
     let host = [("host", "acct.blob.example.org")];
@@ -197,7 +197,7 @@ async fn tokens_are_good_for_what_they_say() {
         rig.put(&format!("/acct/{container}/b"), &[], b"data").await;
     }
     let table = [
-        // Token, container, then: read, write, list, the container's properties, a container to make.
+        // Columns: token, container, and the statuses of read, write, list, get container properties, create container.
         ("all", "other", [200, 201, 200, 200, 201]),
         ("read", "other", [200, 403, 200, 200, 403]),
         ("task", "input", [200, 403, 200, 200, 403]),

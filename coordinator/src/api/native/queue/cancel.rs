@@ -16,7 +16,7 @@ use lote_shared::spec::slurm::ELEMENT_NUMBERS;
 
 /// Maximum number of jobs for one request, so that the request ends within seconds.
 const JOBS_MAX: usize = 20_000;
-/// Commands that are proposed at once share a write of the log.
+/// Number of commands proposed concurrently, so that they share one log write.
 const PROPOSALS_AT_ONCE: usize = 128;
 const REASONS_MAX: usize = 20;
 /// Maximum number of tasks examined to distinguish an array from a job with named tasks.
@@ -41,7 +41,7 @@ async fn cancel_all(caller: &Caller, request: Cancellation, api: &BatchApi) -> R
         return Err(Error::new(Code::InvalidRequestBody).because(why));
     }
     api.engine.linearize().await?;
-    // The number of one task selects its array, and must not end the other tasks.
+    // Refuse the number of a single array task: it would select the whole array and cancel the other tasks too.
     let is_of_task = |number: &&u64| {
         ELEMENT_NUMBERS.contains(*number)
             && api
@@ -81,7 +81,7 @@ enum Outcome {
     Refused(Error),
 }
 
-/// Fails only if the cluster cannot take commands.
+/// Cancels one job. Returns an error only if the cluster cannot accept commands.
 async fn cancel_one(caller: &Caller, key: JobKey, api: &BatchApi) -> Result<Outcome, Error> {
     let judged = api.engine.read(|cluster| {
         let job =
@@ -108,8 +108,8 @@ fn is_open(job: &JobRecord) -> bool {
     !matches!(job.state, JobState::Terminating | JobState::Completed | JobState::Deleting)
 }
 
-/// Whether `squeue` has a row for the job. A job that stays open after its only task or its array has ended has none, and a filter must
-/// not end a job that its user does not see.
+/// Whether `squeue` lists the job; a filter must not cancel a job that its user cannot see. `squeue` omits a job that stays open after its
+/// only task or its array has ended.
 fn is_queued(cluster: &Cluster, job: &JobRecord) -> bool {
     let counts = cluster.task_counts(job);
     let has_named_tasks =

@@ -116,11 +116,11 @@ fn indexes(filter: &JobFilter) -> Vec<state::JobFilter<'_>> {
     if filter.users.is_empty() {
         return vec![state::JobFilter::All];
     }
-    // Any user may have submitted a job that the account itself owns.
+    // Also search the jobs that the account itself owns, because any user may have submitted them.
     distinct(&filter.users).map(Some).chain([None]).map(state::JobFilter::Of).collect()
 }
 
-/// A filter sees only what the caller may see, so that it cannot be used to guess the name of another person's job.
+/// Whether a job matches the filter. Uses only data that the caller may see, so a filter cannot reveal the name of another person's job.
 fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecord) -> bool {
     let is_of_user = || match cluster.owner(job.key) {
         Some(owner) => filter.users.iter().any(|user| user == owner),

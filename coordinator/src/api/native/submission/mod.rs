@@ -1,8 +1,8 @@
 //! `/lote/submissions`: creates the job of a [`Submission`]. Signed like a Batch request.
 //!
-//! Nearly every job is one command of the log. If its tasks do not fit into one, the coordinator adds the rest in further commands, also
-//! when the client has gone. The key of each command follows from the submission's key, so a repeated request changes nothing twice, and
-//! completes a job that another coordinator has begun. Until its last command such a job is partial (`state/jobs/partial.rs`).
+//! Nearly every job fits into one log command. Otherwise the coordinator adds the remaining tasks in further commands, even if the client
+//! disconnects. Each command's idempotency key is derived from the submission's key, so a repeated request applies nothing twice, and
+//! completes a job that another coordinator began. Such a job is partial until its last command (`state/jobs/partial.rs`).
 
 mod resume;
 pub mod specs;
@@ -37,7 +37,7 @@ pub(crate) const COMMAND_BYTES: usize = 240_000;
 pub(crate) const TASKS_PER_COMMAND: usize = batch::requests::task::COLLECTION_MAX;
 const COMMANDS_AT_ONCE: usize = 4;
 const KEY_MAX: usize = 128;
-/// How often the coordinator looks whether a job can take its next array.
+/// Interval for polling whether a job can accept its next array.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Registers the route; call this before registering any catch-all route.
@@ -76,7 +76,7 @@ pub(crate) async fn submit(
     }
     let who = api.engine.read(|cluster| caller.who(cluster));
     let version = api.engine.version();
-    // Earlier releases cannot store that a task's person is optional.
+    // Below cluster version 11, drop an optional person: earlier releases cannot store that the person is optional.
     let person = person.filter(|_| !submission.is_person_optional || version >= ClusterVersion::V11);
     let mut specs = Specs::of(submission, &who, person)?;
     if let Some(wanted) = &submission.snapshot {
@@ -126,7 +126,7 @@ pub(crate) async fn submit(
         tasks_to_come: cluster.array_left(job),
         warnings: if submission.has_more { Vec::new() } else { warnings(cluster, job) },
     });
-    // Earlier releases accepted scripts with this option, so it is not refused.
+    // Warn instead of refusing, because earlier releases accepted scripts with this option.
     if submission.no_requeue && !submission.has_more && version < ClusterVersion::V11 {
         let why = "--no-requeue is not followed until the cluster is upgraded (`lote upgrade status`)";
         receipt.warnings.push(why.to_owned());
@@ -186,7 +186,8 @@ impl Steps<'_> {
         Steps { api, account, job, key, count: Cell::new(0) }
     }
 
-    /// Takes the next key at once, so that commands that are proposed together get the same keys in a repeated request.
+    /// Proposes a command. Assigns its idempotency key before the future runs, so concurrent commands get the same keys in a repeated
+    /// request.
     pub(crate) fn propose(&self, action: Action) -> impl Future<Output = Result<Outcome, Error>> + use<'_> {
         let hash =
             blake3::hash(format!("{} {}", self.count.replace(self.count.get() + 1), self.key).as_bytes());
@@ -243,7 +244,7 @@ impl Steps<'_> {
             }
             let singles = specs.singles().skip(singles_sent).peekable();
             match self.add(specs.arrays().skip(arrays_sent), singles, ends).await {
-                // The job was skipped or cancelled in the meantime, so its other tasks would not run either.
+                // Ignore the refusal: the job was just skipped or cancelled, so its remaining tasks would not run anyway.
                 Err(error) if [Code::JobCompleted, Code::JobBeingTerminated].contains(&error.code) => Ok(()),
                 added => added,
             }
@@ -277,7 +278,7 @@ impl Steps<'_> {
     ) -> Result<(), Error> {
         let (job, key) = (&self.job, self.number()?);
         for array in arrays {
-            // A job takes one array at a time.
+            // Wait until the previous array is added, because a job accepts one array at a time.
             while self.api.engine.read(|cluster| cluster.array_left(key)) > 0 {
                 tokio::time::sleep(LOOK_EVERY).await;
                 self.api.engine.linearize().await?;
@@ -316,7 +317,7 @@ pub(crate) fn weigh(spec: &impl Serialize) -> usize {
     serde_json::to_vec(spec).map_or(0, |text| text.len())
 }
 
-/// Takes the next tasks, at most `most` of them, as far as they fit into `room` bytes.
+/// Takes up to `most` of the next tasks that fit into `room` bytes.
 fn fitting(
     tasks: &mut Peekable<impl Iterator<Item = TaskAdd>>,
     mut room: usize,

@@ -1,6 +1,6 @@
 //! Submissions that resume a job. Such a submission is a further run of the job, as a retry is, but has its own specs and may add tasks.
 //!
-//! The client asks for the run's id, reads the job's tasks, and submits those that are missing.
+//! The client asks for the run's id, reads the job's tasks, and submits the missing tasks.
 
 use crate::api::again::{self, RunKind};
 use crate::api::batch::access::AccessProperties;
@@ -13,7 +13,7 @@ use lote_api::submission::NextRun;
 use lote_shared::model::JobState;
 use lote_shared::spec::JobSpec;
 
-/// These properties of the first run hold for the whole job.
+/// The properties that later runs inherit from the job's first run.
 const INHERITED: [&str; 2] = ["share", "keep"];
 
 fn refusal(job: &str, why: &str) -> Error {
@@ -33,7 +33,7 @@ fn resumable<'a>(cluster: &'a Cluster, caller: &Caller, id: &str) -> Result<&'a 
     } else if job.spec.retry_of.is_some() {
         "it is a part of another job; give that job's id"
     } else if job.spec.slurm.is_some() || !job.spec.faults.tries_other_hosts {
-        // The commands of such a job are stored in another form, so all of them would look new.
+        // Refuse such a job: its commands are stored in another format, so every submitted task would look new.
         "it comes from `sbatch`, the Batch interface or an earlier release; `lote job retry` runs its failed tasks"
     } else {
         return Ok(job);

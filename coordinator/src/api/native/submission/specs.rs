@@ -1,7 +1,6 @@
 //! Turns a [`Submission`] into the specs of its job and its tasks. Pure.
 //!
-//! The parsers of the Batch interface hold the rules for the fields that both interfaces have, so these fields pass through them, once for
-//! the job and once for the template of its tasks.
+//! Fields that the Batch interface also has are validated by its parsers, once for the job and once for the task template.
 
 use crate::api::batch::access;
 use crate::api::batch::errors::{Code, Error};
@@ -26,7 +25,7 @@ use lote_shared::typed::shell;
 use lote_shared::versions::process::to_shell_line;
 use serde_json::{Value, json};
 
-/// The variables that hold the number of a task of a range, and the line of a task of a list.
+/// The environment variables that give a task its array index or its input line.
 pub const INDEX: &str = "LOTE_ARRAY_INDEX";
 pub const ENTRY: &str = "LOTE_ENTRY";
 const PLACEHOLDER: &str = "{}";
@@ -36,13 +35,13 @@ const NAME_MAX: usize = 1_000;
 const VARIABLES_MAX: usize = 256 * 1_024;
 /// Maximum length of a task's id.
 const WIDTH_MAX: usize = 64;
-/// The service that a notification posts to may be briefly unavailable.
+/// Number of retries of a notification, because the receiving service may be briefly unavailable.
 const NOTIFICATION_RETRIES: i32 = 5;
 /// The first host protocol version that supports Slurm scripts, terminals and warning signals (release 8974e15).
 const SLURM_PROTOCOL: u32 = 10;
 /// The first protocol version that supports the current multi-machine steps, `--input` and `--ntasks-per-gpu`.
 const STEPS_PROTOCOL: u32 = 11;
-/// Joins the nodes of a job from `sbatch --nodes`.
+/// The coordination command that connects the nodes of a job from `sbatch --nodes`.
 const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
 
 /// The specs of one submission.
@@ -55,12 +54,12 @@ pub struct Specs<'a> {
     /// The template of all tasks.
     pub task: TaskAdd,
     pub notification: Option<WholeJob>,
-    /// Gives each task the form in which the cluster's version stores it.
+    /// Converts a task's spec to the stored format of the current cluster version.
     pub convert: fn(&mut TaskSpec),
 }
 
 impl<'a> Specs<'a> {
-    /// `person` is the user for whom a worker has vouched.
+    /// Builds the specs. `person` is the user whose identity a worker has confirmed.
     pub fn of(submission: &'a Submission, who: &Who, person: Option<&Person>) -> Result<Specs<'a>, Error> {
         check_tasks(submission)?;
         check_variables(submission)?;
@@ -102,12 +101,12 @@ impl<'a> Specs<'a> {
             Ok::<_, Error>(WholeJob { spec, after, tasks: FirstTasks::Few(vec![task]) })
         });
         let notification = notification.transpose()?;
-        // The keeper sets a process up on the host, so a shell line has to do that inside a container.
+        // The keeper can set up a process only on the host, so convert a container task's setup into a shell line.
         let convert: fn(&mut TaskSpec) = if submission.image.is_some() { to_shell_line } else { |_| {} };
         Ok(Specs { submission, job, after: Vec::new(), task, notification, convert })
     }
 
-    /// The command of `--notify` runs in the same snapshot, with the job's results.
+    /// Sets the job's folder snapshot. The `--notify` command runs in the same snapshot, with the job's results.
     pub fn set_snapshot(&mut self, snapshot: Snapshot) -> Result<(), Error> {
         if self.submission.process.folder.as_ref() != Some(&snapshot.folder.path)
             || self.submission.is_person_optional
@@ -130,7 +129,7 @@ impl<'a> Specs<'a> {
         Ok(())
     }
 
-    /// Has the workers unpack the tree among the job's files.
+    /// Makes workers unpack the folder tree that was sent with the job's files.
     pub fn set_tree(&mut self) -> Result<(), Error> {
         if self.submission.image.is_some() {
             return Err(Error::property(
@@ -155,7 +154,7 @@ impl<'a> Specs<'a> {
         };
     }
 
-    /// Whether the job `id` is the one that reports on this submission's job.
+    /// Whether `id` is the notification job of this submission's job.
     pub(super) fn is_notification(&self, cluster: &Cluster, account: AccountId, id: &JobId) -> bool {
         let wanted = self.notification.as_ref().map(|job| &job.spec);
         let found = cluster.job_by_id(account, id).map(|job| &job.spec);
@@ -209,7 +208,7 @@ impl<'a> Specs<'a> {
                     self.ranges().filter(move |range| with_arrays || !self.submission.is_array(*range));
                 Box::new(ranges.flat_map(Range::numbers).map(move |number| {
                     let id = format!("{number:0width$}");
-                    // A script for Slurm finds its number in a variable, and its arguments stay as they are.
+                    // Leave a Slurm script's arguments unchanged: the script reads its task number from a variable.
                     let words = match self.task.spec.is_of_slurm() {
                         true => command.clone(),
                         false => command.iter().map(|word| word.replace(PLACEHOLDER, &id)).collect(),
@@ -316,7 +315,7 @@ fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<
         ));
     }
     let (job, mut task) = bodies(submission, person.is_some());
-    // The Batch interface has no terminal for a multi-instance task, which `salloc --nodes` needs.
+    // Take the terminal out before parsing: `salloc --nodes` needs it, but the Batch parser refuses it for a multi-instance task.
     let terminal = (submission.nodes() > 1).then(|| task[Terminal::MEMBER].take());
     let mut job = job::add(job.to_string().as_bytes())?;
     let mut task = task::add(task.to_string().as_bytes())?;
@@ -345,8 +344,8 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
     let Submission { id, process, environment, .. } = submission;
     let metadata =
         submission.sent.as_ref().map(|container| json!([{ "name": FILES_METADATA, "value": container }]));
-    // A person's task holds its own variables, because another user of the account could create a job of this name with other variables. So
-    // does a single script's task, to save memory: job specs stay in memory, but task specs only on disk.
+    // Store the variables in the task if it runs as a person, because another user could create a job of this name with other variables. Do
+    // the same for a single Slurm script to save memory: job specs stay in memory, but task specs only on disk.
     let is_in_task = is_vouched || (process.slurm.is_some() && submission.tasks == Tasks::One);
     let (of_job, of_task) = if is_in_task { (None, Some(environment)) } else { (Some(environment), None) };
     let job = json!({
@@ -373,7 +372,7 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
     let whole_job = submission.resumes.as_ref().map_or(id, |resume| &resume.job);
     let task = json!({
         "id": "1",
-        // Nodes split the line as it is joined here, so each word stays as it is.
+        // Nodes split the line with the same quoting rules, so every argument arrives unchanged.
         "commandLine": shell::join(command),
         "requiredSlots": submission.slots.unwrap_or(1),
         "constraints": {
@@ -394,8 +393,8 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
     (job, task)
 }
 
-/// The `jobSpecification` of a schedule whose jobs run the submission's command. Schedules have only the Batch interface, so a shell line
-/// stands for the process.
+/// The `jobSpecification` of a schedule whose jobs run the submission's command. Schedules have only the Batch interface, so the process is
+/// converted to a shell line.
 pub fn for_schedule(submission: &Submission) -> Value {
     let (job, mut task) = bodies(submission, false);
     let plain = TaskSpec::new(TaskId::of_number(1), shell::join(&submission.command));

@@ -62,7 +62,7 @@ pub(super) async fn submit(
         tasks.iter_mut().for_each(|task| to_shell_line(&mut task.spec));
     }
     if submission.dry_run {
-        // These versions have no command that only checks a job.
+        // Skip the dry run: cluster versions below 11 have no command that only checks a job.
         return Ok(());
     }
     specs.convert = to_shell_line;
@@ -72,7 +72,7 @@ pub(super) async fn submit(
     if version == ClusterVersion::V10 && !is_of_slurm && !is_disabled {
         return steps.create(specs).await;
     }
-    // A script for Slurm needs the job's number before its task can be written.
+    // Create the job first, because the task of a Slurm script needs the job's number.
     let job = &steps.job;
     steps.propose(Action::JobAdd { spec: Box::new(JobSpec { request: None, ..specs.job.clone() }) }).await?;
     let rest = async {

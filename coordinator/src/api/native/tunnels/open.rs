@@ -16,7 +16,7 @@ impl OpenTunnels {
         let mut tokens = self.0.lock();
         tokens.retain(|_, token| Arc::strong_count(token) > 1);
         let token = tokens.entry((person.to_owned(), quota)).or_default();
-        // The map's own reference stands for the new tunnel.
+        // The count includes the map's own reference, which accounts for the tunnel about to be opened.
         cluster.check_quota(quota, person, Arc::strong_count(token) as u64)?;
         Ok(Arc::clone(token))
     }

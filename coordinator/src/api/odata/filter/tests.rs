@@ -13,7 +13,7 @@ const FIELDS: [Field; 7] = [
     Field { path: "name", kind: Kind::Text, operators: Operators::Prefix },
 ];
 
-/// A thing named `Task-7`, active, made 2025-01-01T12:00Z, exit code 3, no pool.
+/// Looks up a property of the test record: `Task-7`, active, created at 2025-01-01T12:00Z, with exit code 3 and no pool.
 fn member(path: &str) -> Value<'static> {
     match path {
         "id" => Value::Text("Task-7"),
