@@ -15,11 +15,11 @@ fn main() {
 
 fn name() -> String {
     let version = env!("CARGO_PKG_VERSION");
-    // A source archive may be unpacked inside another project's repository.
+    // Use git only if it tracks this file: a source archive may be unpacked inside another project's repository.
     if git(&["ls-files", "--error-unmatch", "build.rs"]).is_none() {
         return version.to_owned();
     }
-    // The reflog changes whenever HEAD moves. It must exist, because Cargo treats a missing file as changed.
+    // Rebuild when the reflog changes, i.e. when HEAD moves. Skip a missing reflog, which Cargo would always treat as changed.
     let moves = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|path| Path::new(path).exists());
     moves.iter().for_each(|path| println!("cargo::rerun-if-changed={path}"));
     let Some(commit) = git(&["log", "-1", "--format=%h.%cd", "--date=format-local:%Y%m%d"]) else {

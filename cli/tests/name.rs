@@ -10,7 +10,7 @@ fn a_build_is_named_by_version_commit_and_day() {
     assert!(name.len() <= 64 && name.bytes().all(|byte| byte.is_ascii_graphic()), "{name}");
     let (version, commit) = name.split_once('+').unwrap_or((name, ""));
     assert_eq!(version, env!("CARGO_PKG_VERSION"));
-    // An archive of the source knows no commit.
+    // A build from a source archive has no commit in its name.
     if !commit.is_empty() {
         let parts: Vec<&str> = commit.split('.').collect();
         assert!(parts[0].bytes().all(|byte| byte.is_ascii_hexdigit()), "{name}");

@@ -1,4 +1,4 @@
-//! `lote sim` starts the program that lies beside `lote`.
+//! Tests that `lote sim` starts the simulator in the same folder as `lote`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! Benches: each prints its figures beside a baseline of the same run on the same machine.
+//! Benchmarks. Each prints its results next to a baseline measured in the same run on the same machine.
 
 use crate::clients;
 use crate::dist;
@@ -48,7 +48,7 @@ pub enum Bench {
     Traces,
 }
 
-/// Makes of `mixed-faults` one with a hundred task starts in each simulated second.
+/// Overrides that give `mixed-faults` a hundred task starts per simulated second.
 pub const HUNDRED_STARTS: [&str; 7] = [
     "hosts.cores=32",
     "pool.nodes=20",
@@ -56,16 +56,16 @@ pub const HUNDRED_STARTS: [&str; 7] = [
     "job.tasks=12000",
     "job.tasks_per_call=100",
     "job.run_time_ms={exponential={mean=1000}}",
-    // Each full check walks all tasks; the checks of every event remain.
+    // Run full checks rarely, because each visits all tasks. The per-event checks still run.
     "checks.checkpoint_ms=10000",
 ];
 
-/// What `bench sim` runs: the goal that a line is measured by, the scenario, its seeds, and what differs from it.
+/// The runs of `bench sim`: the performance goal, the scenario, the number of seeds, and the scenario's overrides.
 const SIMULATED: [(&str, &str, &str, &[&str]); 3] = [
     (
         "3 coordinators, 10 hosts, 100 task starts a simulated second, faults on: 1000 simulated seconds for one of the CPU's",
         "mixed-faults",
-        // One of them has a state for each coordinator, as one in sixteen always has.
+        // Sixteen seeds, because one seed in sixteen keeps a separate state for each coordinator.
         "16",
         &HUNDRED_STARTS,
     ),
@@ -73,7 +73,7 @@ const SIMULATED: [(&str, &str, &str, &[&str]); 3] = [
     ("none; what sweeps for bugs run", "mixed-faults", "100", &[]),
 ];
 
-/// What `bench traces` runs in both builds.
+/// The simulations that `bench traces` runs in both the debug and the optimised build.
 const TRACED: [&[&str]; 6] = [
     &["run", "mixed-faults", "--seed", "1"],
     &["run", "gangs", "--seed", "1"],
@@ -83,7 +83,7 @@ const TRACED: [&[&str]; 6] = [
     &["raft", "--seed", "3"],
 ];
 
-/// The simulator beside a plain event loop that runs as much without Lote (`simulations/baseline/toy.rs`).
+/// Compares the simulator with a plain event loop that runs the same load without Lote (`simulations/baseline/toy.rs`).
 fn simulate(steps: &mut Steps, lote: &Path, more: &[String]) {
     let mut toy_ns = None;
     steps.run("baseline: a toy on a plain event loop", || {
@@ -122,7 +122,7 @@ fn simulate(steps: &mut Steps, lote: &Path, more: &[String]) {
     }
 }
 
-/// What a run prints has its trace.
+/// Checks that the debug and the optimised simulator print the same output, which includes the trace.
 fn compare_traces(optimised: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     let print = |path: &Path| {
         let output = Command::new(path.with_file_name("lote-sim")).arg("sim").args(arguments).output();
@@ -196,7 +196,7 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
         }
     };
     steps.run(&format!("bench {script}"), || {
-        // Playwright is beside one generation alone.
+        // The console bench needs Playwright, which only the `py14` environment has.
         let python = clients::environment(if bench == Bench::Console { "py14" } else { "py16" })?;
         let modules = ["tests", "tests/clients", "tests/cluster"].map(|folder| root().join(folder));
         let modules = std::env::join_paths(modules).context("the path of the workspace has a colon")?;

@@ -1,7 +1,7 @@
 //! The end-to-end tests of `tests/clients`: real client packages against a real `lote up`.
 //!
-//! Each generation of azure-batch has a virtual environment of its own below `target/clients/`, made from a file
-//! that pins every package in it. An environment is used again as long as that file and the Python are the same.
+//! Each generation of azure-batch has its own virtual environment in `target/clients/`, built from a file of pinned packages. An
+//! environment is reused until that file or the Python version changes.
 
 use crate::pytest::Pytest;
 use crate::steps::Steps;
@@ -12,10 +12,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The oldest generation. Its environment also has the packages of all tests that need no generation.
+/// The oldest generation of azure-batch. Its environment also serves all tests that do not depend on a generation.
 pub const OLDEST: &str = "py14";
 const NEWEST: &str = "py16";
-/// Between the two, and hardly different from the later one: the documented workflow is enough.
+/// The middle generation. It hardly differs from the newest, so it runs only the documented workflow.
 const BETWEEN: &str = "py15";
 
 const WORKFLOW: &str = "test_workflow.py";
@@ -41,7 +41,7 @@ pub fn gate(steps: &mut Steps) {
     run_for_conformance(steps, NEWEST, &others, gate::NEWEST_SDK_TESTS.map(str::to_owned).into());
 }
 
-/// The documented workflow alone, and what `lote` does by command.
+/// Runs only the tests of the documented workflow and of `lote`'s commands.
 pub fn quick(steps: &mut Steps) {
     let tests = [WORKFLOW, "test_job_command.py", "test_fresh_cluster.py"].map(str::to_owned);
     run_some(steps, OLDEST, &Others::default(), &tests, &[]);
@@ -53,7 +53,7 @@ fn run_some(steps: &mut Steps, generation: &str, others: &Others, files: &[Strin
     }
 }
 
-/// Runs tests side by side, and keeps their results for the conformance page.
+/// Runs tests in parallel, and keeps their results for the conformance page.
 fn run_for_conformance(steps: &mut Steps, generation: &str, others: &Others, mut selection: Vec<String>) {
     let Some(pytest) = pytest(steps, generation, others) else { return };
     let run = format!("clients-{generation}");
@@ -75,7 +75,7 @@ pub fn python(steps: &mut Steps, generation: &str) -> Option<PathBuf> {
     steps.make(&format!("packages of {generation}"), || environment(generation))
 }
 
-/// The Python of the virtual environment of this generation, made if it is not there.
+/// Returns the Python of this generation's virtual environment, and creates the environment if it is missing.
 pub fn environment(generation: &str) -> Result<PathBuf> {
     let requirements = root().join(format!("tests/clients/requirements/{generation}.txt"));
     let pinned = fs::read_to_string(&requirements)
@@ -104,7 +104,7 @@ pub fn environment(generation: &str) -> Result<PathBuf> {
     Ok(python)
 }
 
-/// What `python3 --version` says; errors name what is missing.
+/// Returns the output of `python3 --version`. An error names the missing prerequisite.
 fn version_of(python: &str) -> Result<String> {
     let output = Command::new(python)
         .args(["-c", "import sys; print(sys.version.split()[0], *sys.version_info[:2])"])
@@ -121,21 +121,22 @@ fn version_of(python: &str) -> Result<String> {
     Ok(format!("Python {}", version.unwrap_or_default()))
 }
 
-/// What tests need beside `lote` and the Python packages. What the machine lacks is left out, and noted, so that nobody takes silence for success.
+/// The tools that tests need besides `lote` and the Python packages. A missing tool is skipped and noted in the summary, so that skipped
+/// tests are not mistaken for passes.
 #[derive(Debug, Default)]
 pub struct Others {
     /// The folder with the JavaScript package.
     javascript: Option<PathBuf>,
-    /// The program with Microsoft's crate.
+    /// The test client that uses Microsoft's Rust crate.
     rust: Option<PathBuf>,
-    /// What `cargo xtask package` has made.
+    /// The output folder of `cargo xtask package`.
     packages: Option<PathBuf>,
-    /// The Python with programs that were written for Slurm.
+    /// The Python whose environment has the programs that were written for Slurm.
     slurm: Option<PathBuf>,
 }
 
 impl Others {
-    /// Only what is quick to install.
+    /// Prepares only the tools that are quick to install.
     fn of_the_gate(steps: &mut Steps) -> Others {
         if !(is_here("npm") && has_node()) {
             steps.note(
@@ -146,7 +147,7 @@ impl Others {
         Others { javascript: steps.make("packages of JavaScript", javascript_packages), ..Others::default() }
     }
 
-    /// Everything that the tests which `more` selects may need.
+    /// Prepares all tools that the tests selected by `more` may need.
     pub fn all(steps: &mut Steps, more: &[String]) -> Others {
         let javascript = Others::of_the_gate(steps).javascript;
         if !is_here("rclone") {
@@ -157,13 +158,13 @@ impl Others {
         }
         let rust = steps.make("build of the client in Rust", rust_client);
         let slurm = steps.make("packages of programs for Slurm", || environment("slurm"));
-        // They take half a minute, and only their own tests use them.
+        // Build the packages only if their tests are selected, because the build takes half a minute.
         let has_packages = (more.is_empty() || more.iter().any(|word| word.contains("packages")))
             && package::run(steps, Some(&target().join("debug")));
         Others { javascript, rust, slurm, packages: has_packages.then(|| target().join("packages")) }
     }
 
-    /// Tells the tests where these are.
+    /// Passes the paths of the tools to the tests.
     pub fn offer_to(&self, mut pytest: Pytest) -> Pytest {
         for (name, path) in [
             ("LOTE_JS", &self.javascript),
@@ -192,7 +193,7 @@ fn rust_client() -> Result<PathBuf> {
     Ok(folder.join("debug/lote-client-rust"))
 }
 
-/// Whether Node.js is as new as the package needs.
+/// Whether Node.js is new enough for the JavaScript package.
 fn has_node() -> bool {
     let output = Command::new("node").arg("--version").output();
     let version =
@@ -205,7 +206,7 @@ fn is_here(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success())
 }
 
-/// Installs what the lock file says, unless it is there.
+/// Installs the packages of the lock file, unless they are already installed.
 fn javascript_packages() -> Result<PathBuf> {
     let (from, folder) = (root().join("tests/clients/js"), target().join("clients/js"));
     fs::create_dir_all(&folder).with_context(|| format!("could not make {}", folder.display()))?;

@@ -1,14 +1,14 @@
-//! The tests of `tests/cluster`: several hosts as network namespaces, and everything that can go wrong between them.
+//! Runs the tests of `tests/cluster`, which inject faults between hosts made of network namespaces.
 //!
-//! They need root, `ip` and `tc`. The tests find out themselves what the machine lacks, and leave a note for the summary.
+//! The tests need root, `ip` and `tc`. They detect missing prerequisites themselves, and leave a note for the summary.
 
 use crate::clients;
 use crate::pytest::Pytest;
 use crate::steps::Steps;
 use crate::workspace::root;
 
-/// Runs the tests one at a time, because they measure how soon a lost host is noticed. `tests` names some, or is empty for all;
-/// `more` goes to pytest.
+/// Runs the tests one at a time, because they measure how soon a lost host is noticed. An empty `tests` selects all tests; `more` goes to
+/// pytest.
 pub fn run(steps: &mut Steps, tests: &[String], more: &[String]) {
     if let Some(python) = clients::python(steps, clients::OLDEST) {
         Pytest::new(python, root().join("tests/cluster")).more(more).run(steps, "cluster", tests);

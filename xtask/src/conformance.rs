@@ -1,6 +1,6 @@
-//! `docs/development/conformance.md`: which scenarios of the rules for jobs and tasks are seen by which tests, out of the results
-//! of a run. Test runners leave JUnit files in `target/conformance`; a scenario is a token of a test's name
-//! (`spec_j_d3_d4_…`, `test_spec_e_e1_…`, `spec_j_d11_to_d16_…`), and counts as seen only if every test that names it passed.
+//! Generates `docs/development/conformance.md`, which shows the tests that cover each scenario of the rules for jobs and tasks. It reads
+//! the JUnit files in `target/conformance`. A test's name lists its scenarios (`spec_j_d3_d4_…`, `test_spec_e_e1_…`,
+//! `spec_j_d11_to_d16_…`). A scenario counts as covered only if all of its tests passed.
 
 use crate::workspace::{root, target};
 use anyhow::{Context, Result, bail};
@@ -12,19 +12,19 @@ use std::path::{Path, PathBuf};
 /// The page that this module writes.
 const PAGE: &str = "docs/development/conformance.md";
 
-/// The scenario tables: file, then letters and how many rows each has.
+/// For each file of rules: the letter and the number of rows of each scenario table.
 const TABLES: [(&str, &[(&str, u32)]); 2] = [
     ("jobs-and-tasks.md", &[("J", 24), ("T", 16), ("D", 18), ("S", 14), ("R", 14)]),
     ("task-execution.md", &[("E", 13), ("F", 9), ("PR", 15), ("M", 9)]),
 ];
 
-/// What happens in each scenario, in a line: its name, a space, a sentence.
+/// One line per scenario: its name, a space, and a description.
 const SCENARIOS: &str = include_str!("../scenarios.txt");
 
-/// The runs whose results count.
+/// The test runs from whose results the page is generated.
 const RUNS: [&str; 3] = ["unit", "clients-py14", "clients-py16"];
 
-/// Where a run is to leave its results.
+/// The path of a test run's results.
 pub fn results(run: &str) -> PathBuf {
     target().join(format!("conformance/{run}.xml"))
 }
@@ -35,25 +35,25 @@ fn keep(file: &Path, text: &str) -> Result<()> {
         .with_context(|| format!("could not write {}", file.display()))
 }
 
-/// Keeps what nextest just left for this profile, which the next run would replace.
+/// Saves nextest's latest results for this profile, before the next run overwrites them.
 pub fn keep_nextest(profile: &str) -> Result<()> {
     let from = target().join("nextest").join(profile).join("junit.xml");
     let text = fs::read_to_string(&from).with_context(|| format!("could not read {}", from.display()))?;
     keep(&results("unit"), &text)
 }
 
-/// Records the tests of a run that failed in its results and passed at their second try.
+/// Records the tests that a run's results list as failed but that passed on a retry.
 pub fn keep_second_tries(run: &str, tests: &[String]) -> Result<()> {
     keep(&results(run).with_extension("second-tries"), &tests.join("\n"))
 }
 
-/// Writes the page anew.
+/// Regenerates the conformance page.
 pub fn write() -> Result<()> {
     let page = root().join(PAGE);
     fs::write(&page, page_of_results()?).with_context(|| format!("could not write {}", page.display()))
 }
 
-/// Fails if the page says something else than the results.
+/// Fails if the conformance page does not match the test results.
 pub fn check() -> Result<()> {
     let found = page_of_results()?;
     if fs::read_to_string(root().join(PAGE)).is_ok_and(|page| page == found) {
@@ -84,7 +84,7 @@ fn page_of_results() -> Result<String> {
 fn test_cases(junit: &str) -> Vec<(String, bool)> {
     let cases = junit.split("<testcase ").skip(1);
     let case = |text: &str| {
-        // Not that of its class.
+        // Match the attribute `name`, not `classname`.
         let named = text.strip_prefix("name=\"").or_else(|| Some(text.split_once(" name=\"")?.1))?;
         let (name, _) = named.split_once('"')?;
         let name = bare_name(name);
@@ -100,7 +100,7 @@ fn bare_name(test: &str) -> &str {
     test.split(['[', '@']).next().unwrap_or_default().rsplit("::").next().unwrap_or_default()
 }
 
-/// The rows that a test names.
+/// The scenarios that a test's name lists.
 fn rows(name: &str) -> BTreeSet<String> {
     let mut rows = BTreeSet::new();
     let Some((_, rest)) = name.split_once("spec_") else { return rows };

@@ -1,7 +1,7 @@
-//! `cargo xtask dist`: `lote` optimised by what a recorded run of it did (`docs/development/decisions/0023-speed-of-the-simulator.md`).
+//! `cargo xtask dist`: builds `lote` with profile-guided optimisation (`docs/development/decisions/0023-speed-of-the-simulator.md`).
 //!
-//! It is built twice, each time as `--profile dist`: once so that it counts what it does, and then by those counts. In
-//! between it does what takes its time: the simulator has the state, the schedulers and the nodes, the demo has the rest.
+//! `lote` is built twice with `--profile dist`: first instrumented, then optimised with the recorded profile. In the training run, the
+//! simulator exercises the state, the schedulers and the nodes, and the demo exercises the rest.
 
 use crate::bench::HUNDRED_STARTS;
 use crate::steps::Steps;
@@ -10,19 +10,19 @@ use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Other seeds than those that the benches run.
+/// The training runs. Their seeds differ from the seeds of the benchmarks.
 const RECORDED: [(&[&str], &[&str]); 3] = [
     (&["sim", "sweep", "mixed-faults", "--jobs", "1", "--first", "101", "--seeds", "4"], &HUNDRED_STARTS),
     (&["sim", "sweep", "ten-thousand-nodes", "--first", "101", "--seeds", "1"], &["job.tasks=100000"]),
     (&["demo"], &[]),
 ];
 
-/// Where the result is.
+/// The path of the optimised binary.
 pub fn program() -> PathBuf {
     target().join("recorded/lote")
 }
 
-/// Builds it; whether it is there.
+/// Builds the optimised binary, and returns whether the build succeeded.
 pub fn run(steps: &mut Steps) -> bool {
     let folder = target().join("recorded");
     let (counts, merged) = (folder.join("counts"), folder.join("lote.profdata"));
@@ -33,7 +33,7 @@ pub fn run(steps: &mut Steps) -> bool {
         counting = build(&folder.join("counting"), &flag)?;
         Ok(())
     }) && steps.run("recorded run", || {
-        // Those of an earlier build may speak of other code.
+        // Delete the profile data of an earlier build, which may describe other code.
         if counts.exists() {
             std::fs::remove_dir_all(&counts).context("could not remove the counts of the last time")?;
         }
@@ -53,7 +53,7 @@ pub fn run(steps: &mut Steps) -> bool {
     })
 }
 
-/// Builds `lote` with a flag for the compiler. Where a target is named, cargo keeps the flag from build scripts.
+/// Builds `lote` with a compiler flag. Naming a target keeps cargo from passing the flag to build scripts.
 fn build(folder: &Path, flag: &str) -> Result<PathBuf> {
     let host = rustc("host-tuple")?;
     let mut command = cargo();
@@ -62,14 +62,14 @@ fn build(folder: &Path, flag: &str) -> Result<PathBuf> {
     Ok(folder.join(host).join("dist/lote"))
 }
 
-/// What puts the counts of all processes together; it has to be the compiler's own.
+/// Finds `llvm-profdata`, which merges the profiles of all processes. It must come from the compiler's own toolchain.
 fn merger() -> Result<PathBuf> {
     let tool = PathBuf::from(rustc("target-libdir")?).with_file_name("bin").join("llvm-profdata");
     ensure!(tool.exists(), "{} is missing: `rustup component add llvm-tools` installs it", tool.display());
     Ok(tool)
 }
 
-/// What the compiler says of itself.
+/// Returns the output of `rustc --print` for this item.
 pub fn rustc(what: &str) -> Result<String> {
     let output = Command::new("rustc").args(["--print", what]).current_dir(workspace::root()).output();
     let output = output.context("could not start rustc")?;

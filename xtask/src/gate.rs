@@ -1,8 +1,8 @@
-//! Which tests the gate runs. The long run has all of them.
+//! Selects the tests of the gate, the short test suite. The long run has all tests.
 //!
 //! The gate keeps some tests of every kind, and every test that the conformance page names. It has to end within 15 minutes on two cores.
 
-/// Unit tests and runs of the simulator that only the long run has, by a part of their names.
+/// Substrings of the names of the unit tests and simulations that the gate skips.
 pub const LONG_UNIT_TESTS: &[&str] = &[
     "random_histories_reach_",
     "damage_is_harmless_or_refused_and_what_is_refused_can_be_recovered",
@@ -12,14 +12,14 @@ pub const LONG_UNIT_TESTS: &[&str] = &[
     "seeds_5_to_8_finish_10_000_tasks",
 ];
 
-/// Files and tests of `tests/clients` that only the long run has, by the start of their names.
+/// Name prefixes of the files and tests in `tests/clients` that the gate skips.
 pub const LONG_CLIENT_TESTS: &[&str] = &[
-    // They carry gigabytes.
+    // These tests transfer gigabytes.
     "test_blob_large.py",
     "test_blob_others.py",
     "test_storage_command.py::test_a_large_file_continues_where_it_broke_off",
     "test_hosts_as_they_are.py::test_what_comes_for_tasks_does_not_fill_the_disk",
-    // They need packages, Terraform or workflow engines.
+    // These tests need packages, Terraform or workflow engines.
     "test_manual_examples.py::test_python",
     "test_packages.py",
     "test_terraform.py",
@@ -27,16 +27,16 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_slurm.py::test_parsl",
     "test_slurm.py::test_snakemake",
     "test_slurm.py::test_submitit",
-    // It boots a kernel under qemu.
+    // This test boots a kernel under qemu.
     "test_kernel_limits.py",
-    // They run thousands of tasks.
+    // These tests run thousands of tasks.
     "test_job_command.py::test_tasks_of_an_array_are_ordinary_tasks",
     "test_manual_runs.py::test_two_thousand_frames",
     "test_pipeline.py",
     "test_resources.py::test_two_thousand_frames",
     "test_restart.py::test_kill_in_the_middle_of_a_job",
     "test_turns.py",
-    // They wait for leases, grace times or time limits.
+    // These tests wait for leases, grace periods or time limits.
     "test_clock.py",
     "test_coordinators.py::test_of_a_coordinator_and_its_copy_only_one_runs",
     "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere",

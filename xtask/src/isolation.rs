@@ -1,8 +1,8 @@
-//! Keeps the caller's variables from the tests. With `LOTE_DATA_DIR` exported, for example, a test would reach the caller's cluster.
+//! Hides the caller's environment variables from tests. With `LOTE_DATA_DIR` set, for example, a test would reach the caller's cluster.
 
 use std::process::Command;
 
-/// The rules, which the Python tests read too.
+/// The rules for which variables tests inherit. The Python tests read the same file.
 const VARIABLES: &str = include_str!("../../tests/harness/variables.txt");
 
 /// The command without the variables that tests must not inherit. Variables that are set on it afterwards stay.

@@ -1,7 +1,7 @@
-//! `cargo xtask`: everything that one does to this repository besides building it.
+//! `cargo xtask`: the repository's development tasks other than building.
 //!
-//! Each step says what it runs before it runs it, and a summary with times ends every call. `verify` looks and
-//! never writes, `fix` writes. Nothing here keeps state but `target/`: virtual environments and temporary data.
+//! Each step prints its command before running it, and every call ends with a summary of times. `verify` only checks; `fix` changes files.
+//! The only state is in `target/`: virtual environments and temporary data.
 
 mod bench;
 mod clients;
@@ -107,19 +107,19 @@ fn verify(steps: &mut Steps) {
     }
 }
 
-/// Files that are older than this check are named in `ruff.toml`.
+/// Checks the Python code. `ruff.toml` lists exceptions for files that predate this check.
 fn python() -> Result<()> {
     let ruff = clients::environment("lint")?.with_file_name("ruff");
     for check in [&["check", "--quiet"][..], &["format", "--check", "--quiet"]] {
         workspace::run(Command::new(&ruff).current_dir(workspace::root()).args(check))?;
     }
-    // What ships; its cache would lie in the tree.
+    // Type-check the shipped module. Disable mypy's cache, which would be written into the source tree.
     let mypy = ["--strict", "--cache-dir=/dev/null", "lote", "hatch_build.py"];
     let folder = workspace::root().join("deploy/python");
     workspace::run(Command::new(ruff.with_file_name("mypy")).current_dir(folder).args(mypy))
 }
 
-/// Tests hold these pages to the code; told so, they write them.
+/// Regenerates the reference pages: with `UPDATE_EXPECT`, the tests that compare them with the code rewrite them.
 fn write_manual() -> Result<()> {
     let tests = ["test", "--quiet", "--workspace", "the_manual_has_all"];
     workspace::run(workspace::cargo().args(tests).env("UPDATE_EXPECT", "1"))

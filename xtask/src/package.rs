@@ -1,4 +1,4 @@
-//! `cargo xtask package`: what is installed without a compiler, all of it made of the same two programs.
+//! `cargo xtask package`: builds the binary packages, which all contain the same two programs.
 //!
 //! ```text
 //! target/packages/lote-VERSION-x86_64-linux.tar.gz   for any Linux: bin, share, lib
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The minor version of the oldest C library that releases run with, 2.28: that of RHEL 8 and Debian 10.
+/// The minor version of the oldest supported glibc: 2.28, as in RHEL 8 and Debian 10.
 const OLDEST_GLIBC: u32 = 28;
 const PROGRAMS: [&str; 2] = ["lote", "lote-sim"];
 /// Where each shell looks for completions, below a prefix.
@@ -27,14 +27,14 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("zsh", "share/zsh/site-functions/_lote"),
     ("fish", "share/fish/vendor_completions.d/lote.fish"),
 ];
-/// For everybody, whatever the umask was.
+/// The `chmod` mode that makes files readable for all users, whatever the umask was.
 const READABLE: &str = "u=rwX,go=rX";
-/// Where the Debian package has its word on what restarts services after upgrades.
+/// The Debian package's configuration for `needrestart`, which restarts services after upgrades.
 const NEEDRESTART: &str = "/etc/needrestart/conf.d/lote.conf";
 const UNITS: [&str; 4] =
     ["lote-up.service", "lote-coordinator.service", "lote-worker.service", "var-lib-lote-worker.mount"];
 
-/// What belongs to the manual beside `docs`, at the same places, so that links between pages hold.
+/// The manual's files outside `docs`. They keep their relative paths, so that links between pages work.
 const MANUAL: [&str; 6] = [
     "README.md",
     "ARCHITECTURE.md",
@@ -44,7 +44,7 @@ const MANUAL: [&str; 6] = [
     "deploy/grafana.json",
 ];
 
-/// Makes all packages. Programs in the folder `programs` are taken as they are; others are built for old machines, too.
+/// Builds all packages. Uses the binaries in `programs` if given; otherwise builds binaries that also run on old systems.
 pub fn run(steps: &mut Steps, programs: Option<&Path>) -> bool {
     let folder = target().join("packages");
     let tree = folder.join(format!("lote-{VERSION}"));
@@ -75,7 +75,7 @@ pub fn run(steps: &mut Steps, programs: Option<&Path>) -> bool {
         && steps.run("context of the container image", || container(&folder, &tree))
 }
 
-/// Programs run with the C library that they were linked with, and with newer ones. zig can link with any. Gives their folder.
+/// Builds the programs, and returns their folder. zig links them against an old glibc, so they run with that version and all newer ones.
 fn build_for_old_machines() -> Result<PathBuf> {
     let python = clients::environment("release")?;
     let tools = python.parent().context("the Python is in no folder")?.to_owned();
@@ -89,18 +89,18 @@ fn build_for_old_machines() -> Result<PathBuf> {
     Ok(target().join(host).join("dist"))
 }
 
-/// All files below a prefix such as `/usr/local`.
+/// Lays out all files as they are installed below a prefix such as `/usr/local`.
 fn lay_out(built: &Path, tree: &Path) -> Result<()> {
     for name in PROGRAMS {
         let program = copy(&built.join(name), &tree.join("bin").join(name), 0o755)?;
-        // Debug builds are made of lines of code for the most part.
+        // Strip the debug information, which makes up most of a debug build.
         workspace::run(Command::new("strip").arg("--strip-debug").arg(program))?;
     }
     let lote = tree.join("bin/lote");
     for (shell, place) in COMPLETIONS {
         write(&tree.join(place), said(Command::new(&lote).args(["completion", shell]))?.as_bytes())?;
     }
-    // No test runs on a build with this much optimisation, and the compiler has got such a build wrong before.
+    // Run the demo as a smoke test: no other test uses this optimisation level, which has caused a miscompilation before.
     workspace::run(Command::new(&lote).arg("demo"))?;
     workspace::run(Command::new(&lote).arg("manual").arg(tree.join("share/man/man1")))?;
     for unit in UNITS {
@@ -145,7 +145,7 @@ fn debian(folder: &Path, tree: &Path) -> Result<()> {
         copy(&root().join("deploy/debian").join(script), &staged.join("DEBIAN").join(script), 0o755)?;
     }
     copy(&root().join("deploy/debian/needrestart.conf"), &staged.join(&NEEDRESTART[1..]), 0o644)?;
-    // What a machine's owner changes in it stays.
+    // Mark the file as a conffile, so that upgrades keep the administrator's changes.
     write(&staged.join("DEBIAN/conffiles"), format!("{NEEDRESTART}\n").as_bytes())?;
     workspace::run(Command::new("chmod").args(["--recursive", READABLE]).arg(&staged))?;
     let build = ["--build", "--root-owner-group", "-Zgzip", "-z6"];
@@ -168,7 +168,7 @@ fn wheel(folder: &Path, tree: &Path) -> Result<()> {
     remove(&staged)
 }
 
-/// The image is described once, in the file that builds Lote as well.
+/// Writes the container build context. Reuses the last stage of `deploy/Containerfile`, so that the image is defined only once.
 fn container(folder: &Path, tree: &Path) -> Result<()> {
     let (context, file) = (folder.join("container"), read(&root().join("deploy/Containerfile"))?);
     let (_, image) = file.rsplit_once("\nFROM ").context("deploy/Containerfile: there is no second FROM")?;
@@ -184,7 +184,7 @@ fn container(folder: &Path, tree: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The newest minor version of the C library 2 that the programs in this folder ask for: what is older cannot run them.
+/// The lowest minor version of glibc 2 that can run all programs in this folder.
 fn glibc(programs: &Path) -> Result<u32> {
     let newest = |name: &str| {
         let path = programs.join(name);
@@ -220,7 +220,7 @@ fn write(path: &Path, content: &[u8]) -> Result<()> {
     fs::write(path, content).with_context(|| format!("could not write {}", path.display()))
 }
 
-/// Gives where it is now.
+/// Copies a file, sets its mode, and returns the new path.
 fn copy(from: &Path, to: &Path, mode: u32) -> Result<PathBuf> {
     make(to.parent().context("no folder")?)?;
     fs::copy(from, to).with_context(|| format!("could not copy {}", from.display()))?;
@@ -228,7 +228,7 @@ fn copy(from: &Path, to: &Path, mode: u32) -> Result<PathBuf> {
     Ok(to.to_owned())
 }
 
-/// What a command printed.
+/// Runs a command and returns its output.
 fn said(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("could not start {command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());

@@ -1,4 +1,4 @@
-//! Runs end-to-end tests, and gives those that fail a second try, each alone.
+//! Runs end-to-end tests, and retries each failed test once, on its own.
 //!
 //! Among 1 600 tests with real processes, one may lose a race on a busy machine. The summary names each second try, so that the race
 //! gets mended. `tests/harness/failures.py` decides which failures are final.
@@ -22,7 +22,7 @@ const NO_TESTS: i32 = 5;
 /// The exit code of `tests/cluster/conftest.py` on a machine that cannot run its tests.
 const NOT_HERE: i32 = 77;
 
-/// More failures in one run are not chance.
+/// With more failures than this in one run, flakiness is unlikely and no test is retried.
 const SECOND_TRIES_MAX: usize = 5;
 
 /// How pytest is started in one folder of tests.
@@ -32,13 +32,13 @@ pub struct Pytest {
     folder: PathBuf,
     plugins: Vec<&'static str>,
     variables: Vec<(&'static str, OsString)>,
-    /// How xdist deals out the tests; none if they run one at a time.
+    /// The `--dist` mode of xdist; `None` runs the tests one at a time.
     dealing: Option<&'static str>,
     /// The caller's own arguments for pytest. They may select no test at all.
     more: Vec<String>,
 }
 
-/// What `tests/harness/failures.py` writes.
+/// The report that `tests/harness/failures.py` writes.
 #[derive(Debug, Default, Deserialize)]
 struct Report {
     /// Whether every test that was selected has run.
@@ -73,7 +73,7 @@ impl Pytest {
         Pytest { dealing: Some(dealing), ..self }
     }
 
-    /// Runs the tests that the arguments in `selection` choose, as one step. Returns those that passed at their second try.
+    /// Runs the tests that `selection` chooses, as one step. Returns the tests that passed only on a retry.
     pub fn run(&self, steps: &mut Steps, name: &str, selection: &[String]) -> Vec<String> {
         let (mut notes, mut passed) = (Vec::new(), Vec::new());
         steps.run(name, || {
@@ -139,13 +139,13 @@ impl Pytest {
 }
 
 impl Report {
-    /// The file is empty if pytest ended before it collected tests.
+    /// Reads the report. The file is empty if pytest ended before it collected tests.
     fn read(file: &Path) -> Result<Report> {
         let text = fs::read_to_string(file).with_context(|| format!("could not read {}", file.display()))?;
         if text.is_empty() { Ok(Report::default()) } else { Ok(serde_json::from_str(&text)?) }
     }
 
-    /// The tests that run once more; an error if the run has failed for good.
+    /// The tests to retry; an error if the run's failure is final.
     fn second_tries(&self) -> Result<Vec<&str>> {
         if let Some((test, Some(why))) = self.failed.iter().find(|(_, why)| why.is_some()) {
             bail!("{test} failed and gets no second try: {why}");
@@ -158,12 +158,12 @@ impl Report {
     }
 }
 
-/// A file beside the virtual environments.
+/// The path of a scratch file next to the virtual environments.
 fn scratch(name: &str) -> PathBuf {
     target().join("clients").join(name)
 }
 
-/// Adds a test to the list of all second tries in this target folder, and returns how many it has had.
+/// Records a retry of this test in the target folder, and returns the test's total number of retries.
 fn count_second_try(test: &str) -> Result<usize> {
     let file = scratch("second-tries.txt");
     let list = fs::OpenOptions::new().create(true).append(true).open(&file);

@@ -1,7 +1,7 @@
-//! What a release promised: programs written against it work with every later build, and what users stored with it opens.
+//! Tests backward compatibility: programs written for a release must work with every later build, and its data folders must open.
 //!
-//! The release's own client tests run here as they were, where today's are others. Folders that released builds have
-//! written are not in the repository; where `LOTE_COMPAT` or else `../shared/compat` holds some, its `check.py` opens them.
+//! A release's client tests run unchanged wherever they differ from the current tests. Data folders written by releases are not in the
+//! repository. If `LOTE_COMPAT` or else `../shared/compat` has such folders, the `check.py` there opens them.
 
 use crate::clients::{self, Others};
 use crate::isolation;
@@ -19,20 +19,20 @@ use std::time::Duration;
 
 const TESTS: &str = "tests/clients";
 
-/// What `check.py` listens on.
+/// The ports on which `check.py` listens.
 const CHECK_PORTS: [u16; 2] = [41_733, 41_734];
 const PORTS_WAIT_S: u32 = 120;
 
-/// A build that users have.
+/// A released build.
 struct Release {
     commit: &'static str,
-    /// Whether a worker of this release that was root ran tasks as root. Its tests count on that (`tests/released/before_task_users.py`).
+    /// Whether a root worker of this release ran tasks as root. The release's tests rely on that (`tests/released/before_task_users.py`).
     is_before_task_users: bool,
-    /// Tests of this release that are left out, and why: most hold it to something wrong.
+    /// The release's skipped tests, each with the reason. Most of them assert behaviour that was wrong.
     corrected: &'static [(&'static str, &'static str)],
 }
 
-/// Scripts read `--output json`, which stays.
+/// The reason for skipping tests of text output. Scripts read `--output json`, which is stable.
 const TEXT: &str = "what `lote` prints for people may change";
 
 const SECOND_RETRY: (&str, &str) = (
@@ -40,7 +40,7 @@ const SECOND_RETRY: (&str, &str) = (
     "a second retry leaves alone what the first has repaired",
 );
 
-/// Also left out of the tests of 07d097f and 430dd06.
+/// Further tests that are skipped for both releases 07d097f and 430dd06.
 const CORRECTED_IN_BOTH: [(&str, &str); 7] = [
     SECOND_RETRY,
     (
@@ -57,7 +57,7 @@ const CORRECTED_IN_BOTH: [(&str, &str); 7] = [
     ("test_users.py", "tasks run as the worker's own user here"),
 ];
 
-/// Oldest first.
+/// All releases, oldest first.
 const RELEASES: [Release; 3] = [
     Release {
         commit: "07d097f",
@@ -138,13 +138,13 @@ pub fn folders(steps: &mut Steps) {
             wait_for_ports()?;
             let mut check = isolation::isolated(Command::new("python3"));
             check.arg(written.join("check.py")).arg(commit);
-            // The archives do not keep the owners of files.
+            // Run tasks as the worker's user, because the archives do not keep the owners of files.
             workspace::run(check.env("LOTE", workspace::lote()).env("LOTE_TASK_USERS", "worker"))
         });
     }
 }
 
-/// A connection that some earlier test has left may have one of them for a moment.
+/// Waits until `CHECK_PORTS` are free: a leftover connection of an earlier test may briefly hold a port.
 fn wait_for_ports() -> Result<()> {
     let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
     for _ in 0..PORTS_WAIT_S {
@@ -156,10 +156,10 @@ fn wait_for_ports() -> Result<()> {
     bail!("one of the ports {CHECK_PORTS:?} of loopback, which `check.py` needs, is taken")
 }
 
-/// It signs in by packages that are newer than the ones used here, and runs every day with those.
+/// This file is skipped, because it needs newer sign-in packages than this environment has. The daily tests run it with those packages.
 const NEWER: &str = "test_sign_in.py";
 
-/// Runs each form of a test file once: not if it is today's form, or that of a later release. `more` goes to pytest.
+/// Runs the releases' client tests. Skips a file that equals its current version or a later release's version. `more` goes to pytest.
 pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
     let Some(python) = clients::python(steps, clients::OLDEST) else { return };
     let mut forms = BTreeSet::new();
@@ -178,7 +178,7 @@ pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
         let modules = [root().join("tests"), root().join("tests/released")];
         let mut pytest = Pytest::new(python.clone(), folder.join(TESTS))
             .variable("PYTHONPATH", std::env::join_paths(modules).unwrap_or_default())
-            // Today's tests carry 5 GiB with the same clients.
+            // Use a smaller file, because the current tests already transfer 5 GiB with the same clients.
             .variable("LOTE_LARGE_FILE_MIB", "300")
             .plugin("harness.isolation")
             .plugin("harness.failures")
@@ -198,7 +198,7 @@ pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
     }
 }
 
-/// Unpacks the tree of a release, and gives its folder.
+/// Unpacks the source tree of a release, and returns its folder.
 fn unpack(commit: &str) -> Result<PathBuf> {
     let folder = target().join("clients/released");
     if folder.exists() {
@@ -213,7 +213,7 @@ fn unpack(commit: &str) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// The test files of a release that differ from today's and whose form is not in `forms` yet. Adds their forms.
+/// Returns the release's test files that differ from the current files and from all versions in `forms`, and adds them to `forms`.
 fn changed_files(commit: &str, forms: &mut BTreeSet<String>) -> Result<Vec<String>> {
     let changed = git(&["diff", "--name-only", "--no-renames", "--diff-filter=MD", commit, "--", TESTS])?;
     let names = changed.lines().filter_map(|path| path.strip_prefix(TESTS)?.strip_prefix('/'));
@@ -227,7 +227,7 @@ fn changed_files(commit: &str, forms: &mut BTreeSet<String>) -> Result<Vec<Strin
     Ok(files)
 }
 
-/// What git prints.
+/// Runs git and returns its output.
 fn git(arguments: &[&str]) -> Result<String> {
     let output =
         Command::new("git").current_dir(root()).args(arguments).output().context("could not start git")?;

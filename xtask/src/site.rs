@@ -16,7 +16,7 @@ pub fn write() -> Result<()> {
     if site.exists() {
         fs::remove_dir_all(&site)?;
     }
-    // Pages lie as in the repository, so that links between them hold.
+    // Keep the repository's layout, so that links between pages work.
     let pages = site.join("src");
     fs::create_dir_all(pages.join("deploy"))?;
     for path in ["ARCHITECTURE.md", "deploy/README.md"] {
@@ -32,7 +32,7 @@ pub fn write() -> Result<()> {
     Ok(())
 }
 
-/// The contents as `mdbook` reads them, from the tables of `docs/README.md`: its headings, and the links in the first cells.
+/// Builds the table of contents for `mdbook` from `docs/README.md`: its headings, and the links in the first column of its tables.
 fn summary(contents: &str, pages: &Path) -> Result<String> {
     let mut summary = "# Summary\n\n[The manual of Lote](docs/README.md)\n".to_owned();
     for line in contents.lines() {

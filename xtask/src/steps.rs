@@ -1,10 +1,10 @@
-//! A run as a row of named steps: each is announced, timed and remembered; a failed one does not hide the rest.
+//! Runs a sequence of named steps. Each step is announced, timed and recorded, and a failure does not stop later steps.
 
 use anyhow::Result;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// What has been done so far.
+/// The results of the steps that have run.
 #[derive(Debug, Default)]
 pub struct Steps {
     done: Vec<Step>,
@@ -19,12 +19,12 @@ struct Step {
 }
 
 impl Steps {
-    /// Runs one step. Gives whether it passed, for steps that make no sense after a failure.
+    /// Runs one step. Returns whether it passed, so that the caller can skip dependent steps.
     pub fn run(&mut self, name: &str, step: impl FnOnce() -> Result<()>) -> bool {
         self.make(name, step).is_some()
     }
 
-    /// Runs one step, and gives what it made if it passed.
+    /// Runs one step, and returns its value if it passed.
     pub fn make<T>(&mut self, name: &str, step: impl FnOnce() -> Result<T>) -> Option<T> {
         println!("\n=== {name}");
         let begun = clock();
@@ -37,7 +37,7 @@ impl Steps {
         outcome.ok()
     }
 
-    /// Something that the summary must not keep to itself.
+    /// Adds a note to the final summary.
     pub fn note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::Command;
 
-/// Most lines in a Rust file. A longer file is too much for a reader to keep in mind.
+/// Maximum number of lines in a Rust file. A longer file is too much for a reader to keep in mind.
 const LINES_MAX: usize = 700;
 
 /// Debugging leftovers that must not be committed. Each is spelled in two parts so that this file passes the check.

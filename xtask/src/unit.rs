@@ -1,4 +1,4 @@
-//! The tests that cargo builds: those of every crate, and the simulator's. None of them gets a second try.
+//! Runs the Rust tests of every crate, including the simulator. Failed tests are not retried.
 
 use crate::steps::Steps;
 use crate::workspace::{self, cargo, cores, has_cargo_command};
@@ -7,12 +7,12 @@ use anyhow::Result;
 
 const SIMULATOR: &str = "lote-simulations";
 
-/// Whose tests are to run.
+/// Selects the crates whose tests run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crates {
     All,
     Simulator,
-    /// House rules are tests of xtask, so they are among these.
+    /// All crates except the simulator. This includes the house rules, which are tests of xtask.
     Others,
 }
 
@@ -34,7 +34,7 @@ pub fn run_without(steps: &mut Steps, crates: Crates, left_out: &[&str], more: &
     let without: String = left_out.iter().map(|name| format!(" and not test({name})")).collect();
     if crates != Crates::Simulator {
         steps.run("unit tests of every crate", || {
-            // Half of the time these wait for disks, processes and clocks.
+            // Run two tests per core, because they spend half of their time waiting for disks, processes and timers.
             nextest(profile, &format!("not package({SIMULATOR}){without}"), 2 * cores(), more)?;
             if more.is_empty() { conformance::keep_nextest(profile) } else { Ok(()) }
         });
@@ -60,7 +60,7 @@ fn nextest(profile: &str, filter: &str, threads: usize, more: &[String]) -> Resu
 
 fn cargo_test(crates: Crates, left_out: &[&str], more: &[String]) -> Result<()> {
     let mut command = isolation::isolated(cargo());
-    // cargo cannot end a single test, but it names each one that has run for a minute.
+    // Time out the whole test binary: cargo cannot stop a single test, but it names each test that has run for a minute.
     let limit = if is_slow() { "4h" } else { "20m" };
     let runner = format!("target.'cfg(unix)'.runner = ['timeout', '--foreground', '--verbose', '{limit}']");
     command.args(["test", "--no-fail-fast", "--quiet", "--lib", "--bins", "--tests", "--config", &runner]);

@@ -1,4 +1,4 @@
-//! Where things are, and how commands are run.
+//! The workspace's paths, and helpers that run commands.
 
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
@@ -17,8 +17,8 @@ pub fn target() -> PathBuf {
     }
 }
 
-/// The cargo that runs us, at the workspace's root. What it says of this crate is not for its child: build scripts look at
-/// it (`ring`'s does), and everything that needs them would be built anew after each call of cargo by hand.
+/// A cargo command at the workspace root, without the variables that cargo set for xtask. Build scripts such as `ring`'s watch those
+/// variables, so passing them on would cause a rebuild after every manual call of cargo.
 pub fn cargo() -> Command {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(program);
@@ -39,12 +39,12 @@ pub fn has_cargo_command(name: &str) -> bool {
     look.status().is_ok_and(|status| status.success())
 }
 
-/// The programs that are installed: what `cargo build` is to build.
+/// The arguments of `cargo build` that select the installed programs.
 pub const PROGRAMS: [&str; 8] =
     ["--package", "lote", "--package", "lote-simulations", "--bin", "lote", "--bin", "lote-sim"];
 
-/// Builds `lote` for the tests. Choosing the workspace and one of its examples makes cargo give every dependency the features
-/// that it has in the unit tests, so that what these have compiled serves here, too.
+/// Builds `lote` for the tests. Selecting the workspace and one example gives every dependency the same features as in the unit tests, so
+/// cargo reuses their build.
 pub fn build_lote(more: &[&str]) -> Result<()> {
     let same_features = ["--workspace", "--example", "large_jobs"];
     run(cargo()
@@ -58,7 +58,7 @@ pub fn lote() -> PathBuf {
     target().join("debug/lote")
 }
 
-/// Runs a command to its end, its output going where ours goes.
+/// Runs a command to completion, with inherited standard output and error.
 pub fn run(command: &mut Command) -> Result<()> {
     match run_for_code(command)? {
         0 => Ok(()),
@@ -66,7 +66,7 @@ pub fn run(command: &mut Command) -> Result<()> {
     }
 }
 
-/// As [`run`], but the exit code is the caller's to judge.
+/// Like [`run`], but returns the exit code instead of checking it.
 pub fn run_for_code(command: &mut Command) -> Result<i32> {
     let line = describe(command);
     println!("$ {line}");

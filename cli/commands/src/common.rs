@@ -20,7 +20,7 @@ pub fn client(common: &Common) -> anyhow::Result<Client> {
     Client::of(&common.data_dir)
 }
 
-/// Chooses the wording of a line that scripts match: a terminal gets the plain one, and a pipe that of the releases.
+/// Chooses the wording of a line that scripts match: `plain` for a terminal, and the wording of earlier releases for a pipe.
 pub fn reworded<T>(plain: T, released: T) -> T {
     if std::io::stdout().is_terminal() { plain } else { released }
 }

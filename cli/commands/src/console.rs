@@ -32,7 +32,7 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         say(arguments.common.output, &made, &link)?;
         let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
         if !arguments.print && has_desktop {
-            // The link also helps users without a browser here, or with one that may not read the file.
+            // Ignore a failure: the printed link still works if there is no browser, or the browser may not read the redirect file.
             let _ = open(&link);
         }
         Ok(ExitCode::SUCCESS)

@@ -1,5 +1,5 @@
-//! `lote`: the one binary. `lote up` is a whole cluster on this machine, `lote demo` shows it at work; `lote init`,
-//! `lote coordinator` and `lote worker` make one of several machines.
+//! The commands of `lote`. `lote up` runs a whole cluster on this machine, and `lote demo` runs a sample workload. `lote init`, `lote
+//! coordinator` and `lote worker` build a cluster of several machines.
 
 mod app;
 pub mod client;
@@ -341,7 +341,7 @@ pub fn block_on_one<F: Future>(work: F) -> anyhow::Result<F::Output> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work))
 }
 
-/// A multi-thread runtime under an actix system: with actix's own, every spawned task would share one thread.
+/// Runs `work` in an actix system on a multi-thread runtime. The default runtime of actix would put all tasks on one thread.
 fn block_on_threads<F: Future>(threads: usize, work: F) -> anyhow::Result<F::Output> {
     // Boxed, so that the runtime's code is not monomorphised for each command.
     let work: Pin<Box<dyn Future<Output = F::Output> + '_>> = Box::pin(work);

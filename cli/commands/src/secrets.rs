@@ -75,7 +75,7 @@ pub fn check_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether an entry below a folder that is sent has keys, and so stays here. Tells the user if it does.
+/// Whether a folder entry contains keys and must not be sent. If so, prints a note.
 pub fn keeps_back(entry: &walkdir::DirEntry) -> bool {
     let has_keys = match entry.file_type().is_dir() {
         true => key_file(entry.path()).is_some(),

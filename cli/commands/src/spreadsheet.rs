@@ -1,4 +1,4 @@
-//! CSV output in which a spreadsheet reads users' text as text.
+//! CSV output that keeps spreadsheets from running users' text as formulas.
 
 use crate::output::plain;
 use std::io::Write;
@@ -8,7 +8,7 @@ pub fn write(
     header: &[&str],
     rows: impl Iterator<Item = Vec<String>>,
 ) -> anyhow::Result<()> {
-    // In memory, because the library's errors would hide a closed pipe from `main`.
+    // Write to memory first, because the `csv` crate's error type would hide a closed pipe from `main`.
     let mut writer = csv::Writer::from_writer(Vec::new());
     writer.write_record(header)?;
     for row in rows {

@@ -1,4 +1,4 @@
-//! When something happened and how long it took, as people read it. Programs get the time itself, in UTC.
+//! Formats times and durations for people. Output for programs has absolute times in UTC.
 
 use crate::duration::Seconds;
 use lote_coordinator::clock;
@@ -17,7 +17,7 @@ pub fn age(at: &Value) -> String {
     time(at).map_or_else(|| "-".to_owned(), |at| words::age(clock::wall().since_ms(at)))
 }
 
-/// `2 min ago`.
+/// Formats a past time as `2 min ago`.
 pub fn ago(at: &Value) -> String {
     time(at).map_or_else(|| "-".to_owned(), |at| format!("{} ago", words::age(clock::wall().since_ms(at))))
 }
@@ -35,7 +35,7 @@ pub fn took(from: &Value, until: &Value) -> String {
     took.unwrap_or_else(|| "-".to_owned())
 }
 
-/// `PT1H30M` as people type it, `1h30m`.
+/// Formats an ISO duration such as `PT1H30M` as `1h30m`.
 pub fn span(value: &Value) -> String {
     let ms = value.as_str().and_then(Span::parse).and_then(Span::as_limit_ms);
     ms.map_or_else(|| "-".to_owned(), |ms| Seconds(ms / 1_000).to_string())

@@ -104,7 +104,7 @@ impl Command {
         self.options.iter().any(|known| known.name == name && known.does == Does::Works)
     }
 
-    /// The words that [`Command::read`] reads as this call.
+    /// Converts a call back into arguments; the inverse of [`Command::read`].
     pub fn words(&self, call: &Call) -> Vec<String> {
         let options = call.options().map(|(name, value)| {
             match self.options.iter().find(|known| known.name == name).map(|known| known.takes) {
@@ -116,7 +116,7 @@ impl Command {
         options.chain(["--".to_owned()]).chain(call.operands.iter().cloned()).collect()
     }
 
-    /// Reads the words, has `answer` ask the cluster, and prints its text.
+    /// Parses the arguments, calls `answer` to query the cluster, and prints the result.
     pub fn run(
         &self,
         words: &[String],
@@ -192,7 +192,7 @@ pub fn client() -> anyhow::Result<Client> {
     lote_cli::submit::batch::client().map_err(|error| anyhow!("{SILENT}: {error:#}"))
 }
 
-/// Runs a command's conversation with the cluster.
+/// Runs a command's async requests to completion.
 pub fn talk<T>(work: impl Future<Output = Result<T, End>>) -> Result<T, End> {
     lote_cli::block_on_one(work).unwrap_or_else(|error| Err(error.into()))
 }

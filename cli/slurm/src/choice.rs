@@ -37,7 +37,7 @@ fn labels(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
-/// `None`: any host will do.
+/// Parses the constraints on hosts; `None` if any host is allowed.
 pub fn read(
     constraint: Option<&str>,
     names: Option<&str>,

@@ -84,7 +84,7 @@ fn sort_key(text: &str) -> Vec<(Option<u64>, Vec<u8>)> {
     runs.map(|run| (str::from_utf8(run).ok().and_then(|run| run.parse().ok()), run.to_vec())).collect()
 }
 
-/// Sorts by a list such as `P,-t`, which has letters or names of fields. The error holds an unknown one.
+/// Sorts by a list of field letters or names, such as `P,-t`. The error holds an unknown field.
 pub fn sort<R, T>(
     rows: &mut [R],
     order: &str,

@@ -6,17 +6,17 @@ use lote_shared::model::{JobKey, TaskId};
 use lote_shared::spec::{JobDependency, OtherJob, StartConditions, Until};
 use lote_shared::typed::numbers::Numbers;
 
-/// Most tasks that one word names.
+/// Maximum number of tasks that one dependency may name.
 const TASKS_MAX: u64 = 1_000;
 
-/// Reads a list of dependencies; `true` if one of them is enough.
+/// Parses a list of dependencies. The flag is `true` if the job may start once any dependency is met.
 pub fn parse(text: &str) -> Result<(Vec<JobDependency>, bool), String> {
     let any = text.contains('?');
     if any && text.contains(',') {
         return Err("a list of dependencies has either `,` for all or `?` for any".to_owned());
     }
     let mut all = Vec::new();
-    // A number alone continues the kind before it.
+    // A bare job number has the same kind as the previous dependency.
     let mut until = Until::Ended;
     for part in text.split([',', '?']).filter(|part| !part.is_empty() && *part != "0") {
         let (kind, jobs) = part.split_once(':').unwrap_or((part, ""));

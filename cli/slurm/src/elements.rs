@@ -6,7 +6,7 @@ use lote_shared::model::{JobKey, TaskId};
 use lote_shared::spec::slurm::ELEMENT_NUMBERS;
 use lote_shared::spec::{JobDependency, OtherJob};
 
-/// So many numbers fit into the query of one request.
+/// Maximum number of job numbers in the query of one request.
 const NUMBERS_AT_ONCE: usize = 200;
 
 /// A job's number, and the indexes of some of its tasks.
@@ -43,7 +43,7 @@ pub async fn resolve_one(client: &Client, named: JobAndIndex) -> anyhow::Result<
     Ok(named)
 }
 
-/// Lets each dependency on the number of a task wait for that task of its array.
+/// Rewrites each dependency on an array task's job number into a dependency on that task of the array.
 pub async fn resolve_dependencies(client: &Client, all: &mut [JobDependency]) -> anyhow::Result<()> {
     for dependency in all.iter_mut().filter(|dependency| dependency.task.is_none()) {
         if let OtherJob::Number(JobKey(number)) = dependency.on

@@ -1,4 +1,4 @@
-//! The readers of options, as `tests/fuzz` calls them.
+//! Entry points to the option parsers for `tests/fuzz`.
 
 use crate::sbatch::{self, Draft, Kind, Script};
 use crate::selection::Selection;

@@ -13,7 +13,7 @@ pub struct Partitions {
     pub each: PersonLimits,
 }
 
-/// The most that one person may have at a time.
+/// The limits on the resources that one person may use at a time.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct PersonLimits {
@@ -57,9 +57,9 @@ pub struct Partition {
     pub slots_per_node: u32,
     /// Whether jobs without --partition go here.
     pub is_default: bool,
-    /// Whether it has one node on each machine.
+    /// Whether the pool has one node on each machine.
     pub of_machines: bool,
-    /// Whether jobs may have several of its nodes.
+    /// Whether the pool accepts multi-node jobs.
     pub takes_wide: bool,
     pub default_time_s: Option<u64>,
     pub max_time_s: Option<u64>,
@@ -151,7 +151,7 @@ impl Partitions {
             }
         }
         let Resources { cores, memory_mib, gpus } = demand.resources;
-        // Workers of earlier builds do not say how much memory they have.
+        // Accept a host with 0 memory: older workers do not report their memory.
         let fits = |host: &&&Host| {
             host.memory_mib == 0
                 || (host.cores >= cores && host.gpus >= gpus && host.memory_mib >= memory_mib)

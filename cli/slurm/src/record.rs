@@ -1,4 +1,4 @@
-//! Jobs as the cluster shows them, and the rows that Slurm's commands make of them. Pure.
+//! Converts the cluster's job records into the rows that Slurm's commands print. Pure.
 
 use crate::hostlist;
 use crate::order::Order;
@@ -69,7 +69,7 @@ impl Queue {
         self.rows_of(|_| each)
     }
 
-    /// The same, with `each` decided by the job's number.
+    /// Like `rows`, but `each` decides per job number.
     pub fn rows_of(self, each: impl Fn(u64) -> bool) -> Vec<Row> {
         let now = self.now;
         let jobs = self.jobs.into_iter().map(Job::new).map(Rc::new);
@@ -216,7 +216,7 @@ impl Row {
         self.task.restart_cause.map(|cause| format!("restarted because {cause}"))
     }
 
-    /// The exit of the job, as `sacct` has it.
+    /// The job's exit status, as `sacct` shows it.
     pub fn exit(&self) -> Exit {
         if matches!(self.state, State::Failed | State::OutOfMemory) {
             self.script_exit()
@@ -245,17 +245,17 @@ impl Row {
         hostlist::join(self.hosts().to_vec())
     }
 
-    /// The cores on all of its hosts.
+    /// The job's total cores on all hosts.
     pub fn cpus(&self) -> u32 {
         self.task.cores.unwrap_or(self.job.order.cpus).max(1)
     }
 
-    /// The memory on all of its hosts.
+    /// The job's total memory on all hosts.
     pub fn memory_kib(&self) -> u64 {
         self.job.memory_mib.saturating_mul(1_024 * u64::from(self.job.order.nodes.max(1)))
     }
 
-    /// The ids of the job and the task in which it ran last, encoded for a path.
+    /// The job id and task id of this row's latest run, encoded for a URL path.
     pub fn path_ids(&self) -> (String, String) {
         (part(self.task.retry.as_ref().unwrap_or(&self.job.id)), part(&self.task.task))
     }

@@ -218,7 +218,7 @@ fn new_table(call: &Call) -> anyhow::Result<Table> {
     Table::new(call, COLUMNS, usual)
 }
 
-/// The columns that jobs and steps work out in the same way.
+/// Formats the columns that are computed in the same way for jobs and steps.
 fn of_either(row: &Row, name: &str, (elapsed, cpus): (u64, u32), (cpu_ms, kernel_ms): (u64, u64)) -> String {
     match name {
         "Account" => row.job.order.account.clone().unwrap_or_default(),
@@ -289,7 +289,7 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
 fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
     let (record, peak) = (&step.record, step.peak_kib.map(|kib| style.units.measured(kib)));
     let cpu = |tasks: u32| times::long(step.cpu_ms.0 / u64::from(tasks.max(1)) / 1_000);
-    // Only the largest process is measured, which says nothing of the mean or the sum of several tasks.
+    // Only the largest process is measured, so omit memory from the mean and the sum of several tasks.
     let usage = |cpu: Option<String>, has_memory: bool| {
         let memory = peak.as_ref().filter(|_| has_memory).map(|peak| format!("mem={peak}"));
         cpu.map(|cpu| format!("cpu={cpu}")).into_iter().chain(memory).collect::<Vec<_>>().join(",")
@@ -373,7 +373,7 @@ mod tests {
         assert!(
             matches!(new_table(&call), Err(why) if why.to_string().contains("Invalid field requested: \"Colour\""))
         );
-        // Snakemake takes this failure for a cluster without accounts.
+        // Snakemake interprets this failure as a cluster without accounts.
         let words = ["-nu", "anna", "-o", "Account%256", "|", "tail", "-1"].map(str::to_owned);
         assert!(
             matches!(COMMAND.read(&words, false), Err(call::End::Failed(why)) if why.contains("invalid option -- '1'"))

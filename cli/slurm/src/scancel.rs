@@ -47,7 +47,7 @@ const OPTIONS: &[OptionSpec] = &[
 ];
 
 const KILL: u8 = 9;
-/// So many numbers fit into the body of one request.
+/// Maximum number of job numbers in the body of one request.
 const NUMBERS_AT_ONCE: usize = 50_000;
 
 pub fn main(words: &[String]) -> ExitCode {
@@ -160,7 +160,7 @@ fn is_over(error: &anyhow::Error) -> bool {
     OVER.contains(&code_of(error))
 }
 
-/// Has the coordinator end all jobs of a filter.
+/// Asks the coordinator to cancel all jobs that match the filter.
 async fn end_jobs(client: &Client, filter: JobFilter) -> anyhow::Result<()> {
     let answer = client.cancel(filter).await?;
     let mut lines = answer.reasons;

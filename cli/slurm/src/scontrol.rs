@@ -167,7 +167,7 @@ async fn write_script(id: &str, file: Option<&str>) -> Result<String, End> {
     Ok(format!("batch script for job {id} written to {file}\n"))
 }
 
-/// Words may be cut short: `job`, `part`, `nodes`.
+/// Whether `word` is an abbreviation of `whole`, as in `job`, `part` or `nodes`.
 fn begins(word: &str, whole: &str) -> bool {
     word.len() > 2 && whole.starts_with(&word.to_lowercase())
 }
@@ -214,7 +214,7 @@ async fn connect() -> Result<Client, End> {
 async fn jobs(wanted: Option<String>, is_short: bool) -> Result<String, End> {
     let unknown = || End::Failed("slurm_load_jobs error: Invalid job id specified".to_owned());
     let mut selection = Selection::of_ids(wanted.as_deref()).map_err(|_| unknown())?;
-    // The signal that ended a job is on the disk, which is not read for a list of all jobs.
+    // Fetch the terminating signal only for a named job, because the coordinator must read it from disk.
     let detail = if wanted.is_some() { TaskDetail::Usage } else { TaskDetail::All };
     let queue = selection.queue(&connect().await?, detail).await;
     let rows = selection.rows(
@@ -405,7 +405,7 @@ async fn nodes(wanted: Option<String>, is_short: bool) -> Result<String, End> {
     }
 }
 
-/// Holds, releases or restarts.
+/// Holds, releases or requeues jobs.
 async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
     let unknown = |text: &str| End::Failed(format!("Invalid job id specified for job {text}"));
     let client = connect().await?;
@@ -426,14 +426,14 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
         }
         match verb {
             "requeue" | "requeuehold" => {
-                // A task that names itself may have started so recently that the cluster does not know yet.
+                // Requeue a single task even if it seems not to have started: it may be requeueing itself before its start is reported.
                 let is_alone = rows.len() == 1;
                 let latest = Latest::of(&client, &first.job.id).await.map_err(refuse)?;
                 let mut ended = Vec::new();
                 for row in rows.iter().filter(|row| is_alone || row.task.started.is_some()) {
                     let task = match row.part {
                         Part::One(index) => index.to_string(),
-                        // The only task of a job, before the cluster has heard of its start.
+                        // The row has no task id until the start is reported; a job's only task has the id 1.
                         _ if row.task.task.is_empty() => "1".to_owned(),
                         _ => row.task.task.clone(),
                     };

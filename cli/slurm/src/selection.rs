@@ -24,7 +24,7 @@ pub enum StepId {
 #[derive(Debug, Clone)]
 pub struct Id {
     pub job: u64,
-    /// Empty for all tasks.
+    /// The selected array indexes; empty selects all tasks.
     pub tasks: Vec<Range>,
     pub step: Option<StepId>,
 }
@@ -71,7 +71,7 @@ pub fn admits(list: &[String], value: &str) -> bool {
     list.is_empty() || list.iter().any(|wanted| wanted == value)
 }
 
-/// An empty list selects all.
+/// The jobs, tasks and steps that a command selects. An empty list does not restrict the selection.
 #[derive(Debug, Clone, Default)]
 pub struct Selection {
     /// Sorted by job, once they are resolved.
@@ -133,7 +133,7 @@ impl Selection {
         Ok(())
     }
 
-    /// The jobs of the filter. A job that asks about itself sees that it runs.
+    /// Fetches the jobs that match the filter. A job that queries itself is shown as running.
     pub async fn queue(&mut self, client: &Client, detail: TaskDetail) -> anyhow::Result<Queue> {
         self.resolve(client).await?;
         let own =
@@ -155,7 +155,7 @@ impl Selection {
         ))
     }
 
-    /// The selected rows. `each`: one for each waiting task.
+    /// The selected rows. With `each`, every waiting task gets its own row.
     pub fn rows(&self, queue: Queue, each: bool) -> Vec<Row> {
         let mut rows = queue.rows_of(|job| each || self.ids_of(job).any(|id| !id.tasks.is_empty()));
         rows.retain(|row| self.passes(row));
@@ -176,7 +176,7 @@ impl Selection {
             && (self.hosts.is_empty() || row.hosts().iter().any(|host| self.hosts.contains(host)))
     }
 
-    /// Whether a step of a selected row is meant; `None` asks for the job as a whole.
+    /// Whether this step of a selected row is selected too. `None` stands for the whole job.
     pub fn has_step(&self, row: &Row, step: Option<StepId>) -> bool {
         self.ids.is_empty()
             || self.ids_of(row.job.number).any(|id| id.names(row) && (id.step.is_none() || id.step == step))

@@ -195,7 +195,7 @@ pub async fn ask(client: &Client, query: JobQuery) -> Result<Queue, End> {
     Ok(client.jobs(query).await?.into())
 }
 
-/// The numbers in `12`, `12_3` and `12_[4-9]`, and the long numbers of tasks. [`crate::elements::resolve`] finds the short ones.
+/// Parses `12`, `12_3`, `12_[4-9]` and the long job numbers of array tasks. [`crate::elements::resolve`] resolves their short numbers.
 pub fn number(text: &str) -> Option<JobAndIndex> {
     let (number, index) = text.split_once(['_', '.']).map_or((text, None), |(job, rest)| (job, Some(rest)));
     let (job, own) = job_of(number.parse().ok()?);
@@ -249,7 +249,7 @@ async fn rows(client: &Client, selection: &mut Selection, call: &Call) -> anyhow
     }
     let shows_ended = selection.states.iter().flatten().any(|state| !state.is_open());
     let wanted = std::mem::take(&mut selection.filter);
-    // Numbers go without other conditions, so that an empty answer means an unknown job.
+    // Send job numbers without other conditions, so that an empty answer means an unknown job.
     if selection.ids.is_empty() {
         let since = if wanted.names.len() == 1 { 0 } else { clock::wall().0.saturating_sub(JOB_AGE_MS) };
         selection.filter =
@@ -260,7 +260,7 @@ async fn rows(client: &Client, selection: &mut Selection, call: &Call) -> anyhow
     if !selection.ids.is_empty() {
         queue.jobs.retain(|job| job.ended.is_none_or(|at| at + JOB_AGE_MS > queue.now));
     }
-    // Programs take this for the end of the job; with two numbers there is no error.
+    // Programs read this error as the end of the job. It is raised only when exactly one job id is given.
     anyhow::ensure!(selection.ids.len() != 1 || !queue.jobs.is_empty(), "Invalid job id specified");
     let mut rows = selection.rows(queue, call.has("array"));
     rows.retain(|row| {

@@ -8,11 +8,11 @@ use lote_terminal::output::one_line;
 /// The names of columns with their widths. A negative width aligns to the left.
 pub type Columns = &'static [(&'static str, i16)];
 
-/// A table that grows by lines.
+/// A table that is built line by line.
 #[derive(Debug)]
 pub struct Table {
     columns: Vec<(&'static str, i16)>,
-    /// The delimiter of a table for programs, and whether it ends each line too.
+    /// For `--parsable` output: the delimiter, and whether it also ends each line.
     parsable: Option<(String, bool)>,
     pub text: String,
 }
@@ -29,7 +29,7 @@ impl Table {
             }
             let (name, width) = text.split_once('%').unwrap_or((text, ""));
             let found = known.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-            // A name may be cut short.
+            // Accept a prefix of a column's name.
             let found = found.or_else(|| {
                 known.iter().find(|(known, _)| known.to_lowercase().starts_with(&name.to_lowercase()))
             });

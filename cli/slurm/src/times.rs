@@ -36,7 +36,7 @@ fn local(ms: u64) -> Option<DateTime<Local>> {
     Local.timestamp_millis_opt(i64::try_from(ms).ok()?).single()
 }
 
-/// `1:05`, `2:03:04`, `1-02:03:04`, as squeue has it.
+/// Formats a duration as `squeue` does: `1:05`, `2:03:04`, `1-02:03:04`.
 pub fn short(seconds: u64) -> String {
     let (days, hours, minutes, left) = parts(seconds);
     match (days, hours) {
@@ -46,7 +46,7 @@ pub fn short(seconds: u64) -> String {
     }
 }
 
-/// `00:01:05`, `1-02:03:04`, as sacct and scontrol have it.
+/// Formats a duration as `sacct` and `scontrol` do: `00:01:05`, `1-02:03:04`.
 pub fn long(seconds: u64) -> String {
     let (days, hours, minutes, left) = parts(seconds);
     let days = if days > 0 { format!("{days}-") } else { String::new() };
@@ -127,7 +127,7 @@ fn written(text: &str, today: NaiveDate) -> Option<NaiveDateTime> {
     Some(day.and_time(hour.map_or(Some(NaiveTime::default()), time)?))
 }
 
-/// `-2days`, `+1hour`, `-30` (seconds).
+/// Parses a time offset: `-2days`, `+1hour`, or `-30` (seconds).
 fn away(text: &str) -> Option<Duration> {
     let (sign, rest) = text.split_at(1);
     let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// One command changes the time limit of at most this many unfinished tasks, because it must update each task separately.
 const TASKS_MAX: usize = 1_000;
-/// A priority here is this much below Slurm's.
+/// Slurm's priority equals Lote's priority plus this offset.
 pub const PRIORITY_BASE: i64 = 1_000;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOKS_MAX: u32 = 200;
@@ -34,7 +34,7 @@ pub const MEMBERS: &str = "TimeLimit, Priority, Partition, Dependency, StartTime
                            Comment, Account, QOS, JobName, Nice; before the start also MinMemoryNode, MinMemoryCPU, MinCPUsNode, \
                            NumCPUs, CPUsPerTask";
 
-/// One change. Pure.
+/// One requested change to a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Change {
     TimeLimit(Option<u64>),
@@ -128,7 +128,7 @@ fn failed(why: impl std::fmt::Display) -> End {
     End::Failed(format!("scontrol: error: {why}"))
 }
 
-/// `NodeName=n[1-2] State=DRAIN Reason=fans`
+/// Drains or resumes hosts, as in `NodeName=n[1-2] State=DRAIN Reason=fans`.
 async fn update_nodes(words: &[&str]) -> Result<(), End> {
     let (mut list, mut state, mut reason) = ("", String::new(), None);
     for word in words {
@@ -268,7 +268,7 @@ fn not_pending() -> End {
     End::Failed("Job is no longer pending execution".to_owned())
 }
 
-/// A begin time and dependencies concern the tasks that wait.
+/// Fails unless a task is pending, because a begin time and dependencies affect only pending tasks.
 fn check_some_wait(rows: &[Row]) -> Result<(), End> {
     if rows.iter().any(|row| row.state == State::Pending) { Ok(()) } else { Err(not_pending()) }
 }
@@ -280,7 +280,7 @@ async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
     }
     let job = &rows[0].job;
     let path = format!("/jobs/{}", part(&job.id));
-    // A begin time leaves the job's hold and dependencies as they are, and passes by itself if this command is interrupted.
+    // Pause the job with a begin time, which leaves its hold and dependencies unchanged and expires if this command is interrupted.
     let pauses = !job.start.blocks_job();
     if pauses {
         job::start::change(client, &job.id, &StartChange::NotBefore(Some(clock::wall().plus_ms(PAUSE_MS))))

@@ -1,4 +1,4 @@
-//! Users of this machine by their numbers.
+//! Looks up this machine's users by their ids.
 
 use lote_cli::client::Client;
 use std::fs;

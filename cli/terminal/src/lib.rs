@@ -1,7 +1,8 @@
 //! The terminal code that `lote` and `lote-sim` share.
 //!
 //! * [`output`]: tables for people, JSON for programs.
-//! * [`log`]: what goes to standard error. [`reader`]: who reads what is printed.
+//! * [`log`]: logging to standard error.
+//! * [`reader`]: handles a closed standard output.
 //! * [`sim`]: the arguments of `lote sim`.
 
 pub mod log;

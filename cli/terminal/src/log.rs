@@ -45,7 +45,7 @@ impl Log {
             kept.compact().with_filter(log_filter("info"))
         });
         let all = tracing_subscriber::registry().with(shown.with_filter(log_filter(asked))).with(kept);
-        // A second initialisation can only happen in tests; the first one stands.
+        // Ignore a second initialisation, which happens only in tests.
         let _ = all.try_init();
     }
 }

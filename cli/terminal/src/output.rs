@@ -45,13 +45,13 @@ pub fn plain(text: &str) -> String {
 /// A table column with its heading. The variant decides how it is truncated in a narrow terminal.
 #[derive(Debug, Clone, Copy)]
 pub enum Column<'a> {
-    /// Never cut.
+    /// A column that is never truncated.
     Whole(&'a str),
     /// An id that users pass to other commands, so it is cut last.
     Name(&'a str),
-    /// Cut first.
+    /// Free text, which is truncated first.
     Words(&'a str),
-    /// Never cut, and lined up at the right.
+    /// A right-aligned number, which is never truncated.
     Number(&'a str),
 }
 
@@ -91,7 +91,7 @@ pub fn rows_in_sight() -> Option<usize> {
     terminal().map(|(lines, _)| lines.saturating_sub(4).max(10))
 }
 
-/// Rows under their headings, columns as wide as they need to be; in a terminal some are cut to fit in.
+/// Formats a table whose columns fit their content. In a terminal, some columns are truncated to fit its width.
 pub fn table<'a, C: Copy + Into<Column<'a>>>(headings: &[C], rows: &[Vec<String>]) -> String {
     let columns: Vec<Column<'a>> = headings.iter().map(|heading| (*heading).into()).collect();
     fitted(&columns, rows, terminal().map(|(_, columns)| columns))

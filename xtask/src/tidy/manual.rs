@@ -1,11 +1,10 @@
-//! Rules for what people read: links and their headings exist, errors are quoted as the program prints them, and the manual keeps
-//! to plain words.
+//! Checks the documentation: link targets exist, errors are quoted as the program prints them, and the wording is plain.
 
 use super::File;
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
-/// Habits that make readers stop, with what to write instead.
+/// Banned phrases, each with its replacement.
 const HABITS: [(&str, &str); 18] = [
     ("whoever", "anyone who"),
     ("somebody", "the user, the client, or someone"),
@@ -27,10 +26,10 @@ const HABITS: [(&str, &str); 18] = [
     ("does it by itself", "does it automatically"),
 ];
 
-/// Where errors are explained, and the section with those of the command line.
+/// The page that explains errors, and the heading of its section on command-line errors.
 const ERRORS: (&str, &str) = ("docs/troubleshooting.md", "## Errors of `lote`");
 
-/// Written from texts of the code.
+/// The pages that are generated from the code.
 const GENERATED: [&str; 6] = [
     "docs/reference/commands.md",
     "docs/reference/errors.md",
@@ -75,7 +74,7 @@ pub(super) fn plain_words(files: &[File]) -> Vec<String> {
     complaints
 }
 
-/// Whether these words are said one after the other, with no punctuation between them.
+/// Whether these words occur consecutively, with no punctuation between them.
 fn are(found: &[(usize, &str)], wanted: &[&str]) -> bool {
     let is_mark = |c: char| !c.is_alphanumeric();
     found.iter().zip(wanted).enumerate().all(|(at, ((_, word), wanted))| {
@@ -85,7 +84,7 @@ fn are(found: &[(usize, &str)], wanted: &[&str]) -> bool {
     })
 }
 
-/// "What is stored is …", "Who has the key may …". Headings and questions may begin so.
+/// Detects a sentence whose subject is a clause: "What is stored is …", "Who has the key may …". Headings and questions are exempt.
 fn clause_as_subject(line: &str) -> Option<&'static str> {
     let sentences =
         line.split_inclusive(['.', '?', ':']).map(|sentence| sentence.trim_start_matches(['-', ' ']));
@@ -93,7 +92,7 @@ fn clause_as_subject(line: &str) -> Option<&'static str> {
     statements.find_map(|sentence| ["What ", "Who "].into_iter().find(|word| sentence.starts_with(word)))
 }
 
-/// Links between documents lead somewhere, down to the heading.
+/// Every link between documents must point to an existing file and heading.
 pub(super) fn links(files: &[File]) -> Vec<String> {
     let mut complaints = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with(".md")) {
@@ -114,7 +113,7 @@ pub(super) fn links(files: &[File]) -> Vec<String> {
     complaints
 }
 
-/// Without `..`, as files of the tree are named.
+/// Resolves `..`, so that the path can be compared with the paths of the source tree.
 fn plain(path: &Path) -> PathBuf {
     path.components().fold(PathBuf::new(), |mut plain, part| {
         match part {
@@ -134,7 +133,7 @@ fn link_targets(text: &str) -> Vec<&str> {
     after.filter_map(|rest| rest.split_once(')')).map(|(target, _)| target).collect()
 }
 
-/// As GitHub and most others name headings: small letters, with `-` for spaces and no punctuation.
+/// Whether the page has this anchor. As on GitHub, an anchor is the heading in lower case, with `-` for spaces and no punctuation.
 fn has_heading(page: &File, name: &str) -> bool {
     let is_kept = |c: &char| c.is_alphanumeric() || "-_ ".contains(*c);
     let headings = page.text.lines().filter(|line| line.starts_with('#'));
@@ -145,18 +144,18 @@ fn has_heading(page: &File, name: &str) -> bool {
     names.any(|found| found == name)
 }
 
-/// An error that people search for is quoted as the program has it.
+/// The manual must quote errors exactly as the program prints them, because people search for the text.
 pub(super) fn quoted_errors(files: &[File]) -> Vec<String> {
     let (page, section) = ERRORS;
     let Some(page) = files.iter().find(|file| file.path == page) else { return Vec::new() };
     let lines = page.text.lines().skip_while(|line| *line != section).skip(1);
     let rows = lines.take_while(|line| !line.starts_with("## ")).filter_map(|line| line.strip_prefix("| `"));
-    // The shell says this one.
+    // Skip "command not found", which the shell prints.
     let quoted =
         rows.filter_map(|row| row.split('`').next()).filter(|text| !text.starts_with("lote: command"));
     let mut missing: BTreeSet<&str> = quoted.collect();
     for file in super::rust(files) {
-        // Texts go on in the next line behind a backslash.
+        // Join string literals that continue on the next line after a backslash.
         let mut parts = file.text.split("\\\n");
         let first = parts.next().unwrap_or_default().to_owned();
         let text = parts.fold(first, |text, part| text + part.trim_start());

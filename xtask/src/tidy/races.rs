@@ -1,12 +1,12 @@
-//! Finds the causes of chance failures in end-to-end tests, as far as a text search can see them.
+//! Finds causes of flaky end-to-end tests by a text search.
 
 use super::File;
 use std::collections::BTreeSet;
 
-/// Lists the places where time itself is the subject of a test, each with its reason.
+/// The file that lists the allowed sleeps, in tests of timing itself, each with its reason.
 const SLEEPS: &str = "tests/harness/sleeps.txt";
 
-/// What tests would share with each other or with their caller, and what to use instead.
+/// Patterns that make tests share state with each other or with their caller, each with its replacement.
 const SHARED: [(&str, &str); 7] = [
     ("del os.environ", VARIABLES),
     ("os.environ.pop", VARIABLES),
@@ -54,7 +54,7 @@ fn defined(line: &str) -> Option<&str> {
     name.chars().all(|c| c.is_alphanumeric() || c == '_').then_some(name)
 }
 
-/// A task is held by a gate, and a test waits for a condition. [`SLEEPS`] has the exceptions.
+/// Forbids sleeps: a task must block on a gate, and a test must wait for a condition. [`SLEEPS`] lists the exceptions.
 pub fn sleeps(files: &[File]) -> Vec<String> {
     let list = files.iter().find(|file| file.path == SLEEPS).map_or("", |file| file.text.as_str());
     let with_reason =
@@ -79,10 +79,10 @@ pub fn sleeps(files: &[File]) -> Vec<String> {
     complaints
 }
 
-/// No two tests share a variable, a home folder or a Unix user.
+/// Tests must not share an environment variable, a home folder or a Unix user.
 pub fn sharing(files: &[File]) -> Vec<String> {
     let complaint = |Line { path, number, text, .. }: Line| {
-        // A line that is not indented belongs to a program that a task runs.
+        // Skip unindented lines, which belong to a script that a task runs.
         let sets_variable =
             text.starts_with(' ') && text.trim_start().starts_with("os.environ[") && text.contains("] = ");
         let has_fixed_user =

@@ -20,7 +20,7 @@ use tokio_util::io::ReaderStream;
 /// Large files are uploaded in blocks of this size; a blob has at most 50 000 blocks.
 const BLOCK: u64 = 16 * 1024 * 1024;
 
-/// The value is given relative to the account: the source must name the coordinator that gets the request.
+/// Callers give this header's value relative to the account, because the full URL must name the coordinator that gets the request.
 const COPY_SOURCE: &str = "x-ms-copy-source";
 
 /// The properties of a blob that a container listing returns.
@@ -183,7 +183,7 @@ impl Client {
         let target = format!("/{container}/{}", path(name));
         let mut answer = match self.with_headers(Method::GET, &target, &[], None, headers).await {
             Ok(answer) => answer,
-            // There was nothing left to fetch.
+            // Status 416 means that the download was already complete.
             Err(error) if bytes > 0 && status_of(&error) == Some(416) => return Ok(()),
             Err(error) => return Err(error),
         };

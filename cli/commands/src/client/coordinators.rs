@@ -1,7 +1,7 @@
 //! Chooses the coordinator that gets a request, notices when it falls silent, and moves on to the next.
 //!
-//! A request may rightly take long: an upload, or a wait for events. So the client does not judge a coordinator by the request. While a
-//! request is pending, the client asks `/readyz` on the side, and leaves the coordinator if that stays unanswered while another is ready.
+//! An upload or a wait for events may take long, so a slow request does not show that a coordinator has failed. While a request is pending,
+//! the client probes `/readyz`, and fails over if the probe gets no answer and another coordinator is ready.
 
 use super::refused::Refused;
 use futures::future::select_ok;
@@ -12,14 +12,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Pauses between rounds over busy coordinators. Most are busy only during an election.
+/// Pauses between rounds of retries while coordinators are busy, usually because of an election.
 const PAUSES_MS: [u64; 4] = [200, 400, 800, 1_600];
 /// How long a request is pending before the first probe, if there is another coordinator to go to.
 const FIRST_PROBE: Duration = Duration::from_secs(1);
 const PROBE_EVERY: Duration = Duration::from_secs(4);
 /// How long the current coordinator has to answer a probe before the others are probed too.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// Longer than `/readyz` waits for a quorum.
+/// Timeout for probing another coordinator. It is longer than the time that `/readyz` waits for a quorum.
 const PROBE_OTHER_WITHIN: Duration = Duration::from_secs(3);
 /// An answer of this age still shows that the coordinator is alive.
 const FRESH: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 /// Whether a request may be sent again although a coordinator may have received it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repeat {
-    /// A second copy changes nothing, even if a frozen coordinator carries it out much later.
+    /// A duplicate request changes nothing, even if a frozen coordinator carries it out much later.
     Safe,
     Never,
 }
@@ -50,11 +50,11 @@ impl fmt::Display for Unanswered {
     }
 }
 
-/// Why a try failed, as far as that decides about the next try.
+/// Why a request failed; this decides whether it is retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Failure {
     NotSent,
-    /// The request may have arrived, and its answer did not.
+    /// The request may have arrived, but no answer came back.
     Lost,
     Busy,
     Replaced,
@@ -89,14 +89,14 @@ enum Verdict {
 #[derive(Debug)]
 pub(super) struct Coordinators {
     http: reqwest::Client,
-    /// The `lote.env` that named them. A coordinator that restarts may write other addresses into it.
+    /// The `lote.env` that listed the coordinators. A coordinator that restarts may write new addresses into it.
     source: Option<PathBuf>,
     known: Mutex<Known>,
 }
 
 #[derive(Debug)]
 struct Known {
-    /// Never empty. The first gets the next request.
+    /// The endpoints of all coordinators; never empty. The first coordinator gets the next request.
     all: Vec<Interfaces>,
     /// When the first coordinator in `all` last answered.
     answered: Option<Instant>,
@@ -165,7 +165,7 @@ impl Coordinators {
             }
             tried += 1;
             is_any_busy |= failure == Failure::Busy;
-            // A busy coordinator says what is wrong with the cluster, which helps more than the absence of another.
+            // Prefer the error of a busy coordinator: it says what is wrong with the cluster, which a connection error does not.
             let error = kept.take().filter(|_| failure != Failure::Busy).unwrap_or(error);
             if tried < self.count() {
                 kept = Some(error);
@@ -202,7 +202,7 @@ impl Coordinators {
         let mut heard = Instant::now();
         sleep(if may_leave { FIRST_PROBE } else { PROBE_EVERY }).await;
         loop {
-            // Boxed, so that the future of every request does not carry the room for several probes.
+            // Box the probes, so that they do not enlarge the future of every request.
             match Box::pin(self.judge(there, may_leave)).await {
                 Verdict::Answers => heard = Instant::now(),
                 Verdict::Silent if heard.elapsed() >= PATIENCE => return false,
@@ -256,7 +256,7 @@ impl Coordinators {
         Some(answer.ok()?.ok()?.status().is_success())
     }
 
-    /// The coordinator, apart from `there`, that is the first to say that it is ready.
+    /// Probes all coordinators except `there`, and returns the first that is ready.
     async fn ready_other(&self, there: &Interfaces) -> Option<Interfaces> {
         let others = self.all().into_iter().filter(|other| other != there);
         let probes: Vec<_> = others

@@ -45,14 +45,14 @@ const JSON: &str = "application/json; odata=minimalmetadata; charset=utf-8";
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 /// How long a command that follows a job waits for the cluster to come back.
 const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
-/// A shorter outage is not mentioned. A command that has never reached the cluster gives up after this time.
+/// Shorter outages are not reported to the user. A command that has never reached the cluster gives up after this time.
 const OUTAGE_SHORT: Duration = Duration::from_secs(6);
 const OUTAGE_PAUSE: Duration = Duration::from_millis(300);
 
 /// The endpoints of a cluster, and the caller's credentials for it.
 #[derive(Debug, Clone)]
 pub struct Client {
-    /// The endpoints that `lote.env` or the pass names first. [`Client::current`] has those that answer now.
+    /// The endpoints that `lote.env` or the pass names first. [`Client::current`] returns the endpoints in use.
     pub batch_endpoint: String,
     /// Ends in `/ACCOUNT`.
     pub blob_endpoint: String,
@@ -77,10 +77,10 @@ struct Answer {
 }
 
 impl Client {
-    /// The client of the cluster whose `lote.env` this is.
+    /// Creates a client from a cluster's `lote.env`.
     pub fn from_env_file(path: &Path) -> anyhow::Result<Client> {
         let mut env = folder::read_env(path)?;
-        // Both files may have been copied to another machine.
+        // If the CA file is missing, look next to `lote.env`: both files may have been copied from another machine.
         let beside = path.with_file_name(CA_FILE);
         if let Some(file) = env.get_mut("LOTE_CA_FILE").filter(|file| !Path::new(file).exists()) {
             ensure!(
@@ -116,7 +116,7 @@ impl Client {
     ) -> anyhow::Result<Client> {
         let first = all.first().context("no coordinator is known")?.clone();
         let http = http.connect_timeout(PATIENCE).build()?;
-        // The file of a stopped coordinator is replaced by `lote.env` when the coordinator is back.
+        // Always reload from `lote.env`, which replaces `stopped.lote.env` when the coordinator restarts.
         let source = source.map(|path| path.with_file_name(folder::ENV_FILE));
         let coordinators = Arc::new(Coordinators::new(http.clone(), all, source));
         Ok(Client {
@@ -143,7 +143,7 @@ impl Client {
         Ok(Client { coordinators, ..client })
     }
 
-    /// Without a data folder, a pass or the environment may still give access.
+    /// Creates a client from the data folder or, if there is no such folder, from a pass or the environment.
     fn of_running(data_dir: &Path) -> anyhow::Result<Client> {
         let error = match Client::from_env_file(&data_dir.join(folder::ENV_FILE)) {
             Ok(client) => return Ok(client),
@@ -161,7 +161,7 @@ impl Client {
         is_said.then(|| Client::from_env(&said.collect()).ok()).flatten().ok_or(error)
     }
 
-    /// `interfaces` are those of a coordinator that takes connections; it is asked first.
+    /// Creates a client from a pass. `interfaces` names a reachable coordinator, which is asked first.
     pub fn from_pass(holder: Holder, interfaces: Interfaces) -> anyhow::Result<Client> {
         let pass = holder.pass();
         let mut all: Vec<&Interfaces> = pass::safe_coordinators(&pass).collect();
@@ -243,7 +243,7 @@ impl Client {
         loop {
             let before = *bytes;
             let mut answer = match self.open(path, (before > 0).then(|| format!("bytes={before}-"))).await {
-                // The transfer broke off behind the last byte.
+                // The connection broke after the last byte, so the download is complete.
                 Err(error) if before > first && code_of(&error) == "InvalidRange" => return Ok(()),
                 answer => answer?,
             };
@@ -322,8 +322,8 @@ impl Client {
         self.batch(Method::DELETE, path, None, Repeat::Never).await
     }
 
-    /// One signed Batch call; `path` starts with `/` and may carry a query, which is encoded here; only a `&` in a value is `%26`
-    /// already.
+    /// Makes a signed Batch call. `path` starts with `/` and may have a query. This function encodes the query, but the caller must write a
+    /// `&` in a value as `%26`.
     async fn batch(
         &self,
         method: Method,
@@ -359,7 +359,7 @@ impl Client {
         self.coordinators.watched(from, repeat == Repeat::Safe, piece).await
     }
 
-    /// Makes a call, and once more with a new token if the cluster refuses a person's token.
+    /// Makes a call, and repeats it once with a new token if the cluster refuses a person's token.
     async fn renewing<T, F>(&self, call: impl Fn() -> F) -> anyhow::Result<T>
     where
         F: Future<Output = anyhow::Result<T>>,
@@ -488,7 +488,7 @@ fn path_of(link: &str) -> anyhow::Result<String> {
 }
 
 fn sign(key: &[u8], text: &str) -> String {
-    // HMAC takes a key of any length.
+    // This cannot fail, because HMAC accepts a key of any length.
     let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key) else { return String::new() };
     mac.update(text.as_bytes());
     STANDARD.encode(mac.finalize().into_bytes())

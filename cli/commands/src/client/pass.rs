@@ -27,7 +27,7 @@ const PREFIX: &str = "lote-login.";
 pub const LOGIN_FILE: &str = "login.json";
 /// Prefix of the names of pass files.
 const PASS_FILE: &str = "pass-";
-/// A coordinator may have to wait for others.
+/// Timeout for an answer. It is long, because a coordinator may have to wait for other coordinators.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// A pass that expires within this time is renewed, so that it cannot expire during a request.
@@ -39,9 +39,9 @@ const ANOTHER: &str =
 /// Where a pass came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
-    /// `lote login` read it.
+    /// The user gave the pass to `lote login`.
     Login,
-    /// A worker of this machine vouches for us, at this socket.
+    /// The pass came from the local worker that listens at this socket.
     Machine(PathBuf),
 }
 
@@ -83,10 +83,10 @@ impl Holder {
         pass.token.clone()
     }
 
-    /// Gets another token in place of one that was refused.
+    /// Replaces a token that the cluster has refused.
     pub fn replace(&self, refused: &str) -> anyhow::Result<()> {
         let mut pass = self.lock();
-        // Another request may have done so already.
+        // Skip the renewal if a concurrent request has already replaced the token.
         if pass.token != refused { Ok(()) } else { self.renew(&mut pass) }
     }
 
@@ -227,7 +227,7 @@ pub fn to_text(pass: &Pass) -> anyhow::Result<String> {
     Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(serde_json::to_vec(pass)?)))
 }
 
-/// Whether a text has a login in it, as [`to_text`] writes it.
+/// Whether the text contains a pass in the encoding of [`to_text`].
 pub fn is_in(text: &str) -> bool {
     // In base64, a JSON object starts with `ey`.
     text.split(PREFIX).skip(1).any(|rest| rest.starts_with("ey"))
@@ -237,7 +237,7 @@ pub fn is_in(text: &str) -> bool {
 pub fn is_kept_in(folder: &Path) -> bool {
     let is_pass = |entry: fs::DirEntry| {
         let name = entry.file_name().to_string_lossy().into_owned();
-        // Users have large files with such names, for example the render pass `pass-01.exr`.
+        // Check the size too: users have large files with such names, for example the render pass `pass-01.exr`.
         let is_small = |file: fs::Metadata| file.is_file() && file.len() <= 2 * ANSWER_MAX as u64;
         (name == LOGIN_FILE || name.starts_with(PASS_FILE) && name.ends_with(".json"))
             && fs::metadata(entry.path()).is_ok_and(is_small)
@@ -248,7 +248,7 @@ pub fn is_kept_in(folder: &Path) -> bool {
 
 pub fn from_text(text: &str) -> anyhow::Result<Pass> {
     const WHAT: &str = "this is no login; `lote login --token` on a machine of the cluster prints one";
-    // Terminals and mail break long lines.
+    // Remove whitespace, because terminals and mail programs wrap long lines.
     let text: String = text.split_whitespace().collect();
     ensure!(text.len() <= ANSWER_MAX * 2, WHAT);
     let encoded = text.strip_prefix(PREFIX).context(WHAT)?;
@@ -304,7 +304,8 @@ fn named(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from).filter(|folder| folder.is_absolute())
 }
 
-/// After `sudo` or `su` the variables may name another user's folders. A folder that is not there yet is judged by the one above.
+/// Whether this user owns the folder, or else its nearest existing ancestor if it is missing. After `sudo` or `su`, environment variables
+/// may name another user's folders.
 fn is_ours(folder: &Path) -> bool {
     let there = folder.ancestors().find_map(|folder| fs::metadata(folder).ok());
     there.is_some_and(|facts| facts.is_dir() && facts.uid() == rustix::process::geteuid().as_raw())

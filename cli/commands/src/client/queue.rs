@@ -5,7 +5,8 @@ use anyhow::{Context, anyhow};
 use lote_api::filter::{CANCEL_PATH, Cancellation, Cancelled, JOBS_PATH, JobFilter, JobQuery};
 use lote_api::views::JobList;
 
-/// A worker reports the start of a task up to 250 ms late, and the machines of a multi-node task first have to meet.
+/// How many times to poll for starting tasks. A worker reports a start up to 250 ms late, and the machines of a multi-node task must first
+/// connect to each other.
 const START_LOOKS: usize = 60;
 const START_LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);
 
@@ -33,7 +34,7 @@ impl Client {
     pub async fn jobs(&self, mut query: JobQuery) -> anyhow::Result<JobList> {
         let mut list = JobList::default();
         loop {
-            // Both characters are special in a URL query. In JSON they occur only in strings, where they can be escaped.
+            // Write `%` and `&` as JSON escapes, because they are special in a URL query. In JSON they occur only inside strings.
             let text = serde_json::to_string(&query)?.replace('%', "\\u0025").replace('&', "\\u0026");
             let page = self.get_bytes(&format!("{JOBS_PATH}?query={text}")).await.map_err(of_older)?;
             query.after = list.add(serde_json::from_slice(&page).context("reading a page of jobs")?);
@@ -46,7 +47,7 @@ impl Client {
     /// Cancels the jobs of a filter that the caller may change.
     pub async fn cancel(&self, filter: JobFilter) -> anyhow::Result<Cancelled> {
         let (mut request, mut all) = (Cancellation { filter, after: None }, Cancelled::default());
-        // A late copy of any other filter could end jobs that were submitted since.
+        // Retry only a filter by job numbers: a delayed duplicate of any other filter could cancel newer jobs.
         let is_repeatable = !request.filter.numbers.is_empty() && request.filter.ids.is_empty();
         loop {
             let body = serde_json::to_value(&request)?;

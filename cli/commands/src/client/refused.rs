@@ -62,7 +62,7 @@ impl Refused {
     /// Returns the path segment after `kind`, or else the id of the resource that the request tried to create.
     fn name(&self, kind: &str) -> String {
         let path = self.path.split('?').next().unwrap_or_default();
-        // Actions on nodes have another path than the nodes.
+        // Rewrite the path of a node action to the path of the node itself.
         let path = match path.strip_prefix("/lote/nodes/").and_then(|names| names.split_once('/')) {
             Some((pool, node)) => format!("/pools/{pool}/nodes/{node}"),
             None => path.to_owned(),

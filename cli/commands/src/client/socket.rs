@@ -17,9 +17,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tokio_util::codec::Framed;
 
-/// Both sides send something at least this often, ...
+/// The keep-alive interval of both sides.
 const SAY_EVERY: Duration = Duration::from_secs(15);
-/// ... and a connection that is silent for this long is lost.
+/// A connection that is silent for this long counts as lost.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
 /// The half of the connection that sends to the task.
@@ -82,7 +82,7 @@ impl Client {
 }
 
 impl Receiver {
-    /// Like [`Receiver::next`], for a caller who can go on through another coordinator: gives up a frozen coordinator within seconds.
+    /// Like [`Receiver::next`], but gives up on a frozen coordinator within seconds, so that the caller can fail over.
     pub async fn next_or_leave(&mut self) -> anyhow::Result<Received> {
         let (coordinators, from) = (Arc::clone(&self.coordinators), self.from.clone());
         let next = coordinators.watched(&from, true, self.next()).await;

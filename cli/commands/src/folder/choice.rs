@@ -16,9 +16,9 @@ pub enum Bring {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice {
     InPlace,
-    /// Every host has the path, and some have another folder there. The releases ran such jobs in place.
+    /// Every host has the path, but on some hosts it is a different folder. Earlier releases ran such jobs in place.
     InCopies,
-    /// In place, on the hosts that have the folder.
+    /// The job runs in place, only on the hosts that have the folder.
     WhereShared,
     Snapshot,
 }
@@ -31,14 +31,15 @@ pub fn lacks(host: &HostSight) -> bool {
     matches!(host.sight, Sight::Missing | Sight::Other)
 }
 
-/// `follows_snapshot`: the job waits for one whose results may not be in the folder yet when that job ends.
+/// Chooses where the job runs. `follows_snapshot` means that it depends on a job whose results may reach the folder after that job's end.
 pub fn choose(bring: Bring, hosts: &[HostSight], follows_snapshot: bool) -> Choice {
     match bring {
         Bring::Always => Choice::Snapshot,
         Bring::Auto if follows_snapshot => Choice::Snapshot,
         _ if !hosts.iter().any(lacks) => Choice::InPlace,
         _ if !hosts.iter().any(|host| host.sight == Sight::Missing) => Choice::InCopies,
-        // If another machine has the folder, it is shared, and the others have lost their mount.
+        // Take a snapshot only if no other machine has the folder. Otherwise the folder is shared, and hosts that lack it have lost their
+        // mount.
         Bring::Auto if !hosts.iter().any(|host| shares(host) && !host.is_own) => Choice::Snapshot,
         _ => Choice::WhereShared,
     }

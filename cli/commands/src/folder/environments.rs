@@ -1,6 +1,6 @@
 //! Finds the other folders that a project needs: its Python environments, their interpreters and their editable packages. Blocking.
 //!
-//! Only what an environment itself records counts. Scripts and imports are not read.
+//! The search reads only an environment's own metadata, not scripts or imports.
 
 use super::{home, scan, shown};
 use lote_shared::spec::folder::may_travel;
@@ -15,11 +15,11 @@ const TEXT_MAX: u64 = 64 * 1024;
 
 #[derive(Debug, Default)]
 pub struct Needs {
-    /// Each folder with the reason.
+    /// The needed folders, each with the reason why it is needed.
     pub folders: BTreeMap<PathBuf, String>,
-    /// Interpreters of the system, which do not travel.
+    /// System interpreters, which are not sent with the job.
     pub interpreters: BTreeSet<String>,
-    /// A virtualenv's packages are chosen for this machine's C library.
+    /// Whether a virtualenv was found. Its packages depend on this machine's C library.
     pub has_virtualenv: bool,
 }
 

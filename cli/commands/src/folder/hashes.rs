@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 
 const VERSION: u8 = 1;
 const FOLDERS_MAX: usize = 500;
-/// A file that has changed so lately can change again without getting another time.
+/// A file modified within this many seconds could change again without getting a new timestamp.
 const RECENT_S: i64 = 2;
 
-/// Differs whenever the file's content does.
+/// File metadata that changes whenever the file's content changes.
 pub type Stamp = (u64, u64, [i64; 4]);
 
 pub fn stamp(found: &Metadata) -> Stamp {
@@ -26,7 +26,8 @@ pub fn is_recent(found: &Metadata) -> bool {
     (clock::wall().0 / 1_000).cast_signed() - found.ctime() <= RECENT_S
 }
 
-/// While this exists, no other command of the user sends the same folder. Without a writable cache all files are read each time.
+/// The hash cache of a folder. It locks out the user's other commands that send the same folder. If the cache is not writable, all files
+/// are read each time.
 pub struct Hashes {
     file: Option<File>,
     known: BTreeMap<Stamp, Content>,
@@ -80,7 +81,7 @@ impl Hashes {
         Ok(content)
     }
 
-    /// Keeps the hashes that were asked for, and forgets the others.
+    /// Saves the hashes that were looked up, and drops the unused hashes.
     pub fn save(&mut self) {
         if let Some(file) = self.file.as_ref().filter(|_| self.used != self.known)
             && let Ok(bytes) = codec::encode_within(VERSION, &self.used, BYTES_MAX)

@@ -86,7 +86,7 @@ fn names(hosts: &[HostSight], is_meant: fn(&HostSight) -> bool) -> String {
     some_of(hosts.iter().filter(|host| is_meant(host)).map(|host| plain(&host.name).to_string()))
 }
 
-/// A file that only the submitter's folder has, and no copy or cloned disk.
+/// A marker file that tells the submitter's folder apart from a copy or a cloned disk.
 struct Marker(PathBuf);
 
 impl Drop for Marker {
@@ -95,7 +95,7 @@ impl Drop for Marker {
     }
 }
 
-/// Asks the cluster. A coordinator of a release knows no sights.
+/// Asks the cluster which hosts see the folder. An older coordinator lacks the route, which yields an empty answer.
 async fn look(client: &Client, person: Option<&Person>, look: &Look) -> anyhow::Result<Sights> {
     let body = send::body(person, look).await?;
     match send::repeating(|| client.post_repeatable(LOOK_PATH, &body)).await {
@@ -135,7 +135,7 @@ async fn ask_hosts(
     look(client, person, &request).await
 }
 
-/// Completes the submission of a job that runs "here". `person` vouches for it.
+/// Completes the submission of a job that runs in the submitter's folder. `person` vouches for the request.
 pub async fn arrange(
     client: &Client,
     options: &Options,
@@ -176,7 +176,7 @@ pub async fn arrange(
     let lack = lack.unwrap_or_default();
     ensure!(hosts.iter().any(shares), "{lack}, and {why}");
     eprintln!("lote: the job runs only on {}: {lack}, and {why}", names(hosts, shares));
-    // Several workers may have one name.
+    // Several workers may share a name, so exclude a name only if no worker with that name has the folder.
     let is_excepted = |host: &&HostSight| {
         lacks(host) && !hosts.iter().any(|other| shares(other) && other.name == host.name)
     };
@@ -189,7 +189,7 @@ pub async fn arrange(
     Ok(())
 }
 
-/// Some file systems number their inodes differently on each machine, and then the number tells nothing.
+/// Identifies the shared folder by its inode. Returns `None` if no host shares it, or if its inode number differs between machines.
 fn same_folder(folder: &str, hosts: &[HostSight]) -> Option<SameFolder> {
     let own = fs::metadata(folder).ok()?.ino();
     let is_telling = hosts.iter().any(shares)
@@ -199,7 +199,7 @@ fn same_folder(folder: &str, hosts: &[HostSight]) -> Option<SameFolder> {
     })
 }
 
-/// Lists the files that would come along, or says why they cannot.
+/// Lists the files of the snapshot, or fails with the reason why they cannot be sent.
 fn list(folder: &str, options: &Options, sights: &Sights, submission: &Submission) -> anyhow::Result<Listed> {
     ensure!(
         sights.container.is_some(),
@@ -238,7 +238,7 @@ async fn send_along(
     }
     let (snapshot, told) = listed.send(client, sights).await?;
     let folder = &snapshot.folder.path;
-    // Programs read what `sbatch` prints.
+    // For Slurm's commands, print the note only to a terminal, because programs parse the output of `sbatch`.
     if submission.process.slurm.is_none() || std::io::stderr().is_terminal() {
         eprintln!(
             "lote: {} comes along {told}",

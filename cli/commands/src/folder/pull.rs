@@ -66,7 +66,7 @@ pub(super) async fn snapshot_of(client: &Client, job: &str) -> anyhow::Result<Op
     Ok(found.snapshot.filter(|_| found.is_callers))
 }
 
-/// There are no results for the caller in another person's job, in a deleted job, or with a coordinator of a release.
+/// Fetches the first page of results. It is empty for another person's job, a deleted job, or an older coordinator.
 async fn first_page(client: &Client, job: &str) -> anyhow::Result<Results> {
     match page(client, job, "").await {
         Err(error) if matches!(status_of(&error), Some(403 | 404)) || NO_ROUTE.contains(&code_of(&error)) => {
@@ -88,7 +88,7 @@ async fn page(client: &Client, job: &str, after: &str) -> anyhow::Result<Results
     }
 }
 
-/// For a retry only its own results count in the sum, and those that this call writes.
+/// Pulls the results of all runs. If `job` is a retry, the totals count only its own results and the results that this call writes.
 async fn pull(client: &Client, job: &str, runs: &[String], to: Option<&Path>) -> anyhow::Result<Delivery> {
     let mut sum = Delivery::default();
     for run in runs {
@@ -144,7 +144,7 @@ async fn write(
     is_callers: bool,
 ) -> anyhow::Result<Delivery> {
     let path = format!("{}?name={}", result_path(&part(job)), result.name);
-    // `/tmp` may be too small for a result.
+    // Put the temporary file in the target folder, because `/tmp` may be too small.
     let mut tree = tempfile::tempfile_in(folder).with_context(|| shown(folder))?;
     client.get_after(&path, &mut 0, &mut tree).await?;
     let delivery = write_back(tree, folder, &JobId::new(job)?, &result.task)?;

@@ -1,4 +1,4 @@
-//! Lists the files of a folder that travel. Blocking.
+//! Lists the files of a folder that are sent with a job. Blocking.
 
 use super::{environments, home, shown, some_of};
 use crate::secrets;
@@ -19,19 +19,19 @@ use std::path::{Path, PathBuf};
 use walkdir::WalkDir;
 
 const IGNORE_FILE: &str = ".loteignore";
-/// A larger folder comes along only on request.
+/// A folder larger than this is sent only if the user asks for it.
 const USUAL_BYTES_MAX: u64 = 2 << 30;
 const USUAL_FILES_MAX: usize = 100_000;
 
 pub struct Scan {
     pub root: PathBuf,
-    /// By the path below the root.
+    /// The files, keyed by their paths relative to the root.
     pub files: BTreeMap<Vec<u8>, Metadata>,
     /// The environments in the folder. Each is a tree of its own.
     pub environments: Vec<PathBuf>,
 }
 
-/// Refuses a folder that never travels.
+/// Refuses a folder that must never be sent with a job.
 pub fn check(folder: &Path) -> anyhow::Result<()> {
     let (real, name) = (folder.canonicalize().with_context(|| shown(folder))?, shown(folder));
     ensure!(real.is_dir(), "{name} is no folder; name the folder that has it");
@@ -52,7 +52,7 @@ pub fn check(folder: &Path) -> anyhow::Result<()> {
 
 fn rules(root: &Path) -> anyhow::Result<Gitignore> {
     let own = [format!("/{CONFLICTS}/"), format!("{MARKER_PREFIX}*"), format!("{DRAFT_PREFIX}*")];
-    // Conda's base environment holds its downloads and all other environments.
+    // Leave out the downloads and the other environments that Conda keeps inside its base environment.
     let of_conda = if environments::is_conda(root) { vec!["/envs/", "/pkgs/"] } else { Vec::new() };
     let (file, mut rules) = (root.join(IGNORE_FILE), GitignoreBuilder::new(root));
     let typed = if file.symlink_metadata().is_ok() { text::read(&file)? } else { String::new() };
@@ -62,7 +62,7 @@ fn rules(root: &Path) -> anyhow::Result<Gitignore> {
         .chain(typed.split(['\r', '\n']))
         .chain(own.iter().map(String::as_str))
     {
-        // Git matches nothing with `./data`, and a secret would travel for that.
+        // Rewrite `./data` as `/data`: in gitignore syntax `./data` matches nothing, so a secret could be sent by mistake.
         let line = line
             .trim_start()
             .strip_prefix("./")
@@ -107,7 +107,7 @@ impl Scan {
         Ok(scan)
     }
 
-    /// Whether a path travels with this folder, or leads through one of its links.
+    /// Whether a path is sent with this folder, or leads through one of the folder's links.
     pub fn has(&self, path: &Path) -> bool {
         let Ok(below) = path.strip_prefix(&self.root) else { return false };
         let found = |path: &Path| self.files.get(path.as_os_str().as_bytes());
@@ -116,7 +116,7 @@ impl Scan {
             || below.ancestors().filter_map(found).any(Metadata::is_symlink)
     }
 
-    /// Refuses a folder that is too large to come along without being asked for.
+    /// Refuses a folder that is too large to send by default.
     pub fn check_size(&self) -> anyhow::Result<()> {
         let (count, bytes) = (self.files.len(), self.files.values().map(Metadata::len).sum::<u64>());
         if count <= USUAL_FILES_MAX && bytes <= USUAL_BYTES_MAX {

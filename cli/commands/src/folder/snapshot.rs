@@ -17,7 +17,8 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// `is_limited`: large folders are refused, unless they are environments or were named. Blocking.
+    /// Lists the folders of a snapshot. With `is_limited`, refuses large folders unless they are environments or the user named them.
+    /// Blocking.
     pub fn of(
         folder: &Path,
         with: &[PathBuf],

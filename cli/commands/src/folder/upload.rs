@@ -1,6 +1,6 @@
-//! Sends a folder as a tree, and of a later version only the blocks that differ.
+//! Uploads a folder as a tree. For later versions, uploads only the changed blocks.
 //!
-//! Each folder has a working blob, whose committed blocks the next version takes over. The tree is a copy of that blob under its id.
+//! Each folder has a working blob, whose committed blocks the next version reuses. A tree is a copy of that blob, named by the tree's id.
 
 use super::hashes::{self, Hashes};
 use super::scan::Scan;
@@ -20,7 +20,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-/// Small files share blocks of about this size. The hash of a file's path decides whether it ends one, so an edit moves no boundary.
+/// Small files share blocks of about this size. Block boundaries depend on the hashes of paths, so editing a file moves no boundary.
 const PACK_MEAN: u64 = 512 << 10;
 const PACK_MAX: u64 = 1 << 20;
 const BLOCK_MAX: u64 = 8 << 20;
@@ -28,7 +28,7 @@ const INDEX_BLOCK: usize = 256 << 10;
 const AT_ONCE: usize = 8;
 const TRIES: u32 = 8;
 const PAUSE: Duration = Duration::from_millis(200);
-/// Another command has written the working blob in between.
+/// Error codes that mean that a concurrent command has overwritten the working blob.
 const OVERTAKEN: [&str; 2] = ["InvalidBlockList", "SourceConditionNotMet"];
 
 pub struct Sent {
@@ -43,7 +43,7 @@ enum Block<'a> {
 }
 
 impl Block<'_> {
-    /// Hexadecimal digits are valid Base64, as an id must be.
+    /// The block id in hexadecimal, which is also valid Base64, as Blob Storage requires.
     fn id(&self) -> String {
         let mut hasher = blake3::Hasher::new();
         match self {
@@ -81,7 +81,7 @@ impl Block<'_> {
     }
 }
 
-/// Fails if the file is no longer the one that was hashed. A file that has only grown, such as a log, still is.
+/// Reads a range of a file, and fails if the file has changed since it was hashed. Appended data, as in a log, is allowed.
 fn read_piece(scan: &Scan, (entry, range): &(&Entry, Range<u64>)) -> io::Result<Vec<u8>> {
     let (path, mut bytes) =
         (scan.root.join(as_path(&entry.path)), vec![0; (range.end - range.start) as usize]);
@@ -146,7 +146,7 @@ fn index_of(scan: &Scan, hashes: &mut Hashes, mode: Option<u32>) -> anyhow::Resu
     Ok(index)
 }
 
-/// `mode` replaces that of each file. The command has nothing else to do, so this reads files on its thread.
+/// Uploads the folder. `mode` overrides the mode of each file. Reading blocks the thread, since the command has no other work.
 pub async fn send(
     client: &Client,
     container: &str,

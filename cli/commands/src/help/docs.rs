@@ -23,7 +23,7 @@ fn title(text: &str) -> &str {
 /// Looks the words up in the manual; `None` if nothing matches.
 fn answer(manual: &Manual, words: &str) -> Option<String> {
     if words.is_empty() {
-        // The many decision records are only for developers.
+        // Leave out the decision records, which are only for developers.
         let pages = manual.pages().filter(|(path, _)| !path.contains("/decisions/"));
         return Some(pages.map(|(path, text)| format!("{:32} {}\n", name(path), title(text))).collect());
     }

@@ -180,7 +180,7 @@ pub fn command() -> Command {
     root.help_template(template)
 }
 
-/// `path`: the command without `lote`.
+/// Adds the help layout to a command. `path` is the command's name without `lote`.
 fn with_help(command: Command, path: &str) -> Command {
     let takes_command = ["run", "shell", "submit", "job submit", "schedule create"].contains(&path);
     // For a coordinator or worker, the data folder is a main option and not a general one.

@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Short, because the user's shell blocks during completion.
+/// Timeout for fetching names. It is short, because the user's shell blocks during completion.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const SHOWN_MAX: usize = 2_000;
 

@@ -10,14 +10,14 @@ const RELEASES: [&str; 3] = [
     include_str!("../../../tests/release-8974e15.txt"),
 ];
 
-/// A line for this command and for each below it, in the form that [`lacks`] reads.
+/// One line for this command and for each subcommand, in the format that [`lacks`] reads.
 fn lines(command: &Command, path: &str) -> Vec<String> {
     let positionals = command.get_positionals().map(|argument| {
         let name = argument.get_id().as_str().to_uppercase();
         if argument.is_required_set() { format!(" <{name}>") } else { format!(" [{name}]") }
     });
     let options = command.get_arguments().filter(|argument| !argument.is_positional());
-    // clap adds these to every command.
+    // Skip `--help` and `--version`, which clap adds to every command.
     let options = options.filter(|option| !["help", "version"].contains(&option.get_id().as_str()));
     let options: String = options.flat_map(spellings).map(|spelling| format!(" {spelling}")).collect();
     let mut all = vec![format!("{path}{}:{options}", positionals.collect::<String>())];
@@ -85,7 +85,7 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
         let possible = argument.get_possible_values();
         let takes = |value: &str| possible.is_empty() || possible.iter().any(|one| one.matches(value, false));
         let values: Vec<&str> = values.into_iter().flat_map(|values| values.split(',')).collect();
-        // An option without a value is written here without `=`, and one whose value may be left out in both ways.
+        // A flag is recorded without `=`. An option with an optional value is recorded both with and without `=`.
         let takes_values = argument.get_action().takes_values();
         let is_understood = if values.is_empty() { may_stand_alone(argument) } else { takes_values };
         if !is_understood || !values.iter().all(|value| value.is_empty() || takes(value)) {

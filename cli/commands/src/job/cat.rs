@@ -18,7 +18,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(300);
 const SAY_WHY_AFTER: Duration = Duration::from_secs(3);
 /// Timeout of one long poll for events.
 const NEWS_WAIT_S: u32 = 20;
-/// How long a task that a user has ended may still write.
+/// How long a cancelled task may still write output.
 const LAST_WORDS: Duration = Duration::from_millis(lote_shared::spec::slurm::GRACE_MS + 5_000);
 /// How often the last read of a completed task's output is tried. The task's worker may be looking for a new leader.
 const LAST_READS_MAX: u32 = 100;
@@ -139,7 +139,7 @@ async fn may_run(client: &Client, job: &str, task: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the process of a task that a user has ended may still run. Coordinators of 430dd06 do not tell.
+/// Whether the process of a cancelled task may still be running. Coordinators of release 430dd06 do not report this.
 async fn may_write(client: &Client, job: &str, task: &str) -> bool {
     let path = format!("/lote/inspect/tasks/{}/{}", part(job), part(task));
     client.get_patiently(&path).await.is_ok_and(|task| task["endConfirmed"] == false)
@@ -207,7 +207,7 @@ impl Stream<'_> {
 
     async fn go_on(&mut self, client: &Client) -> anyhow::Result<()> {
         match client.get_after(&self.path, &mut self.written, &mut self.out).await {
-            // Nothing new.
+            // The file has not grown since the last read.
             Err(error) if code_of(&error) == "InvalidRange" => Ok(()),
             result => result,
         }
@@ -278,7 +278,7 @@ async fn may_come_back(client: &Client, task: &Value, error: &anyhow::Error) -> 
     node.is_ok_and(|node| node["state"] == "idle" || node["state"] == "running")
 }
 
-/// Says why a task waits.
+/// Tracks a waiting task in order to print why it waits.
 struct Waiting {
     since: Instant,
     said: String,

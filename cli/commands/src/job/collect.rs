@@ -23,7 +23,7 @@ const NAMED_MAX: usize = 5;
 /// Downloaded files get a modification time with these nanoseconds. An edit changes them, so a file that still has them is untouched.
 const BROUGHT_NS: u32 = 107_430_941;
 
-/// Which files of which job go where.
+/// The settings for downloading a job's files.
 #[derive(Debug)]
 struct Collect<'a> {
     client: &'a Client,
@@ -189,7 +189,7 @@ fn mark(now: Timestamp) -> SystemTime {
     UNIX_EPOCH + Duration::new((now.0 / 1000).saturating_sub(1), BROUGHT_NS)
 }
 
-/// Whether a local file is unchanged since then, or since it was downloaded.
+/// Whether a local file is unchanged since the time `since`, or since it was downloaded.
 fn is_untouched(file: &Metadata, since: Timestamp) -> bool {
     // Check ctime too: a file that was moved here may have an old mtime.
     let changed = (file.mtime(), file.mtime_nsec()).max((file.ctime(), file.ctime_nsec()));

@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Requests that a command has under way at the same time.
+/// Maximum number of concurrent requests of a command.
 pub const CALLS_AT_ONCE: usize = 4;
 const COLUMNS: [Column<'_>; 9] = [
     Column::Name("JOB"),
@@ -116,7 +116,7 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
         return output::say(Output::Json, &json!({ "jobs": jobs }), "");
     }
     let listed = jobs.len() as u64;
-    // The row of a job counts its retries.
+    // Hide retries, because the row of the original job includes them.
     jobs.retain(|job| job["isRetry"] != true);
     println!("{}", if jobs.is_empty() { "no jobs".to_owned() } else { table(&jobs) });
     if more > 0 {

@@ -1,4 +1,4 @@
-//! `lote job`: a command, once or for every number of a range, as the tasks of a job; and how far a job is.
+//! `lote job`: submits a command as the tasks of a job, once or for each number of a range, and shows a job's progress.
 
 pub mod cat;
 pub mod collect;
@@ -221,7 +221,7 @@ async fn set(client: &Client, job: &str, change: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The newest job that was not made for another one's `--notify`.
+/// The newest job, ignoring the notification jobs that `--notify` creates.
 async fn last(client: &Client) -> anyhow::Result<String> {
     let notifies = |job: &Value| {
         let items = job["metadata"].as_array().into_iter().flatten();
@@ -278,7 +278,7 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} tasks completed{msg}")?);
     let ended = async {
         let counts = follow(client, job, &bar).await;
-        // The files of a cancelled job come back too.
+        // Pull the results even if the job was cancelled; skip them only after a transient error.
         if !counts.as_ref().is_err_and(crate::client::is_passing) {
             pull::finish(client, job, false).await?;
         }

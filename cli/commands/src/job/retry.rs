@@ -132,7 +132,7 @@ fn ids(wanted: &str) -> anyhow::Result<Vec<String>> {
     Ok(numbers.texts(numbers.ranges()).collect())
 }
 
-/// Asks what a retry would run.
+/// Asks the cluster which tasks a retry would run.
 pub async fn plan(client: &Client, request: &Request) -> anyhow::Result<Retried> {
     post(client, None, &Request { dry_run: true, ..request.clone() }).await
 }
@@ -140,7 +140,7 @@ pub async fn plan(client: &Client, request: &Request) -> anyhow::Result<Retried>
 /// Runs the tasks again. Tasks that ran as a person now run as the caller.
 pub async fn run(client: &Client, request: &Request, plan: &Retried) -> anyhow::Result<Retried> {
     let person = match Person::find(client).await {
-        // Only jobs that wait for this one may need the voucher, and the answer names those that stay skipped.
+        // Continue without a voucher: only dependent jobs may need it, and the answer lists the jobs that stay skipped.
         Err(_) if !plan.runs_as_person => return post(client, None, request).await,
         found => found?,
     };

@@ -44,7 +44,7 @@ pub async fn of_task(client: &Client, job: &str, task: &str) -> anyhow::Result<S
 pub struct Latest {
     /// The job and its retries.
     runs: Vec<String>,
-    /// The place in `runs` of the tasks that were retried, by their ids in lower case.
+    /// Maps the lower-case id of each retried task to an index into `runs`.
     retried: BTreeMap<String, usize>,
 }
 

@@ -1,4 +1,4 @@
-//! `lote job cancel`, `delete`, `hold` and `release`: one job or several, each with an answer of its own.
+//! `lote job cancel`, `delete`, `hold` and `release`: acts on one or more jobs, and reports the outcome for each.
 
 use crate::client::{Client, code_of, part, refused};
 use crate::common::{Common, client};

@@ -17,7 +17,7 @@ pub async fn change(client: &Client, job: &str, change: &StartChange) -> anyhow:
     }
 }
 
-/// Says what becomes of a job that had these conditions before `lote job release`.
+/// Describes the effect of `lote job release` on a job that had these start conditions.
 pub fn released(before: &StartConditions) -> String {
     let other = before.unmet().next().map(|dependency| match &dependency.on {
         OtherJob::Id(id) => format!("the job {id}"),

@@ -16,7 +16,7 @@ pub async fn tell(client: &Client, job: &str) {
     }
     let mut used = JobUse::default();
     for _ in 0..LOOKS {
-        // The job's result does not depend on this answer.
+        // Ignore errors, because the job's result does not depend on its usage figures.
         let answer = client.get(&format!("/lote/jobs/{}/use", part(job))).await.unwrap_or_default();
         used = serde_json::from_value(answer).unwrap_or_default();
         if used.awaited == 0 {

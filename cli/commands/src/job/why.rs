@@ -12,7 +12,7 @@ use std::time::Duration;
 const LISTED_MAX: usize = 200;
 /// Maximum number of groups whose task names are fetched.
 const NAMED_MAX: usize = 20;
-/// A task's last output arrives a moment after its end.
+/// Poll interval for a task's last output, which arrives shortly after the task's end.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 20;
 
@@ -69,11 +69,11 @@ pub async fn tasks(client: &Client, job: &str, group: u32) -> anyhow::Result<Vec
     }
 }
 
-/// An exit code, with the signal that it stands for. `why`: the code of the failure.
+/// Formats an exit code with the signal that it stands for. `why` is the failure's error code.
 fn ended(code: Option<i64>, why: &Value) -> String {
     let signal = match code {
         None => return "-".to_owned(),
-        // The cluster sent the signal, and the failure says why.
+        // Do not name a signal that the cluster sent, because the failure already gives the reason.
         Some(code) if why != "FailureExitCode" => return code.to_string(),
         Some(134) => "SIGABRT",
         Some(137) => "SIGKILL, often for want of memory",
@@ -129,7 +129,7 @@ pub async fn json(client: &Client, job: &str, groups: &[Value]) -> anyhow::Resul
     Ok(shown.collect())
 }
 
-/// `lote job failures`.
+/// Runs `lote job failures`.
 pub async fn show(common: &Common, job: &str) -> anyhow::Result<()> {
     let groups = groups(&client(common)?, job).await?;
     output::list(common.output, "groups", &groups, &HEADINGS, row)?;

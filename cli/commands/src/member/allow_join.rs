@@ -1,7 +1,7 @@
 //! `lote up --allow-join`: opens an embedded cluster to workers on other machines.
 //!
-//! The data folder stays that of a `lote up`. It keeps the cluster's id and authority, by which joined workers recognise the cluster after
-//! a restart and after `lote init`.
+//! The data folder keeps the layout of `lote up`. It stores the cluster's id and certificate authority, by which joined workers recognise
+//! the cluster after a restart and after `lote init`.
 
 use super::cluster::{self, SavedCoordinator};
 use super::folder::Folder;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub const FILE: &str = "joinable.json";
 const TOKEN_SECONDS: u64 = 60 * 60;
 
-/// The facts that must stay the same from one start to the next.
+/// The settings that must survive a restart.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Saved {
     pub coordinator: SavedCoordinator,
@@ -33,7 +33,7 @@ pub struct Saved {
     p2p_port: u16,
 }
 
-/// `None` if the folder was never started with `--allow-join`.
+/// Reads the saved settings; `None` if the folder was never started with `--allow-join`.
 pub fn saved(data_dir: &Path) -> anyhow::Result<Option<Saved>> {
     cluster::read(data_dir, FILE)
 }
@@ -98,7 +98,7 @@ pub fn stop_vouching_for_root(worker: PeerId) -> anyhow::Result<()> {
     if socket.exists() { super::folder::remove(&socket) } else { Ok(()) }
 }
 
-/// Tells root which user new tasks get.
+/// The notice that tells root as which user new tasks run.
 pub fn root_notice(users: TaskUsers) -> &'static str {
     match users {
         TaskUsers::Worker => "tasks on this machine run as root, because of --task-users worker",

@@ -88,7 +88,7 @@ pub async fn announce(
     alone: bool,
 ) -> anyhow::Result<BTreeMap<String, String>> {
     let http = http_client(endpoints.ca_file.as_deref())?.timeout(Duration::from_secs(2)).build()?;
-    // The Blob interface has no health page (every path is a blob's); that it answers at all is enough.
+    // Accept any answer from the Blob interface. It has no health route, because every path names a blob.
     for url in [format!("{}/readyz", endpoints.batch), endpoints.blob.clone()] {
         while let Some(obstacle) = obstacle(&http, &url).await {
             if alone {

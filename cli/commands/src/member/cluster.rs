@@ -82,7 +82,8 @@ pub struct SavedWorker {
 }
 
 impl SavedCoordinator {
-    /// The first coordinator of a cluster. It keeps the id and authority of a `lote up` in this folder, which workers and clients know.
+    /// The settings of a cluster's first coordinator. Reuses the id and certificate authority of an earlier `lote up` in this folder,
+    /// because workers and clients know them.
     pub fn founder(folder: &Folder, name: String, lease_ms: u64) -> anyhow::Result<SavedCoordinator> {
         let known = allow_join::saved(folder.path())?.map(|saved| saved.coordinator.cluster_id);
         let cluster_id = known.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());

@@ -50,7 +50,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
                     folder.path().display()
                 );
             }
-            // The option may stay in a unit file, so it is no error.
+            // Only warn about `--replace`, because the option may have been left in a unit file.
             if let Some(old) = &settings.replace {
                 eprintln!(
                     "lote: --replace counts only when a coordinator joins, and this one has joined before; if {old} is still a member, \
@@ -138,7 +138,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     };
     println!("stopping ...");
     if failure.is_none() {
-        // The workers have received the same signal.
+        // Only wait for the workers: they have received the same signal and stop by themselves.
         futures::future::join_all(workers).await;
     }
     folder.remove_env()?;
@@ -165,7 +165,7 @@ async fn tell_progress(coordinator: &Coordinator) -> Infallible {
     }
 }
 
-/// Tells clients of each new key of the account, and of coordinators that come, go or move.
+/// Rewrites `lote.env` when the account's key changes, or when coordinators join, leave or change their address.
 async fn keep_announced(
     coordinator: &Coordinator,
     folder: &Folder,
@@ -181,7 +181,7 @@ async fn keep_announced(
             }
             others = coordinator.changed_others(&endpoints.others) => endpoints.others = others,
         }
-        // Without a probe of the interfaces: a new key must be written even while the cluster has no majority.
+        // Do not probe the interfaces first: a new key must be written even while the cluster has no majority.
         folder.write_env(&announce::settings(folder.path(), &account, &endpoints)?)?;
     }
 }

@@ -23,7 +23,7 @@ use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Layout of the folder this build writes.
+/// The version of the folder layout that this build writes.
 const FORMAT_VERSION: u32 = 1;
 const ACCOUNT_NAME: &str = "lote";
 pub const ACCOUNT_FILE: &str = "account.json";
@@ -38,12 +38,12 @@ const UNFINISHED: &str = "restore-unfinished";
 /// Where commands look for the cluster if no folder is named.
 pub const NEAREST: &str = ".lote";
 
-/// How commands read `--data-dir`: from a subfolder they find the cluster of a folder above.
+/// The parser of `--data-dir`. For the default value, it also searches the parent folders.
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(find)
 }
 
-/// The named folder; for [`NEAREST`], the closest one here or above.
+/// Returns `named`. For [`NEAREST`], searches the current folder and its parents.
 pub fn find(named: PathBuf) -> PathBuf {
     match std::env::current_dir() {
         Ok(here) if named == Path::new(NEAREST) && !named.exists() => {
@@ -88,7 +88,7 @@ fn is_closed(folder: &Path) -> bool {
     File::open(folder.join(ENV_FILE)).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
-/// Whether the data is that of a `lote up`, whose workers are on this machine.
+/// Whether the data folder belongs to a `lote up`, whose workers are on this machine.
 pub fn is_up(data_dir: &Path) -> bool {
     data_dir.join(ACCOUNT_FILE).exists()
         && data_dir.join("workers").is_dir()
@@ -106,7 +106,7 @@ pub struct Folder {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Account {
     pub name: String,
-    /// Base64, as clients want it.
+    /// The key in Base64, as clients expect it.
     pub key: String,
 }
 
@@ -208,7 +208,7 @@ impl Folder {
         }
     }
 
-    /// Takes over the account of a cluster that was joined, or its new key.
+    /// Saves the account after joining a cluster, or after a key change.
     pub fn keep_account(&self, account: &Account) -> anyhow::Result<()> {
         write_private(&self.path.join(ACCOUNT_FILE), &serde_json::to_vec_pretty(account)?)
     }
@@ -220,8 +220,8 @@ impl Folder {
         remove(&self.path.join(STOPPED_ENV_FILE))
     }
 
-    /// Removes `lote.env`, whose presence says that the coordinator answers. If it names other coordinators, it is kept under another
-    /// name, so that commands still find those.
+    /// Removes `lote.env`, whose presence means that the coordinator is up. If the file lists other coordinators, renames it instead, so
+    /// that commands can still find them.
     pub fn remove_env(&self) -> anyhow::Result<()> {
         let path = self.env_path();
         match read_env(&path).is_ok_and(|env| env.contains_key(crate::member::announce::OTHERS)) {
@@ -310,7 +310,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
 fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
     let temporary = path.with_extension("new");
     let write = || -> std::io::Result<()> {
-        // A leftover temporary file may belong to another user, or be readable by others.
+        // Delete any leftover temporary file, because it may belong to another user or be readable by others.
         match fs::remove_file(&temporary) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -324,7 +324,7 @@ fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()>
     write().with_context(|| format!("writing {}", path.display()))
 }
 
-/// Reads a `lote.env` as shells do, also if it was edited since.
+/// Parses `lote.env` by shell rules, so that a file edited by hand also works.
 pub fn read_env(path: &Path) -> anyhow::Result<std::collections::BTreeMap<String, String>> {
     let bytes = fs::read(path).map_err(|error| anyhow::anyhow!(unreadable(path, &error)))?;
     let words = text::decoded(&bytes).and_then(|text| Ok(shell_words::split(&text)?));
@@ -333,7 +333,7 @@ pub fn read_env(path: &Path) -> anyhow::Result<std::collections::BTreeMap<String
     Ok(words.iter().filter_map(pair).collect())
 }
 
-/// Why there is no `lote.env`, and what to do.
+/// The error message for an unreadable `lote.env`, with the cause and a remedy.
 fn unreadable(path: &Path, error: &std::io::Error) -> String {
     let (folder, file) = (path.parent().unwrap_or(path).display(), path.display());
     if error.kind() != std::io::ErrorKind::NotFound {

@@ -26,7 +26,7 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
     let temporary = if named.is_none() { Some(Temporary::create()?) } else { None };
     arguments.data_dir = named.or_else(|| temporary.as_ref().map(|folder| folder.path().to_owned()));
     let command = std::mem::take(&mut arguments.command);
-    // A temporary folder is closed to other users.
+    // Other users cannot enter a temporary folder, so tasks there run as the worker's user by default.
     let task_users = arguments.task_users.or(temporary.as_ref().map(|_| TaskUsers::Worker));
     let settings = UpArguments {
         batch_port: arguments.batch_port.or(Some(0)),

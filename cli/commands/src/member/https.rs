@@ -12,9 +12,9 @@ const FILE: &str = "authority.json";
 /// Subdomains of this domain also resolve to loopback.
 pub const DOMAIN: &str = "localhost";
 
-/// The folder's own authority, made when it is first asked for.
+/// The folder's certificate authority, created on first use.
 pub fn authority(folder: &Folder) -> anyhow::Result<Authority> {
-    // A restored folder has only this copy.
+    // Use the authority that `--allow-join` saved, because a restored folder has no other copy.
     if let Some(saved) = super::allow_join::saved(folder.path())? {
         return Ok(saved.coordinator.authority);
     }

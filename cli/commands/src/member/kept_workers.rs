@@ -1,5 +1,5 @@
-//! The workers of a `lote up` whose folder `lote init` has made into a cluster's. They have the nodes of its pools and the output of its
-//! tasks, so they keep running in the coordinator's process until an operator removes them.
+//! The embedded workers that remain after `lote init` has converted a `lote up` folder. They hold nodes and task output, so they keep
+//! running in the coordinator's process until an operator removes them.
 
 use super::cluster::{self, SavedCoordinator, SavedWorker};
 use super::folder::Folder;
@@ -33,12 +33,12 @@ impl KeptWorkers {
         self.0.iter().filter(|(home, _)| !cluster::exists(home))
     }
 
-    /// The workers that the cluster has not admitted yet. Each is admitted once, so that a removal lasts.
+    /// The workers that the cluster has not admitted yet. Each is admitted only once, so that a removed worker stays removed.
     pub fn admissions(&self) -> Vec<Admission> {
         self.newcomers().map(|(_, admission)| admission.clone()).collect()
     }
 
-    /// Writes the cluster into the folders of the workers that it has just admitted.
+    /// Saves the cluster's details in the folders of the newly admitted workers.
     pub fn introduce(&self, coordinator: &Coordinator, facts: &SavedCoordinator) -> anyhow::Result<()> {
         for (home, admission) in self.newcomers() {
             let own = Member {
@@ -61,8 +61,8 @@ impl KeptWorkers {
         Ok(())
     }
 
-    /// Starts the workers that are still members. Each stops at the process's next signal. One that cannot start, e.g. because it runs as a
-    /// service of its own, does not stop the coordinator.
+    /// Starts the workers that are still members; they stop at the process's next signal. The coordinator keeps running if a worker cannot
+    /// start, e.g. because that worker runs as a separate service.
     pub fn start(
         self,
         coordinator: &Coordinator,
@@ -73,7 +73,7 @@ impl KeptWorkers {
         for (home, Admission { name, .. }) in
             self.0.into_iter().filter(|(_, admission)| is_member(&admission.peer))
         {
-            // Variables such as LOTE_TASK_USERS count, but not those that describe the coordinator.
+            // Apply variables such as `LOTE_TASK_USERS`, but override the settings that describe the coordinator.
             let variables = WorkerArguments::augment_args(clap::Command::new("worker"))
                 .try_get_matches_from(["worker"])?;
             let arguments = WorkerArguments {

@@ -275,7 +275,7 @@ fn nearest_cluster() -> Option<PathBuf> {
     Some(folder::find(folder::NEAREST.into())).filter(|folder| cluster::exists(folder))
 }
 
-/// The default data folder of a worker, if it belongs to a cluster or is about to. A mistaken start thus leaves no folder behind.
+/// The default data folder of a worker. Fails unless the worker has joined or is joining, so that a mistaken start creates no folder.
 fn worker_folder(joins: bool) -> anyhow::Result<PathBuf> {
     let folder = folder::of_worker().context("HOME is not set; choose a data folder with --data-dir")?;
     ensure!(

@@ -158,7 +158,7 @@ pub struct UpSettings {
     /// The port of the SSH server by which people may log in to nodes.
     pub node_users: Option<u16>,
     pub ready_file: Option<PathBuf>,
-    /// An absolute path.
+    /// The absolute path of the folder in which logs are kept.
     pub kept_logs: Option<PathBuf>,
 }
 

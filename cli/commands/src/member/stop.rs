@@ -1,4 +1,4 @@
-//! How a process is asked to stop.
+//! Handles the signals that stop a process.
 
 use anyhow::Context;
 use std::task::Poll;
@@ -35,7 +35,7 @@ impl Signals {
     }
 }
 
-/// Catches the signals that end a command: SIGINT, SIGTERM and SIGHUP. A signal that was ignored at the start, as by `nohup`, stays so.
+/// Catches the signals that end a command: SIGINT, SIGTERM and SIGHUP. A signal ignored at start-up, as by `nohup`, stays ignored.
 #[derive(Debug)]
 pub struct Ends(Vec<(Signal, u8)>);
 

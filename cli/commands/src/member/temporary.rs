@@ -13,14 +13,14 @@ use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// Beginning of the folders' names.
+/// The name prefix of temporary folders.
 const PREFIX: &str = "lote-";
-/// Locked by the owner of a folder. Folders without it are not ours to remove.
+/// The marker file that the owning process locks. A folder without this file is never removed.
 const MARK: &str = "temporary";
-/// How long the keeper of a killed cluster may take to end its tasks.
+/// The interval and number of polls while the keeper of a killed cluster ends its tasks.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 400;
-/// Tells commands that the cluster ends with the command around them. The value is the folder for logs, if there is one.
+/// This variable tells commands that the cluster is temporary (`lote up -- COMMAND`). Its value is the log folder, if any.
 pub const VARIABLE: &str = "LOTE_TEMPORARY";
 
 /// A folder that is removed on drop.
@@ -38,7 +38,7 @@ impl Temporary {
         let folder = tempfile::Builder::new().prefix(PREFIX).tempdir_in(&place);
         let folder =
             folder.with_context(|| format!("making a folder for the cluster in {}", place.display()))?;
-        // It gets its final name only when it is locked, so that no other run takes this folder for an abandoned one.
+        // Lock the marker before giving it its final name, so that no other run mistakes this folder for abandoned.
         let (new, mark) = (folder.path().join("temporary.new"), folder.path().join(MARK));
         let lock = lock_new(&new).and_then(|lock| fs::rename(&new, &mark).map(|()| lock));
         let lock = lock.with_context(|| format!("locking {}", mark.display()))?;

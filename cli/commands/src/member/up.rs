@@ -26,7 +26,7 @@ use std::time::Duration;
 
 /// A stop that takes longer counts as a failure.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the start waits for its workers, and how often it looks.
+/// The timeout and poll interval of the wait for the workers to connect.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
@@ -90,7 +90,7 @@ impl Cluster {
             "{0} belongs to a cluster made by `lote init`; start it with `lote coordinator --data-dir {0}`",
             folder.path().display()
         );
-        // A package that was being unpacked may have filled the disk, on which the coordinator could not start.
+        // Delete half-unpacked packages first: they may have filled the disk, and the coordinator cannot start on a full disk.
         lote_worker::reclaim::clear_unfinished(folder.path());
         // Tasks claim the machine's real cores, memory and GPUs, whatever capacity the workers offer to pools.
         let machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
@@ -197,7 +197,7 @@ impl Cluster {
         }
     }
 
-    /// Tells clients where the cluster is, and with which key it is used.
+    /// Publishes the cluster's endpoints and key for clients.
     pub async fn announce(&mut self) -> anyhow::Result<()> {
         let endpoints = Endpoints {
             batch: self.batch_endpoint.clone(),
@@ -264,7 +264,7 @@ impl Cluster {
         self.coordinator.stopped().await
     }
 
-    /// Ends tasks with grace, then everything else.
+    /// Stops the tasks with a grace period, then the rest of the cluster.
     pub async fn stop(self) -> anyhow::Result<()> {
         let told = self.folder.remove_env().and(remove_ready(self.ready_file.as_deref()));
         let stop = async {
@@ -323,7 +323,7 @@ pub(super) fn admission(number: u32, identity: &Identity) -> Admission {
     }
 }
 
-/// Chooses the users of tasks. A cluster on one machine works wherever its folder is, and warns if that makes tasks root.
+/// Chooses the users that tasks run as. A single-machine cluster must work in any folder, so it only warns if tasks must run as root.
 fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
     let workers = folder.path().join("workers");
     if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
@@ -366,7 +366,7 @@ fn capacity(cores: u32) -> HostCapacity {
     }
 }
 
-/// The keeper is this very binary.
+/// The command that starts the keeper, which is this same binary.
 pub fn keeper_command() -> anyhow::Result<Vec<OsString>> {
     let program = std::env::current_exe().context("finding this program to start keepers with")?;
     Ok(vec![program.into(), "keeper".into()])

@@ -38,7 +38,7 @@ pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
     crate::block_on_threads(cores.div_ceil(CORES_PER_THREAD), run(settings, None))?
 }
 
-/// `signals`: those that stop the worker, if the process listens already.
+/// Runs the worker until a signal stops it. `signals` is the process's existing listener, if any.
 pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> anyhow::Result<ExitCode> {
     let token = settings.join.as_deref().map(Token::parse).transpose()?;
     let folder = Folder::open(&settings.data_dir)?;

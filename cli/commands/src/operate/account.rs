@@ -171,7 +171,7 @@ async fn add(name: &str, folder: &Path, common: &Common) -> anyhow::Result<()> {
     let authority = is_https
         .then(|| std::fs::read(&authority).with_context(|| format!("reading {}", authority.display())))
         .transpose()?;
-    // The key is shown once, so there must be a place for it first.
+    // Create the folder before the account, because the cluster returns the key only once.
     std::fs::create_dir_all(folder.parent().unwrap_or(folder))
         .and_then(|()| std::fs::create_dir(folder))
         .with_context(|| format!("making {}", folder.display()))?;

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Layout of the folder this build writes.
+/// The version of the backup layout that this build writes.
 const FORMAT: u32 = 1;
 const SNAPSHOT: &str = "state.snapshot";
 const CONTENT: &str = "content";
@@ -36,7 +36,7 @@ const LIST: &str = "backup.json";
 const UNFINISHED: &str = "unfinished";
 /// Small files of the data folder that describe the cluster rather than this machine. Some may be missing.
 const FILES: [&str; 4] = ["account.json", "cluster.json", "ca.pem", crate::member::allow_join::FILE];
-/// Size limit for each of those files.
+/// Size limit for each file in `FILES`.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Chunks fetched at once.
 const FETCHES: usize = 8;
@@ -73,7 +73,7 @@ struct List {
     format: u32,
     software: String,
     created: String,
-    /// Last entry in the state, and the running hash there.
+    /// The index of the last applied log entry, and the state hash at that entry.
     index: Option<u64>,
     state_hash: String,
     chunks: u64,
@@ -251,7 +251,7 @@ fn bring_back(source: &Path, data_dir: &Path) -> anyhow::Result<List> {
 
 fn fill(folder: &Folder, source: &Path, list: &List, cluster: &Cluster) -> anyhow::Result<()> {
     let home = folder.path().join("coordinator");
-    // An earlier attempt may have left files of another backup.
+    // Delete files that an earlier attempt may have restored from another backup.
     for old in FILES.into_iter().map(|name| folder.path().join(name)).chain([home.clone()]) {
         remove_tree(&old).with_context(|| format!("removing {}", old.display()))?;
     }
@@ -274,7 +274,7 @@ fn fill(folder: &Folder, source: &Path, list: &List, cluster: &Cluster) -> anyho
     Ok(())
 }
 
-/// Copies what the manifests need; every chunk is verified on the way.
+/// Copies and verifies the chunks that the manifests refer to.
 fn copy_content(from: &Path, to: &Path, manifests: &[Manifest]) -> anyhow::Result<()> {
     let (from, to) = (ChunkStore::open(from)?, ChunkStore::open(to)?);
     let mut needed = BTreeSet::new();

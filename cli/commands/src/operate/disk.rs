@@ -80,7 +80,7 @@ fn show_largest(folder: &Path, output: Output) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The folder for which a file counts: that of its job on a node, or else one near the top of the data folder.
+/// The folder that a file's size is added to: its job's folder on a node, or else a folder near the top of the data folder.
 fn group_of<'a>(data_dir: &Path, file: &'a Path) -> &'a Path {
     let mut above = file.ancestors().skip(1).take_while(|folder| folder.starts_with(data_dir));
     let of_job = above

@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Seconds that the coordinator may wait for news before it answers.
+/// The long-poll timeout for new events, in seconds.
 const WAIT: u64 = 20;
 /// This many pages cover a coordinator's stored events, unless new events arrive faster than they are read.
 const PAGES_MAX: usize = 20;
@@ -73,7 +73,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     })?
 }
 
-/// Prints who changed what, the latest last.
+/// Prints the audit log, oldest entry first.
 async fn audit(client: &Client, arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let mut path = format!("/lote/audit?most={}", arguments.tail.unwrap_or(AUDITED));
     if let Some(job) = &arguments.job {

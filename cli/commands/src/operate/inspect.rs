@@ -64,7 +64,7 @@ pub async fn show_job(job: String, Common { data_dir, output }: Common) -> anyho
 
 async fn show(mut arguments: Arguments) -> anyhow::Result<()> {
     let client = Client::of(&arguments.data_dir)?;
-    // A caller who may not read the job's tasks still sees its first run.
+    // Inspect the task's latest run. Fall back to the first run if the caller may not read the job's tasks.
     if let What::Task { job, task } = &mut arguments.what
         && let Ok(run) = runs::of_task(&client, job, task).await
     {

@@ -42,7 +42,7 @@ pub enum Limit {
     },
 }
 
-/// The most that one person may have.
+/// A per-person quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Each {
     All,

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 impl Common {
-    /// Another `lote host` command on this member, as it has to be typed.
+    /// Builds a `lote host` command line for this member, to suggest to the user.
     fn command(&self, verb: &str, host: &str) -> String {
         let mut words = vec!["lote", "host", verb, host];
         let folder = self.data_dir.to_string_lossy();
@@ -149,7 +149,7 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
                     serde_json::from_slice(&client(&common)?.post("/lote/tokens", &body).await?)?;
                 match common.output {
                     Output::Json => show(&made)?,
-                    // The token alone, so that a script can take it.
+                    // Print only the token, so that a script can capture it.
                     Output::Text => println!("{}", made["token"].as_str().unwrap_or_default()),
                 }
             }
@@ -200,7 +200,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
             }
             Host::Drain { host, at, reason, wait, common } => {
                 let mut body = json!({ "begins": true, "at": at.map(|at| at.0.0), "reason": reason });
-                // Coordinators of the releases refuse properties that they do not know.
+                // Drop null properties, because older coordinators refuse properties that they do not know.
                 body.as_object_mut().into_iter().for_each(|body| body.retain(|_, value| !value.is_null()));
                 let (client, peer, answer) = maintain(&common, &host, &body).await?;
                 if wait {
@@ -413,7 +413,7 @@ async fn wait_until(
         tokio::time::sleep(DRAIN_LOOK).await;
         let found = match client.get("/lote/members").await {
             Ok(found) => found,
-            // A leader election may be under way.
+            // Retry, because a leader election may be under way.
             Err(_) if failed < DRAIN_FAILS_MAX => {
                 failed += 1;
                 continue;

@@ -63,7 +63,7 @@ fn health(status: &Value) -> String {
 
 /// Polls until maintenance is safe, and prints the reason for waiting whenever it changes.
 async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<Value> {
-    // A coordinator that is starting has its folder, and no addresses in it yet.
+    // Fail early only if there is no data folder. A starting coordinator has a folder but has not yet written its addresses.
     if !data_dir.exists() || crate::member::folder::is_none(data_dir) {
         Client::of_one(data_dir)?;
     }
@@ -75,7 +75,7 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<V
                     None => return Ok(status),
                     Some(what) => what,
                 },
-                // The coordinator that we ask may be the one under replacement.
+                // Keep waiting after an error, because this coordinator may be the one that is being replaced.
                 Err(error) => format!("{error:#}"),
             };
             if said != waits_for {
@@ -104,7 +104,7 @@ fn waits_for(status: &Value) -> anyhow::Result<Option<String>> {
     Ok((!all.is_empty()).then(|| all.join("; ")))
 }
 
-/// Everything the text and the JSON form show.
+/// Fetches the data for both the text and the JSON output.
 async fn gather(data_dir: &Path) -> anyhow::Result<Value> {
     let client = Client::of_one(data_dir)?;
     let mut status = client.get("/lote/status").await.context("asking the coordinator")?;

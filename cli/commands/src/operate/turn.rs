@@ -29,7 +29,7 @@ pub enum Turn {
     },
 }
 
-/// A row of the list.
+/// Formats a person's table row.
 fn of_person(person: &Value) -> Vec<String> {
     let name = person["person"].as_str().unwrap_or("(the account)").to_owned();
     let hours = person["coreSeconds"].as_u64().unwrap_or(0) as f64 / HOUR as f64;

@@ -72,7 +72,7 @@ fn waits(coordinator: &Value) -> String {
     }
 }
 
-/// `1-2`, or a dash for a coordinator that is silent.
+/// Formats the supported versions as `1-2`, or as a dash if the coordinator does not answer.
 pub fn range(supports: &Value) -> String {
     if supports.is_null() { "-".to_owned() } else { format!("{}-{}", supports["oldest"], supports["newest"]) }
 }

@@ -173,7 +173,7 @@ async fn resize(client: &Client, pool: &str, body: &Value) -> anyhow::Result<()>
             Err(error) if code_of(&error) == "PoolBeingResized" => {}
             resized => return resized.map(drop),
         }
-        // The earlier resize may just have ended.
+        // Ignore a failure, because the earlier resize may just have ended.
         let _ = client.post(&format!("/pools/{}/stopresize", part(pool)), &json!({})).await;
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -334,7 +334,7 @@ async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> any
     say(output, &json!({ "pool": pool, "nodes": wanted }), &format!("pool {pool} has {wanted} node(s)"))
 }
 
-/// Waits until every node takes tasks, or says which one cannot and why.
+/// Waits until every node accepts tasks, or reports which node cannot and why.
 async fn be_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
     loop {
         let nodes = client.list(&format!("/pools/{}/nodes", part(pool)), usize::MAX).await?;

@@ -77,7 +77,7 @@ pub async fn stay(
     };
     drop(raw);
     if ended.is_err() && leaving == Leaving::EndsJob {
-        // Writing to a closed terminal may fail before its signal arrives. That error is the one to report.
+        // End the job on an error too: a write to a closed terminal may fail before SIGHUP arrives. Report only the original error.
         let _ = leave(client, job, leaving).await;
     }
     match ended? {
@@ -141,7 +141,7 @@ async fn follow(client: &Client, job: &str, is_new: bool, keyboard: &mut Keyboar
                     return Ok(Ended::Command);
                 }
             }
-            // A missing job or a denied access is permanent.
+            // Do not retry a permanent error, such as a missing job or denied access.
             Err(error) if !is_passing(&error) => return Err(error),
             Err(error) => {
                 let task = client.get(&format!("/jobs/{}/tasks/{TASK}", part(job))).await;

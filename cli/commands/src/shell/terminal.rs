@@ -20,7 +20,7 @@ pub struct Here {
 impl Here {
     pub fn look() -> anyhow::Result<Here> {
         let size = tcgetwinsize(io::stdin()).context("this needs a terminal; `lote run` does without")?;
-        // Some terminals without a window report a size of 0.
+        // Use a default for a size of 0, which some terminals without a window report.
         let side = |side: u16, usual: u16| if side == 0 { usual } else { side };
         Ok(Here {
             rows: side(size.ws_row, 24),
@@ -61,7 +61,7 @@ pub fn typed() -> mpsc::Receiver<Vec<u8>> {
             }
         }
     };
-    // Without a thread it is as if standard input were closed.
+    // If the thread cannot start, the receiver sees a closed standard input.
     let _ = std::thread::Builder::new().name("typed".to_owned()).spawn(read);
     typed
 }

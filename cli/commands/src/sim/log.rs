@@ -96,7 +96,7 @@ impl Log {
         );
         let field =
             |names: &[&str]| columns.find(names).map(|at| fields[at]).filter(|field| !field.is_empty());
-        // A step runs inside its job.
+        // Skip job steps, because their job has its own line.
         if field(&["jobid", "jobidraw"]).is_some_and(|id| id.contains('.')) {
             return Ok(());
         }
@@ -138,7 +138,7 @@ struct Columns {
     separator: char,
 }
 
-/// A spreadsheet may have put quotes around the cells.
+/// Splits a line into cells, and strips any quotes that a spreadsheet has added.
 fn cells(line: &str, separator: char) -> impl Iterator<Item = &str> {
     line.split(separator).map(|cell| cell.trim().trim_matches('"'))
 }

@@ -71,7 +71,7 @@ fn build(source: &Path, checkout: Option<(PathBuf, String)>, wanted: &Path) -> a
     Ok(())
 }
 
-/// Cargo's output folder and the profile, if this program lies where cargo builds.
+/// Cargo's output folder and profile, if this program runs from that folder.
 fn target_of(own: &Path) -> Option<(PathBuf, String)> {
     let folder = own.parent()?;
     let target = folder.parent().filter(|target| target.join("CACHEDIR.TAG").exists())?;

@@ -11,7 +11,7 @@ const STYLE: &str = ":root{color-scheme:light dark}body{font:15px system-ui,sans
     table{border-collapse:collapse;width:100%}td,th{padding:.2rem .5rem;text-align:right}td:first-child,th:first-child{text-align:left}\
     .bar{background:#3b82c4;height:.8rem}.wide{width:25%}";
 
-/// The mean of a sum over each step of the replay. Each period `(from, until, amount)` adds its amount while it lasts.
+/// The mean load in each chart column. Each period `(from, until, amount)` adds its amount to the load while it lasts.
 fn means(span_ms: u64, periods: impl Iterator<Item = (u64, u64, f64)>) -> Vec<f64> {
     let step_ms = span_ms.div_ceil(STEPS).max(1);
     let mut means = vec![0.0; STEPS as usize];
@@ -24,7 +24,7 @@ fn means(span_ms: u64, periods: impl Iterator<Item = (u64, u64, f64)>) -> Vec<f6
     means
 }
 
-/// An area chart whose top is `top`.
+/// Draws an area chart whose y-axis ends at `top`.
 fn chart(title: &str, span_ms: u64, values: &[f64], top: f64) -> Markup {
     let outline: String =
         values.iter().map(|value| format!("V{:.1}h1", 100.0 - 100.0 * value / top)).collect();

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 const FILE_MAX: u64 = 1 << 30;
 const MACHINES_MAX: usize = 10_000;
 
-/// Reads `8,32,2x64:512G:8`. A machine whose memory is not named gets none, and the memory of jobs is then left out.
+/// Parses `8,32,2x64:512G:8`. If a machine's memory is omitted, it is 0 and the replay ignores the memory requests of jobs.
 fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
     let mut machines = Vec::new();
     for part in text.split(',').map(str::trim) {
@@ -57,7 +57,7 @@ fn read(path: &Path) -> anyhow::Result<Log> {
     file.take(FILE_MAX + 1).read_to_end(&mut bytes)?;
     ensure!(bytes.len() as u64 <= FILE_MAX, "it is larger than 1 GiB; replay a part of it");
     ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "it is compressed; `gunzip` unpacks it");
-    // Headers of old logs have names in Latin-1.
+    // Tolerate invalid UTF-8, because the headers of old logs have names in Latin-1.
     let is_utf16 = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
     Log::read(&if is_utf16 {
         crate::submit::text::decoded(&bytes)?

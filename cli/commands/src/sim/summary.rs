@@ -7,9 +7,9 @@ use lote_shared::words::duration;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Shorter jobs count as this long in the slowdown, so that they do not dominate its mean. It is the usual bound in the literature.
+/// The minimum run time in the slowdown formula, so that short jobs do not dominate the mean. This value is usual in the literature.
 const BOUND_MS: u64 = 10_000;
-/// Most users that the text and the page list. The JSON has all.
+/// Maximum number of users in the text and HTML reports. The JSON lists all users.
 pub const USERS_SHOWN: usize = 15;
 
 /// A job of the log, and how it ran in the replay.
@@ -29,7 +29,7 @@ impl Ran<'_> {
     }
 }
 
-/// The figures of some jobs.
+/// The statistics of a group of jobs.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Figures {
@@ -89,16 +89,16 @@ pub struct Summary {
     pub machines: usize,
     pub cores: u64,
     pub gpus: u64,
-    /// Jobs of the log that are left out: those that never ran, and those that the machines cannot hold.
+    /// The numbers of skipped jobs: jobs that never ran, and jobs too large for the machines.
     pub never_ran: usize,
     pub too_large: usize,
-    /// From the first submission to the last end.
+    /// The time from the first submission to the end of the last job.
     pub span_ms: u64,
     pub core_utilisation: f64,
     pub gpu_utilisation: Option<f64>,
     pub all: Figures,
     pub by_size: Vec<Figures>,
-    /// The user with most core hours first.
+    /// Statistics per user, in descending order of core hours.
     pub by_user: Vec<Figures>,
 }
 
@@ -112,7 +112,7 @@ fn grouped<'a, K: Ord>(
     groups.into_iter().map(|(key, jobs)| Figures::of(name(key), &jobs)).collect()
 }
 
-/// Whether the job has GPUs, and its GPUs or else its cores, rounded up to a power of two.
+/// A job's size class: whether it has GPUs, and its number of GPUs (or else cores) rounded up to a power of two.
 fn size_of(job: &Ran) -> (bool, u64) {
     let Resources { cores, gpus, .. } = job.logged.resources;
     (gpus > 0, u64::from(if gpus > 0 { gpus } else { cores }).next_power_of_two())

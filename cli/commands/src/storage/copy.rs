@@ -14,7 +14,7 @@ use std::path::{Component, Path, PathBuf};
 use walkdir::WalkDir;
 
 const AT_ONCE: usize = 4;
-/// Larger files go in blocks, so that an upload which broke off continues.
+/// Larger files are uploaded in blocks, so that an interrupted upload can resume.
 const WHOLE_MAX: u64 = 64 * 1024 * 1024;
 /// The name of an incomplete download has this suffix.
 const PART: &str = ".lote-part";
@@ -24,7 +24,7 @@ const PART: &str = ".lote-part";
 pub struct Done {
     pub files: usize,
     pub bytes: u64,
-    /// Files that were the same already.
+    /// The number of files that were skipped as unchanged.
     pub same: usize,
 }
 
@@ -200,7 +200,7 @@ async fn bring(
     }
     let file = fs::OpenOptions::new().create(true).write(true).truncate(false).open(&part)?;
     if let Some(here) = &here {
-        // Others must not read the new content of a private file, and a later try must be able to write on.
+        // Copy the old file's mode, so that a private file stays private. Keep it writable, so that the download can resume.
         file.set_permissions(fs::Permissions::from_mode(here.mode() & 0o777 | 0o600))?;
     }
     file.set_len(have)?;

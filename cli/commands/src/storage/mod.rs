@@ -166,7 +166,7 @@ pub fn main(command: Storage) -> anyhow::Result<ExitCode> {
     })?
 }
 
-/// Bytes that were removed since the coordinators began.
+/// The bytes that garbage collection has freed since the coordinators started.
 fn collected(status: &Value) -> u64 {
     let all = status["coordinators"].as_array().into_iter().flatten();
     all.filter_map(|one| one["storage"]["collectedBytes"].as_u64()).sum()
@@ -190,7 +190,7 @@ async fn follow(client: &Client, path: &str, member: &str) -> anyhow::Result<(Va
     };
     let was = finished(&before);
     let all = before["coordinators"].as_array().into_iter().flatten();
-    // A coordinator of an older build does not know this operation, and does not begin it.
+    // Do not wait for older coordinators, which do not know this operation and never start it.
     let idle: Vec<&Value> = all.filter(|one| one["begun"] == false).map(|one| &one["peer"]).collect();
     // The bar is hidden without a terminal.
     let bar = ProgressBar::new(0);

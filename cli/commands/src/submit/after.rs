@@ -28,7 +28,7 @@ pub const SLURM_KINDS: [(&str, Until); 5] = [
     ("aftercorr", Until::Each),
 ];
 
-/// `JOB`, `JOB:failed`, `JOB/TASK:any`.
+/// A dependency, written as `JOB`, `JOB:failed` or `JOB/TASK:any`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct After {
     pub id: String,

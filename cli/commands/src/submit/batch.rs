@@ -21,7 +21,7 @@ pub struct Batch {
     pub order: Order,
     /// The script's name and its arguments.
     pub command: Vec<String>,
-    /// With Slurm's patterns; `None`: the cluster keeps the output.
+    /// The output files, which may contain Slurm's patterns. With `None`, the cluster keeps the output.
     pub output: Option<OutputTo>,
     /// The resource limits that the job takes from this process.
     pub limits: Vec<Limit>,

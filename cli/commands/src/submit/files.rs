@@ -66,7 +66,7 @@ impl Carried {
 pub enum Content {
     File(PathBuf),
     Text(Vec<u8>),
-    /// A blob of the same name in this container.
+    /// The file is already uploaded to this container, under the same name.
     Sent(String, Listed),
 }
 
@@ -74,7 +74,7 @@ pub enum Content {
 #[derive(Debug, Default)]
 pub struct Files(pub(super) BTreeMap<String, Content>);
 
-/// Whether every `sha256sum` reads this name from a list as it is.
+/// Whether this name needs no escaping in a checksum list, for every version of `sha256sum`.
 fn can_be_listed(name: &str) -> bool {
     !name.contains(['\n', '\r', '\\'])
 }
@@ -182,7 +182,7 @@ impl Files {
         Ok(())
     }
 
-    /// Adds the file with the hashes of the others, and returns what identifies it. Blocking.
+    /// Adds a checksum file for all other files. Returns its hash and the number of files that it lists. Blocking.
     pub fn add_sums(&mut self) -> anyhow::Result<FileSums> {
         let (sums, count) = self.sums()?;
         let hash = Sha256::digest(&sums).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -216,7 +216,7 @@ impl Files {
         Ok((sums, count))
     }
 
-    /// Sends the files of `--folder` as a tree to the container `trees`, and leaves the others. Returns the tree's container and name.
+    /// Uploads only the files of `--folder`, as a tree in the container `trees`. Returns the tree's container and name.
     pub async fn send_tree(
         &mut self,
         client: &Client,
@@ -251,10 +251,10 @@ impl Files {
                 .update(&facts.length.to_le_bytes());
         }
         tree.iter().for_each(|tree| _ = hasher.update(format!("{tree:?}").as_bytes()));
-        // Each person has containers of their own, though others may have sent the same files.
+        // Hash the person's name too, so that people who send the same files get separate containers.
         hasher.update(client.person().unwrap_or_default().as_bytes());
         let (container, there) = match open(client, hasher.finalize()).await {
-            // Another owner has this container, for example an earlier user with the same name.
+            // Use a random name if someone else owns this container, for example an earlier user with the same name.
             Err(error) if code_of(&error) == "AuthorizationPermissionMismatch" => {
                 open(client, blake3::Hash::from_bytes(rand::random())).await?
             }
@@ -368,7 +368,7 @@ impl SentFile {
     }
 }
 
-/// The files that tasks get from a container, with those in its tree.
+/// Lists the files that tasks get from a container, including the files in its tree.
 pub async fn sent_in(client: &Client, container: &str) -> anyhow::Result<BTreeMap<String, SentFile>> {
     let mut blobs = client
         .blobs_from(container, "")

@@ -30,7 +30,7 @@ pub enum Input {
     /// There is no input, or it belongs to the parent process.
     None,
     Own,
-    /// A program holds the other end. It may never write, nor close it.
+    /// Another program holds the write end, and may never write to it or close it.
     Offered,
     /// A script was started with this file, and no process has read from it.
     OfScript,

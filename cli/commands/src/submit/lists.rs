@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// Maximum number of tasks in a list.
 const ENTRIES_MAX: usize = 1_000_000;
-/// Most values in all tasks together.
+/// Maximum total number of values in all tasks.
 const VALUES_MAX: usize = 20_000_000;
 /// GNU parallel has its own `:::` lists, so its command line is passed on unchanged.
 const PARALLEL: &str = "parallel";
@@ -97,7 +97,7 @@ fn combined(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<String>>> {
     Ok((0..count).map(entry).collect())
 }
 
-/// Appends the first value to the first row, and so on. The shorter of the two decides the length.
+/// Appends each value to the row with the same index. The result is as long as the shorter list.
 fn linked(entries: Vec<Vec<String>>, source: Vec<String>) -> Vec<Vec<String>> {
     entries
         .into_iter()

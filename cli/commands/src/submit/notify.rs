@@ -1,4 +1,4 @@
-//! `--notify`: a job of one task that begins when the submitted one has ended, on its pool and as its user.
+//! `--notify`: a single-task job that starts when the submitted job ends, on the same pool and as the same user.
 
 use anyhow::{Context, ensure};
 use lote_api::submission::Notification;

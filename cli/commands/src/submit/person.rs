@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-/// The worker asks the directory service for our name.
+/// Timeout for the worker's answer. It is long, because the worker looks up the user in the directory service.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const VOUCHER_MAX: u64 = 1024 * 1024;
 
@@ -33,7 +33,7 @@ impl Person {
     pub fn signed_in(client: &Client) -> Option<Person> {
         let Source::Machine(of_passes) = &client.holder()?.source else { return None };
         let socket = PathBuf::from(of_passes.to_str()?.strip_suffix(SOCKET_END)?);
-        // A worker that was killed leaves its socket behind.
+        // Try to connect, because a killed worker leaves a stale socket behind.
         std::os::unix::net::UnixStream::connect(&socket).is_ok().then_some(Person { socket })
     }
 

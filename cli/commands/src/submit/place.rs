@@ -143,7 +143,7 @@ impl PlaceOptions {
     }
 }
 
-/// The umask can be read only by setting it.
+/// Returns this process's umask, which can be read only by setting it.
 fn own_umask() -> u32 {
     let own = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     rustix::process::umask(own);

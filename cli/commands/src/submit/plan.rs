@@ -62,7 +62,7 @@ pub struct Plan {
     pub submission: Submission,
     /// Where the files that were sent along came from.
     pub origin: Origin,
-    /// Vouches for the submission.
+    /// The submitter, for whom a local worker vouches.
     pub person: Option<Person>,
 }
 

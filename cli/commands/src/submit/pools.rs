@@ -15,7 +15,7 @@ use std::time::Duration;
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 40;
 
-/// The default pool, as the cluster tells it. On a `lote up` without pools, makes one with all cores.
+/// Fetches the default pool. On a `lote up` without pools, creates a pool with all cores.
 pub async fn only(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
     let pools = client.list("/pools", usize::MAX).await.context("looking for a pool")?;
     let mut there: Vec<Value> = pools.into_iter().filter(|pool| pool["state"] != "deleting").collect();
@@ -40,7 +40,7 @@ async fn first(client: &Client, may_grow: bool) -> anyhow::Result<Value> {
         true => "with the cores of every machine".to_owned(),
         false => format!("for {} tasks at the same time", body["taskSlotsPerNode"]),
     };
-    // Tasks that run as other users could not read or write the submitter's folder.
+    // Default to the submitter's folder only if tasks run as the submitter: other users could not read or write it.
     let place = if are_us(client).await {
         pool::run_here(&mut body);
         "commands run in the folder where they are typed"

@@ -17,7 +17,7 @@ impl FromStr for Growth {
     }
 }
 
-/// `2` or `a100:2`.
+/// A GPU request, written as `2` or `a100:2`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gpus {
     pub count: u32,
@@ -72,7 +72,7 @@ pub struct Wants {
 }
 
 impl Wants {
-    /// `None`: every host will do.
+    /// The constraints on hosts; `None` if any host is allowed.
     pub fn hosts(&self) -> Option<HostChoice> {
         let choice = HostChoice {
             names: self.host.clone(),
@@ -86,7 +86,7 @@ impl Wants {
         self.gpus.as_ref().map(|gpus| gpus.count)
     }
 
-    /// `None`: tasks ask for nothing but slots.
+    /// The resource request; `None` if tasks need only slots.
     pub fn request(&self) -> Option<Demand> {
         let Wants { cores, memory, gpus, retry_memory, needs, .. } = self;
         let resources = Resources {

@@ -1,4 +1,4 @@
-//! `--resume`: compares the commands of a submission with the tasks that its job already has, and keeps those that still have to run.
+//! `--resume`: compares a submission's commands with the job's existing tasks, and keeps only the commands that still have to run.
 
 use super::Many;
 use crate::client::{Client, code_of, part};
@@ -22,7 +22,7 @@ pub(super) struct Resumed {
 impl Resumed {
     /// Removes the tasks that need not run from `many`. `None`: the job is new.
     pub(super) async fn find(client: &Client, job: &str, many: &mut Many) -> anyhow::Result<Option<Resumed>> {
-        // The id is taken before the tasks are read, so it collides with any run that the list lacks.
+        // Get the new run's id before listing the tasks, so that a concurrent run that the list misses causes an id conflict.
         let run = match client.get(&format!("/lote/jobs/{}/resume", part(job))).await {
             Err(error) if code_of(&error) == "JobNotFound" => return Ok(None),
             answer => serde_json::from_value(answer?).context("reading the cluster's answer")?,
@@ -57,7 +57,7 @@ fn words(row: &TaskRow) -> Vec<String> {
     shell::split(&row.command).unwrap_or_default()
 }
 
-/// The tasks of the job, while commands are matched with them. Pure.
+/// Matches commands against the job's existing tasks. Pure.
 struct Earlier<'a> {
     rows: &'a [TaskRow],
     unmatched: BTreeMap<&'a str, &'a TaskRow>,
@@ -113,7 +113,7 @@ impl<'a> Earlier<'a> {
         Ok(true)
     }
 
-    /// An entry that is listed twice needs two tasks. `script` has the words that precede each entry's own.
+    /// Keeps the entries that have to run; a duplicate entry needs its own task. `script` has the words that precede each entry's command.
     fn narrow_list(&mut self, entries: &mut Vec<Entry>, script: &[String]) -> Vec<u64> {
         let mut settled: BTreeMap<_, Vec<&TaskRow>> = BTreeMap::new();
         let mut failed: BTreeMap<&str, VecDeque<&TaskRow>> = BTreeMap::new();

@@ -68,8 +68,8 @@ pub async fn attend(
     }
 }
 
-/// Makes the job, and waits for its start if it has a terminal or is from Slurm's commands. Gives the job's id and the signals that end
-/// this command; or the exit code, if one of them came first.
+/// Creates the job, and waits for its start if it has a terminal or is from Slurm's commands. Returns the job's id and the signal listener,
+/// or an exit code if a signal arrived first.
 pub async fn begin(
     client: &Client,
     submit: &mut Submit,
@@ -99,7 +99,7 @@ pub async fn begin(
         if submit.terminal.is_some() || submit.batch.is_some() {
             job::cat::started(client, &job, "1").await?;
         }
-        // A multi-node task counts as running while its machines still look for each other.
+        // Wait for the real start: a multi-node task counts as running while its machines are still connecting.
         if submit.batch.as_ref().is_some_and(|batch| batch.order.nodes > 1) {
             client.jobs_once_started(query, |_, _| true).await?;
         }

@@ -44,7 +44,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     ignored("core-spec", 'S', Value, "no cores are set apart"),
     ignored("cores-per-socket", ' ', Value, "CPU topology is not considered"),
     ignored("cpu-freq", ' ', Value, "the host decides"),
-    // These abbreviations were unique in release 8974e15.
+    // Keep these abbreviations working: they were unambiguous in release 8974e15.
     same("cpus", "cpus-per-task", Value),
     same("cpus-per", "cpus-per-task", Value),
     works("cpus-per-gpu", ' ', Value, "times the number of GPUs"),
@@ -180,7 +180,7 @@ pub fn directives(script: &str) -> Vec<Directive> {
         let is_options = |text: &&str| text.starts_with(|c: char| c.is_whitespace() || c == '-');
         if let Some(text) = text.strip_prefix(SLURM).filter(is_options) {
             let text = without_remark(text);
-            // A quote that is not closed ends with the line.
+            // If a quote is not closed, split the line at whitespace instead.
             let words = shell_words::split(text)
                 .unwrap_or_else(|_| text.split_whitespace().map(str::to_owned).collect());
             all.extend(options(&words).map(|(option, value)| Directive { line, option, value }));
@@ -233,7 +233,7 @@ fn options(words: &[String]) -> impl Iterator<Item = (String, String)> {
     })
 }
 
-/// Minutes, or `MINUTES:SECONDS`, `HOURS:MINUTES:SECONDS`, `DAYS-HOURS[:MINUTES[:SECONDS]]`, in seconds; 0 is no limit.
+/// Parses `MINUTES[:SECONDS]`, `HOURS:MINUTES:SECONDS` or `DAYS-HOURS[:MINUTES[:SECONDS]]` into seconds; 0 means no limit.
 pub fn seconds(text: &str) -> Option<u64> {
     if ["UNLIMITED", "INFINITE", "-1"].iter().any(|none| text.eq_ignore_ascii_case(none)) {
         return Some(0);

@@ -10,10 +10,10 @@ use std::fmt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a request is repeated, and how far apart.
+/// How long a request is retried, and the pause between tries.
 const REPEAT_FOR: Duration = Duration::from_secs(30);
 const REPEAT_EVERY: Duration = Duration::from_millis(300);
-/// A coordinator of a release answers an unknown route with one of these codes.
+/// An older coordinator answers an unknown route with one of these codes.
 pub const NO_ROUTE: [&str; 3] = ["InvalidUri", "UnsupportedHttpVerb", "NotImplemented"];
 
 /// The cluster has not said whether it has created the job.
@@ -36,7 +36,7 @@ impl fmt::Display for Unconfirmed {
     }
 }
 
-/// Submits the job. `person`: its tasks run as that user, not as a user of the pool.
+/// Submits the job. With `person`, the tasks run as that user instead of a user of the pool.
 pub async fn all(
     client: &Client,
     person: Option<&Person>,
@@ -77,7 +77,7 @@ pub async fn all(
     Ok(receipt)
 }
 
-/// Says what has become of a job that takes several requests, after one of them has failed.
+/// Adds the job's outcome to the error, after one request of a multi-request submission has failed.
 async fn of_part(client: &Client, request: &Submission, error: anyhow::Error) -> anyhow::Error {
     let id = &request.id;
     match error.downcast_ref::<Unconfirmed>() {
@@ -87,7 +87,7 @@ async fn of_part(client: &Client, request: &Submission, error: anyhow::Error) ->
             )
         }
         None if request.continues => {
-            // The cluster would remove the job by itself, but its id is free sooner this way.
+            // Delete the partial job now to free its id; the cluster would delete it only later.
             let _ = client.delete(&format!("/jobs/{}", part(id))).await;
             error.context(format!("the job `{id}` was not submitted"))
         }
@@ -106,7 +106,7 @@ pub async fn body(
     }
 }
 
-/// Repeats a request while the cluster is away for a short time.
+/// Retries a request during a short outage of the cluster.
 pub async fn repeating<T, F: Future<Output = anyhow::Result<T>>>(
     request: impl Fn() -> F,
 ) -> anyhow::Result<T> {

@@ -180,13 +180,13 @@ impl Changes {
     pub async fn send(&mut self, client: &Client) -> anyhow::Result<NewFiles> {
         let is_checked = self.there.contains_key(SUMS_FILE);
         let content = |(name, facts): (&String, &SentFile)| {
-            // Hashes are taken from this machine's files, as others of the account can change those in the container.
+            // Hash the local files, because other users of the account can change the copies in the container.
             let here = self
                 .origin
                 .as_ref()
                 .and_then(|origin| origin.file(name))
                 .filter(|_| is_checked && name != SCRIPT);
-            // A file of the tree is only hashed, so its facts do not matter.
+            // A file in the tree is only hashed, so default blob properties are enough.
             let facts = if let SentFile::Blob(facts) = facts { *facts } else { Default::default() };
             let sent = Content::Sent(self.container.clone(), facts);
             (name.clone(), here.map_or(sent, |(path, _)| Content::File(path.to_owned())))

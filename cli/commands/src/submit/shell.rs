@@ -66,7 +66,7 @@ pub async fn open(
         ControlFlow::Break(code) => return Ok(code),
     };
     begins(submit);
-    // Slurm gives the machines back as soon as the terminal is gone.
+    // As in Slurm, a job from Slurm's commands ends as soon as its terminal closes.
     let leaving = if submit.batch.is_some() { Leaving::EndsJob } else { Leaving::KeepsJob };
     stay(client, &job, true, leaving, &mut ends).await
 }

@@ -42,7 +42,7 @@ const EQUALS: [(&str, &str); 7] = [
 /// The requests of a script that its Slurm variables have to reflect.
 #[derive(Debug, Default)]
 pub struct ScriptRequest {
-    /// Whether it is a script for Slurm.
+    /// Whether the script was written for Slurm.
     is_batch: bool,
     pub name: Option<String>,
     /// `--cpus-per-task` and `--ntasks`.

@@ -12,7 +12,7 @@ const SAMPLE: usize = 100;
 const QUOTED_MAX: usize = 60;
 const COLUMN_NAMES: [&str; 8] = ["id", "name", "sample", "file", "filename", "path", "input", "url"];
 
-/// The lines at the top of the file that are no tasks.
+/// The header lines of the file, which do not become tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Header {
     Absent,
@@ -66,7 +66,8 @@ pub fn read(
 
 fn split(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
     ensure!(!separator.is_empty(), "--colsep is empty; give a separator, as in --colsep ,");
-    // The parser takes a separator of one byte, so NUL stands in for it. It also accepts an open quote, which swallows the added last row.
+    // Replace the separator with NUL, because the parser needs a single byte. Append a sentinel row to detect an unclosed quote, which the
+    // parser accepts and which swallows that row.
     let text = text.replace(separator, "\0") + "\n\0";
     let mut reader =
         csv::ReaderBuilder::new().delimiter(0).has_headers(false).flexible(true).from_reader(text.as_bytes());
@@ -90,7 +91,7 @@ fn split(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
 /// Removes the header, and returns a note if the user may have meant other lines.
 fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<String>> {
     let sample = &rows[..rows.len().min(SAMPLE)];
-    // A title has only its first cell, above rows that all have more.
+    // Leading rows with a single cell are titles, if all later rows have more cells.
     let titles = sample.iter().position(|row| row.filled() > 1).unwrap_or(0);
     let titles = if sample[titles..].iter().all(|row| row.filled() > 1) { titles } else { 0 };
     let has_names = starts_with_names(&sample[titles..]);
@@ -188,9 +189,9 @@ fn check_values(rows: &[Row]) -> impl Iterator<Item = String> {
     found.into_iter().filter_map(|(row, remark)| Some(format!("{} {remark}", row?.shown())))
 }
 
-/// Without `--colsep` only `{}` is replaced, which users of GNU parallel do not expect.
+/// Warns about placeholders that stay literal: without `--colsep` only `{}` is replaced, unlike in GNU parallel.
 fn check_plain(command: &[String]) -> Vec<String> {
-    // `${1}` belongs to a shell.
+    // Skip `${1}`, which is shell syntax and not a placeholder.
     let mut all = command.iter().flat_map(|word| word.split("${")).flat_map(placeholders);
     let literal = all.find(|(placeholder, _)| *placeholder != "{}").map(|(placeholder, _)| {
         format!("`{placeholder}` is not replaced, only `{{}}` is; for the placeholders of GNU parallel, add --colsep or write `-- COMMAND :::: FILE`")

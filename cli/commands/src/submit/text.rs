@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-/// Room for a list of ten million lines; `/dev/zero` has no end.
+/// The size limit of a text file. It allows ten million lines, and stops endless input such as `/dev/zero`.
 const BYTES_MAX: u64 = 1 << 30;
 
 /// Reads and decodes a text file.

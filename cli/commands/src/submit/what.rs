@@ -1,4 +1,4 @@
-//! Finds the words that nodes run for a submitted command, and the files that the command needs there.
+//! Builds the command line that nodes run, and finds the files that it needs.
 
 use super::files::Files;
 use super::place::PlaceOptions;

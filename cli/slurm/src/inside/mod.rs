@@ -34,7 +34,7 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     order.steps_signal.iter().try_for_each(|signal| sys::ignore(signal)).context("--signal")?;
     let mut command = Command::new(program);
     command.args(arguments);
-    // The submitter's Slurm variables may belong to another job.
+    // Drop inherited Slurm variables, because they may describe another job.
     for (name, value) in std::env::vars_os() {
         let (text, value) = (name.to_string_lossy(), value.to_string_lossy());
         if variables::is_of_a_job(&text) || (order.nodes > 1 && variables::is_for_one_node(&text, &value)) {
@@ -49,7 +49,7 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
         ..Here::read(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()))
     };
     command.envs(variables::of_job(&order, &here));
-    // A guest's input is the socket to its launcher.
+    // Apply `--input` only to the script: for a step from outside the job, standard input is the socket to its launcher.
     let is_script = Path::new(program).ends_with(lote_shared::spec::process::SCRIPT_FILE);
     if let Some(pattern) = order.rare().stdin.as_ref().filter(|_| is_script) {
         let path = order::file_name(pattern, &order, order.number, order.index(&here.task))
@@ -63,7 +63,7 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     Err(error).with_context(|| format!("{} cannot run", program.display()))
 }
 
-/// `mpirun` reaches other machines through the `srun` on its `PATH`. Returns a longer `PATH` if the job's has none.
+/// Returns an extended `PATH` if the job's `PATH` lacks `srun`, which `mpirun` needs to reach other machines.
 fn path_with_srun() -> anyhow::Result<Option<String>> {
     let path = variable("PATH").unwrap_or_default();
     if std::env::split_paths(&path).any(|folder| folder.join("srun").is_file()) {

@@ -45,7 +45,7 @@ impl Shares {
             .map_or(0, |share| share.core_seconds)
     }
 
-    /// The person's rank, as in Slurm: 1 for the person who has used least, and less for each one behind.
+    /// The fair-share factor, as in Slurm: 1 for the person with the least usage, and lower for each following rank.
     fn factor(&self, person: Option<&str>) -> f64 {
         let used = self.used_by(person);
         1.0 - self.people.iter().filter(|share| share.core_seconds < used).count() as f64

@@ -1,4 +1,4 @@
-//! `sshare`: the recent usage of each person, which decides their turn.
+//! `sshare`: each person's recent usage, which decides their position in the queue.
 
 use super::{FORMAT, HELP, NO_HEADER, PARSABLE, PARSABLE_2, Shares, VERSION};
 use crate::call::{self, Call, Command};

@@ -298,7 +298,7 @@ pub struct Draft {
     wishes: Wishes,
     order: Order,
     most_nodes: u32,
-    /// `--nodes` was not given, so one machine will do in a pool that gives a job no more.
+    /// Whether the job may fall back to one machine in a pool without multi-node jobs, because `--nodes` was not given.
     may_have_one_node: bool,
     priority: i16,
     deadline_s: Option<u64>,
@@ -537,7 +537,7 @@ async fn wait(client: &Client, number: u64) -> Result<u8, End> {
     loop {
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LOOK_EVERY);
-        // A cluster that cannot be reached now may be back in a moment.
+        // Keep polling after an error, because the cluster may be back soon.
         let Ok(queue) = ask(client, JobQuery::numbers([number])).await else { continue };
         let rows = queue.rows(false);
         if rows.iter().any(|row| row.state.is_open()) {

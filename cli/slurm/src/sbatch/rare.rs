@@ -23,7 +23,7 @@ pub fn read(lines: &Lines, user: &str, warnings: &mut Vec<String>) -> Result<Rar
         mem_per_gpu_mib: lines.value("mem-per-gpu").and_then(|text| text.parse().ok()).map(Memory::mib),
         distribution: text("distribution"),
         overcommits: lines.value("overcommit").is_some(),
-        // Other lists may hold secrets.
+        // Record only `NONE` and `NIL`, because other `--export` lists may hold secrets.
         export: text("export").map(|list| list.to_uppercase()).filter(|list| list == "NONE" || list == "NIL"),
         nice: lines.value("nice").map_or(Ok(0), nice)?,
         mail: mail(lines, user, warnings),
@@ -35,11 +35,11 @@ pub fn nice(text: &str) -> Result<i32, String> {
     if text.is_empty() { Ok(100) } else { text.parse().map_err(|_| format!("Invalid nice value: {text}")) }
 }
 
-/// Templates are full of placeholders for addresses, so a wrong value costs only the mail.
+/// Parses the mail options. An invalid value does not fail the job, because job templates often contain placeholder addresses.
 fn mail(lines: &Lines, user: &str, warnings: &mut Vec<String>) -> Option<Mail> {
     let to = lines.value("mail-user").filter(|to| !to.is_empty()).unwrap_or(user);
     let mut mail = Mail { to: to.split(',').map(|one| one.trim().to_owned()).collect(), ..Mail::default() };
-    // Several of these options add up.
+    // Repeated `--mail-type` options accumulate.
     for kind in
         lines.0.iter().filter(|line| line.option == "mail-type").flat_map(|line| line.value.split(','))
     {

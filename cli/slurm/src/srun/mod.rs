@@ -1,4 +1,4 @@
-//! `srun`: runs a step in the job that it is in, in another job, or in a new one.
+//! `srun`: runs a step in the current job, in another job, or in a new job.
 
 mod options;
 mod outside;

@@ -31,7 +31,7 @@ pub fn to_first_machine(call: &Call, agent: &str) -> anyhow::Result<u8> {
 pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
     let (path, variables) = lote_cli::block_on_one(async {
         let client = call::client()?;
-        // As with `sbatch`, the keys of the cluster stay here.
+        // As with `sbatch`, the cluster's keys are left out of the environment.
         let variables =
             PlaceOptions::of_batch(".".into(), ["ALL"].into_iter()).environment(&client.secret())?;
         anyhow::Ok((path_to(&client, id).await?, variables))
@@ -68,7 +68,7 @@ async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
         (_, None) => bail!(unknown()),
     };
     let path = guest_path(&job, &task);
-    // The coordinator says whether the job needs a voucher.
+    // Send a voucher if available, and let the coordinator decide whether the job needs it.
     Ok(match Person::find(client).await.ok().flatten() {
         // The client encodes the query, except for `&`.
         Some(person) => {

@@ -23,7 +23,7 @@ const VARIABLES: [(&str, &str); 9] = [
     ("SLURM_OVERCOMMIT", "overcommit"),
     ("SLURM_OVERLAP", "overlap"),
 ];
-/// These count only for a step that says nothing about GPUs itself.
+/// These variables apply only to a step that has no GPU options.
 const GPU_VARIABLES: [(&str, &str); 2] =
     [("SLURM_GPUS_PER_TASK", "gpus-per-task"), ("SLURM_NTASKS_PER_GPU", "ntasks-per-gpu")];
 const GPU_OPTIONS: [&str; 6] =
@@ -48,7 +48,7 @@ impl Stream {
         }
     }
 
-    /// Whether this rank has the stream of `srun`.
+    /// Whether this rank is connected to the stream of `srun` itself.
     pub fn is_own_for(&self, rank: u32) -> bool {
         *self == Stream::All || *self == Stream::One(rank)
     }
@@ -56,14 +56,14 @@ impl Stream {
 
 #[derive(Debug)]
 pub struct Request {
-    /// Never empty.
+    /// The program and its arguments; never empty.
     pub command: Vec<String>,
     pub is_multi_prog: bool,
     pub name: Option<String>,
     pub demand: Demand,
     /// The tasks are bound to the cores of their claim.
     pub is_exact: bool,
-    /// How long the step waits for room.
+    /// How long the step waits for free resources.
     pub patience: Option<Duration>,
     pub rules: Rules,
     pub folder: Option<String>,
@@ -205,7 +205,7 @@ fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<Dema
     Ok(demand)
 }
 
-/// The type of the GPUs is the job's.
+/// Parses the step's GPU request. The GPU type always comes from the job.
 fn gpus_of(call: &Call) -> Result<Gpus, String> {
     let mut given = GPU_OPTIONS[..4].iter().filter_map(|name| Some((*name, call.get(name)?)));
     let Some((name, text)) = given.find(|(_, text)| !text.is_empty()) else { return Ok(Gpus::Shared) };
@@ -228,7 +228,7 @@ fn gpus_of(call: &Call) -> Result<Gpus, String> {
 pub mod tests {
     use super::*;
 
-    /// The step of these words, in a job of six tasks.
+    /// Parses these arguments as a step in a job of six tasks.
     pub fn read(words: &str) -> Result<Request, String> {
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
         let call = crate::srun::COMMAND.read(&words, true).map_err(|end| format!("{end:?}"))?;

@@ -1,4 +1,4 @@
-//! Decides the course of a running step: the signals that its tasks get, the messages of `srun`, and its result. Pure.
+//! The state machine of a running step: decides the signals for its tasks, the messages of `srun`, and the result. Pure.
 
 use super::wire::TaskEvent;
 use crate::order::GRACE_MS;
@@ -12,7 +12,7 @@ const AGAIN_WITHIN_MS: u64 = 1_000;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rules {
     pub ends_on_failure: bool,
-    /// One Ctrl-C is enough.
+    /// The first Ctrl-C ends the step.
     pub ends_at_once: bool,
     pub limit_ms: Option<u64>,
     /// How long the other tasks may run after the first task has ended.
@@ -25,7 +25,7 @@ pub struct Rules {
 pub enum Sender {
     /// The keeper has sent the signal to all of the job's processes on this machine.
     Keeper,
-    /// `scancel`, through the step's pipe.
+    /// `scancel` has sent the signal through the step's pipe.
     Cluster,
     Process,
 }
@@ -34,7 +34,7 @@ pub enum Sender {
 pub enum Input {
     Task(u32, TaskEvent),
     Signal(i32, Sender),
-    /// The step cannot go on, for this reason.
+    /// The step cannot continue, for this reason.
     Fault(String),
     Tick,
 }
@@ -43,7 +43,7 @@ pub enum Input {
 pub enum Effect {
     Say(String),
     Signal(i32),
-    /// Only for the tasks on other machines.
+    /// Sends the signal only to the tasks on other machines.
     SignalOthers(i32),
 }
 
@@ -51,7 +51,7 @@ pub enum Effect {
 struct Task {
     host: String,
     has_joined: bool,
-    /// Between `MPI_Init` and `MPI_Finalize`.
+    /// Whether the task is between `MPI_Init` and `MPI_Finalize`.
     is_in_mpi: bool,
     exit: Option<Exit>,
 }
@@ -59,7 +59,7 @@ struct Task {
 /// Times are in milliseconds since the step's start.
 #[derive(Debug, Default)]
 pub struct Course {
-    /// `12.0`
+    /// The step's id, such as `12.0`.
     id: String,
     rules: Rules,
     tasks: Vec<Task>,

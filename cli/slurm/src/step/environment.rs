@@ -110,7 +110,7 @@ pub fn enter(launch: &Launch) -> Variables {
             .filter_map(|core| core.parse().ok())
             .filter(|core| *core < CpuSet::MAX_CPU)
             .for_each(|core| set.set(core));
-        // The tasks keep all cores of the job if the kernel refuses these.
+        // Ignore a failure to set the affinity: the tasks then keep all of the job's cores.
         let _ = sched_setaffinity(None, &set);
         all.insert(CORES.into(), cores.into());
     }
@@ -122,14 +122,14 @@ fn pick(name: &str, indexes: &[u32]) -> String {
     indexes.iter().filter_map(|index| all.get(*index as usize).cloned()).collect::<Vec<_>>().join(",")
 }
 
-/// The variables that show a task these GPUs of the job; `None`: all of them.
+/// The variables that restrict a task to these GPUs of the job; `None` means all GPUs.
 pub fn of_gpus(indexes: Option<&[u32]>) -> Vec<(&'static str, String)> {
     let Some(indexes) = indexes else {
         return variable(GPUS).map(|all| ("SLURM_STEP_GPUS", all)).into_iter().collect();
     };
     let mut all = vec![(GPUS, pick(GPUS, indexes)), ("SLURM_STEP_GPUS", pick(GPUS, indexes))];
     if variable(ROCR).is_some() {
-        // HIP applies CUDA's variable to the GPUs that AMD's variable has left.
+        // Number CUDA's devices from 0, because HIP applies CUDA's variable after AMD's variable has filtered the GPUs.
         let from_zero: Vec<String> = (0..indexes.len()).map(|index| index.to_string()).collect();
         all.extend([(ROCR, pick(ROCR, indexes)), (CUDA, from_zero.join(","))]);
     } else {

@@ -27,7 +27,7 @@ pub struct Job {
 }
 
 impl Job {
-    /// Any task of Lote will do, because scripts that were submitted in another way call `srun` too.
+    /// Finds the enclosing job. Any Lote task counts, because scripts that were not submitted with `sbatch` also call `srun`.
     pub fn find() -> Option<Job> {
         let directory = PathBuf::from(variable(DIRECTORY)?);
         let id = variable("SLURM_JOB_ID").or_else(|| variable("AZ_BATCH_JOB_ID"))?;
@@ -35,7 +35,7 @@ impl Job {
         let cores =
             variable("SLURM_CPUS_ON_NODE").and_then(|cores| cores.parse().ok()).unwrap_or_else(of_machine);
         let members = hosts::members();
-        // In a pool of Azure's sizes a node has no cores of its own.
+        // A node of an Azure size has no cores of its own, so assume this machine's core count.
         let others = members.iter().skip(1).map(|member| match member.node.cores {
             0 => Node { cores, ..member.node.clone() },
             _ => member.node.clone(),

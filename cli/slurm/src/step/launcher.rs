@@ -31,7 +31,7 @@ pub struct Launcher {
     pub course: Course,
     pub signals: Signals,
     pub signal_pipe: Option<File>,
-    /// Take the standard output and error that come from the parts.
+    /// The files that receive the parts' standard output and error.
     pub outputs: [File; 2],
 }
 
@@ -183,7 +183,7 @@ fn listen_for_signals(signals: Signals, pipe: Option<File>, events: &SyncSender<
     Ok(())
 }
 
-/// The nearest ancestor that runs `lote keeper`. In a container it may be out of sight.
+/// The nearest ancestor process that runs `lote keeper`. It may be invisible from inside a container.
 fn keeper() -> Option<i32> {
     let parent = |process: &i32| {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;

@@ -20,7 +20,7 @@ pub struct Node {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Gpus {
-    /// The step sees all GPUs of the job, and keeps none from other steps.
+    /// The step sees all of the job's GPUs without reserving them.
     #[default]
     Shared,
     Total(u32),
@@ -73,7 +73,7 @@ pub struct Demand {
     pub nodes: Option<(u32, u32)>,
     pub hosts: Vec<String>,
     pub except: Vec<String>,
-    /// The step leaves out so many of the job's first nodes.
+    /// The number of the job's first nodes that the step skips.
     pub relative: usize,
     pub cores_per_task: Option<u32>,
     pub cores_per_gpu: Option<u32>,
@@ -83,13 +83,13 @@ pub struct Demand {
     pub gpus: Gpus,
     pub binding: Option<Binding>,
     pub distribution: Distribution,
-    /// The step shares cores and GPUs with all others.
+    /// The step shares cores and GPUs with all other steps.
     pub overlaps: bool,
-    /// The step shares cores with all others.
+    /// The step shares cores with all other steps.
     pub overcommits: bool,
 }
 
-/// The cores and GPUs that a step has on one node, as indexes into those of the job.
+/// A step's cores and GPUs on one node, as indexes into the job's cores and GPUs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     pub node: usize,
@@ -106,11 +106,11 @@ struct Need {
 /// A step before its nodes are chosen. A part is the share of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Shape {
-    /// The part of each rank.
+    /// For each rank, the index of the part that runs it.
     pub parts: Vec<u32>,
     needs: Vec<Need>,
     candidates: Vec<usize>,
-    /// The tasks ask for more cores than the job has, and share those.
+    /// The tasks request more cores than the job has, so they share the job's cores.
     pub lacks_cores: bool,
 }
 
@@ -218,7 +218,7 @@ impl Demand {
         (self.gpus != Gpus::Shared || !claim.gpus.is_empty()).then(|| claim.gpus.clone())
     }
 
-    /// The same for the task with the index `local` on that node.
+    /// The GPUs that the task with the index `local` on this node may use; `None` means all of the job's GPUs.
     pub fn gpus_of_task(&self, node: &Node, claim: &Claim, local: usize) -> Option<Vec<u32>> {
         let Some(Binding { tasks, gpus }) = self.binding else { return self.gpus_of_part(claim) };
         let all = self.gpus_of_part(claim).unwrap_or_else(|| (0..node.gpus).collect());
@@ -239,7 +239,7 @@ pub fn counts(parts: &[u32]) -> Vec<u32> {
 }
 
 impl Shape {
-    /// A claim for each part, on the least busy nodes; `None` while other steps have taken too much.
+    /// Claims resources for each part on the least busy nodes; `None` if other steps leave too few free.
     pub fn place(&self, nodes: &[Node], taken: &[Claim]) -> Option<Vec<Claim>> {
         let on = |node: usize| taken.iter().filter(move |claim| claim.node == node);
         let claim = |node: usize, need: &Need| {

@@ -1,6 +1,6 @@
 //! The files that the steps of a job share on its first machine: their numbers, claims, records and signal pipes.
 //!
-//! A step holds a lock on the file of its claims, so the kernel gives its cores and GPUs back however it ends.
+//! A step locks the file with its claims. The kernel releases the lock however the step ends, which frees the cores and GPUs.
 
 use super::layout::{Claim, Node, Shape};
 use crate::order::steps::{self, StepRecord};
@@ -26,7 +26,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Waits for room, unless the step overlaps others. `None`: there was no room within `patience`.
+    /// Waits for free resources, unless the step may overlap other steps. Returns `None` if `patience` runs out.
     pub fn take(
         task_directory: &Path,
         (shape, nodes): (&Shape, &[Node]),
@@ -35,7 +35,7 @@ impl Entry {
     ) -> io::Result<Option<Entry>> {
         let (folder, begun) = (task_directory.join(steps::FOLDER), Instant::now());
         fs::create_dir_all(&folder)?;
-        // A loop may start thousands of equal steps. One of them looks for room, and the others sleep.
+        // A loop may start thousands of identical steps, so only one step polls for resources while the rest sleep.
         let mut hasher = DefaultHasher::new();
         shape.hash(&mut hasher);
         let queue = folder.join(format!("{:x}.queue", hasher.finish()));
@@ -125,7 +125,7 @@ mod tests {
         let (_first, mut second) = (take(false).unwrap(), take(false).unwrap());
         assert!(take(false).is_none());
         assert_eq!(take(true).unwrap().number, 2);
-        // The file stays, without its lock.
+        // Simulate a killed step: its file stays, but the lock is released.
         second.lock = None;
         assert_eq!(take(false).unwrap().claims[0].cores, [1]);
     }

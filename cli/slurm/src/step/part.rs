@@ -47,7 +47,7 @@ pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
     let mut starter = Starter::new(&launch, &launcher);
     for task in &launch.tasks {
         if let Err(error) = starter.start(task) {
-            // As in Slurm, the number of the error is the exit code.
+            // As in Slurm, the exit code is the errno value.
             let code =
                 error.downcast_ref().and_then(io::Error::raw_os_error).and_then(|code| code.try_into().ok());
             launcher.send(FromPart::Task(
@@ -59,7 +59,7 @@ pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
     let Tasks { groups, waiters, copiers, readers, pmi, terminal, have_ended, pmix_folder } = starter.tasks;
     let input = streams::feed(readers, Arc::clone(&launcher))?;
     let signal = {
-        // The ids of groups that have ended may be given to other processes.
+        // Stop signalling once all tasks have ended, because their process group ids may be reused.
         let have_ended = Arc::clone(&have_ended);
         move |signal| {
             for group in groups.iter().filter(|_| !have_ended.load(Ordering::SeqCst)) {
@@ -77,7 +77,7 @@ pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
         launcher.send(FromPart::Done);
         drop(done);
     })?;
-    // Failures here mean that a task has ended, which the launcher hears anyway.
+    // Ignore failures here: they mean that a task has ended, which is reported to the launcher anyway.
     for message in messages {
         match message {
             ToPart::Launch(_) => {}
@@ -199,7 +199,7 @@ impl<'a> Starter<'a> {
         command.env("PMI_RANK", rank.to_string()).env("PMI_SIZE", world.parts.len().to_string());
         if let Some(server) = &self.pmix {
             command.envs(server.admit(rank)?);
-            // MPICH 5 refuses to choose between the two protocols.
+            // Default to PMI-1, because MPICH 5 refuses to choose between the two protocols.
             let defaults = [("MPIR_CVAR_PMI_VERSION", "1")];
             command.envs(
                 defaults.into_iter().filter(|(name, _)| !self.variables.contains_key(OsStr::new(name))),

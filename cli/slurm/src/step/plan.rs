@@ -90,7 +90,7 @@ impl Plan<'_> {
     fn task(&self, rank: u32, local: usize) -> Task {
         let (request, claim) = (self.request, &self.claims[self.parts[rank as usize] as usize]);
         let (program, command) = self.commands[rank as usize].clone();
-        // Set explicit exports per task, because the part would overwrite those that name variables of the machine.
+        // Set explicit exports per task, because the part would otherwise overwrite them with its machine's variables.
         let exports = request.exports.iter().filter_map(|export| export.split_once('='));
         let own = [("SLURM_PROCID", rank.to_string()), ("SLURM_LOCALID", local.to_string())];
         let variables = exports.map(|(name, value)| (name, value.to_owned())).chain(own);
@@ -124,7 +124,7 @@ impl Plan<'_> {
             Stream::File(pattern) => Route::File { path: self.path_of(pattern, rank), is_emptied: false },
             stream if !stream.is_own_for(rank) => Route::Null,
             Stream::All if self.parts.len() > 1 => Route::Launcher,
-            // A task is not in the terminal's foreground, so it cannot read there.
+            // Inherit the input only if it is not a terminal: a task is not in the foreground group, so it could not read a terminal.
             _ if is_local && self.terminal.is_none() => Route::Inherited,
             _ => Route::Launcher,
         }

@@ -20,7 +20,7 @@ pub fn of_ranks(
     Ok(commands.into_iter().map(|words| with_program([&words, more].concat())).collect())
 }
 
-/// Each line has ranks or `*`, and a command. There `%t` is the rank, and `%o` its place among those of the line.
+/// Parses a `--multi-prog` file: each line has ranks or `*`, then a command. `%t` is the rank, and `%o` its offset in the line's ranks.
 fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
     let mut commands = vec![None; tasks];
     for line in text.replace("\\\n", "").lines() {
@@ -52,7 +52,7 @@ fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
         .collect()
 }
 
-/// Looks on our own `PATH`, as the step may have none, and then in the step's folder.
+/// Searches this process's `PATH` (the step may have no `PATH`), and then the step's folder.
 fn find(program: &str, folder: &Path) -> PathBuf {
     if program.contains('/') {
         return folder.join(program);

@@ -13,7 +13,7 @@ use std::thread;
 
 /// How long a partial line is held back, so that the lines of several tasks do not mix.
 const LINE_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
-/// Often only rank 0 reads. It can be so many pieces of input ahead of the others.
+/// How many pieces of input one rank may read ahead of the other ranks. Often only rank 0 reads.
 const PIECES_AHEAD_MAX: usize = 256;
 /// Enough reads to empty a pipe. The limit exists because a daemon that a task left behind may write forever.
 const READS_AFTER_END_MAX: u32 = 256;
@@ -71,7 +71,7 @@ pub enum Framing {
     Labelled(String),
 }
 
-/// Copies a task's output until it ends, or pauses after the end of all tasks.
+/// Copies a task's output until end-of-file, or until the stream is idle after all tasks have ended.
 pub fn copy(
     mut from: File,
     mut to: impl Write,
@@ -121,7 +121,7 @@ fn labelled(label: &str, text: &[u8]) -> Vec<u8> {
         .collect()
 }
 
-/// Returns the queue whose pieces all `readers` get. An empty piece closes their input.
+/// Returns a queue whose data is copied to all `readers`. An empty piece closes their input.
 pub fn feed(readers: Vec<File>, launcher: Arc<Outbox<FromPart>>) -> io::Result<SyncSender<Vec<u8>>> {
     let mut queues = Vec::new();
     for mut reader in readers {

@@ -12,7 +12,7 @@ use std::os::fd::RawFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command};
 
-/// Has this process and those that it starts ignore a signal.
+/// Makes this process and its children ignore a signal.
 pub fn ignore(name: &str) -> anyhow::Result<()> {
     let signal = signal_number(name).with_context(|| format!("there is no signal `{name}`"))?;
     // SAFETY: a plain system call; no handler is set.
@@ -22,7 +22,7 @@ pub fn ignore(name: &str) -> anyhow::Result<()> {
     }
 }
 
-/// A signal that came, and the process that sent it; 0: the kernel.
+/// A received signal and its sender's process id, which is 0 for the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Came {
     pub signal: i32,
@@ -54,7 +54,7 @@ pub fn prepare(command: &mut Command, has_terminal: bool, kept: Option<RawFd>) {
 /// Waits for a task, and returns its exit and its usage.
 pub fn wait(child: &Child) -> StepEnd {
     let (mut status, mut usage) = (0, MaybeUninit::<libc::rusage>::zeroed());
-    // SAFETY: places for the answers; zeroes are a valid `rusage`.
+    // SAFETY: both output pointers are valid, and all zeroes are a valid `rusage`.
     let usage = unsafe {
         while libc::wait4(child.id().cast_signed(), &raw mut status, 0, usage.as_mut_ptr()) < 0 {
             if io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
@@ -74,7 +74,7 @@ pub fn wait(child: &Child) -> StepEnd {
     }
 }
 
-/// The signals that `srun` passes on or acts upon. With `TTIN` held, an `srun` in the background has no input, and is not stopped.
+/// The signals that `srun` forwards or handles. Blocking `TTIN` makes a background `srun` get no input instead of being stopped.
 const HELD: &str = "HUP INT QUIT USR1 USR2 ALRM TERM CHLD URG XCPU VTALRM PROF IO PWR WINCH TTIN";
 
 /// Blocked signals, which stay pending until they are read.
@@ -82,7 +82,7 @@ const HELD: &str = "HUP INT QUIT USR1 USR2 ALRM TERM CHLD URG XCPU VTALRM PROF I
 pub struct Signals(libc::sigset_t);
 
 impl Signals {
-    /// Call this before other threads are started.
+    /// Blocks the signals. Call this before other threads are started.
     pub fn hold() -> Signals {
         let (mut set, signals) = (MaybeUninit::uninit(), HELD.split(' ').filter_map(signal_number));
         // SAFETY: `sigemptyset` initialises the set; the other calls are on valid numbers and that set.
@@ -103,7 +103,7 @@ impl Signals {
     pub fn next(&self) -> Came {
         loop {
             let mut found = MaybeUninit::<libc::siginfo_t>::zeroed();
-            // SAFETY: a valid set, and a place for the answer, for which zeroes are valid.
+            // SAFETY: the set and the output pointer are valid, and all zeroes are a valid `siginfo_t`.
             unsafe {
                 let signal = libc::sigwaitinfo(&raw const self.0, found.as_mut_ptr());
                 if signal > 0 && signal != libc::SIGCHLD {

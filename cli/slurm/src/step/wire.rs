@@ -47,14 +47,14 @@ impl Launch {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Task {
     pub rank: u32,
-    /// `None`: `lote` itself.
+    /// The program to run; `None` means `lote` itself.
     pub program: Option<PathBuf>,
     /// The first word is the program's name.
     pub command: Vec<String>,
     pub variables: Vec<(String, String)>,
     /// Indexes into the job's GPUs on this machine; `None`: all of them.
     pub gpus: Option<Vec<u32>>,
-    /// A new terminal of this size replaces the three streams, and leads to the launcher.
+    /// If set, the task's three streams use a new terminal of this size, which is forwarded to the launcher.
     pub terminal: Option<TerminalSize>,
     pub input: Route,
     pub outputs: [Route; 2],
@@ -77,7 +77,8 @@ pub enum Route {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ToPart {
     Launch(Box<Launch>),
-    /// An empty piece is the end. The next piece waits for [`FromPart::InputTaken`], so that no signal waits behind input.
+    /// A piece of input; empty means end-of-file. The launcher waits for [`FromPart::InputTaken`] before the next piece, so that input
+    /// never delays a signal.
     Input(Vec<u8>),
     Signal(i32),
     Resize(TerminalSize),
@@ -113,7 +114,7 @@ pub enum TaskEvent {
     /// The task ends the step with this code, for this reason.
     Aborted(u8, String),
     NotStarted(u8, String),
-    /// The task was killed for the job's memory. Its end follows.
+    /// The task was killed because the job exceeded its memory. Its exit is reported next.
     OverMemory(OverMemory),
     Ended(StepEnd),
 }
@@ -121,7 +122,7 @@ pub enum TaskEvent {
 /// A collective call of PMIx: the data of one machine on its way to the launcher, or that of all machines on its way back.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Fence {
-    /// Sorted; empty for all ranks.
+    /// The participating ranks, sorted; empty means all ranks.
     pub ranks: Vec<u32>,
     pub data: Vec<u8>,
 }
@@ -131,7 +132,7 @@ pub struct Fence {
 pub struct Outbox<T>(Mutex<File>, PhantomData<fn(T)>);
 
 impl<T: Serialize> Outbox<T> {
-    /// A failure closes the connection, so both readers learn of it.
+    /// Sends a message. A failure closes the connection, so that the readers on both sides notice.
     pub fn send(&self, message: T) {
         let mut socket = self.0.lock();
         if let Err(error) = write_frame(&mut *socket, &[message]) {
@@ -143,7 +144,7 @@ impl<T: Serialize> Outbox<T> {
     }
 }
 
-/// Splits a socket. The messages that arrive end with the connection.
+/// Splits a socket into a sender and the incoming messages, which end when the connection closes.
 pub fn split<Out, In: DeserializeOwned>(
     socket: OwnedFd,
 ) -> io::Result<(Arc<Outbox<Out>>, impl Iterator<Item = In>)> {

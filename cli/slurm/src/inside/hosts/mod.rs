@@ -23,7 +23,7 @@ use tokio::time::Instant;
 const GATHER: &str = "gather";
 pub const AGENT: &str = "agent";
 const FILE: &str = "slurm-hosts.json";
-/// Long, because hosts may still be downloading the task's files.
+/// How long to wait for all hosts. It is long, because hosts may still be downloading the task's files.
 const GATHERED_WITHIN: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
@@ -44,7 +44,7 @@ pub fn members() -> Vec<Member> {
     text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
 }
 
-/// `None`: the word is no command of this module.
+/// Runs the subcommand `name`; `None` if this module has no such command.
 pub fn main(name: &str, words: &[String]) -> Option<ExitCode> {
     let done = match name {
         GATHER => gather(),

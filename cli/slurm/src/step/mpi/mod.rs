@@ -1,4 +1,4 @@
-//! Lets the tasks of a step form one program of MPI. Each task is offered both protocols, and its library takes the one that it knows.
+//! Connects a step's tasks into one MPI program. Each task is offered both protocols (`pmi`, `pmix`), and its MPI library chooses.
 
 pub mod pmi;
 pub mod pmix;
@@ -26,7 +26,7 @@ impl World {
 
 pub enum Reply {
     ToPart(usize, ToPart),
-    /// At most one for each message.
+    /// An event of the task with this rank. A message causes at most one event.
     Task(u32, TaskEvent),
 }
 

@@ -35,7 +35,7 @@ pub struct Server {
 impl Server {
     /// `nodes` has the node of each rank. `name` differs between programs on one machine.
     pub fn new(name: &str, nodes: &[u32]) -> Server {
-        // Without the mapping the ranks compare their host names.
+        // Omit a mapping that is too long; the ranks then compare their host names.
         let mapping = Some(mapping(nodes)).filter(|text| text.len() < VALUE_MAX);
         let values = mapping.map(|text| (MAPPING.to_owned(), text)).into_iter().collect();
         Server { name: name.to_owned(), size: nodes.len(), values, at_barrier: BTreeSet::new() }
@@ -99,7 +99,7 @@ impl Server {
     }
 }
 
-/// Blocks of first node, number of nodes, and ranks on each.
+/// Formats the process mapping as blocks of (first node, number of nodes, ranks per node).
 fn mapping(nodes: &[u32]) -> String {
     let runs: Vec<(u32, usize)> = nodes.chunk_by(u32::eq).map(|run| (run[0], run.len())).collect();
     let blocks = runs.chunk_by(|one, next| one.0 + 1 == next.0 && one.1 == next.1);

@@ -1,6 +1,6 @@
 //! Serves the ranks of Open MPI through the machine's `libpmix`, which is loaded when a step starts.
 //!
-//! The library speaks the protocol. It calls back for the things that cross machines. The types are those of the PMIx standard's ABI.
+//! The library implements the protocol, and calls back for operations that span machines. The types follow the PMIx standard's ABI.
 
 #![allow(unsafe_code)]
 
@@ -96,7 +96,7 @@ impl Info {
     }
 }
 
-/// The library's callbacks carry no state of ours.
+/// The channel to the launcher. It is global, because the library's callbacks have no context argument for it.
 static LAUNCHER: OnceLock<Arc<Outbox<FromPart>>> = OnceLock::new();
 /// The ranks of each open fence, its callback, and the address of that callback's context.
 static FENCES: Mutex<Vec<(Vec<u32>, FenceCompletion, usize)>> = Mutex::new(Vec::new());
@@ -134,7 +134,7 @@ impl Server {
         type Register =
             unsafe extern "C" fn(*const u8, c_int, *const Info, usize, Completion, Opaque) -> Status;
         let Some(library) = load(variable)? else { return Ok(None) };
-        // The library's threads run until the process ends.
+        // Leak the library, because its threads run until the process ends.
         let server = Server { library: Box::leak(Box::new(library)), namespace: padded(&world.name) };
         LAUNCHER.get_or_init(|| Arc::clone(launcher));
         std::fs::create_dir_all(folder)?;
