@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Most concurrent requests for the large job.
+/// Maximum number of concurrent requests for the large job.
 const IN_FLIGHT: usize = 16;
 /// Pause between two writes of the second client.
 const PAUSE: Duration = Duration::from_millis(4);
@@ -59,7 +59,7 @@ async fn propose_all(engine: &Engine, actions: impl Iterator<Item = Action>) -> 
     Ok(())
 }
 
-/// Continues all operations that run in slices until none is left, as the leader does in production.
+/// Advances all multi-step operations until they have finished, as the leader does in production.
 async fn proceed(engine: &Engine) -> Result<(), Failure> {
     loop {
         let cursors: Vec<_> = engine.read(|cluster| cluster.cursors().collect());

@@ -105,7 +105,7 @@ async fn for_each(engine: &Engine, count: u32, action: impl Fn(u32) -> Action) -
     Ok(())
 }
 
-/// Waits until the coordinator has finished all operations that run in slices.
+/// Waits until the coordinator has finished all multi-step operations.
 async fn settled(engine: &Engine) {
     while engine.read(|cluster| cluster.cursors().next().is_some()) {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -133,7 +133,7 @@ async fn fill(engine: &Engine, size: ClusterSize) -> Result<(), Failure> {
     propose(engine, presented).await?;
     let pool = engine.read(|cluster| cluster.pool_by_id(ACCOUNT, &pool_id("p")).map(|pool| pool.key));
     let pool = pool.ok_or("no pool")?;
-    // The coordinator allocates the pool's nodes by itself.
+    // Wait until the coordinator has allocated the pool's nodes.
     let granted = || engine.read(|cluster| cluster.nodes_of(pool, None).count());
     while granted() < nodes as usize {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -291,7 +291,7 @@ impl Client {
         let answer = request.send().await?;
         let status = answer.status();
         let body = answer.bytes().await?;
-        // 404 is expected: the map of a small job has no task at so high a position.
+        // Accept 404: in a small job, the task map has no task at the requested position.
         if status.as_u16() >= 400 && status.as_u16() != 404 {
             return Err(format!("{path}: {status} {}", String::from_utf8_lossy(&body)).into());
         }
@@ -324,7 +324,7 @@ async fn measure(longest: &LongestHold, size: ClusterSize) -> Result<Vec<(&'stat
         front: Default::default(),
         joinable: None,
         joined: None,
-        // The only host is fake and never renews its lease, but must not be lost.
+        // Use a lease of one day, because the fake host never renews its lease and must not count as lost.
         lease_ms: 24 * 60 * 60 * 1_000,
         storage: Default::default(),
         faults: Default::default(),

@@ -19,12 +19,12 @@ const NODES: u32 = 100;
 const BATCH_TASKS: u64 = 10;
 /// Delay from adding a task to starting it, counted in added tasks. Also the longest delay from its start to its end.
 const WAITING: u64 = 2_000;
-/// Matches the flush rate of a coordinator.
+/// Batches written between two flushes, chosen to match a coordinator's flush rate.
 const BATCHES_PER_FLUSH: u64 = 5;
 
 type Failure = Box<dyn Error>;
 
-/// A record of `bytes` bytes. Some are random, like the times and numbers that differ between neighbouring records.
+/// A record of `bytes` bytes. Some bytes are random, like the times and numbers that differ between neighbouring records.
 fn record(dice: &mut StdRng, bytes: usize) -> Option<Vec<u8>> {
     Some((0..bytes).map(|at| if at % 8 < 2 { dice.random() } else { at as u8 }).collect())
 }

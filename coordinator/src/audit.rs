@@ -25,7 +25,7 @@ pub async fn on_behalf<T>(agent: Agent, work: impl Future<Output = T>) -> T {
 pub fn signed(action: Action, version: impl FnOnce() -> ClusterVersion) -> Action {
     let Ok(agent) = AGENT.try_with(Agent::clone) else { return action };
     let Some((name, object)) = described(&action) else { return action };
-    // A coordinator of an older release cannot decode `Action::By` and would halt.
+    // Do not record the caller before version 10: an older coordinator cannot decode `Action::By` and would halt.
     if version() < ClusterVersion::V10 {
         return action;
     }

@@ -18,7 +18,7 @@ pub fn refuses_clients(clock_off_ms: i64) -> bool {
     clock_off_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS - CLOCK_OFF_MS
 }
 
-/// Finds out what is wrong with this coordinator; clone freely.
+/// Checks this coordinator's own health. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Own {
     replica: Arc<Replica>,

@@ -175,7 +175,7 @@ impl Engine {
             }
             _ => Unavailable::TooLarge { size: u64::MAX, limit: crate::state::command::SIZE_MAX },
         })?;
-        // A command is far smaller than 4 GiB.
+        // The conversion cannot overflow, because a command is far smaller than 4 GiB.
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let waiting = self.waiting_bytes.clone().try_acquire_many_owned(size);
         let waiting = waiting.map_err(|_| Unavailable::Busy)?;
@@ -215,7 +215,8 @@ impl Engine {
         read_task_spec(account, task, |key| self.cold(key))
     }
 
-    /// Returns the variables of a single job from Slurm's commands. Its task holds them, so that they stay on disk. Empty for other jobs.
+    /// Returns the environment variables of a single job that a Slurm command submitted; empty for other jobs. They are stored in the job's
+    /// task, to keep them on disk and out of memory.
     pub fn slurm_variables(&self, job: JobKey) -> Result<Vec<EnvironmentSetting>, store::Error> {
         let first = self.read(|cluster| {
             let record = cluster.job(job).filter(|record| record.spec.slurm.is_some())?;
@@ -223,7 +224,7 @@ impl Engine {
             Some((record.account, cluster.first_task(job)?))
         });
         let task = first.map_or(Ok(None), |(account, task)| self.task_spec(account, task))?;
-        // The variables of a person's task were never the job's.
+        // Skip a task that runs as a person: its variables belong to the task alone, not to the job.
         let task = task.filter(|task| !matches!(task.user_identity, UserIdentity::Person(_)));
         Ok(task.map(|task| task.environment).unwrap_or_default())
     }
@@ -366,7 +367,7 @@ impl Engine {
 pub mod direct {
     use super::*;
 
-    /// An engine on an in-memory store whose time is `clock()`.
+    /// Starts an engine with an in-memory store. `clock` supplies the time.
     pub fn start(
         cluster: Cluster,
         store: Arc<dyn Store>,

@@ -3,7 +3,7 @@
 use actix_http::ws::{Frame, Item};
 use bytes::BytesMut;
 
-/// Lote sends no larger message.
+/// Maximum size of a reassembled message. Lote itself sends no larger message.
 const MESSAGE_MAX: usize = 1024 * 1024;
 
 /// The message that is arriving, and whether it is text.

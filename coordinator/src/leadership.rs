@@ -7,7 +7,7 @@ use crate::replication::MemberId;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
     pub member: MemberId,
-    /// Its libp2p peer id; empty in a cluster that has no network.
+    /// The leader's libp2p peer id; empty in a cluster that has no network.
     pub peer: String,
     /// The multiaddresses at which the leader can be dialled.
     pub addresses: Vec<String>,
@@ -19,6 +19,6 @@ pub struct Leadership {
     pub term: u64,
     /// The leader, as far as this member knows.
     pub leader: Option<Leader>,
-    /// This member leads, and has applied everything that was committed before its term.
+    /// Whether this member leads and has applied everything that was committed before its term.
     pub is_ours: bool,
 }

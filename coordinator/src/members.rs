@@ -28,7 +28,7 @@ use tokio::task::JoinHandle;
 
 /// Interval at which the member list is polled. Events alone are not enough, because installing a snapshot produces none.
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
-/// How many removed workers can still learn of their removal.
+/// How many recently removed workers are remembered, so that they can be told of their removal.
 const REMOVED_MAX: usize = 256;
 /// Delay before this coordinator retries its registration.
 const ANNOUNCE_AGAIN: Duration = Duration::from_secs(1);
@@ -373,8 +373,8 @@ impl MemberPublisher {
         } else if self.is_found
             && let Some(replica) = self.replica.upgrade()
         {
-            // If this coordinator's recorded addresses have changed, another process is using its identity. The other members would mistake
-            // both processes, and both disks, for one member.
+            // Halt if this coordinator's recorded addresses have changed: another process is using its identity. The other members would
+            // mistake both processes, and both disks, for one member.
             let place = own.addresses.join(", ");
             return replica.halt(format!(
                 "another process runs as this coordinator, at {place}, from a copy of its folder; only one of them may ever run"
@@ -385,7 +385,8 @@ impl MemberPublisher {
     }
 }
 
-/// The workers that were removed last. They may still run tasks that outlive a lease, and end them when they learn of their removal.
+/// Returns the most recently removed workers. They must be told of their removal, so that they end any tasks that keep running without a
+/// lease.
 fn removed_workers(cluster: &Cluster) -> Vec<PeerId> {
     let mut hosts: Vec<_> = cluster.hosts().filter(|host| cluster.member(&host.peer).is_none()).collect();
     hosts.sort_by_key(|host| std::cmp::Reverse(host.changed));

@@ -37,7 +37,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RELAYED_MAX: usize = 64;
 /// How long a host may take to answer. The limit allows for a busy disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-/// A result may have many gigabytes.
+/// Timeout for writing a task's result back to its folder. It is long because a result may be many gigabytes.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 const READ_BUFFER: usize = 256 * 1024;
 
@@ -151,7 +151,7 @@ impl HostFiles {
         }
     }
 
-    /// Carries out an [`Operation::Signal`], and returns whether the signal was sent.
+    /// Runs an [`Operation::Signal`], and returns whether the signal was sent.
     pub async fn signal(&self, node: NodeKey, signal: Operation) -> Result<bool, Error> {
         match self.ask(node, signal).await?.0 {
             Response::Signalled(is_sent) => Ok(is_sent),
@@ -230,7 +230,7 @@ impl NodeFiles for HostFiles {
         let (response, stream) =
             self.ask(node, Operation::Read { path: path.to_owned(), start, end }).await?;
         let Response::Content { properties, start, length } = response else { return Err(unexpected()) };
-        // A stream that ends early must not look like a short file.
+        // Fail if the stream ends early, so that a broken transfer does not look like a short file.
         let bytes = exact(ReaderStream::with_capacity(stream.take(length), READ_BUFFER), length);
         Ok(Content { properties, start, length, bytes: bytes.boxed() })
     }

@@ -76,7 +76,7 @@ impl Passes {
             _ => return Err("the request is too long".to_owned()),
         };
         if !self.engine.read(|cluster| cluster.is_trusted(worker)) {
-            // An operator may have just marked the worker as trusted, through another coordinator.
+            // Catch up with the log before the check: an operator may have just trusted the worker through another coordinator.
             self.engine.linearize().await.map_err(|error| error.to_string())?;
             self.engine.read(|cluster| is_let_in(cluster, worker))?;
         }
@@ -100,7 +100,7 @@ impl Passes {
         }
     }
 
-    /// The account in which this person wants to act, if they may.
+    /// Returns the account that the user asks for, or an error if the user may not use it.
     fn admit(&self, user: &User, account: Option<&str>) -> Result<AccountId, String> {
         let User { name, id, .. } = user;
         Person::check(*id, name)?;
@@ -184,7 +184,7 @@ let Some(wanted) = account else {
         Ok(json!({ "ended": ended }).to_string())
     }
 
-    /// The names of a person's tokens for other machines.
+    /// Returns the names of a person's login tokens.
     fn logins(&self, account: AccountId, person: &str, now: Timestamp) -> Vec<String> {
         self.engine.read(|cluster| {
             let theirs = |token: &&AccessToken| now < token.expires && token.rights.person() == Some(person);

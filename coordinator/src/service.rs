@@ -47,10 +47,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Most host sessions being opened or served at once. Further ones are refused.
+/// Maximum number of host sessions being opened or served at once. Further sessions are refused.
 const SESSIONS_MAX: usize = 10_000;
-/// Most content streams served at once; each holds about one chunk in memory. Further streams wait, and the network eventually refuses them
-/// as busy.
+/// Maximum number of content streams served at once; each holds about one chunk in memory. Further streams wait, and the network eventually
+/// refuses them as busy.
 const CONVERSATIONS_MAX: usize = 256;
 /// How often the settings that `lote.env` holds are checked for a change.
 const SETTINGS_LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -83,12 +83,12 @@ pub struct CoordinatorConfig {
 }
 
 impl CoordinatorConfig {
-    /// Whether this is the coordinator of a `lote up`.
+    /// Whether `lote up` runs this coordinator.
     fn is_embedded(&self) -> bool {
         self.joinable.as_ref().is_none_or(|joinable| joinable.is_embedded)
     }
 
-    /// A builder that gives tasks a Batch endpoint which their machines can reach.
+    /// Creates the builder of messages for hosts, with a Batch endpoint that the tasks' machines can reach.
     fn message_builder(&self, endpoints: &Endpoints) -> MessageBuilder {
         match self.joinable.as_ref().zip(endpoints.join.as_ref()) {
             Some((joinable, address)) if joinable.is_embedded => {
@@ -190,7 +190,7 @@ impl Coordinator {
         let Listeners { batch, blob, join: join_port } = Listeners::bind(&config)?;
         let folder = |source| Error::Folder { path: config.data_dir.clone(), source };
         std::fs::create_dir_all(&config.data_dir).map_err(folder)?;
-        // The folder holds the account keys, and tasks may run on this machine as other users.
+        // Make the folder private: it holds the account keys, and tasks may run on this machine as other users.
         let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
         std::fs::set_permissions(&config.data_dir, private).map_err(folder)?;
         let batch_address = batch.local_addr().map_err(folder)?;
@@ -241,7 +241,8 @@ impl Coordinator {
         let versions = Versions::new(engine.clone(), network.clone());
         background.spawn("telling others the build", versions::serve(network.accept(Protocol::Build)?));
         if replica.leadership().borrow().is_ours {
-            // This member is the only voter. In a new cluster, these are the first commands.
+            // A member that leads this early is the only voter, so it initialises the cluster. In a new cluster, these are the first
+            // commands.
             let settings = config.joinable.as_ref().map(|joinable| &joinable.settings);
             let undecided = join::embedded::undecided(&engine, &config.admit);
             let founding = InitialClusterSetup {

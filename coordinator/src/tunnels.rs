@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The host may wait for the task's process, or for a port to answer.
+/// Timeout for the host's answer. It allows for the host waiting for the task's process or for a port.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 const AWAY: &str =
     "the machine of the task does not answer now, or its worker is older than this coordinator";

@@ -32,7 +32,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 pub struct CoordinatorBuild {
     pub software: String,
     pub supported: SupportedVersions,
-    /// Left at its default for the local coordinator; use [`conditions::Own`] instead.
+    /// The coordinator's health. For the local coordinator this is only the default value; use [`conditions::Own`] instead.
     pub condition: Condition,
 }
 
@@ -45,7 +45,7 @@ pub struct Versions {
     engine: Engine,
     network: Network,
     own: String,
-    /// By peer id.
+    /// The latest poll of each coordinator, by peer id.
     asked: Arc<Mutex<BTreeMap<String, BuildInquiry>>>,
     /// When the last round of [`Versions::refresh`] began.
     refreshed: Arc<tokio::sync::Mutex<Duration>>,
@@ -139,7 +139,7 @@ impl Versions {
         self.rehearse().await;
     }
 
-    /// Upgrade rehearsal: the next build records that it ran, using a command that older builds do not know.
+    /// For upgrade tests: the simulated next build records that it ran, using a command that older builds do not know.
     #[cfg(debug_assertions)]
     async fn rehearse(&self) {
         let is_due = self

@@ -13,13 +13,15 @@ use std::time::Duration;
 
 /// HTTP worker threads of each of the two servers.
 const HTTP_WORKERS: usize = 2;
-/// The most connections of one worker thread.
+/// Maximum number of connections per worker thread.
 const CONNECTIONS_MAX: usize = 25_000;
-/// Longer than most clients keep an idle connection, because a request fails if the server closes the connection just as it is reused.
+/// The keep-alive timeout. It is longer than most clients' timeouts, because a request fails if the server closes a connection just as the
+/// client reuses it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// An unread response ties up its connection, a file and some memory. Azure gives up after two minutes for each MiB.
+/// Timeout for a client that stops reading its response, which ties up a connection, a file and memory. Azure allows two minutes per MiB.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(600);
-/// Clients that upload hundreds of files at once connect first and start the handshake later.
+/// Timeout for the TLS handshake. It is generous because clients that upload hundreds of files at once connect first and start the
+/// handshakes later.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -14,7 +14,7 @@ pub struct Address {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NotText;
 
-/// The hints from which a request's account is found.
+/// The request headers that can identify the account.
 #[derive(Debug, Clone, Copy)]
 pub struct Hints<'a> {
     /// `Host` header.
@@ -29,7 +29,7 @@ pub struct Hints<'a> {
 pub struct Parts<'a> {
     pub scheme: &'a str,
     pub host: &'a str,
-    /// Begins with `/`.
+    /// The URL's path, including the leading `/`.
     pub path: &'a str,
     pub query: &'a str,
 }
@@ -48,8 +48,8 @@ pub fn split(url: &str) -> Option<Parts<'_>> {
 
 /// Splits the raw path and only then decodes, so that `%2F` in a blob's name is a `/` of that name.
 ///
-/// `ACCOUNT.blob.DOMAIN` names its account. Otherwise the first segment is the account if the credentials claim it
-/// or it is a known one; else the path starts with the container.
+/// A host name of the form `ACCOUNT.blob.DOMAIN` gives the account. Otherwise the first path segment is the account, if it matches the
+/// credentials or a known account. If it does not, the path starts with the container.
 pub fn locate(raw_path: &str, hints: Hints, is_account: impl Fn(&str) -> bool) -> Result<Address, NotText> {
     let path = raw_path.strip_prefix('/').unwrap_or(raw_path);
     if let Some(account) = hints.host.and_then(account_of_host) {

@@ -33,7 +33,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the rights of the access token with this number.
     fn access(&self, account: AccountId, number: u64, now: Timestamp) -> Option<Rights>;
 
-    /// Reads the records. Keep `look` short, because no entry is applied while it runs.
+    /// Calls `look` with the blob records. Keep `look` short, because no log entry is applied while it runs.
     fn look(&self, look: &mut dyn FnMut(&Blobs));
 
     /// Waits until reads see every write acknowledged before this call.

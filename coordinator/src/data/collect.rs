@@ -21,12 +21,13 @@ use lote_shared::chunks::ChunkId;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// At most this many chunks are condemned at a time, which takes about 24 MiB. Further chunks wait for a later pass.
+/// Maximum number of chunks scheduled for removal (condemned) at a time; the list then takes about 24 MiB. Further chunks wait for a later
+/// pass.
 pub const CONDEMNED_MAX: usize = 512 * 1024;
-/// The proposal of an ended write is in the log after this time, or never will be, because a stalled connection is closed after
-/// 20 s.
+/// The shortened grace period, used when disk space is needed now. It is safe because a stalled connection is closed after 20 s, so a
+/// finished write's proposal reaches the log within this time or never.
 pub const SOON_MS: u64 = 30_000;
-/// A file's time may be this much earlier than the write, because kernels use a coarse clock.
+/// Safety margin for file timestamps, which may be this much earlier than the write because kernels use a coarse clock.
 pub const MARGIN_MS: u64 = 1_000;
 /// The wall clock has jumped if it drifts more than this from the monotonic clock between two readings.
 pub const JUMP_MS: u64 = 10_000;
@@ -40,7 +41,7 @@ fn key(id: ChunkId) -> Key {
     key
 }
 
-/// A chunk of the slice that a pass looks at.
+/// A chunk that garbage collection found on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScannedChunk {
     pub id: ChunkId,
@@ -48,7 +49,7 @@ pub struct ScannedChunk {
     pub written_ms: u64,
     /// The size of the chunk's file.
     pub bytes: u32,
-    /// Whether the marking, which follows the listing, found a reference to the chunk.
+    /// Whether the mark phase found a reference to the chunk.
     pub referenced: bool,
 }
 
@@ -69,18 +70,18 @@ pub enum Pace {
     Soon,
 }
 
-/// The time limits for one slice of a pass. They are fixed before the slice's chunks are listed.
+/// The time limits for collecting one slice (a range of chunk folders). They are fixed before the slice's chunks are listed.
 #[derive(Debug, Clone, Copy)]
 pub struct Slice {
     began: Clock,
     /// Chunks written at or after this wall-clock time are left alone.
     limit_ms: u64,
-    /// A chunk that has been condemned for this long is removed.
+    /// A chunk is removed after it has stayed unreferenced for this long.
     grace_ms: u64,
 }
 
 impl Slice {
-    /// Returns a slice that removes no chunks, but keeps condemned chunks condemned.
+    /// Returns a slice that removes no chunks. Chunks that are scheduled for removal stay scheduled.
     #[must_use]
     pub fn sparing(self) -> Slice {
         Slice { grace_ms: u64::MAX, ..self }
@@ -98,16 +99,16 @@ fn has_jumped(before: Clock, after: Clock) -> bool {
     (walled - passed).unsigned_abs() > u128::from(JUMP_MS)
 }
 
-/// When a chunk was condemned. Both times are in ms of the monotonic clock.
+/// When an unreferenced chunk was scheduled for removal. Both times are in ms of the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 struct Condemned {
     since_ms: u64,
-    /// The end of the marking that found no reference to the chunk. The grace period counts from here for readers, and from before the
-    /// listing for writers.
+    /// When the mark phase that found the chunk unreferenced ended. The grace period for readers starts at this time; the grace period for
+    /// writers starts at `since_ms`, before the chunks were listed.
     marked_ms: u64,
 }
 
-/// The chunks that wait for the end of their grace period.
+/// The garbage collector's state: the unreferenced chunks that wait for the end of their grace period.
 #[derive(Debug)]
 pub struct Collector {
     grace_ms: u64,
@@ -122,7 +123,7 @@ impl Collector {
         Collector { grace_ms, condemned: BTreeMap::new(), last: None, jumped_ms: None }
     }
 
-    /// How long a chunk stays condemned before it is removed.
+    /// How long a chunk must stay unreferenced before it is removed.
     pub fn grace_ms(&self, pace: Pace) -> u64 {
         match pace {
             Pace::Usual => self.grace_ms,
@@ -145,7 +146,7 @@ impl Collector {
             }
         }
         let least = match pace {
-            // Code that forgets to hold a chunk still has this much time.
+            // Spare chunks younger than the grace period, in case a writer forgot to take a hold on the store.
             Pace::Usual => self.grace_ms,
             Pace::Soon => 0,
         };
@@ -179,7 +180,7 @@ impl Collector {
         for chunk in found.iter().filter(|chunk| !chunk.referenced && chunk.written_ms < slice.limit_ms) {
             let now_ms = slice.began.monotonic_ms;
             let entry = before.get(&key(chunk.id)).filter(|entry| {
-                // A chunk that was reused since it was condemned counts as new.
+                // Restart the grace period of a chunk that was reused after it was scheduled for removal.
                 chunk.written_ms < self.wall_of(slice.began, entry.since_ms)
             });
             match entry {

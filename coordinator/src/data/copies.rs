@@ -1,8 +1,8 @@
 //! Tracks whether all files have enough copies, according to this coordinator's repair passes.
 //!
-//! No record says which coordinator holds a chunk. So after the set of keepers changes, the copies are unknown until a new pass
-//! of repair has ended. Once a pass has found all copies, that result holds until the next change, because a write is
-//! acknowledged only with its copies. The result is therefore stored in a small file next to the chunks, and survives a restart.
+//! No record says which coordinator holds a chunk. So after the set of coordinators that store chunks (the keepers) changes, the copies are
+//! unknown until a new pass of repair has ended. Once a pass has found all copies, that result holds until the next change, because a write
+//! is acknowledged only with its copies. The result is therefore stored in a small file next to the chunks, and survives a restart.
 
 use lote_shared::protocol::condition::Copies;
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ pub struct RepairCounts {
     /// The numbers of chunks with too few copies, and with no copy.
     pub missing: u64,
     pub lost: u64,
-    /// Chunks that have enough copies only if a silent coordinator holds one.
+    /// The number of chunks that have enough copies only if an unresponsive coordinator holds a copy.
     pub unclear: u64,
 }
 
@@ -38,7 +38,7 @@ fn next(before: Copies, keepers: u64, found: RepairCounts, has_ended: bool) -> C
     }
 }
 
-/// Combines the findings of all coordinators about the current keepers.
+/// Combines the repair findings of all coordinators. `keepers` identifies the current set of coordinators that store chunks.
 pub fn together(known: impl IntoIterator<Item = Copies>, keepers: u64) -> Copies {
     let current = known.into_iter().filter(|known| known.keepers == keepers && keepers != 0);
     let all = current.fold(Copies { keepers, ..Copies::default() }, |all, one| Copies {
@@ -50,11 +50,11 @@ pub fn together(known: impl IntoIterator<Item = Copies>, keepers: u64) -> Copies
     Copies { are_whole: all.are_whole && all.missing + all.lost == 0, ..all }
 }
 
-/// This coordinator's findings about copies. Clones share them.
+/// Whether all chunks have enough copies, according to this coordinator's repair passes. Clones share the status.
 #[derive(Debug, Clone)]
 pub struct CopiesStatus {
     copies: Arc<Mutex<Copies>>,
-    /// The file that stores the hash of the keepers for which a pass found all copies, if a pass did.
+    /// The status file. After a repair pass has found all copies, it holds the hash of the coordinators that stored chunks then.
     note: Arc<Path>,
 }
 
@@ -119,7 +119,7 @@ mod tests {
             (other, found(0, 0, 0), true, WHOLE),
             (other, found(0, 0, 1), true, unknown),
             (other, found(2, 0, 0), false, Copies { missing: 2, ..unknown }),
-            // A silent coordinator makes the status neither worse nor better.
+            // An unresponsive coordinator leaves the status unchanged.
             (WHOLE, found(0, 0, 9), true, WHOLE),
             (some, found(0, 0, 9), true, some),
             (some, found(0, 0, 0), false, some),

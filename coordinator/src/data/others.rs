@@ -30,7 +30,7 @@ pub fn keepers(cluster: &Cluster) -> u64 {
     if numbers.is_empty() {
         return 0;
     }
-    // A number belongs to one coordinator with one disk for ever.
+    // Hashing member numbers is enough, because a number always identifies the same coordinator and disk.
     numbers.sort_unstable();
     let mut hasher = blake3::Hasher::new();
     numbers.iter().for_each(|number| _ = hasher.update(&number.to_be_bytes()));

@@ -46,7 +46,7 @@ struct Holder {
     parent: Option<Source>,
     /// Sources from which this host failed to pull.
     failed: BTreeSet<PeerId>,
-    /// Whether the host may be a source: it was not found dead or without the content.
+    /// Whether the host may serve as a source. False once it was reported dead or lacking the content.
     is_good: bool,
 }
 
@@ -213,8 +213,8 @@ impl DistributionPlan {
             .collect();
         ranked.sort_unstable();
         let seed = children(Source::Coordinator);
-        // The coordinator ranks like an equally busy host, and before a busier one. A banned host goes to the end of the chain,
-        // where no other host waits for it.
+        // Prefer a host as the source unless it is busier than the coordinator. A banned host always pulls from a host if it can: at the
+        // end of the chain it delays no other host.
         let is_served_last = is_banned(host);
         let first_is_host = ranked.first().is_some_and(|(children, ..)| is_served_last || *children <= seed);
         let mut sources: Vec<Source> =
@@ -248,7 +248,7 @@ impl Content {
                 if let Some(known) = depends.get(&at) {
                     break *known;
                 }
-                // A walk that returns to this host has found a cycle.
+                // Mark the host in advance, so that the walk ends if it runs into a cycle.
                 depends.insert(at, true);
                 path.push(at);
                 match self.holders.get(&at).and_then(|holder| holder.parent) {

@@ -14,7 +14,7 @@ pub enum Error {
     NoState,
     #[error("the coordinator stops")]
     Stopping,
-    /// The chunks that the list names are unknown.
+    /// A blob's chunk list cannot be read, so the blob's chunks are unknown.
     #[error(
         "a list of chunks of blob `{blob}` in container `{container}` of account `{account}` is nowhere to be had; upload \
          the blob again or delete it, for nothing is collected until then ({source})"

@@ -29,7 +29,7 @@ pub enum Verdict {
     Lost,
 }
 
-/// How much a chunk prefers this coordinator; highest first (rendezvous hashing).
+/// Ranks a coordinator as the location for a chunk; the highest score wins (rendezvous hashing).
 fn preference(id: ChunkId, peer: &[u8]) -> u64 {
     let hash = blake3::Hasher::new().update(&id.0).update(peer).finalize();
     hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
@@ -42,11 +42,11 @@ pub fn judge(id: ChunkId, copies: u8, peers: &[&[u8]], said: &[Holding], leaving
     let count = |what: Holding| said.iter().filter(|holding| **holding == what).count();
     let (holding, silent) = (count(Holding::Holds), count(Holding::Silent));
     if holding == 0 && !leaving.contains(&Holding::Holds) {
-        // A silent coordinator may hold the chunk. That stays unknown until it answers or counts as gone.
+        // Report the chunk as lost only if all coordinators answered, because an unresponsive coordinator may hold it.
         let is_known = silent == 0 && !leaving.contains(&Holding::Silent);
         return if is_known { Verdict::Lost } else { Verdict::Unknown };
     }
-    // A chunk that only leaving coordinators are known to hold is copied, even if a silent one may hold it too.
+    // Make at least one copy if only leaving coordinators are known to hold the chunk, even if an unresponsive coordinator may hold it too.
     let least = usize::from(holding == 0);
     let missing = peers.len().min(usize::from(copies)).saturating_sub(holding + silent).max(least);
     if missing == 0 {
@@ -159,7 +159,7 @@ mod tests {
             // Repair does not rely on a silent coordinator.
             ([Lacks, Silent], Holds, 1, 1, true),
             ([Holds, Silent], Holds, 2, 0, false),
-            // A silent leaving coordinator is awaited only for chunks that may exist nowhere else.
+            // If the leaving coordinator does not answer, only chunks that may exist nowhere else delay its removal.
             ([Holds, Lacks], Silent, 2, 1, false),
             ([Lacks, Lacks], Silent, 2, 0, true),
             ([Lacks, Silent], Silent, 2, 0, true),

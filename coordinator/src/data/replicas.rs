@@ -23,11 +23,11 @@ use tokio::sync::Semaphore;
 
 /// At most this many requests run at once, half of a peer's limit. Each holds one chunk in memory.
 const CONVERSATIONS_MAX: usize = 8;
-/// How long a write waits for its turn.
+/// How long a write waits for a free request slot.
 const TURN_WITHIN: Duration = Duration::from_secs(20);
-/// A coordinator that cannot be reached in this time is down, as far as a write is concerned.
+/// A write treats a coordinator as down if no stream to it opens within this time.
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
-/// How long a coordinator may stay silent. The limit allows for a busy disk.
+/// Idle timeout for a request to another coordinator. The limit allows for a busy disk.
 const IDLE: Duration = Duration::from_secs(10);
 
 /// Why a second copy was not made. The caller may retry later.
@@ -63,7 +63,7 @@ pub struct Replicas {
     others: Roll,
     giving: Arc<Semaphore>,
     fetching: Arc<Semaphore>,
-    /// Coordinators whose last conversation timed out or broke.
+    /// Coordinators to which the last request failed or timed out.
     failing: Arc<Mutex<BTreeSet<PeerId>>>,
     runtime: Handle,
 }
@@ -75,7 +75,7 @@ impl fmt::Debug for Replicas {
 }
 
 impl Replicas {
-    /// Must be made on the runtime that carries the network.
+    /// Creates the client. Must be called on the tokio runtime that runs the network.
     pub fn new(network: Network, others: Roll) -> Replicas {
         let room = || Arc::new(Semaphore::new(CONVERSATIONS_MAX));
         Replicas {
@@ -189,7 +189,7 @@ async fn end(mut client: Client<Patient>) {
 
 impl Elsewhere for Replicas {
     fn fetch(&self, id: ChunkId) -> Option<(Vec<u8>, Seal)> {
-        // Reads of the store are made on threads that may block.
+        // Blocking is safe here, because the store is read only on blocking threads.
         self.runtime.block_on(self.find(id))
     }
 }

@@ -24,7 +24,7 @@ pub enum Error {
 pub struct Storage {
     pub backend: Arc<dyn Backend>,
     pub chunks: ChunkStore,
-    /// The time by which dates and expiries are judged.
+    /// The clock for checking dates and expiry times.
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     /// The other coordinators' stores; `None` with a single coordinator.
     replicas: Option<Replicas>,

@@ -132,7 +132,7 @@ impl Swarm {
             }
             Some(request) => {
                 let Ok(_place) = self.pulls.acquire().await else { return Ok(()) };
-                // Unlike a host, the coordinator has no incoming chunks for a request to wait for.
+                // Pass an empty `Arriving`: unlike a host, the coordinator does not forward chunks that it is still receiving.
                 let gives = || !self.with_plan(|plan, now_ms| plan.is_banned(now_ms, peer));
                 serve_pulls(stream, &self.store, &Arriving::default(), &Rate::default(), gives, request).await
             }

@@ -1,7 +1,7 @@
 //! Proposes [`BlobAction::Sweep`], one slice at a time, while blob records await removal.
 //!
-//! Any number of coordinators may run it; a sweep that finds nothing to do changes nothing. Only the leader should,
-//! to save the proposals.
+//! Only the leader should run the sweeper, to avoid needless proposals. Running it on several coordinators is safe, because a redundant
+//! sweep changes nothing.
 
 use crate::data::storage::Storage;
 use crate::state::Outcome;

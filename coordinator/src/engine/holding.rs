@@ -43,7 +43,8 @@ impl Turn {
 }
 
 impl Engine {
-    /// Goes through many records, a [`Turn`] at a time, until `look` breaks off. The state may change between two turns.
+    /// Calls `look` repeatedly until it returns `Break`, and releases the read lock after each call (a [`Turn`]). The state may change
+    /// between two calls.
     #[track_caller]
     pub fn by_turns<T>(
         &self,

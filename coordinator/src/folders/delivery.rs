@@ -1,4 +1,5 @@
-//! Has the worker of the submitting machine write results back. Each folder gets its results in order, one request at a time.
+//! Asks the worker on the submitting machine to write task results back to the job's folder. Each folder gets its results in order, one
+//! request at a time.
 
 use crate::clock;
 use crate::engine::Engine;
@@ -12,7 +13,7 @@ use lote_shared::protocol::folder::{Action, Request, Response};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// `lote run` waits for the delivery, so the leader looks often in a cluster that has results.
+/// The polling interval while the cluster has results. It is short because `lote run` waits for the delivery.
 const LOOK_OFTEN: Duration = Duration::from_millis(40);
 const LOOK_SELDOM: Duration = Duration::from_millis(500);
 const REPEAT_FAILED_MS: u64 = 30_000;
@@ -46,7 +47,7 @@ pub async fn run(engine: &Engine, hosts: &HostFiles) {
             )
         });
         running.extend(parcels.into_iter().map(|parcel| parcel.send(engine, hosts)));
-        // Thousands of jobs may wait for a machine that is off.
+        // Pause at least 50 times as long as the scan took, because thousands of jobs may be waiting for an offline machine.
         let pause = if has_results { LOOK_OFTEN } else { LOOK_SELDOM }
             .max(clock::monotonic().saturating_sub(begun) * 50);
         tokio::select! {

@@ -1,4 +1,5 @@
-//! Deletes trees a week after their last job, and results a week after their delivery. Other results go only with their job.
+//! Deletes folder snapshots (trees) a week after their last job, and task results a week after their delivery. Other results are
+//! deleted only with their job.
 
 use crate::api::blob::reserved::SNAPSHOTS;
 use crate::clock;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 const KEPT_MS: u64 = 7 * 24 * 3_600_000;
 const LOOK_EVERY: Duration = Duration::from_secs(10 * 60);
-/// Blobs that are looked at while the state is locked.
+/// The number of blobs examined each time the state's lock is taken.
 const PAGE: usize = 500;
 
 pub async fn run(engine: &Engine) {
@@ -31,7 +32,8 @@ pub async fn run(engine: &Engine) {
     }
 }
 
-/// Returns the trees of the jobs that had not ended by `before`, and the time from which on open jobs start with delivered results.
+/// Returns the trees of the jobs that had not ended by `before`. Also returns the earliest snapshot time of an unfinished job, capped at
+/// `before`: results delivered since then are still needed.
 async fn in_use(engine: &Engine, account: AccountId, before: Timestamp) -> (BTreeSet<String>, Timestamp) {
     let (mut trees, mut needed, mut seen) = (BTreeSet::new(), before, None);
     let looking = engine.by_turns(|cluster, turn| {
@@ -51,7 +53,7 @@ async fn in_use(engine: &Engine, account: AccountId, before: Timestamp) -> (BTre
     (trees, needed)
 }
 
-/// Deletes the trees and results that were last of use before this time.
+/// Deletes the folder snapshots (trees) and task results that have been unused since `before`.
 async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result<(), Unavailable> {
     let containers: Vec<String> = engine.read(|cluster| {
         let all = [SNAPSHOTS, CONTAINERS]
@@ -64,7 +66,7 @@ async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result
     }
     let (trees, needed) = in_use(engine, account, before).await;
     for name in containers {
-        // The container would keep its account from being removed.
+        // Delete the container once the account has no jobs, because it would block the account's removal.
         if name.starts_with(CONTAINERS) && engine.read(|cluster| cluster.job_count(account)) == 0 {
             super::propose(
                 engine,
@@ -86,7 +88,7 @@ async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result
             }
             let judged =
                 container.blobs_from(String::new(), &format!("{after}\0")).take(PAGE).map(|(id, blob)| {
-                    // With a release a user may have made a container of this name, and the files in it stay.
+                    // Delete only blobs named by a hash: under an older release, a user may have stored files in a container of this name.
                     let is_old = blake3::Hash::from_hex(id).is_ok()
                         && blob.version.modified < before
                         && !trees.contains(id);

@@ -1,4 +1,5 @@
-//! The leader's work for jobs whose folder comes along: it tells attempts their trees, has results written back, and deletes old ones.
+//! The leader's work for jobs that run in a snapshot of the submitter's folder. It adds the snapshot to task specs, has results written
+//! back, and deletes old snapshots and results.
 
 mod delivery;
 mod expiry;
@@ -16,7 +17,7 @@ use lote_shared::spec::folder::Mounted;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Works whenever this coordinator leads. Both parts may be repeated by the next leader.
+/// Delivers results and deletes old snapshots while this coordinator leads. The next leader can safely repeat both.
 pub async fn keep(engine: Engine, hosts: Arc<HostFiles>, mut leadership: watch::Receiver<Leadership>) {
     while leadership.wait_for(|now| now.is_ours).await.is_ok() {
         tokio::select! {
@@ -27,7 +28,7 @@ pub async fn keep(engine: Engine, hosts: Arc<HostFiles>, mut leadership: watch::
     }
 }
 
-/// Proposes the actions in order. One that is refused has lost its blob to another, so nothing is left to do for it.
+/// Proposes the actions in order. Ignores refusals, which mean that a concurrent change has already replaced or deleted the blob.
 pub(crate) async fn propose(
     engine: &Engine,
     account: AccountId,
@@ -46,7 +47,7 @@ pub(crate) fn bounded(told: &Delivery) -> Delivery {
     delivery
 }
 
-/// Completes a task's spec for the node that is to run it.
+/// Adds the job's folder snapshot, if any, to the spec of a task that is sent to `node`.
 pub(crate) fn complete(cluster: &Cluster, (job, node): (JobKey, NodeKey), part: Part, spec: &mut TaskSpec) {
     let (Some(job), Some(node), Some(process)) = (cluster.job(job), cluster.node(node), &mut spec.process)
     else {
@@ -54,12 +55,12 @@ pub(crate) fn complete(cluster: &Cluster, (job, node): (JobKey, NodeKey), part: 
     };
     process.same_folder.take_if(|same| same.is_seen_by(node.host));
     let Some(snapshot) = job.spec.snapshot.as_deref() else { return };
-    // The first machine's steps are children of the task's own command.
+    // The first node's subtask needs no snapshot: the steps on that node run as children of the task's own command.
     if matches!(part, Part::Coordination { number: 0, .. }) {
         return;
     }
     let user = if let UserIdentity::Person(person) = &spec.user_identity { Some(person.user) } else { None };
-    // The results are written as the snapshot's user, so no other user's task may have any.
+    // Refuse the snapshot to another user's task, because results are written back as the snapshot's owner.
     let contents = match user == snapshot.person.as_ref().map(|person| person.user) {
         true => cluster.contents_for(job, snapshot, &spec.id),
         false => Err("the job's folder is another user's".to_owned()),

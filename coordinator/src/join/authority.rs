@@ -1,6 +1,5 @@
-//! The cluster's certificate authority: made by `lote init`, held by every coordinator, so that each can make its own
-//! server certificate. Certificates are checked by the authority's fingerprint ([`super::pin`]), not by host name; the
-//! names in them are for clients that only know how to check those.
+//! The cluster's certificate authority. `lote init` creates it, and every coordinator holds it to issue its own server certificate. Lote
+//! checks certificates by the authority's fingerprint ([`super::pin`]). Their host names are only for clients that check by name.
 
 use lote_shared::model::Timestamp;
 use rcgen::{

@@ -1,4 +1,4 @@
-//! The newcomer's side of joining.
+//! The client with which a new machine joins a cluster.
 
 use super::authority::hex;
 use super::message::{Answer, BUILD_HEADER, PATH, Refused, Request};
@@ -40,7 +40,7 @@ pub struct Newcomer {
     pub replaces: Option<String>,
 }
 
-/// Asks each address of the token in turn until one answers yes or no. Safe to repeat.
+/// Tries the token's addresses in order until a coordinator accepts or refuses the request. Safe to repeat.
 pub async fn join(token: &Token, identity: &Identity, newcomer: &Newcomer) -> Result<Answer, Error> {
     let mut request = Request {
         token: token.id.to_string(),

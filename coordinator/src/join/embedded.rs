@@ -7,7 +7,8 @@ use crate::members::{Error, insist};
 use crate::state::machines::FIRST_POOL;
 use crate::state::{Action, Admission, ClusterSettings};
 
-/// The embedded workers whose trust is not recorded yet. Call this before admitting them. A recorded `lote host distrust` lasts.
+/// Returns the embedded workers whose trust is not recorded yet; call this before admitting them. Omits the other workers, so that a
+/// restart does not undo `lote host distrust`.
 pub fn undecided(engine: &Engine, own: &[Admission]) -> Vec<String> {
     engine.read(|cluster| {
         let peers = own.iter().map(|worker| worker.peer.clone());
@@ -23,7 +24,7 @@ pub async fn prepare(
 ) -> Result<(), Error> {
     let was_opened = engine.read(|cluster| cluster.settings().is_some());
     if was_opened || settings.is_some() {
-        // Once any worker is trusted by name, the others cannot vouch for users.
+        // Trust the embedded workers explicitly: once any worker is trusted by name, only trusted workers can vouch for users.
         for peer in undecided {
             insist(engine, Action::HostTrust { peer, is_trusted: true }).await??;
         }

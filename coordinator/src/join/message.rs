@@ -6,12 +6,12 @@ use libp2p::{Multiaddr, PeerId};
 use lote_shared::model::{MemberRole, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 
-/// Path of the call.
+/// The URL path of the join request.
 pub const PATH: &str = "/lote/join";
 /// The header with the newcomer's build and supported versions. Older coordinators would refuse an extra field in the request's body.
 pub const BUILD_HEADER: &str = "lote-build";
 pub const BODY_MAX: usize = 16 * 1024;
-/// How far a request's date may be from ours.
+/// Maximum difference between a request's date and this coordinator's clock.
 pub const CLOCK_SKEW_MAX_MS: u64 = crate::auth::CLOCK_SKEW_MAX_MS;
 const NAME_MAX: usize = 64;
 const ADDRESSES_MAX: usize = 8;
@@ -47,11 +47,11 @@ pub struct Member {
     pub member: Option<u64>,
 }
 
-/// A key of an account, for the file that clients read.
+/// An account's key, to be written to the clients' settings file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     pub name: String,
-    /// Base64.
+    /// The account key, in base64.
     pub key: String,
 }
 

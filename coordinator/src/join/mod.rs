@@ -41,9 +41,9 @@ pub struct Joinable {
     pub bind: SocketAddr,
     /// The name or address by which others reach this machine; `None`: the bind address.
     pub advertise: Option<String>,
-    /// Additional addresses of other coordinators, in case all have moved since their last contact.
+    /// Fallback addresses of the other coordinators, in case all their known addresses have changed.
     pub peers: Vec<Multiaddr>,
-    /// Whether this is a `lote up`. Its interfaces stay on loopback, so the join port also serves Batch, for tasks.
+    /// Whether `lote up` runs this coordinator. Its interfaces stay on loopback, so the join port also serves Batch, for tasks.
     pub is_embedded: bool,
 }
 
@@ -97,7 +97,7 @@ impl std::fmt::Debug for Https {
 /// How clients reach the Batch and Blob interfaces.
 #[derive(Debug, Clone, Default)]
 pub struct Front {
-    /// `None` = plain HTTP.
+    /// The HTTPS settings; `None` for plain HTTP.
     pub https: Option<Https>,
     /// The domain under which each account has its own host names: `ACCOUNT.blob.DOMAIN` and `ACCOUNT.batch.DOMAIN`.
     pub domain: Option<String>,
@@ -115,7 +115,7 @@ pub fn base_url(joinable: Option<&Joinable>, https: bool, bound: SocketAddr) -> 
 }
 
 fn public(advertise: Option<&str>, bound: SocketAddr) -> String {
-    // The advertised name does not lead to a loopback port.
+    // Ignore the advertised name for a port bound to loopback, which cannot be reached under that name.
     let advertise = advertise.filter(|_| !bound.ip().is_loopback());
     match advertise.map(|host| (host, host.parse::<IpAddr>())) {
         None => bound.to_string(),

@@ -19,7 +19,7 @@ struct Pinned {
     provider: Arc<CryptoProvider>,
 }
 
-/// A client that trusts the servers of that authority and nobody else.
+/// Builds a TLS client configuration that trusts only servers certified by the authority with this fingerprint.
 pub fn client(fingerprint: [u8; 32]) -> Result<rustls::ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = Arc::new(Pinned { fingerprint, provider: provider.clone() });

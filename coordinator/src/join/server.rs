@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// The reason why a `lote up` admits no coordinator.
+/// The error message for a coordinator that tries to join a `lote up` cluster.
 pub const ONLY_WORKERS: &str =
     "only workers can join a `lote up`; for more coordinators, stop it and run `lote init`";
 
@@ -38,7 +38,7 @@ pub struct JoinPort {
     pub address: String,
     /// Checks whether the coordinator with a given peer id is reachable.
     pub answers: CoordinatorProbe,
-    /// Whether this is a `lote up`, which must be able to start without other coordinators.
+    /// Whether `lote up` runs this coordinator. Such a cluster must be able to start without other coordinators.
     pub is_embedded: bool,
 }
 

@@ -5,9 +5,9 @@ use lote_shared::network::neighbourhood;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Failures of one caller in one window.
+/// Maximum number of failed requests per caller in one time window.
 const FAILURES_MAX: u32 = 20;
-/// Failures of all callers in one window.
+/// Maximum number of failed requests from all callers together in one time window.
 const FAILURES_ALL_MAX: u32 = 2_000;
 const WINDOW_MS: u64 = 60_000;
 /// Maximum number of callers tracked individually. Further callers count only towards the total.
@@ -22,7 +22,7 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// Milliseconds this caller has to wait, if it has to.
+    /// Returns how many milliseconds the caller must wait; `None` if the caller is not throttled.
     pub fn wait_ms(&mut self, caller: IpAddr, now_ms: u64) -> Option<u64> {
         self.turn(now_ms);
         let failed = self.callers.get(&neighbourhood(caller)).copied().unwrap_or(0);

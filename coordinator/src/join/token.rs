@@ -15,7 +15,6 @@ const CHECK_BYTES: usize = 4;
 const TEXT_MAX: usize = 2_048;
 pub const ADDRESSES_MAX: usize = 8;
 
-/// A join token.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     pub id: TokenId,
@@ -47,7 +46,7 @@ pub enum Error {
     NoAddress,
 }
 
-/// The state keeps only this hash of a secret.
+/// Hashes a token's secret. The state stores only this hash.
 pub fn hash(secret: &[u8; 32]) -> [u8; 32] {
     *blake3::hash(secret).as_bytes()
 }

@@ -113,7 +113,7 @@ impl ClusterSupervisor {
                 self.build(pool, ctx);
             }
             Some(Group { address: Some(address), .. }) => {
-                // Dropping the news is safe: a full mailbox already holds news that make the group read the state.
+                // Drop the notification if the mailbox is full: the queued messages already make the group reread the state.
                 let _ = address.try_send(news);
             }
             Some(_) => {} // The group is in back-off and will read the state when it is rebuilt.
@@ -244,7 +244,7 @@ impl Actor for ClusterSupervisor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        // Many pools may change in one entry; a mailbox of 16 would turn every burst into a resync.
+        // Enlarge the mailbox: one log entry may change many pools, and with the default of 16 every burst would force a resync.
         ctx.set_mailbox_capacity(1024);
         self.resync(ctx);
         ctx.run_interval(CHECK_EVERY, |this, ctx| this.check_progress(ctx));

@@ -1,4 +1,4 @@
-//! Faults that tests inject into a pool's group to show that only that group notices.
+//! Fault injection, with which tests show that a failure in one pool's actors does not affect other pools.
 //!
 //! Empty in production: [`Faults::strike`] then costs one relaxed load.
 
@@ -30,18 +30,18 @@ struct Inner {
 pub struct Faults(Arc<Inner>);
 
 impl Faults {
-    /// Lets the next step of this kind in this pool's group fail, once.
+    /// Injects a one-time fault into the pool's next actor step of this kind.
     pub fn inject(&self, pool: PoolKey, place: ActorStep, fault: Fault) {
         self.0.waiting.lock().insert((pool, place), fault);
         self.0.armed.store(true, Ordering::Relaxed);
     }
 
-    /// How many faults struck so far.
+    /// The number of faults triggered so far.
     pub fn struck(&self) -> u64 {
         self.0.struck.load(Ordering::Relaxed)
     }
 
-    /// Called by every guarded step.
+    /// Triggers the fault injected for this pool and step, if any. Every guarded actor step calls this.
     ///
     /// # Panics
     /// If a test asked for it.

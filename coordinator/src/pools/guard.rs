@@ -14,7 +14,7 @@ pub enum ActorStep {
     Timer,
 }
 
-/// Sent to the parent when a group's step has panicked. It ends the named generation.
+/// Sent to the supervisor when a group's actor has panicked. The supervisor then drops that instance (generation) of the group.
 #[derive(Debug, Clone, actix::Message)]
 #[rtype(result = "()")]
 pub struct GroupFailed {
@@ -48,7 +48,7 @@ impl Guard {
 
     fn report(&self, place: ActorStep, reason: String) {
         let failed = GroupFailed { pool: self.pool, generation: self.generation, place, reason };
-        // At most one message per failed step, and a failed generation is dropped: a natural bound.
+        // Bypassing the mailbox limit is safe: each failed step sends one message, and the failed group is then dropped.
         self.parent.do_send(failed);
     }
 }

@@ -27,7 +27,7 @@ pub struct SessionUp {
     pub welcomed: WelcomedHost,
 }
 
-/// Asks a node's host to give back those of these attempts that it has not started.
+/// Asks a node's host to give these attempts back, unless it has already started them.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Recall {
@@ -61,7 +61,7 @@ pub struct Renew {
     pub confirmed_ms: u64,
 }
 
-/// A pool's group was built and wants the levels of its nodes.
+/// Registers a pool's newly built group, which then receives the number of task slots that each of its nodes wants filled.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct AttachGroup {
@@ -70,7 +70,7 @@ pub struct AttachGroup {
     pub group: Recipient<NodeLevel>,
 }
 
-/// Run the allocation again.
+/// Asks the registry to rerun the allocation of nodes to hosts.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Reallocate;

@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 
-/// Messages that may wait for a slow host before its session is ended.
+/// Maximum number of messages queued for a host. If the queue overflows, the session ends.
 const QUEUE_MAX: usize = 4_096;
 /// Maximum number of one host's reports that are proposed but not yet committed. At this limit the session stops reading.
 const PROPOSALS_MAX: usize = 256;
@@ -157,7 +157,7 @@ async fn greet(stream: &mut Stream) -> Result<(u64, Session<()>, Hello), Error> 
     Ok((number, session, hello))
 }
 
-/// Carries out the requests of a handshake. Returns the host's key and the differences between its inventory and the state.
+/// Performs the I/O of a host's handshake. Returns the host's key and the differences between its inventory and the state.
 async fn admit(
     parts: &SessionContext,
     session: u64,
@@ -166,7 +166,8 @@ async fn admit(
     let mut response = Response::Begin;
     loop {
         response = match parts.engine.read(|cluster| handshake.next(clock::wall(), cluster, response)) {
-            // A reboot also changes the boot id, but then the old session does not answer.
+            // Ping the host's old session to tell a duplicate machine from a reboot. Both have a new boot id, but after a reboot the old
+            // session does not answer.
             Request::Probe { host, boot } => {
                 match parts.registry.send(HostHello { host, session, boot }).await {
                     Ok(Some(open)) => Response::IsCopied(open.is_alive().await),

@@ -47,7 +47,7 @@ pub struct LeaderTree {
 }
 
 impl LeaderTree {
-    /// Follows `leadership`; needs a running actix system.
+    /// Starts a task that builds and drops the actor tree as `leadership` changes. Needs a running actix system.
     pub fn start(parts: LeaderParts, leadership: watch::Receiver<Leadership>) -> LeaderTree {
         let (stop, stopped) = watch::channel(false);
         let (publish, current) = watch::channel(None);
@@ -94,7 +94,7 @@ impl LeaderTree {
         }
     }
 
-    /// Stops the tree and builds no further ones.
+    /// Stops the actor tree permanently.
     pub async fn stop(&self) {
         self.stop.send_replace(true);
         let follows = self.follows.lock().take();
@@ -128,7 +128,7 @@ async fn follow(
                 publish.send_replace(Some(Arc::new(Tree::start(tree_of(&parts, term, &leadership)))));
             }
             term = next;
-            // Leadership may have changed again while the old tree was stopping.
+            // Check the leadership again: it may have changed while the old tree was stopping.
             continue;
         }
         if *stopped.borrow() {

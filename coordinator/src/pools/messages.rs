@@ -96,7 +96,7 @@ impl MessageBuilder {
         tokio::task::spawn_blocking(build).await.unwrap_or_default()
     }
 
-    /// As [`MessageBuilder::build`], on this thread.
+    /// Like [`MessageBuilder::build`], but runs on the calling thread.
     fn messages(&self, engine: &Engine, node: NodeKey, attempts: &[AttemptRef]) -> Vec<LeaderMessage> {
         let mut bytes = 0;
         let message = self.message(engine, node, attempts, &mut bytes);
@@ -158,7 +158,7 @@ impl MessageBuilder {
             }
 if spec.process.is_some() { engine.read(|cluster| crate::folders::complete(cluster, (one.job, node), part, &mut spec)); }
             if matches!(part, Part::Coordination { .. }) {
-                // The process describes the task's own command.
+                // Drop the process settings: they apply to the task's main command, not to its coordination command.
                 spec.process = None;
             }
             if spec.process.is_some() && !engine.read(|cluster| reads_process(cluster, node)) {
@@ -278,7 +278,7 @@ if spec.process.is_some() { engine.read(|cluster| crate::folders::complete(clust
     }
 }
 
-/// Whether the node's worker starts a task's process itself. A worker of an older release needs a shell line.
+/// Whether the node's worker understands the `process` field of a task's spec. An older worker needs a shell command line instead.
 fn reads_process(cluster: &Cluster, node: NodeKey) -> bool {
     cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, PROCESS_PROTOCOL))
 }
@@ -307,7 +307,8 @@ fn weigh(spec: &TaskSpec) -> usize {
         + 128
 }
 
-/// Prepends the pool's image registries to the container's own. For the same server the later entry wins, so the container's does.
+/// Prepends the pool's image registries to the container's registries. The later entry for a server wins, so the container overrides the
+/// pool.
 fn add_registries(cluster: &Cluster, node: NodeKey, container: &mut Container) {
     if let Some(pool) = cluster.node(node).and_then(|node| cluster.pool(node.pool)) {
         container.registries.splice(0..0, pool.spec.registries.iter().cloned());
@@ -317,7 +318,7 @@ fn add_registries(cluster: &Cluster, node: NodeKey, container: &mut Container) {
 /// Loads a task's spec, and adds a job token to its environment if the task needs one.
 fn task_spec(engine: &Engine, account: AccountId, attempt: AttemptRef, job: JobKey) -> Option<TaskSpec> {
     let mut spec = engine.task_spec(account, attempt.task).ok()??;
-    // A task that a program adds to a job from `sbatch` inherits the variables that the Batch interface shows as the job's.
+    // A task added later to an `sbatch` job inherits the job's environment variables, as the Batch API shows them.
     if spec.process.is_none() && engine.read(|cluster| cluster.first_task(job)) != Some(attempt.task) {
         spec.environment.splice(..0, engine.slurm_variables(job).ok()?);
     }

@@ -26,7 +26,7 @@ fn asked(pool: &Others) -> Vec<ResourceFile> {
         let text = |name: &str| settings[name].as_str().unwrap_or_default().to_owned();
         let share = match kind.as_str() {
             "azureFileShareConfiguration" => text("azureFileUrl"),
-            // Hosts look up shares by name among their mounts. No blobfuse mount has this name, so hosts refuse this share.
+            // Give blobfuse shares a name that matches no mount, so that hosts refuse them: hosts look shares up by name.
             "azureBlobFileSystemConfiguration" => {
                 format!("blobfuse:{}/{}", text("accountName"), text("containerName"))
             }

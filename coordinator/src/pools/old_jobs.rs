@@ -45,7 +45,7 @@ fn files_of(job: &JobRecord) -> Option<&str> {
     files_in(&job.spec.metadata)
 }
 
-/// Whether a container holds files that the job's owner has sent. Users can write any name into a job's metadata.
+/// Whether the container holds files that the job's owner uploaded. The check is needed because a job's metadata can name any container.
 fn is_sent_for(cluster: &Cluster, job: &JobRecord, name: &str) -> bool {
     let container = cluster.blobs().container(job.account, name);
     name.starts_with(FILES_PREFIX)
@@ -58,7 +58,7 @@ fn files_in(metadata: &[MetadataItem]) -> Option<&str> {
 
 /// Deletes one batch of an account's expired jobs; returns true if there are no more.
 pub(crate) async fn sweep(engine: &Engine, account: AccountId, keep_ms: u64) -> Result<bool, Unavailable> {
-    // Only a command advances the cluster's time.
+    // Propose a no-op to update the cluster's time, which advances only with commands.
     let _ = engine.propose(account, Action::RetryDue { tasks: Vec::new() }).await?;
     let now = engine.read(|cluster| cluster.age_clock()).min(clock::wall());
     let old: Vec<(JobId, Option<String>)> = outdated(engine, account, keep_ms, TOGETHER_MAX)
@@ -85,7 +85,7 @@ pub(crate) async fn sweep(engine: &Engine, account: AccountId, keep_ms: u64) -> 
         }
     }
     if !containers.is_empty() {
-        // Jobs with the same files share a container.
+        // Keep containers that are still in use: jobs with the same files share a container.
         for container in &still_named(engine, account).await {
             containers.remove(container);
         }

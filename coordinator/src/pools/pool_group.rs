@@ -32,7 +32,7 @@ pub struct GroupParts {
     pub recall: Recipient<Recall>,
 }
 
-/// Something about the pool changed.
+/// Notifies a group of a change in its pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub enum PoolNews {
@@ -234,7 +234,7 @@ impl Actor for PoolGroup {
             this.parts.faults.strike(pool, ActorStep::Started);
             this.wake(ctx);
             this.watch_resize(ctx);
-            // The registry answers with the level of every node of the pool that has a session.
+            // The registry replies with the number of task slots that each connected node of the pool wants filled.
             this.parts.registry.do_send(AttachGroup { pool, generation, group: ctx.address().recipient() });
         });
     }
@@ -295,7 +295,7 @@ impl Handler<NodeLevel> for PoolGroup {
 impl Handler<Check> for PoolGroup {
     type Result = MessageResult<Check>;
     fn handle(&mut self, _: Check, ctx: &mut Context<Self>) -> Self::Result {
-        // Also plan without any event: news may have been dropped, or another node may be able to start a queued task.
+        // Also plan without any event: a notification may have been dropped, or another node may be able to start a queued task.
         self.step(ActorStep::Handler, ctx, |this, ctx| this.wake(ctx));
         MessageResult(DispatcherStatus {
             nodes: self.core.nodes(),

@@ -32,7 +32,7 @@ const WATCH_EVERY: Duration = Duration::from_millis(200);
 /// The tree's dependencies.
 #[derive(Debug, Clone)]
 pub struct TreeParts {
-    /// Fenced to the tree's term.
+    /// An engine handle whose proposals are valid only in the tree's leadership term.
     pub engine: Engine,
     pub builder: MessageBuilder,
     pub inputs: InputLocator,
@@ -47,7 +47,7 @@ struct RootActors {
     registry: Addr<HostRegistry>,
 }
 
-/// A running tree.
+/// The leader's running actors and background tasks.
 #[derive(Debug)]
 pub struct Tree {
     parts: TreeParts,
@@ -167,7 +167,7 @@ fn build(parts: &TreeParts, arbiter: &Arbiter) -> RootActors {
     RootActors { supervisor, registry }
 }
 
-/// Forwards the engine's events to the roots. After a gap, tells them to read the state again.
+/// Forwards the engine's events to the root actors. If events were missed, tells the actors to reread the state.
 async fn pump(mut events: Receiver<Arc<Vec<Event>>>, roots: RootActors) {
     loop {
         match events.recv().await {

@@ -7,37 +7,37 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
-/// How much faster than real time cluster time may catch up, per stamp.
+/// When cluster time catches up with the wall clock, each timestamp may gain at most this much beyond the elapsed time.
 const JUMP_MAX_US: u64 = 1_000_000;
 
 /// A reading of both clocks of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reading {
     pub wall: Timestamp,
-    /// Microseconds since any fixed moment; never goes backwards, stops with the process.
+    /// Monotonic time in microseconds since an arbitrary moment. It is valid only within this process.
     pub monotonic_us: u64,
 }
 
-/// Turns clock readings into stamps that never run backwards and never leap: a stamp is at most the previous one plus the monotonic time
-/// since, plus one second. While the wall clock is behind, time advances at half speed, so that timers still expire.
+/// Turns clock readings into timestamps that never run backwards and never jump: a timestamp is at most the previous timestamp plus the
+/// elapsed monotonic time plus one second. While the wall clock is behind, time advances at half speed, so that timers still expire.
 ///
-/// The first stamp of a process has no monotonic time since the previous one, which may be days old, and so trusts the wall clock (but
-/// never moves backwards).
+/// A process takes its first timestamp from the wall clock, but never moves backwards. It cannot measure the time since the previous
+/// timestamp, which may be days old.
 #[derive(Debug, Clone)]
 pub struct ClockCore {
-    /// In microseconds, so that half speed does not round to standstill.
+    /// The last timestamp. It is in microseconds, so that advancing at half speed does not round to zero.
     last_us: u64,
     last_monotonic_us: Option<u64>,
 }
 
 impl ClockCore {
-    /// `last`: the greatest stamp in the log or the state.
+    /// Creates a clock that continues from `last`, the greatest timestamp in the log or the state.
     pub fn new(last: Timestamp) -> ClockCore {
         ClockCore { last_us: last.0.saturating_mul(1_000), last_monotonic_us: None }
     }
 
-    /// Records the stamp of another member's entry. If this member leads next, it continues from that stamp, with the same bound
-    /// on leaps.
+    /// Records the timestamp of another member's entry. If this member leads next, it continues from that timestamp, with the usual limit
+    /// on jumps.
     pub fn observe(&mut self, stamp: Timestamp, now: Reading) {
         let stamp_us = stamp.0.saturating_mul(1_000);
         if stamp_us > self.last_us {
@@ -46,7 +46,7 @@ impl ClockCore {
         }
     }
 
-    /// The stamp for an entry that is made now.
+    /// Returns the timestamp for a new log entry.
     pub fn stamp(&mut self, now: Reading) -> Timestamp {
         let wall_us = now.wall.0.saturating_mul(1_000);
         self.last_us = match self.last_monotonic_us {
@@ -88,7 +88,8 @@ impl Time for SystemTime {
     }
 }
 
-/// The clocks of a member whose stamps are ahead of the wall clock, since an operator has set the cluster's time back.
+/// A time source that adds an offset to the wall clock. Log timestamps run ahead by this offset after an operator has set the cluster's
+/// time back.
 pub struct OffsetTime {
     pub time: Arc<dyn Time>,
     pub offset_ms: Arc<AtomicI64>,
@@ -106,7 +107,7 @@ impl Time for OffsetTime {
 mod tests {
     use super::*;
 
-    /// Stamps for readings of (wall, monotonic) in milliseconds, starting after the stamp `last`.
+    /// Returns the timestamps for these (wall, monotonic) readings in milliseconds, continuing from `last`.
     fn stamps(last: u64, readings: &[(u64, u64)]) -> Vec<u64> {
         let mut clock = ClockCore::new(Timestamp(last));
         readings
@@ -168,7 +169,7 @@ mod tests {
         let mut clock = ClockCore::new(Timestamp(0));
         let mut last = Timestamp(0);
         for step in 0..=2_000 {
-            // The wall clock is stuck; stamps are drawn every half millisecond.
+            // The wall clock is stuck; a timestamp is taken every half millisecond.
             last = clock.stamp(Reading { wall: Timestamp(1_000), monotonic_us: step * 500 });
         }
         assert_eq!(last, Timestamp(1_500));

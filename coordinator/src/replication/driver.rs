@@ -59,7 +59,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Interval between deadline checks.
 const TICK: Duration = Duration::from_millis(50);
 
-/// Most batches that the leader has answered but this member has not applied yet. At this limit, no new batch is sent.
+/// Maximum number of batches that the leader has answered but this member has not applied yet. At this limit, no new batch is sent.
 const DUE_MAX: usize = 64;
 
 type Metrics = RaftServerMetrics<MemberId, Member>;
@@ -70,7 +70,7 @@ type TermAndLeader = (u64, MemberId);
 /// The driver's dependencies.
 pub struct Parts<C: Types> {
     pub raft: Raft<C>,
-    /// Starts after the last timestamp in the log.
+    /// The source of entry timestamps. It continues from the last timestamp in the log.
     pub clock: ClockCore,
     pub time: Arc<dyn Time>,
     /// This member's applied position.
@@ -290,7 +290,7 @@ impl<C: Types> Driver<C> {
     }
 
     /// Refuses proposals and reads bound to a term in which this member does not lead now ([`Engine::in_term`]), so they are never
-    /// forwarded. For proposals this is only an early check; the binding one uses the entry's term when the entry is applied.
+    /// forwarded. For proposals this is only an early check; the decisive check uses the entry's term when the entry is applied.
     ///
     /// [`Engine::in_term`]: crate::engine::Engine::in_term
     fn fence(&mut self) {

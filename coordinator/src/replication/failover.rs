@@ -1,9 +1,9 @@
 //! Fast failover: replaces a killed leader without waiting for the election timeout.
 //!
-//! Connections of a killed process break at once. A voter that cannot reconnect to the leader asks the other voters whether they
-//! lost the leader too. If a majority did, the voter stands for election after a small random delay. Only that frees it from
-//! openraft's lease for the old leader, so that it may vote for another. The voter with the longest log soon stands again and
-//! wins. The others stand again only if that fails, with growing delays.
+//! Connections of a killed process break at once. A voter that cannot reconnect to the leader asks the other voters whether they lost the
+//! leader too. If a majority did, the voter stands for election after a small random delay. Only standing frees the voter from openraft's
+//! lease for the old leader, so that it may vote for another candidate. The voter with the longest log soon stands again and wins. The
+//! others stand again only if that fails, with growing delays.
 //!
 //! The same applies to a leader that has removed its own vote: it steps down, so no voter needs to wait for a timeout.
 //!
@@ -29,7 +29,7 @@ use tokio::sync::watch::Receiver;
 const REDIAL_WITHIN: Duration = Duration::from_millis(500);
 const LEAVE_WITHIN: Duration = Duration::from_millis(100);
 const ASK_WITHIN: Duration = Duration::from_millis(200);
-/// After this many rounds of asking and of electing, only openraft's timeouts apply.
+/// Maximum numbers of polling and election rounds. After that, failover is left to openraft's timeouts.
 const ASK_ROUNDS_MAX: u32 = 10;
 const ELECT_ROUNDS_MAX: u32 = 8;
 const ASK_AGAIN_AFTER_MS: u64 = 40;
@@ -69,8 +69,8 @@ impl Suspicion {
         Suspicion { me, voters, stands, asked: 0, elected: 0 }
     }
 
-    /// `lost` has the voters that also lost the leader, each with its last log entry. `last` is this member's last entry, and
-    /// `draw` is a random number.
+    /// Chooses the next step. `lost` has the voters that also lost the leader, each with its last log entry. `last` is this member's last
+    /// entry, and `draw` is a random number.
     pub fn on_answers(
         &mut self,
         lost: &BTreeMap<MemberId, Option<WireId>>,
@@ -109,7 +109,7 @@ pub async fn watch<C: Types>(raft: Raft<C>, links: Arc<Links>, clocks: Receiver<
             event = connections.recv() => match event {
                 Ok(ConnectionEvent::Disconnected(peer)) => Some(peer),
                 Ok(ConnectionEvent::Connected(_)) => continue,
-                // If an event was missed, openraft's timeout still detects a lost leader.
+                // Ignore missed events: openraft's timeout still detects a lost leader.
                 Err(RecvError::Lagged(_)) => continue,
                 Err(RecvError::Closed) => return,
             },
@@ -123,7 +123,7 @@ pub async fn watch<C: Types>(raft: Raft<C>, links: Arc<Links>, clocks: Receiver<
         let Some(peer) = member(&metrics, leader).and_then(peer_of) else { continue };
         let is_leaving = has_no_vote(&metrics, leader);
         if is_leaving {
-            // The old leader leads until the entry that removes its vote is committed, which takes a moment.
+            // Wait briefly: the old leader keeps leading until the entry that removes its vote is committed.
             tokio::time::sleep(LEAVE_WITHIN).await;
         } else if disconnected != Some(peer) || can_be_reached(&links, peer).await {
             continue;
@@ -170,7 +170,7 @@ async fn suspect<C: Types>(raft: &Raft<C>, links: &Links, leader: MemberId, stan
         .filter(|voter| **voter != metrics.id && **voter != leader)
         .filter_map(|voter| Some((*voter, member(&metrics, *voter).and_then(peer_of)?)))
         .collect();
-    // The suspicion ends once there is a new leader.
+    // The failover ends once there is a new leader.
     let is_over = |now: &Metrics| {
         now.current_leader.is_some_and(|current| current != leader || now.vote.leader_id.term > term)
     };

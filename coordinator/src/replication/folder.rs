@@ -116,7 +116,7 @@ impl Folder {
     pub fn member(&self) -> Result<Option<MemberId>, Error> {
         let path = self.root.join("raft/member");
         let Some(text) = read_small(&path)? else {
-            // The number is written before the state is created, so the number's file was lost.
+            // A state without a member number means that the number's file was lost, because that file is written first.
             if self.root.join("state").join(POINTER).exists() {
                 return Err(Error::MemberUnknown { path });
             }
@@ -126,7 +126,7 @@ impl Folder {
             Some(Some((number, crc))) if crc == crc_of(number) => {
                 number.parse().map(Some).map_err(|_| Error::MemberUnknown { path })
             }
-            // The first builds wrote no checksum.
+            // Accept a number without a checksum, as the earliest builds wrote it.
             Some(None) => {
                 let line = text.trim_end_matches('\n');
                 let member = line.parse().map_err(|_| Error::MemberUnknown { path })?;
@@ -157,13 +157,13 @@ impl Folder {
     }
 }
 
-/// The folders of states, of which one is current.
+/// Manages the folders that hold the stored state, and tracks which folder is current.
 #[derive(Debug)]
 pub struct StateFolders {
     folder: PathBuf,
     disks: Arc<dyn Disks>,
     current: Option<String>,
-    /// Made by [`Home::fresh`], not yet adopted.
+    /// The folder that [`Home::fresh`] created and that is not current yet.
     fresh: Option<String>,
     /// The previous state folder, which this process may still have open.
     replaced: Option<String>,
@@ -174,7 +174,7 @@ impl StateFolders {
     /// Finds the current state folder and removes leftovers. Damaged folders stay for inspection.
     fn open(folder: &Path, disks: Arc<dyn Disks>) -> Result<StateFolders, Error> {
         create_folder(folder).map_err(io_error(folder))?;
-        // A foreign name could lead out of the folder. Without a valid name, the state is rebuilt.
+        // Accept only names of 16 hex digits, to prevent path traversal. Without a valid name, the state is rebuilt.
         let is_ours = |name: &String| name.len() == 16 && u64::from_str_radix(name, 16).is_ok();
         let current = read_small(&folder.join(POINTER))?.map(|text| text.trim().to_owned()).filter(is_ours);
         let mut next = 1;
@@ -234,7 +234,7 @@ impl StateFolders {
         Ok(())
     }
 
-    /// A state that another build can use is left alone.
+    /// Fails if `error` means that the state needs another build, so that the state is not treated as damaged.
     fn refuse_unsupported(&self, error: &Error) -> Result<(), Error> {
         match error.unsupported() {
             Some(why) => Err(Error::NewerFormat { path: self.folder.clone(), why: why.clone() }),
@@ -293,7 +293,7 @@ impl Home for StateFolders {
 
     fn discard(&mut self) {
         if let Some(name) = self.fresh.take() {
-            // Files that sled's threads still write there are removed at the next start.
+            // Ignore a failure: sled's threads may still be writing there, and the next start removes the leftovers.
             let _ = fs::remove_dir_all(self.folder.join(name));
         }
     }

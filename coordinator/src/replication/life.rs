@@ -45,7 +45,7 @@ fn raft_config(config: &Config) -> Result<openraft::Config, Error> {
         snapshot_policy: config.snapshot_entries.map_or(SnapshotPolicy::Never, SnapshotPolicy::LogsSinceLast),
         max_in_snapshot_log_to_keep: config.keep_entries,
         purge_batch_size: config.keep_entries.clamp(1, 1_000),
-        // Elections wait until the other members have confirmed that this disk is no older copy.
+        // Disable elections until the other members have confirmed that this disk is not an outdated copy.
         enable_elect: false,
         ..openraft::Config::default()
     };
@@ -120,7 +120,7 @@ pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Sta
 pub struct Parts<M, L> {
     pub member: MemberId,
     pub log: Arc<Log>,
-    /// openraft's view of the log.
+    /// The log, wrapped for openraft.
     pub log_store: L,
     pub state_machine: StateMachine<M>,
     pub clock: ClockCore,
@@ -262,13 +262,13 @@ async fn join<C: Types, M: Machine>(
         .await
         .map_err(|error| failed(&error))?;
     if is_only_voter {
-        // A sole voter need not wait for a timeout. A member that already leads ignores the call.
+        // A sole voter starts the election without waiting for a timeout. If it already leads, Raft ignores the call.
         raft.trigger().elect().await.map_err(|error| failed(&error))?;
     }
     Ok((raft, is_only_voter))
 }
 
-/// Flushes the store twice a second if anything was applied since, until the other end is dropped.
+/// Flushes the store twice a second if new entries were applied. Stops when the sender of `end` is dropped.
 fn flush_now_and_then(machine: &impl Machine, view: &View, end: &std_mpsc::Receiver<()>) {
     let mut flushed = None;
     let mut is_told = false;

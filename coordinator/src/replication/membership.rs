@@ -17,10 +17,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How long a step waits for a quorum. If the quorum is lost, the next leader repeats the step.
 const STEP_WITHIN: Duration = Duration::from_secs(10);
 
-/// The facts from which the next step follows.
+/// The inputs for choosing the next membership change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MembershipFacts {
-    /// The leader, which decides.
+    /// This member, which is the leader.
     pub me: MemberId,
     /// The coordinators that the cluster should have, without the leaving ones.
     pub desired: BTreeMap<MemberId, Member>,
@@ -70,8 +70,9 @@ pub fn next_step(look: &MembershipFacts) -> Option<Step> {
     for (id, member) in &look.desired {
         match look.members.get(id) {
             None => return Some(Step::AddLearner(*id, member.clone())),
-            // A number belongs to one peer for ever, and a member that lost its log gets a new number. A cluster that was founded
-            // without a network, or recovered, does not know its member's peer yet.
+            // Update a member only if its peer id is the same or still unknown: a member number never moves to another peer, and a member
+            // that lost its log gets a new number. The peer id is unknown after a recovery, or if the cluster was founded without a
+            // network.
             Some(known) if known != member && (known.peer == member.peer || known.peer.is_empty()) => {
                 return Some(Step::Update(*id, member.clone()));
             }
@@ -102,7 +103,7 @@ fn voters_wanted(look: &MembershipFacts) -> BTreeSet<MemberId> {
         .copied()
         .collect();
     if !able.iter().any(has_caught_up) {
-        // No coordinator is left to take over.
+        // Keep the current voters: no coordinator is left to take over.
         return look.voters.clone();
     }
     able.sort_by_key(|id| (*id != look.me, !look.voters.contains(id), !has_caught_up(id), *id));
@@ -110,7 +111,7 @@ fn voters_wanted(look: &MembershipFacts) -> BTreeSet<MemberId> {
     let mut going = look.voters.iter().filter(|id| !look.desired.contains_key(id)).peekable();
     let is_heard = going.peek().is_some() && going.all(|id| look.leaving.contains(id));
     if is_heard && !look.is_joint && count < odd(look.desired.len()).min(look.voters.len()) {
-        // A coordinator is joining. Dropping a voter before then would leave fewer copies of acknowledged writes.
+        // Keep the current voters while a coordinator joins. Dropping a voter now would leave fewer copies of acknowledged writes.
         return look.voters.clone();
     }
     able.into_iter().take(count).collect()
@@ -183,7 +184,7 @@ impl<F: Fn() -> Option<BTreeMap<MemberId, Member>> + Send + Sync + 'static> Rost
     }
 }
 
-/// Follows the roster while this member leads, until Raft ends.
+/// Keeps Raft's membership in sync with `roster` whenever this member leads, until Raft ends.
 pub async fn keep<C: Types>(raft: Raft<C>, mut leadership: watch::Receiver<Leadership>, roster: impl Roster) {
     loop {
         if leadership.wait_for(|leadership| leadership.is_ours).await.is_err() {
@@ -220,7 +221,7 @@ mod tests {
         ids.iter().map(|id| (*id, member(*id))).collect()
     }
 
-    /// Member 1 leads. The last entry is 1000, and every member that is not behind has it.
+    /// Builds a test case in which member 1 leads. The log ends at entry 1000, which all members have unless they are listed as behind.
     fn case(
         desired: &[MemberId],
         known: &[MemberId],

@@ -1,4 +1,4 @@
-//! Replication: makes commands durable, has them applied, and answers.
+//! Replication: makes commands durable on a quorum, applies them, and answers their callers.
 //!
 //! ```text
 //! Engine ──queue──► driver ──one entry at a time──► openraft ──► log_store ──► log (files, fdatasync)
@@ -67,21 +67,21 @@ use std::sync::Arc;
 
 const MIB: u64 = 1024 * 1024;
 
-/// How a coordinator keeps its state.
+/// The settings for a coordinator's log, snapshots and store.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The data folder; created if it is missing.
     pub folder: PathBuf,
     /// Entries between two snapshots. `None`: a snapshot is built when the log outgrows the last snapshot.
     pub snapshot_entries: Option<u64>,
-    /// Entries kept in the log although a snapshot has them.
+    /// The number of entries that stay in the log after a snapshot covers them.
     pub keep_entries: u64,
-    /// Bounds on the log's size on disk. Below the range, which starts at a few segments, the size causes no snapshot. Above the
-    /// range it always does, because the log's index takes memory.
+    /// Bounds on the log size that triggers a snapshot. A log below the lower bound (a few segments) never triggers a snapshot. A log above
+    /// the upper bound always does, because its index takes memory.
     pub log_bytes: RangeInclusive<u64>,
     /// Size at which a segment of the log is closed.
     pub segment_bytes: u64,
-    /// Memory for sled's pages.
+    /// The size of sled's page cache.
     pub store_cache_bytes: u64,
     /// Additional addresses to try for the other members, besides their announced addresses.
     pub elsewhere: Vec<Multiaddr>,
@@ -107,8 +107,8 @@ impl Config {
 pub enum Start {
     /// The first member of a new cluster; it gets the number 1.
     Found { me: Member },
-    /// An empty folder waits until the leader adds this number. The number must be new, because a member that lost its log may
-    /// have forgotten votes. A folder that was recovered since keeps its higher number.
+    /// Starts with an empty folder and waits until the leader adds `member`. The number must be new, because a member that lost its log may
+    /// have forgotten votes. A folder that was recovered after joining keeps its higher number.
     Join { member: MemberId },
     /// Requires an existing member's folder.
     Resume,
@@ -139,7 +139,7 @@ pub enum Error {
     MemberUnknown { path: PathBuf },
     #[error("a recovery of `{path}` was interrupted; finish it with `lote recover`")]
     Unfinished { path: PathBuf },
-    /// Continuing with an empty state would hide the loss.
+    /// No state can be recovered. This is an error, because continuing with an empty state would hide the loss.
     #[error(
         "nothing of the state in `{path}` is left: no snapshot and no stored state can be read, and the log does not \
          reach back to the beginning; bring a backup back with `lote restore`"
@@ -149,7 +149,7 @@ pub enum Error {
     NoCoordinator { path: PathBuf },
     #[error("`{path}` is there already; choose another folder")]
     Exists { path: PathBuf },
-    /// Includes a log that lost acknowledged writes: [`log::Error::BehindMark`] and similar errors.
+    /// An error from the log, including the loss of acknowledged writes (such as [`log::Error::BehindMark`]).
     #[error(transparent)]
     Log(#[from] log::Error),
     #[error(
@@ -196,15 +196,14 @@ fn load_error(path: &Path) -> impl FnOnce(LoadError) -> Error {
     }
 }
 
-/// Opens or creates the data folder of a cluster of one without a network. Returns once it leads and has applied
-/// everything in its log. The engine answers `NoQuorum` after [`Replica::shutdown`].
+/// Opens or creates the data folder of a single-member cluster without a network. Returns once the member leads and has applied everything
+/// in its log. The engine answers `NoQuorum` after [`Replica::shutdown`].
 pub async fn open(config: Config) -> Result<(Engine, Replica), Error> {
     open_member(config, Start::Found { me: Member::default() }, None).await
 }
 
-/// Opens or creates the data folder of a member. Returns once it runs, in whatever role; the only voter leads by then
-/// and has applied everything in its log. The network's allow-list is the caller's business; members' addresses are
-/// added here as Raft's membership names them.
+/// Opens or creates a member's data folder, and returns once the member runs. A sole voter also leads by then and has applied its whole
+/// log. The caller maintains the network's allow-list; the members' addresses are added automatically from Raft's membership.
 pub async fn open_member(
     config: Config,
     start: Start,

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// A sole voter needs no other votes, so this timeout only ends a start that hangs.
+/// How long the start waits for a sole voter to become leader. It needs no other votes, so the timeout only catches a hang.
 const LEAD_WITHIN: Duration = Duration::from_secs(30);
 
 /// A member's current role.
@@ -61,7 +61,7 @@ pub struct Status {
     pub stopped: Option<String>,
     /// The error of the last snapshot build, if it failed. Failed builds are retried.
     pub snapshot_trouble: Option<String>,
-    /// Why no entry can be written now: too little is free on the disk.
+    /// Set while the disk is too full to write log entries.
     pub disk_trouble: Option<FullDisk>,
 }
 
@@ -74,7 +74,7 @@ pub struct MemberStatus {
     pub matched: Option<u64>,
 }
 
-/// A running member. Dropping it asks it to stop; [`Replica::shutdown`] waits until it has.
+/// A handle to a running Raft member. Dropping the handle asks the member to stop; [`Replica::shutdown`] also waits for the stop.
 pub struct Replica<C: Types = TypeConfig> {
     pub(super) raft: Raft<C>,
     pub(super) view: Arc<View>,
@@ -101,8 +101,8 @@ pub(super) fn halt(view: &View, stop: &watch::Sender<bool>, why: String) {
 }
 
 impl Replica {
-    /// Starts a member on a folder; `queue` brings the engine's requests. Returns once it runs, and if it is the only
-    /// voter once it leads and has applied everything in its log. Without a network it stays alone.
+    /// Starts a member on a data folder; `queue` carries the engine's requests. Returns once the member runs. A sole voter also leads by
+    /// then and has applied its whole log. Without a network, the cluster has only this member.
     pub async fn start<M: Machine>(
         config: Config,
         start: Start,
@@ -134,7 +134,7 @@ impl<C: Types> Replica<C> {
         let leads = leadership.wait_for(|leadership| leadership.is_ours);
         let why = match tokio::time::timeout(LEAD_WITHIN, leads).await {
             Ok(Ok(_)) => return Ok(()),
-            // The driver has ended.
+            // The driver has ended, so report why the member stopped.
             Ok(Err(_)) => self.stopped().await,
             Err(_) => format!("the only voter did not lead within {} s", LEAD_WITHIN.as_secs()),
         };
@@ -144,7 +144,7 @@ impl<C: Types> Replica<C> {
     /// Stops proposing, finishes the batch in flight, flushes, and unlocks the folder.
     pub async fn shutdown(&self) {
         let _ = self.stop.send(true);
-        // An error means that the thread has ended.
+        // Ignore an error: it also means that the thread has ended.
         let _ = self.ended.clone().wait_for(|ended| *ended).await;
     }
 
@@ -153,8 +153,8 @@ impl<C: Types> Replica<C> {
         halt(&self.view, &self.stop, why);
     }
 
-    /// Ends when this member stops by itself: the disk failed, an entry could not be applied, or it had to
-    /// [halt](Replica::halt). It serves nothing any more, and the process should end.
+    /// Waits until this member stops by itself, and returns the reason: a disk failure, an entry that could not be applied, or a
+    /// [halt](Replica::halt). The member then serves no requests, and the process should exit.
     pub async fn stopped(&self) -> String {
         let mut ended = self.ended.clone();
         let _ = ended.wait_for(|ended| *ended).await;
@@ -223,7 +223,7 @@ impl<C: Types> Replica<C> {
         membership.nodes().map(status).collect()
     }
 
-    /// This member's number, if it is the only voter of its folder.
+    /// This member's number, if it is the only voter.
     pub fn only_voter(&self) -> Option<MemberId> {
         let metrics = self.raft.metrics().borrow().clone();
         metrics.membership_config.membership().voter_ids().eq([metrics.id]).then_some(metrics.id)

@@ -1,5 +1,5 @@
-//! The clock rule: a member whose wall clock is more than five seconds off the median of the voters may not lead, for
-//! cluster time would follow it. [`watch`] asks the others and acts; everything here is pure.
+//! Handles clock skew. A member whose wall clock is more than five seconds off the voters' median may not lead, because cluster time would
+//! follow that clock. This module is pure; [`watch`] does the I/O.
 //!
 //! [`judge`] compares clocks, each known to within half a round trip, and never blames a clock for that uncertainty. With an even
 //! number of clocks, every value between the middle two counts as the median. So neither of two differing clocks is wrong, and
@@ -27,7 +27,7 @@ const BACK_MS: u64 = 4_000;
 const FIRST_ANSWERS_MS: u64 = 3_000;
 /// After this long without a leader, even a member with a wrong clock stands for election.
 const LEADERLESS_MS: u64 = 6_000;
-/// How long a leader stays silent for another one to be elected.
+/// How long a leader stops sending heartbeats so that another member is elected.
 const HAND_OVER_MS: u64 = 10_000;
 /// After a failed handover, the leader waits this long before the next.
 const REST_MS: u64 = 60_000;
@@ -95,12 +95,12 @@ pub struct ClockFacts {
     pub now_ms: u64,
     /// The distance of this member's clock from the median, if other clocks are known.
     pub off_ms: Option<i64>,
-    /// No other member votes.
+    /// Whether this member is the only voter.
     pub is_alone: bool,
     pub leads: bool,
-    /// Another member leads, as far as this one knows.
+    /// Whether another member is known to lead.
     pub follows: bool,
-    /// For a leader: a voter whose clock is right has all of the log, or nearly.
+    /// For a leader: whether a voter with a correct clock has (nearly) caught up with the log.
     pub has_successor: bool,
 }
 

@@ -1,5 +1,4 @@
-//! Replication as a whole: openraft's own storage suite, restarts, kills, damage, snapshots, group commit, members
-//! over libp2p.
+//! Integration tests of replication: openraft's storage suite, restarts, kills, damage, snapshots, group commit, and members over libp2p.
 
 mod cluster;
 mod damage;

@@ -1,6 +1,6 @@
 //! The types that configure openraft, and their encoding.
 //!
-//! The bytes are ours, not a derived encoding of openraft's types: log and snapshots outlive its versions.
+//! Lote defines its own encoding, because logs and snapshots must stay readable across openraft upgrades.
 
 use super::apply::snapshot::SnapshotFile;
 use super::folder::log::{self, EntryId};
@@ -13,10 +13,10 @@ use openraft::{EntryPayload, LogId, Membership, RaftTypeConfig, StoredMembership
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Number of a coordinator; a member that lost its log comes back under a new one.
+/// A coordinator's Raft id. A member that lost its log rejoins with a new id.
 pub type MemberId = u64;
 
-/// A member as the other members know it.
+/// A Raft member's network identity and addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The libp2p peer id; empty while there is one coordinator without a network.
@@ -26,7 +26,7 @@ pub struct Member {
 }
 
 openraft::declare_raft_types!(
-    /// openraft with our types on tokio.
+    /// The production configuration of openraft: Lote's types and the tokio runtime.
     pub TypeConfig:
         D = Payload,
         R = Replies,
@@ -38,7 +38,7 @@ openraft::declare_raft_types!(
         AsyncRuntime = openraft::TokioRuntime,
 );
 
-/// Any openraft configuration with our types: the simulator brings another runtime.
+/// An openraft configuration with Lote's types and any runtime, so that the simulator can use its own runtime.
 pub trait Types:
     RaftTypeConfig<
         D = Payload,
@@ -65,7 +65,7 @@ impl<C> Types for C where
 {
 }
 
-/// The replies to an entry's commands, in their order; none for entries without commands.
+/// The replies to an entry's commands, in their order; empty for entries without commands.
 pub type Replies = Vec<Reply>;
 
 /// Why an entry's bytes cannot be understood.

@@ -31,7 +31,7 @@ const ASK_LATER: Duration = Duration::from_secs(5);
 /// A log's last durable entry, and the vote at that time. Entries may be truncated under a later vote, but never under the same vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Standing {
-    /// Term and member voted for.
+    /// The vote: its term, and the member voted for.
     vote: (u64, MemberId),
     last: Option<EntryId>,
 }
@@ -41,18 +41,18 @@ impl Standing {
         Standing { vote, last }
     }
 
-    /// Reads the standing from a log's state.
+    /// Reads the vote and the last entry from a log's state.
     pub fn of(state: &log::State) -> Standing {
         Standing { vote: state.vote.map_or((0, 0), |vote| (vote.term, vote.node)), last: state.last }
     }
 
-    /// Builds the report that a leader sends unasked.
+    /// Builds the message with which a leader tells a member how much of the log that member has acknowledged.
     pub fn told(&self) -> RaftQuestion {
         let vote = WireVote { term: self.vote.0, member: self.vote.1, committed: true };
         RaftQuestion::Confirmed { vote, last: self.last.map(WireId::from) }
     }
 
-    /// Builds the answer to a member that asks for its standing.
+    /// Builds the answer to a member that asks how much of the log it has acknowledged.
     pub fn answer(known: Option<Standing>) -> RaftAnswer {
         RaftAnswer::Remembered(known.map(|known| {
             let vote = WireVote { term: known.vote.0, member: known.vote.1, committed: true };
@@ -64,7 +64,7 @@ impl Standing {
         known.map(|(vote, last)| Standing { vote: (vote.term, vote.member), last: last.map(EntryId::from) })
     }
 
-    /// Whether this disk is behind the standing that another member remembers, and so is an older copy.
+    /// Whether this disk is behind the position `known` that another member remembers, and so is an outdated copy.
     fn is_older_than(&self, known: &Standing) -> bool {
         self.vote <= known.vote && self.last < known.last
     }
@@ -85,34 +85,34 @@ impl Memory {
         self.0.lock().get(&member).copied()
     }
 
-    /// Whether this member confirmed that entry to the leader with this vote.
+    /// Whether `member` acknowledged `entry` to the leader that had `vote`.
     pub fn has_confirmed(&self, member: MemberId, vote: (u64, MemberId), entry: Option<EntryId>) -> bool {
         self.of(member).is_some_and(|known| known.vote == vote && entry <= known.last)
     }
 }
 
-/// The decision that follows from the answers so far.
+/// The result of the check for an outdated disk, given the answers so far.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     /// These members have not answered yet.
     Ask(Vec<MemberId>),
-    /// All members have answered, and no member remembers more than this disk holds.
+    /// All members have answered, and this disk holds everything that this member acknowledged to them.
     Done,
-    /// The named member remembers more than this disk holds.
+    /// This disk is an outdated copy: it lacks data that this member acknowledged to the named member.
     Older(MemberId),
 }
 
-/// Tracks the answers to the check that a member makes at each start.
+/// Tracks the other members' answers during the startup check for an outdated disk.
 #[derive(Debug)]
 struct Inquiry {
-    /// The standing of this member's disk at the start.
+    /// The vote and the last entry on this member's disk at startup.
     own: Standing,
     others: BTreeSet<MemberId>,
 }
 
 impl Inquiry {
-    /// `now` is the disk's standing after the answers arrived. A late answer also covers entries that this member has confirmed
-    /// since its start.
+    /// Records the answers and chooses the next step. `now` is the disk's current vote and last entry. It is needed because a late answer
+    /// also covers entries that this member has acknowledged since its start.
     fn next(&mut self, answers: &[(MemberId, Option<Standing>)], now: Standing) -> Next {
         for (member, known) in answers {
             let is_older = |known: &Standing| self.own.is_older_than(known) && now.is_older_than(known);
@@ -125,7 +125,7 @@ impl Inquiry {
     }
 }
 
-/// A leader's number, and the standing that it remembers for this member.
+/// A leader's id, and the log position that this member has acknowledged to that leader.
 pub type LeaderTestimony = (MemberId, Standing);
 
 /// Asks the others until each has answered, and listens to leaders' reports until Raft ends. Calls `join` once this member may
@@ -168,7 +168,7 @@ async fn inquire<C: Types>(
     let voters: BTreeSet<MemberId> = membership.voter_ids().filter(|id| *id != metrics.id).collect();
     let members: BTreeMap<MemberId, Member> =
         membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
-    // Without a network, no member answers or asks for a vote.
+    // Without a network, skip the check: no other member can answer or request a vote.
     let others = if links.is_some() { voters } else { BTreeSet::new() };
     let mut inquiry = Inquiry { own: Standing::of(&log.state()), others };
     let patient_until = Instant::now() + GRACE;

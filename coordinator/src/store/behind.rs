@@ -20,14 +20,14 @@ use std::time::Duration;
 
 /// With this many rows pending, writers wait until earlier rows are written. That is about 40 ms of sled's work.
 const ROWS_MAX: usize = 4_000;
-/// A smaller batch waits briefly for more rows: the row of a short task is then written once, and the disk syncs the log instead.
+/// A batch with fewer rows waits briefly for more. A short task's row is then written only once, which leaves the disk free for log syncs.
 const ROWS_SOON: usize = 1_000;
 const MOMENT: Duration = Duration::from_millis(100);
 /// The pause before a write to a full disk is retried.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 /// Maximum number of rows that wait in memory while the disk is full.
 const FULL_ROWS_MAX: usize = 100_000;
-/// Rows that a scan takes out of the maps at once.
+/// The number of unwritten rows that a scan copies at a time.
 const SLICE_ROWS: usize = 1_024;
 
 pub(super) type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -258,7 +258,8 @@ impl Store for BehindStore {
 
     fn flush(&self) -> Result<(), Error> {
         let mut state = self.shared.state.lock();
-        // Two rounds of the thread cover all earlier rows. The limit keeps concurrent writers from delaying the flush for ever.
+        // Wait for at most two background writes, which cover all earlier rows. Without the limit, concurrent writers could delay the flush
+        // for ever.
         for _ in 0..2 {
             if state.is_writing() && !(state.filling.is_empty() && state.writing.is_empty()) {
                 state.hurries = true;

@@ -26,7 +26,7 @@ pub struct SliceMax {
     pub bytes: usize,
 }
 
-/// The point-in-time view. One thread writes the store and reads slices, so neither happens in the middle of the other.
+/// The point-in-time view. The same thread writes the store and reads slices, so the two never overlap.
 #[derive(Debug)]
 pub struct Frozen {
     store: Arc<dyn Store>,
@@ -64,7 +64,7 @@ impl Frozen {
         Ok(())
     }
 
-    /// The next rows in key order, perhaps none; `None` after the last slice. After an error the view is of no use.
+    /// Returns the next slice of rows in key order, which may be empty; `None` after the last slice. After an error the view is unusable.
     pub fn next_slice(&mut self, max: SliceMax) -> Result<Option<Vec<Row>>, Error> {
         if self.is_broken {
             return Err(Error::Io("an earlier row or slice could not be read".to_owned()));

@@ -5,7 +5,7 @@ use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Rows in a map; gone with the process.
+/// A store that keeps its rows in a map and does not persist them.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
     rows: RwLock<BTreeMap<Vec<u8>, Vec<u8>>>,
@@ -28,7 +28,7 @@ impl Store for MemoryStore {
         end: Option<&[u8]>,
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        // `BTreeMap::range` panics on a reversed range; here it is simply empty.
+        // Treat a reversed range as empty, because `BTreeMap::range` would panic.
         if end.is_some_and(|end| end <= start) {
             return Ok(());
         }

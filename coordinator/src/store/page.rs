@@ -1,4 +1,4 @@
-//! Pages: neighbouring rows that sled stores as one value, under the key of the first.
+//! Pages: neighbouring rows that sled stores as one value, under the key of the first row.
 //!
 //! sled's time and memory grow with the number of its values, and a task that ran has three or four small rows. In a page,
 //! each row is stored as its difference from the one before.
@@ -14,9 +14,9 @@ use crate::state::keys::HEAD_BYTES;
 use crate::state::packing::{Text, put_text, take_text};
 
 pub const CRC_SIZE: usize = 4;
-/// Bytes of keys and values in a page of several rows. A read unpacks half of a page on average, and a write all of it.
+/// Maximum bytes of keys and values in a page of several rows. A read unpacks half of a page on average, and a write the whole page.
 const PAGE_BYTES_MAX: usize = 8 * 1024;
-/// Smaller rows count as this size, which limits the rows of a page.
+/// Smaller rows count as this size, to limit the number of rows per page.
 const ROW_BYTES_MIN: usize = 64;
 
 /// A stored page whose checksum is right.
@@ -32,7 +32,7 @@ pub struct Page<'a> {
 pub struct Malformed;
 
 impl<'a> Page<'a> {
-    /// `sled_key` is one byte followed by the key of the first row. `None` if the checksum is wrong.
+    /// Verifies a stored page; `None` if its checksum is wrong. `sled_key` is one byte followed by the key of the first row.
     pub fn open(sled_key: &'a [u8], stored: &'a [u8]) -> Option<Page<'a>> {
         let (crc, body) = stored.split_first_chunk::<CRC_SIZE>()?;
         let (crc, expected) = (u32::from_le_bytes(*crc), checksum(sled_key, body));
@@ -62,7 +62,7 @@ fn checksum(sled_key: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(sled_key), body)
 }
 
-/// The checksum and the stored form of rows that [`cut`] has put on one page.
+/// Encodes the rows that [`cut`] has put on one page. Returns the checksum and the bytes to store.
 pub fn encode(sled_key: &[u8], rows: &[Row]) -> (u32, Vec<u8>) {
     let mut stored = vec![0; CRC_SIZE];
     if let [(_, value)] = rows {
@@ -86,7 +86,7 @@ pub fn cut(rows: &[Row]) -> impl Iterator<Item = &[Row]> {
     rows.chunk_by(|(one, _), (next, _)| one.get(..HEAD_BYTES) == next.get(..HEAD_BYTES)).flat_map(cut_evenly)
 }
 
-/// Pages of equal size all have room for more rows. A full page next to a tiny one would split again with the next row.
+/// Splits rows into pages of equal size, so that each page has room to grow. A full page would split again at the next insert.
 fn cut_evenly(mut rows: &[Row]) -> impl Iterator<Item = &[Row]> {
     let size = |(key, value): &Row| (key.len() + value.len()).max(ROW_BYTES_MIN);
     let total: usize = rows.iter().map(size).sum();
@@ -104,7 +104,7 @@ fn cut_evenly(mut rows: &[Row]) -> impl Iterator<Item = &[Row]> {
     })
 }
 
-/// The rows of a page after these changes; both are in the order of their keys.
+/// Applies `changes`, which must be sorted by key, to a page. Returns the resulting rows in key order.
 pub fn merge(page: Option<&Page>, changes: &[(&[u8], Option<&[u8]>)]) -> Result<Vec<Row>, Malformed> {
     let put = |(key, value): &(&[u8], Option<&[u8]>)| value.map(|value| (key.to_vec(), value.to_vec()));
     let (mut rows, mut changes) = (Vec::new(), changes.iter().peekable());

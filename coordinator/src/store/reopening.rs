@@ -22,7 +22,7 @@ pub type HasRoom = Box<dyn Fn() -> bool + Send + Sync>;
 struct UnflushedRows {
     /// Rows written since the last flush began.
     written: Rows,
-    /// Earlier rows, kept while that flush runs.
+    /// The rows that the running flush covers. They are kept until the flush succeeds.
     flushing: Rows,
     /// Whether the store must be reopened before it accepts writes.
     is_broken: bool,
@@ -61,7 +61,7 @@ impl ReopeningStore {
         Ok(ReopeningStore { open, has_room, flush: Mutex::default(), kept: Mutex::default(), inner })
     }
 
-    /// A scan's callback may read other rows, so a waiting writer must not block readers.
+    /// Calls `call` with the inner store. A waiting writer must not block this read lock, because a scan's callback may read other rows.
     fn with<T>(&self, call: impl FnOnce(&dyn Store) -> Result<T, Error>) -> Result<T, Error> {
         match &*self.inner.read_recursive() {
             Some(store) => call(&**store),
@@ -136,7 +136,7 @@ impl Store for ReopeningStore {
             Ok(()) => kept.flushing.clear(),
             Err(error) => {
                 kept.take_back();
-                // A concurrent writer may have reopened the store already.
+                // After a full disk, mark the store as broken, unless a concurrent writer has already reopened it.
                 kept.is_broken |= matches!(error, Error::Full(_)) && kept.reopened == reopened;
             }
         }

@@ -2,7 +2,7 @@
 
 use super::{Error, Store};
 
-/// Rows read by one scan.
+/// Maximum number of rows read by one scan.
 const SLICE_ROWS: usize = 1_024;
 /// A slice ends early once it holds this many bytes.
 const SLICE_BYTES: usize = 1024 * 1024;

@@ -24,16 +24,16 @@ use std::time::Duration;
 
 const TOTALS_KEY: &[u8] = &[0];
 const PAGE_PREFIX: u8 = 1;
-/// Pages that a scan takes from sled at once.
+/// The number of pages that a scan reads from sled at a time.
 const SCAN_PAGES: usize = 16;
-/// Version, page count, checksum sum, and a CRC-32C of these.
+/// The size of the totals record: version, page count, sum of checksums, and a CRC-32C of these fields.
 const TOTALS_SIZE: usize = 1 + 8 + 8 + CRC_SIZE;
 const TOTALS_VERSION: u8 = 1;
-/// A reader of many pages makes one more access to sled each time it has read this many bytes; see [`SledStore::let_evict`].
+/// A long scan makes one extra access to sled per this many bytes, to trigger cache eviction; see [`SledStore::let_evict`].
 const BYTES_PER_ACCESS: usize = 2_048;
 
-/// How often, and how far apart, a folder whose lock is still held is tried again. sled's own background threads keep
-/// a folder that was just closed locked until their last work is done.
+/// The number of attempts to open a locked folder, and the pause between them. sled's background threads keep a closed folder locked until
+/// they finish.
 const LOCK_TRIES: u32 = 150;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
@@ -82,7 +82,7 @@ impl Totals {
 /// One sled folder, opened by one process.
 pub struct SledStore {
     db: ::sled::Db,
-    /// This lock also serializes writers.
+    /// The current page count and sum of checksums. The lock also serializes writers.
     totals: Mutex<Totals>,
     /// A batch moves rows between pages, so page lookups wait while a batch is applied.
     applying: RwLock<()>,
@@ -106,7 +106,7 @@ impl Stored {
             .ok_or_else(|| self.damaged("fails its checksum"))
     }
 
-    /// As [`Page::walk`].
+    /// Calls `each` for the page's rows, like [`Page::walk`].
     fn walk(&self, each: impl FnMut(&[u8], &[u8]) -> bool) -> Result<bool, Error> {
         self.open()?.walk(each).map_err(|Malformed| self.damaged("is malformed"))
     }
@@ -160,8 +160,8 @@ impl SledStore {
         Ok(found)
     }
 
-    /// Keeps sled's cache near its size while many pages are read in a row. sled evicts only once a part of its cache has had 64 accesses,
-    /// and it has 256 parts. A walk makes about one access for each of its nodes, which leaves hundreds of megabytes in memory.
+    /// Triggers eviction, so that sled's cache stays near its limit during a long scan. sled evicts from each of its 256 cache shards only
+    /// after 64 accesses. A scan makes about one access per tree node, which would leave hundreds of megabytes in memory.
     fn let_evict(&self, stored: &Stored) -> Result<(), Error> {
         for _ in 0..stored.bytes.len().div_ceil(BYTES_PER_ACCESS) {
             guard(|| self.db.contains_key(&stored.key))?;
@@ -175,7 +175,7 @@ impl SledStore {
         Ok(found.map(Stored::of).filter(|stored| stored.key != TOTALS_KEY))
     }
 
-    /// The first pages that begin after this row.
+    /// Returns up to `most` pages that begin after `key`.
     fn pages_after(&self, key: &[u8], most: usize) -> Result<Vec<Stored>, Error> {
         let later = (Bound::Excluded(sled_key(key)), Bound::Unbounded);
         guard(|| self.db.range(later).take(most).map(|found| found.map(Stored::of)).collect())
@@ -288,7 +288,7 @@ pub(super) fn open_unlocked(config: &::sled::Config) -> Result<::sled::Db, ::sle
     config.open()
 }
 
-/// sled wraps the system's error into a text.
+/// Whether the error means that the folder is locked. Checks the message, because sled reports the OS error only as text.
 fn is_locked(error: &std::io::Error) -> bool {
     error.to_string().starts_with("could not acquire lock")
 }

@@ -330,7 +330,7 @@ fn readers_never_see_half_a_batch_of_one_key_and_do_not_disturb_the_writer() {
                     };
                     let mut before = 0;
                     while !stop.load(Ordering::Relaxed) {
-                        // `b` is written together with `a`, so read afterwards it is never older.
+                        // `a` and `b` are written atomically, so `b`, which is read second, can never be older than `a`.
                         let a = read(b"a");
                         let b = read(b"b");
                         assert!(b >= a && a >= before, "a {a} b {b} before {before}");
@@ -379,7 +379,7 @@ fn a_folder_closed_a_moment_ago_is_waited_for() {
     });
 }
 
-/// Fills a folder and returns its files with content worth damaging.
+/// Fills a store, and returns the data files that a test can corrupt.
 fn filled(path: &std::path::Path) -> Vec<std::path::PathBuf> {
     let store = SledStore::open(path, CACHE_BYTES).unwrap();
     for n in 0..200_u32 {
@@ -479,7 +479,7 @@ fn numbered(table: u8, number: u64) -> Vec<u8> {
     [&[0, 0, 0, 1, table], &number.to_be_bytes()[..]].concat()
 }
 
-/// A folder as the releases up to 430dd06 wrote it: each row a value of its own.
+/// Writes a store in the format of releases up to 430dd06: one sled value per row.
 fn write_as_released(path: &std::path::Path, rows: &[Row]) {
     let raw = sled::open_unlocked(&::sled::Config::new().path(path)).unwrap();
     let mut sum = 0;
@@ -565,7 +565,7 @@ fn a_scan_misses_no_row_that_moves_to_another_page() {
     let mut visit = |key: &[u8], value: &[u8]| {
         if value[0] == 1 {
             staying.push(key.to_vec());
-            // Pages split, and begin with other rows.
+            // Insert and delete rows during the scan, so that pages split and their first keys change.
             match staying.len() % 1_000 {
                 100 => store.write(&every(0, Some(vec![2; 80]))).unwrap(),
                 900 => store.write(&every(0, None)).unwrap(),

@@ -117,12 +117,12 @@ struct World {
     now: u64,
     coordinators: Vec<Coordinator>,
     uploads: Vec<Upload>,
-    /// Proposals that were sent, and until when they may come into the log.
+    /// Proposals in flight, each with the latest time at which it can reach the log.
     on_their_way: Vec<(u64, BlobAction)>,
     log: Vec<BlobAction>,
-    /// The state after all of the log.
+    /// The state with every log entry applied.
     truth: Blobs,
-    /// The chunks that each list names.
+    /// The contents of each chunk list, by the list's id.
     lists: BTreeMap<ChunkId, Vec<ChunkId>>,
     /// Whether disks are lost now and then.
     loses_disks: bool,
@@ -468,7 +468,7 @@ impl World {
         coordinator.collector = Collector::new(grace);
         coordinator.collecting = None;
         coordinator.repairing = None;
-        // A coordinator that exchanges a second copy with the crashed one notices the crash.
+        // Abort the crashed coordinator's uploads, and uploads that still need it for their second copy.
         let sent = |upload: &Upload| matches!(upload.stage, Stage::Third(_) | Stage::Propose);
         self.uploads.retain(|upload| upload.at != at && (upload.second != at || sent(upload)));
     }
@@ -534,7 +534,7 @@ impl World {
         }
         self.now += self.rng.random_range(0..2_000);
         let now = self.now;
-        // An overdue proposal is lost; its sender got an error long ago.
+        // Drop overdue proposals: their senders got an error long ago.
         self.on_their_way.retain(|(until, _)| *until >= now);
     }
 

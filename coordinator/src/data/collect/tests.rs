@@ -14,7 +14,7 @@ fn chunk(n: u8, written_ms: u64) -> ScannedChunk {
     ScannedChunk { id: ChunkId([n; 32]), written_ms, bytes: 10, referenced: false }
 }
 
-/// One pass over all folders, marked a second after it began.
+/// Runs one collection pass over all folders. Its mark phase ends one second after `now`.
 fn pass(collector: &mut Collector, now: u64, hold: Option<u64>, found: &[ScannedChunk]) -> Vec<u8> {
     paced(collector, Pace::Usual, now, hold, found)
 }
@@ -72,7 +72,7 @@ fn whatever_an_open_hold_may_have_met_stays() {
 fn where_room_is_wanted_soon_it_takes_half_a_minute() {
     let mut collector = Collector::new(100 * GRACE);
     let mut pass = |now, hold, found: &[ScannedChunk]| paced(&mut collector, Pace::Soon, now, hold, found);
-    // Written a moment ago, and deleted at once.
+    // The second chunk was written a moment ago, and its blob was deleted immediately.
     let found = [chunk(1, at(0).wall_ms), chunk(2, at(3_500).wall_ms)];
     assert!(pass(5_000, Some(2_000), &found).is_empty());
     assert!(pass(SOON_MS, None, &found).is_empty());
@@ -83,7 +83,7 @@ fn where_room_is_wanted_soon_it_takes_half_a_minute() {
     );
     assert!(pass(SOON_MS + 7_000, None, &found[1..]).is_empty());
     assert_eq!(pass(2 * SOON_MS + 8_000, None, &found[1..]), [2]);
-    // The collector already knows the chunks that wait for the end of the grace period.
+    // The time that a chunk has waited at the usual pace also counts for `Pace::Soon`.
     let old = [chunk(3, 0)];
     let mut collector = Collector::new(GRACE);
     assert!(paced(&mut collector, Pace::Usual, 0, None, &old).is_empty());

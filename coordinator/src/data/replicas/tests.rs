@@ -18,7 +18,7 @@ fn bytes(length: usize, seed: u8) -> Vec<u8> {
     out
 }
 
-/// Coordinators that know each other; each serves the others.
+/// Starts `count` coordinators that serve chunks to each other.
 async fn places(count: usize) -> Vec<TestCoordinator> {
     let mut networks = Vec::new();
     for _ in 0..count {

@@ -5,11 +5,11 @@ use lote_shared::network::{Incoming, Network, OpenError, PeerId, Protocol, Strea
 use lote_shared::protocol::storage::{HOLDS_MAX, Request, Response};
 use std::time::Duration;
 
-/// How long either side may stay silent. The limit allows for a busy disk.
+/// Idle timeout for both sides of a stream. The limit allows for a busy disk.
 const IDLE: Duration = Duration::from_secs(20);
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
 
-/// A conversation with another coordinator.
+/// An open request stream to another coordinator.
 pub struct PeerConversation {
     stream: Stream,
 }
@@ -20,7 +20,7 @@ impl std::fmt::Debug for PeerConversation {
     }
 }
 
-/// Why there is no answer.
+/// Why a request to another coordinator failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]

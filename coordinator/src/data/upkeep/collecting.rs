@@ -1,8 +1,7 @@
 //! Garbage collection of this coordinator's chunks: single periodic passes, or several in a row when space is needed soon.
 //!
-//! The folder is worked through in slices of as many sub-folders as hold [`SLICE_MAX`] chunks: a slice is listed, then
-//! marked by a walk over everything that the state refers to. So memory does not grow with the store, while the lists of
-//! all files are read once for each slice.
+//! A pass processes the store in slices: groups of sub-folders with up to [`SLICE_MAX`] chunks. It lists a slice's chunks, then marks the
+//! chunks that the state refers to. This bounds memory use, at the cost of reading every file's chunk list once per slice.
 
 use super::super::collect::{Collector, MARGIN_MS, Pace, Removal, ScannedChunk, Slice};
 use super::super::references;
@@ -16,7 +15,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Maximum number of chunks in a slice, at about 48 bytes each. A sub-folder with more chunks is only partly scanned.
 const SLICE_MAX: usize = 512 * 1024;
-/// Removals between two pauses.
+/// The number of chunks removed between two pauses.
 const BREATH: usize = 64;
 const PAUSE: Duration = Duration::from_millis(5);
 /// The minimum pause between two passes when space is needed soon.
@@ -42,7 +41,7 @@ struct Held {
     oldest_ms: Option<u64>,
     /// The number of coordinators that did not answer.
     silent: usize,
-    /// The clock has jumped, and the times of files mean nothing for a grace period.
+    /// Whether the wall clock has jumped. File timestamps are then unreliable for one grace period.
     has_jumped: bool,
 }
 
@@ -51,8 +50,8 @@ pub(super) fn rest(busy: Duration) -> Duration {
     REST.max(busy)
 }
 
-/// Runs one pass. With [`Pace::Soon`], runs passes until the unreferenced chunks of the first are gone. `busy` receives the time
-/// that the passes took.
+/// Runs one pass. With [`Pace::Soon`], runs passes until the unreferenced chunks that the first pass found are gone. `busy` receives the
+/// time that the passes took.
 pub(super) async fn collect(
     upkeep: &Upkeep,
     collector: &mut Collector,
@@ -155,7 +154,7 @@ async fn pass(upkeep: &Upkeep, collector: &mut Collector, pace: Pace) -> Result<
         }
         let work = upkeep.clone();
         let (folders, mut found) = blocking(move || list(&work, first)).await?;
-        // The marking must see every write that was acknowledged so far.
+        // Bring the local state up to date, because the mark phase must see every acknowledged write.
         let backend = &upkeep.inner.storage.backend;
         let applied = match pace {
             Pace::Usual => backend.linearize().await,

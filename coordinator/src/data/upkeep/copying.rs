@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The number of fetching threads, each with one chunk in memory. This leaves as many requests for clients that read missing
+/// The number of fetching threads, each with one chunk in memory. An equal number of request slots stays free for clients that read missing
 /// chunks ([`super::super::replicas`]).
 const TOGETHER: usize = 4;
 /// The number of copies that a thread syncs together.

@@ -38,7 +38,7 @@ const WAITED_FOR: Duration = Duration::from_secs(1);
 
 /// How long a request to defer collection lasts.
 const DEFERRED: Duration = Duration::from_secs(600);
-/// How often such a request is passed on to the other coordinators.
+/// How often a request to defer garbage collection is forwarded to the other coordinators.
 const TELL_EVERY: Duration = Duration::from_secs(60);
 
 /// A reading of the wall clock and the monotonic clock, in ms.
@@ -55,7 +55,6 @@ impl Clock {
     }
 }
 
-/// Upkeep settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
     /// How long a chunk must be unreferenced before it is removed.
@@ -90,7 +89,7 @@ impl Settings {
     }
 }
 
-/// The upkeep of one coordinator; clone freely.
+/// Runs one coordinator's garbage collection, repair and verification of chunks. Cheap to clone.
 #[derive(Clone)]
 pub struct Upkeep {
     inner: Arc<Inner>,
@@ -127,7 +126,8 @@ impl std::fmt::Debug for Upkeep {
 }
 
 impl Upkeep {
-    /// Repair reports leaving coordinators to `farewells`, and the copies of files to `known`.
+    /// Creates the upkeep. Repair records in `farewells` which leaving coordinators are still needed, and in `known` whether all files have
+    /// enough copies.
     pub fn new(
         storage: Storage,
         network: Network,
@@ -155,7 +155,7 @@ impl Upkeep {
         Upkeep { inner: Arc::new(inner) }
     }
 
-    /// Starts the passes, which run until [`Upkeep::stop`]. Must be called on the runtime that carries the network.
+    /// Starts the passes, which run until [`Upkeep::stop`]. Must be called on the runtime that runs the network.
     pub fn start(&self) {
         tokio::spawn(self.clone().collect());
         tokio::spawn(self.clone().repair());
@@ -242,7 +242,7 @@ impl Upkeep {
             let mut busy = Duration::ZERO;
             let work = collecting::collect(&self, &mut collector, pace, &mut busy);
             self.pass(|status| &mut status.collection, work).await;
-            // The rest keeps repeated uploads to a full disk from causing endless passes that free nothing.
+            // Pause after an urgent pass. Otherwise repeated uploads to a full disk would cause endless passes that free nothing.
             rest = if pace == Pace::Soon { collecting::rest(busy) } else { Duration::ZERO };
             // Collect soon after a backup has stopped deferring collection.
             let after_backup = self.deferred().map(|left| left + Duration::from_secs(1));

@@ -33,10 +33,10 @@ pub(super) async fn pass(
     copying: &mut Duration,
 ) -> Result<(), String> {
     if others.own_leaves {
-        // A copy on a leaving coordinator would not count, so the other coordinators do the repair.
+        // Skip repair: this coordinator is leaving, so copies made here would not count.
         return Ok(());
     }
-    // A stale state would refer to chunks that were collected long ago.
+    // Bring the local state up to date first: a stale state would refer to chunks that were collected long ago.
     upkeep.inner.storage.backend.linearize().await.map_err(behind)?;
     let (work, mut silent, runtime) = (upkeep.clone(), std::mem::take(silence), Handle::current());
     let task = tokio::task::spawn_blocking(move || {
@@ -74,7 +74,7 @@ struct Pass<'a> {
     batch: Vec<(ChunkId, u8)>,
     /// Chunks that no coordinator has, but whose files may have been deleted.
     suspects: BTreeSet<ChunkId>,
-    /// Whether a chunk that no coordinator has counts as lost instead of suspect.
+    /// Whether to report a chunk that no coordinator has as lost, instead of adding it to `suspects` for a second check.
     believes: bool,
     /// The first chunk that is lost.
     lost: Option<ChunkId>,
@@ -257,7 +257,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Whether any coordinator holds one of these lists, or is silent.
+    /// Whether any of these chunk lists may still exist: a coordinator holds the list, or did not answer.
     fn may_be_somewhere(&mut self, lists: &[ChunkId]) -> bool {
         let store = self.upkeep.inner.storage.chunks.local();
         let others: Vec<PeerId> = self.peers.iter().skip(1).chain(self.leaving.keys()).copied().collect();
@@ -345,7 +345,7 @@ impl<'a> Pass<'a> {
             let made = self.copy(&ids);
             for (id, is_last, left) in some {
                 if made.contains(id) && *is_last {
-                    // No other coordinator has to make a copy.
+                    // This was the chunk's last missing copy.
                     self.found.missing -= 1;
                 } else {
                     self.need(&leaving, &Verdict::Copy(Vec::new()), left);
@@ -393,7 +393,7 @@ impl<'a> Pass<'a> {
                 Some(held.into_iter().map(holding).collect())
             }
             Ok(_) => self.silent(peer, ids, "its answer makes no sense"),
-            // The peer is reachable, so it does not count as gone.
+            // The peer is reachable but does not serve repair yet. Treat its chunks as unknown, and do not count the peer as gone.
             Err(asking::Error::Open(OpenError::NotServed)) if !self.leaving.contains_key(&peer) => {
                 self.trouble = Some(format!(
                     "{peer} does not take part in repair yet: it is starting, or needs an upgrade"
@@ -444,7 +444,7 @@ struct Sample {
 impl Sample {
     fn meet(&mut self, id: ChunkId) {
         let mut name = [0; 16];
-        // The first byte names the sub-folder; the sample uses other bytes.
+        // Sample by the second half of the hash, because the first byte determines the sub-folder.
         name.copy_from_slice(&id.0[16..]);
         if u128::from_be_bytes(name).leading_zeros() < self.bits {
             return;

@@ -30,7 +30,7 @@ fn verify(upkeep: &Upkeep, pause: Duration) -> Result<(), String> {
                 return Err("the coordinator stops".to_owned());
             }
             match store.read(id) {
-                // A chunk that was collected during the pass is no loss.
+                // Ignore a missing chunk: garbage collection may have removed it during the pass.
                 Ok(_) | Err(Error::Missing(_)) => {}
                 Err(Error::Damaged { .. }) => upkeep.inner.status.lock().damaged = store.damaged_count(),
                 // Continue with the remaining chunks.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const VERSION: u8 = 1;
 const SIZE_MAX: u64 = 4 * 1024 * 1024;
 
-/// Position, time, membership and running hash after an entry.
+/// The log position, time, membership and running hash as of the last applied entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The last entry; `None` before the first one.

@@ -95,7 +95,7 @@ impl Position {
 struct ViewInner {
     applied: Applied,
     stopped: Option<String>,
-    /// Why the last snapshot was not made.
+    /// The error of the last snapshot build, if it failed.
     trouble: Option<String>,
     /// The number of failed builds since the last success.
     failures: u32,
@@ -213,7 +213,7 @@ impl<M: Machine> Applier<M> {
             }
             EntryPayload::Normal(payload) => {
                 let decoded = payload.decode(id.term).map_err(|error| failed(error.to_string()))?;
-                // Whatever a leader stamps, time never runs backwards.
+                // Never let time run backwards, even if the leader's timestamp is older.
                 next.now = next.now.max(decoded.now);
                 content = Some(decoded);
             }
@@ -331,7 +331,7 @@ impl<M: Machine> Applier<M> {
         self.view.set_pressed(false);
         self.machine.load(fresh)?;
         self.home.adopt()?;
-        // The newly loaded state does not know the voters yet.
+        // Pass the voters to the newly loaded state, which does not know them yet.
         self.machine.set_voters(position.membership.voters());
         self.set_applied(position);
         Ok(())

@@ -10,10 +10,10 @@
 //! finish ─────────────────────────────────────────────────────► sync, name, flush the store
 //! end ──────────────────────► it is the current one
 //! ```
-//! An entry waits for one slice at most ([`SLICE`]), and no disk is waited for between entries. Each saved old row
-//! takes memory until the cursor has passed it, so slices grow with those rows, up to [`SLICE_GROWTH`] times; where even that
-//! is not enough, at [`KEPT_BYTES_MAX`], entries wait until a slice has made room. A build is not given up for that:
-//! under a load that never ends it would never succeed, and the log would grow for ever.
+//! An entry waits for at most one slice ([`SLICE`]), and the apply thread never waits for the disk between entries. The saved old value of
+//! a changed row takes memory until the cursor passes it, so slices grow with the saved rows, up to [`SLICE_GROWTH`] times. If the saved
+//! rows still reach [`KEPT_BYTES_MAX`], entries wait until a slice frees memory. The build is not aborted, because under constant load it
+//! would never succeed, and the log would grow for ever.
 //!
 //! Installing a snapshot aborts the build, because the frozen rows are no longer this member's state. A full disk aborts it too;
 //! the old snapshot stays, and the build is retried after a pause. openraft is not informed: it would treat an error as fatal,
@@ -31,16 +31,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The size of a slice while no old rows are saved. Reading it takes a millisecond or two.
+/// The base size of a slice of rows, used while the build holds no copies of changed rows. Reading a slice takes a millisecond or two.
 const SLICE: SliceMax = SliceMax { rows: 1_024, bytes: 256 * 1024 };
 const SLICE_GROWTH: usize = 8;
-/// Entries wait while the saved old rows exceed this many bytes. The limit can be overshot by one batch.
+/// Applying pauses while the build's copies of changed rows exceed this many bytes. One batch can overshoot the limit.
 const KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The first pause after a build failed on a full disk. It doubles with each failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The applier's side of a build.
+/// The applier's state for a running snapshot build.
 #[derive(Debug)]
 pub struct Build {
     number: u64,
@@ -113,7 +113,7 @@ impl<M: Machine> Applier<M> {
         Ok(Some(SnapshotBuild { number, position, store, create }))
     }
 
-    /// The next rows of the build with this number.
+    /// Reads the next slice of rows for the snapshot build `number`.
     pub fn next_slice(&mut self, number: u64) -> Result<Slice, Error> {
         let view = self.view();
         match self.build_mut().filter(|build| build.number == number) {
@@ -166,7 +166,7 @@ pub async fn build<M: Machine>(machine: &StateMachine<M>) -> Result<Current, Err
 
 /// Whether the error is temporary and has damaged nothing.
 fn is_passing(error: &Error) -> bool {
-    // The store reports a full disk as this kind of error, and damage as another.
+    // The store reports a full disk as `Unflushed`; corruption gives a different error.
     matches!(error, Error::Snapshot(snapshot::Error::NoRoom { .. }) | Error::Unflushed(_))
 }
 
@@ -186,13 +186,13 @@ async fn try_build<M: Machine>(machine: &StateMachine<M>) -> Result<(), Error> {
     let built = path.map(|path| (position, path));
     let old = machine.call(move |applier| Ok(applier.end_build(number, built))).await?;
     if let Some(old) = old {
-        // A failure only wastes space; the next start removes the file.
+        // Ignore a failed removal: it only wastes space until the next start removes the file.
         let _ = machine.blocking(move || std::fs::remove_file(old)).await?;
     }
     Ok(())
 }
 
-/// The path of the finished file; `None` if the build was superseded.
+/// Writes the snapshot file slice by slice. Returns its path, or `None` if an installed snapshot superseded the build.
 async fn write_slices<M: Machine>(
     machine: &StateMachine<M>,
     number: u64,

@@ -24,7 +24,7 @@ pub trait Machine: Send + Sync + 'static {
     /// membership change.
     fn set_voters(&self, _voters: &[BTreeSet<MemberId>]) {}
 
-    /// The store of the state.
+    /// Returns the store that holds the state's rows.
     fn store(&self) -> Arc<dyn Store>;
 
     /// The cluster version of the applied state. Replication also waits for a version before it writes a format that older builds
@@ -37,7 +37,7 @@ pub trait Machine: Send + Sync + 'static {
     fn load(&self, store: Arc<dyn Store>) -> Result<(), LoadError>;
 }
 
-/// The engine's state; its store can be exchanged.
+/// The production state machine: the engine's state, with a replaceable store.
 #[derive(Debug)]
 pub struct EngineMachine {
     engine: Engine,
@@ -48,7 +48,7 @@ pub struct EngineMachine {
 }
 
 impl EngineMachine {
-    /// `engine` must hold `store`.
+    /// Wraps `engine`, which must have been created with `store`.
     pub fn new(engine: &Engine, store: Arc<SwitchStore>) -> EngineMachine {
         EngineMachine { engine: engine.for_driver(), store, clock_offset_ms: Arc::default() }
     }
@@ -91,7 +91,7 @@ impl Machine for EngineMachine {
     }
 }
 
-/// Rebuilds the in-memory state from a store's hot rows.
+/// Rebuilds the in-memory state from the store's rows.
 pub(in crate::replication) fn load_cluster(store: &dyn Store) -> Result<Cluster, LoadError> {
     let mut failure = None;
     let mut rows = store::rows(store);

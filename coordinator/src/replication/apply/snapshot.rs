@@ -78,7 +78,7 @@ pub fn verify(file: &SnapshotFile) -> Result<Applied, Error> {
     }
 }
 
-/// Fills an empty store with a snapshot's rows. Nothing of the store may be used if this fails.
+/// Fills an empty store with a snapshot's rows. After a failure the store must be discarded.
 pub fn load(file: &SnapshotFile, into: &dyn Store) -> Result<Applied, Error> {
     load_while(file, into, &Room::boundless())
 }

@@ -1,7 +1,6 @@
-//! openraft's view of the [`Applier`], which works on a thread of its own (or in place, for the simulator).
+//! Implements openraft's state machine with the [`Applier`], which runs on its own thread (or inline, for the simulator).
 //!
-//! Entries, and the slices of a snapshot that is being built ([`super::build`]), go through the same queue, so that
-//! neither happens in the middle of the other.
+//! Log entries and the slices of a snapshot build ([`super::build`]) share one queue, so they never run concurrently.
 
 use super::applied::Applied;
 use super::applier::{self, Applier, Error, View};
@@ -43,7 +42,7 @@ impl<M> Clone for Way<M> {
     }
 }
 
-/// A handle to the applier, also its snapshot builder.
+/// A handle to the applier. It also serves as openraft's snapshot builder.
 pub struct StateMachine<M> {
     way: Way<M>,
     view: Arc<View>,

@@ -26,7 +26,7 @@ impl<C: Types> Driver<C> {
         is_told_to && metrics.membership_config.membership().voter_ids().count() > 1
     }
 
-    /// Puts an entry that carries nothing but the time into the log.
+    /// Appends a log entry that has a timestamp and no commands.
     pub(super) fn settle(&mut self) -> BoxFuture<'static, bool> {
         let payload = Payload::new(self.stamp(), std::iter::empty());
         let raft = self.parts.raft.clone();
@@ -35,7 +35,7 @@ impl<C: Types> Driver<C> {
 
     pub(super) fn on_settled(&mut self, is_settled: bool, metrics: &Metrics) {
         let Some((reign, _)) = self.settling.take() else { return };
-        // Leadership may be lost by now; the next check of Raft's metrics handles that.
+        // Announce the leadership only if this member still has it. The next check of Raft's metrics handles a loss.
         if is_settled && reign_led(metrics) == Some(reign) {
             tracing::info!(term = reign.0, "this coordinator is the leader");
             self.settled = Some(reign);

@@ -54,7 +54,7 @@ async fn rig() -> Rig {
 }
 
 impl Rig {
-    /// Hands the driver a proposal from a handle of `term`.
+    /// Gives the driver a proposal that is valid only in `term`, if set.
     async fn ask(&mut self, term: Option<u64>, name: &'static str) -> PendingReply {
         let engine = match term {
             Some(term) => {
@@ -69,7 +69,7 @@ impl Rig {
         asked
     }
 
-    /// Another member leads for a moment; then this one is elected once more.
+    /// Lets another member lead briefly, then re-elects this member.
     async fn elect_again(&self) {
         let metrics = self.raft.metrics().borrow().clone();
         let term = metrics.current_term;

@@ -12,11 +12,11 @@ pub enum Blocking {
 }
 
 impl Blocking {
-    /// An error means that the work panicked or the runtime ended.
+    /// Runs `work`. An error means that it panicked or the runtime ended.
     pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         match self {
             Blocking::OnThreads => Ok(tokio::task::spawn_blocking(work).await?),
-            // Real disk work lets other tasks run, so this yields too.
+            // Yield to other tasks, as waiting for a blocking thread would.
             Blocking::InPlace => {
                 let done = work();
                 let mut others_had_their_turn = false;

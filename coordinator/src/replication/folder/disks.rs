@@ -1,4 +1,4 @@
-//! The disk below a member's folder. The simulator's disks are slow, run full and lose unsynced writes.
+//! Abstracts the disk that holds a member's folder, so that the simulator can supply disks that are slow, fill up and lose unsynced writes.
 
 use super::Folder;
 use super::log::{self, Log};
@@ -27,7 +27,7 @@ pub trait Disks: Debug + Send + Sync + 'static {
 /// The real disks of this machine.
 #[derive(Debug, Clone, Copy)]
 pub struct MachineDisks {
-    /// Memory for sled's pages.
+    /// The size of sled's page cache.
     pub store_cache_bytes: u64,
 }
 
@@ -58,7 +58,7 @@ impl Disks for MachineDisks {
     }
 }
 
-/// [`Disks::measure`] of this machine.
+/// Implements [`Disks::measure`] for this machine's real disks.
 pub fn measure(folder: &Path) -> io::Result<(u64, u64)> {
     let disk = rustix::fs::statvfs(folder)?;
     Ok((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))

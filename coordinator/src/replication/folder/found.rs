@@ -4,9 +4,9 @@
 //! recovering.new/raft/   being written           recovering/raft/   whole, about to be put in place
 //! replaced/              what was there before; the latest only
 //! ```
-//! The new folder has a snapshot at the position of the state, a log that begins after it, and a member number of its
-//! own. The membership in the snapshot is that member alone, so it never looks for the old ones. A crash in between
-//! leaves either the old folder or a `recovering` that [`finish`] puts in place; the start refuses the latter.
+//! The new folder has a snapshot at the state's position, a log that begins after the snapshot, and a new member number. The snapshot
+//! lists only that member, so the old members are never contacted. A crash leaves either the old folder, or a `recovering` folder that
+//! blocks the start until [`finish`] moves it into place.
 
 use super::log::disk::{create_folder, sync_folder};
 use super::log::{self, FolderDisk, Log, Vote};
@@ -26,7 +26,7 @@ const DRAFT: &str = "recovering.new";
 const READY: &str = "recovering";
 const REPLACED: &str = "replaced";
 
-/// Whether a founding was interrupted before its last step.
+/// Whether a recovery or restore was interrupted before its new folder was moved into place.
 pub(in crate::replication) fn is_unfinished(root: &Path) -> bool {
     root.join(READY).exists()
 }

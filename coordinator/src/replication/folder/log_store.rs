@@ -1,6 +1,6 @@
-//! openraft's view of [`Log`].
+//! Implements openraft's log storage with [`Log`].
 
-// The error type is openraft's, and its traits ask for it.
+// openraft's traits require its large error type.
 #![allow(clippy::result_large_err)]
 
 use super::log::{self, Log, Vote};
@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 /// The approximate limit on the bytes of entries in one message to a follower.
 const SEND_BYTES_MAX: usize = crate::replication::peers::wire::APPEND_BYTES_MAX;
 
-/// A handle to the log, also its reader.
+/// A handle to the log. It also serves as openraft's log reader.
 #[derive(Debug, Clone)]
 pub struct LogStore {
     log: Arc<Log>,

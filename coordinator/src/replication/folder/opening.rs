@@ -37,8 +37,8 @@ pub fn open<M: Machine>(
     room::make_way(&config.folder);
     let known = folder.member()?;
     let member = match (known, start) {
-        // A folder that was recovered after its join has a higher number, which is fine. A lower number means that the folder is
-        // from before this join.
+        // Refuse a lower member number, which means that the folder predates this join. A higher number is valid: the folder was recovered
+        // after the join.
         (Some(found), Start::Join { member }) if found < *member => {
             return Err(Error::OtherMember { path: config.folder.clone(), found, asked: *member });
         }
@@ -54,7 +54,7 @@ pub fn open<M: Machine>(
     };
     let log = Arc::new(disks.open_log(&folder, &options)?);
     if known.is_none() {
-        // A non-empty log means that the member's number was lost.
+        // Refuse a non-empty log without a member number: the number's file was lost.
         if log.state() != log::State::default() {
             return Err(Error::MemberUnknown { path: config.folder.join("raft/member") });
         }
@@ -64,11 +64,12 @@ pub fn open<M: Machine>(
     let mut states = folder.states(disks.clone())?;
     let state = log.state();
     let snapshot = snapshots.current().and_then(|(applied, _)| applied.id);
-    // A snapshot from the leader is stored before the state is replaced and the log is purged.
+    // If the snapshot is ahead of the log, its install was interrupted, so the state must reach the snapshot. A received snapshot is stored
+    // before the state is replaced and the log is purged.
     let begin = if snapshot > state.last { snapshot } else { state.purged };
     states.open_state(begin, &snapshots, |store| Ok(machine.load(store)?))?;
     snapshots.drop_before(state.purged)?;
-    // The note keeps older builds out of this folder. `versions` notes later rises.
+    // Record the cluster version, so that older builds refuse this folder. `versions` records later upgrades.
     note_version(&config.folder, machine.version())?;
     let applier = Applier::open(machine, Box::new(states), snapshots)?;
     check_log(&state, applier.applied().id, snapshot)?;
@@ -76,8 +77,8 @@ pub fn open<M: Machine>(
     Ok((Opened { member, log, clock, folder }, applier))
 }
 
-/// Checks that the log is not behind the state, apart from entries that a snapshot brought. A log that is behind is an older
-/// copy, and so is its vote.
+/// Checks that the log is not behind the state, apart from entries that a snapshot brought. A log that is behind is an outdated copy, so
+/// its vote cannot be trusted either.
 fn check_log(log: &log::State, applied: Option<EntryId>, snapshot: Option<EntryId>) -> Result<(), Error> {
     let is_behind = applied > log.last && snapshot < applied;
     let has_voted = applied.is_none_or(|id| log.vote.is_some_and(|vote| vote.term >= id.term));
@@ -88,7 +89,7 @@ fn check_log(log: &log::State, applied: Option<EntryId>, snapshot: Option<EntryI
     Ok(())
 }
 
-/// The greatest stamp so far: in the log, where entries may wait to be applied, or in the state.
+/// Returns the greatest timestamp in the state or in the log, which may hold unapplied entries.
 fn last_stamp<M: Machine>(log: &Log, applier: &Applier<M>) -> Result<Timestamp, Error> {
     let applied = applier.applied();
     let first = applied.index().map_or(0, |index| index + 1);

@@ -29,7 +29,7 @@ const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 pub struct Recovery {
     /// The number of the cluster's only member.
     pub member: MemberId,
-    /// Last entry in the state; `None` for an empty one.
+    /// The index of the last entry applied to the recovered state; `None` if the state is empty.
     pub index: Option<u64>,
     /// Running hash of the state as of `index`, in hex.
     pub state_hash: String,
@@ -39,11 +39,11 @@ pub struct Recovery {
     pub known_until: Option<u64>,
     /// A message for each damaged or missing part.
     pub flaws: Vec<String>,
-    /// The folder was a sound cluster of one already, and nothing was changed.
+    /// Whether the folder was already an intact single-member cluster, and so was left unchanged.
     pub unchanged: bool,
 }
 
-/// A state and where it came from.
+/// A state from which recovery could start, and its source.
 struct Candidate {
     source: String,
     rows: Rows,
@@ -122,7 +122,7 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
         return Ok(recovery);
     }
     let voted = found_log.vote.map(|vote| vote.node);
-    // The state also knows member numbers that Raft never saw: an admitted member may have left before Raft added it.
+    // Include the state's last member number, which Raft may not know: an admitted member may have left before Raft added it.
     let given = load_cluster(&*store).map_err(load_error(root))?.last_member();
     let numbers = members.into_iter().chain(known).chain(voted).chain([given]);
     let next = numbers.max().unwrap_or(0).checked_add(1);
@@ -170,7 +170,7 @@ pub fn read_snapshot(path: &Path) -> Result<(Option<u64>, String, Cluster), Erro
 pub fn newest_snapshot(root: &Path) -> Option<PathBuf> {
     let entries = fs::read_dir(root.join("raft/snapshots")).ok()?;
     let names = entries.filter_map(|entry| Some(entry.ok()?.path()));
-    // Names begin with the index in hex.
+    // The greatest name is the newest snapshot, because names begin with the log index in hex.
     names.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot")).max()
 }
 
@@ -193,7 +193,7 @@ fn candidates(root: &Path, log: &Salvage, flaws: &mut Vec<String>) -> Vec<Candid
             found.push(("the stored state".to_owned(), Rows::Store(store), applied));
         }
         Ok(None) => {}
-        // This is no loss if the snapshot and the log can rebuild the state.
+        // Only warn: the snapshot and the log may be enough to rebuild the state.
         Err(why) => tracing::warn!(why, "the stored state cannot be used"),
     }
     let candidates = found.into_iter().map(|(source, rows, applied)| {
@@ -265,7 +265,8 @@ fn bring_forward(
                 types::from_log::<TypeConfig>(entry).map_err(|error| error.to_string()).and_then(|entry| {
                     match applier.apply(&entry).map_err(Error::from) {
                         Ok(_) => Ok(Ok(())),
-                        // The entry is valid but needs another build. Recovering without it would lose all later entries.
+                        // Abort the recovery: the entry is valid but needs another build, and stopping before it would lose all later
+                        // entries.
                         Err(error) if error.unsupported().is_some() => Ok(Err(error)),
                         Err(error) => Err(error.to_string()),
                     }
@@ -280,7 +281,7 @@ fn bring_forward(
         }
         match stuck {
             None => return Ok((applier.applied().clone(), store)),
-            // The memory and the store may hold half of that entry.
+            // Start over and stop before the failed entry, which may be partly applied in memory and in the store.
             Some((index, why)) => {
                 flaws.push(format!("entry {index} cannot be applied: {why}"));
                 reach = index.checked_sub(1).filter(|before| Some(*before) >= candidate.applied.index());

@@ -35,12 +35,12 @@ const BALLAST: &str = "ballast";
 /// The thresholds of free space for one disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Limits {
-    /// Below this, the member pauses.
+    /// The member pauses when free space falls below this.
     low: u64,
-    /// With this much free space, the member resumes. It includes the space for a new ballast.
+    /// The member resumes at this much free space, which includes room to recreate the ballast file.
     enough: u64,
     ballast: u64,
-    /// Below this, uploads are refused.
+    /// Uploads are refused when free space falls below this.
     content: u64,
 }
 
@@ -87,7 +87,7 @@ pub fn ballast(folder: &Path) -> PathBuf {
     folder.join(BALLAST)
 }
 
-/// Deletes the ballast that a killed process left, because a start on a full disk needs the space.
+/// Deletes the space-reserving file that a killed process left, because a start on a full disk needs the space.
 pub fn make_way(folder: &Path) {
     Ballast { path: ballast(folder) }.give_up();
 }
@@ -99,12 +99,12 @@ pub struct Gate {
     folder: PathBuf,
     has_room: watch::Receiver<bool>,
     clocks: watch::Receiver<Clocks>,
-    /// Names the largest user of the disk while space is low.
+    /// Describes the largest file found on the disk while space is low.
     largest: Arc<Mutex<Option<String>>>,
 }
 
 impl Gate {
-    /// Also returns the sender for [`watch_disk`].
+    /// Creates the gate, and the sender with which [`watch_disk`] updates it.
     pub fn new(
         disks: Arc<dyn Disks>,
         folder: &Path,
@@ -146,8 +146,8 @@ impl Gate {
         })
     }
 
-    /// Finds the largest user of the disk whenever the disk is full. Workers on this machine keep their data next to the member's
-    /// folder.
+    /// Searches for the largest file whenever the disk is full. The search covers the folders next to the member's folder, where this
+    /// machine's workers keep their data.
     pub async fn watch_largest(self) {
         let mut has_room = self.has_room.clone();
         while has_room.wait_for(|has_room| !has_room).await.is_ok() {
@@ -175,7 +175,7 @@ impl Room {
         }))
     }
 
-    /// Allows every write, for callers that run no member.
+    /// Returns a check that allows every write, for use outside a running Raft member.
     pub fn boundless() -> Room {
         Room(Arc::new(|_| true))
     }
@@ -197,7 +197,7 @@ impl fmt::Debug for Room {
     }
 }
 
-/// Checks for space for uploads. Uploads are refused long before entries are, because deleting files needs entries.
+/// Checks disk space for uploads. Uploads are refused long before log entries are, because deleting files needs log entries.
 #[derive(Debug)]
 pub struct ContentRoom {
     folder: PathBuf,
@@ -230,8 +230,8 @@ impl chunks::store::Room for ContentRoom {
     }
 }
 
-/// Publishes whether there is disk space, and pauses or resumes Raft, until Raft ends. It also applies the clocks' restrictions
-/// ([`crate::replication::skew`]), so that only one task sets Raft's switches.
+/// Publishes whether there is disk space, and pauses or resumes Raft, until Raft ends. It also applies the restrictions for clock skew
+/// ([`crate::replication::skew`]), so that only one task changes Raft's runtime settings.
 pub async fn watch_disk<C: Types>(
     raft: Raft<C>,
     disks: Arc<dyn Disks>,

@@ -15,10 +15,10 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of requests, or of answers, that wait to be written.
 const QUEUE_MAX: usize = 64;
-/// Maximum number of unanswered requests on one stream. More mean that the peer hangs.
+/// Maximum number of unanswered requests on one stream. Beyond this limit the peer is assumed to hang.
 const OPEN_QUESTIONS_MAX: usize = 1_024;
 
-/// A question or an answer with its number.
+/// A request or a response, with the number that pairs them.
 #[derive(Debug, Serialize, Deserialize)]
 struct Numbered<T> {
     number: u64,

@@ -1,8 +1,8 @@
 //! Serves the other members: receives entries, votes, snapshots and forwarded proposals.
 //!
-//! The network lets only coordinators open these streams. This module checks against the known membership that a peer speaks only
-//! for itself. An unknown member is believed, because a new leader may have joined since, and a new member knows no others. A
-//! member without a peer is believed too, because a recovered cluster may name that peer in an entry after the snapshot.
+//! The network lets only coordinators open these streams. This module checks that the member number in a request belongs to the sending
+//! peer. An unknown member is accepted, because a new leader may have joined since, and a new member knows no others. A member without a
+//! peer id is accepted too, because a recovered cluster may name that peer in an entry after the snapshot.
 
 use super::forward::{self, Forwarded, HasLost};
 use super::link;
@@ -28,9 +28,9 @@ const AT_ONCE_MAX: usize = 32;
 pub struct Guard {
     pub gate: Gate,
     pub links: Arc<Links>,
-    /// Whether this member takes part yet (see [`crate::replication::witness`]).
+    /// Whether this member has passed its startup check and takes part in Raft (see [`crate::replication::witness`]).
     pub takes_part: watch::Receiver<bool>,
-    /// Receives the leaders' reports of how much this member has confirmed.
+    /// The channel for leaders' reports of the last log entry that this member has acknowledged.
     pub told: mpsc::Sender<LeaderTestimony>,
     pub time: Arc<dyn Time>,
 }
@@ -51,7 +51,7 @@ pub fn start<C: Types, M: Machine>(
     Ok(())
 }
 
-/// Whether a peer may speak as this member.
+/// Whether `peer` may send requests under this member number.
 fn is_speaker<C: Types>(raft: &Raft<C>, peer: PeerId, member: MemberId) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow();

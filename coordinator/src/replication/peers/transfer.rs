@@ -27,7 +27,7 @@ const LOOK_EVERY_BYTES: u64 = 4 * 1024 * 1024;
 const ROOM_FACTOR: u64 = 3;
 /// A transfer is aborted after this long without progress.
 const STALL_AFTER: Duration = Duration::from_secs(20);
-/// Installing fills a fresh store with every row, which may take its time.
+/// Timeout for installing a snapshot. It is long because every row is written to a new store.
 const INSTALL_WITHIN: Duration = Duration::from_secs(30 * 60);
 
 /// Why a snapshot transfer failed.
@@ -131,14 +131,14 @@ async fn take_in<C: Types, M: Machine>(
     if head.size_bytes > SIZE_MAX {
         return Err(Error::TooLarge(head.size_bytes));
     }
-    // Refuse before the transfer, because the sender keeps retrying.
+    // Check for disk space before the transfer, so that the sender's retries do not resend the whole file.
     if !machine.room().has(head.size_bytes.saturating_mul(ROOM_FACTOR)) {
         return Err(Error::NoRoom(head.size_bytes));
     }
     let file = raft.begin_receiving_snapshot().await.map_err(|error| Error::Raft(error.to_string()))?;
     let path = file.path.clone();
     let installed = fill_and_install(raft, machine, stream, head, file).await;
-    // This does nothing if the snapshot was installed.
+    // Discard the prepared store. This does nothing if the snapshot was installed.
     let _ = machine.discard().await;
     // Delete the file of an unneeded or invalid snapshot, if it exists. An installed snapshot was already renamed.
     let _ = machine.place().run(move || fs::remove_file(path)).await;

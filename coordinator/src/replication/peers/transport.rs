@@ -1,7 +1,7 @@
 //! Raft over libp2p: how this member reaches the others.
 //!
-//! Links and streams live on the runtime of `lote-raft`, which never waits for a disk; the swarm below them has tasks
-//! of its own. A member's addresses are given to the network as Raft's membership names them.
+//! Links and streams run on the `lote-raft` runtime, which never blocks on a disk; the libp2p swarm has its own tasks. The network gets the
+//! members' addresses from Raft's membership.
 
 use super::forward::{EngineAnswer, EngineQuestion};
 use super::link::{Link, Unanswered};
@@ -31,7 +31,7 @@ use std::time::Duration;
 /// during a pause.
 const RETRY_AFTER_MS: [u64; 4] = [100, 200, 400, 800];
 
-/// The time limit for a message that need not arrive.
+/// Timeout for a best-effort message.
 const TELL_WITHIN: Duration = Duration::from_secs(1);
 
 pub type RaftLink = Link<RaftQuestion, RaftAnswer>;
@@ -47,9 +47,9 @@ pub struct Links {
     elsewhere: Vec<Multiaddr>,
     raft: Mutex<BTreeMap<PeerId, RaftLink>>,
     engine: Mutex<BTreeMap<PeerId, EngineLink>>,
-    /// Members that were out of reach when they were last asked.
+    /// Members that were unreachable at the last request.
     missed: Mutex<BTreeSet<PeerId>>,
-    /// The log positions that the other members have confirmed to this one.
+    /// The log positions that the other members have acknowledged to this member.
     pub memory: Memory,
 }
 
@@ -119,7 +119,7 @@ impl Links {
     }
 }
 
-/// The member's peer id, if it has a readable one.
+/// Parses the member's peer id; `None` if it is missing or invalid.
 pub fn peer_of(member: &Member) -> Option<PeerId> {
     member.peer.parse().ok()
 }
@@ -197,8 +197,8 @@ impl Connection {
         }
     }
 
-    /// Tells the member how much of the log it has confirmed. A member on an old copy of its disk may not know this leader, and would not
-    /// ask.
+    /// Tells the member how much of the log it has acknowledged, so that it can detect an outdated disk. With such a disk it may not know
+    /// this leader, and so would never ask.
     fn tell_of_its_standing(&self) {
         let Some((links, peer)) = &self.to else { return };
         let Some(known) = links.memory.of(self.target) else { return };
@@ -238,7 +238,7 @@ impl<C: Types> RaftNetwork<C> for Connection {
                     some => AppendEntriesResponse::PartialSuccess(some),
                 })
             }
-            // openraft assumes that no member loses confirmed entries, and would stop at this answer.
+            // Hide this conflict from openraft, which assumes that no member loses acknowledged entries and would stop.
             RaftAnswer::Conflict if self.has_confirmed(vote, before) => {
                 tracing::error!(
                     member = self.target,

@@ -1,7 +1,7 @@
 //! The wire format of messages between coordinators.
 //!
-//! These are our own types, not openraft's derived ones: two builds of Lote may use different versions of it. The
-//! network's codec puts format and schema version before each message and checks every length.
+//! The messages use Lote's own types, because two builds of Lote may use different versions of openraft. The network's codec prefixes each
+//! message with its format and schema version, and checks every length.
 
 use crate::replication::folder::log::{self, EntryId};
 use crate::replication::types::{self, MemberId, Types};
@@ -263,7 +263,7 @@ impl From<VoteResponse<MemberId>> for RaftAnswer {
     }
 }
 
-/// The first frame on a snapshot stream; `size_bytes` raw bytes follow, the file as it lies on the sender's disk.
+/// The first frame on a snapshot stream. The unchanged snapshot file follows as `size_bytes` raw bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHead {
     pub vote: WireVote,

@@ -26,7 +26,7 @@ fn who_is_off_the_median() {
         (3, &[0, -YEAR, 20], &[0, -YEAR, 20]),
         // The middle clock is always right.
         (3, &[0, HOUR, YEAR], &[-HOUR, 0, YEAR - HOUR]),
-        // One of three is unreachable, then two.
+        // Among three voters, first one is unreachable, then two.
         (3, &[0, HOUR], &[0, 0]),
         (3, &[0], &[0]),
         (5, &[0, 0, 0, 0, YEAR], &[0, 0, 0, 0, YEAR]),
@@ -36,7 +36,7 @@ fn who_is_off_the_median() {
         (5, &[0, 0, HOUR, HOUR], &[0, 0, 0, 0]),
         (5, &[0, HOUR, HOUR, HOUR], &[-HOUR, 0, 0, 0]),
         (5, &[0, HOUR, HOUR], &[-HOUR, 0, 0]),
-        // No majority is known.
+        // No clock counts as wrong until a majority of the clocks is known.
         (5, &[0, HOUR], &[0, 0]),
         (3, &[], &[]),
         (3, &[i64::MIN, 0, i64::MAX], &[i64::MIN, 0, i64::MAX]),

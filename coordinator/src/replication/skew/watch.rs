@@ -60,7 +60,7 @@ pub async fn watch_clocks<C: Types>(
         heard.retain(|member, (at, _)| *at + ROUNDS_KEPT > round && voting.contains_key(member));
         let mut known: BTreeMap<MemberId, Offset> =
             heard.iter().map(|(member, (_, offset))| (*member, *offset)).collect();
-        // A member without a vote serves clients too, so its clock matters.
+        // Include this member's clock even if it is not a voter, because it still serves clients.
         known.insert(now.id, Offset::default());
         let off_ms = judge(&known, voting.len() + usize::from(!voting.contains_key(&now.id)));
         let look = look(&now, &off_ms, time.read().monotonic_us / 1_000);

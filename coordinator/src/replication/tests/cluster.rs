@@ -88,7 +88,7 @@ impl RaftNetwork<TypeConfig> for Connection {
         _: RPCOption,
     ) -> Result<SnapshotResponse<MemberId>, StreamingError<TypeConfig, Fatal<MemberId>>> {
         let peer = self.peer().map_err(StreamingError::Unreachable)?;
-        // As a transport does: the receiver names a file, the bytes are copied into it.
+        // Imitate the real transport: copy the snapshot into the file that the receiver chooses.
         let file = peer.begin_receiving_snapshot().await.expect("the receiver runs");
         std::fs::copy(&snapshot.snapshot.path, &file.path).expect("the snapshot is there");
         let meta = snapshot.meta.clone();
@@ -253,7 +253,7 @@ async fn a_full_disk_makes_the_member_unavailable_and_loses_nothing() {
     // An unacknowledged write may have been stored just before the disk ran full.
     assert!((acknowledged..=acknowledged + 1).contains(&counts.len()), "{acknowledged}: {}", counts.len());
     let log = Log::open(Arc::new(disk.kill()), &Options::default()).unwrap();
-    // Entry 0 is the membership, entry 1 the leader's blank one.
+    // The log has two extra entries: the membership at index 0, and the leader's blank entry at index 1.
     assert!(log.state().last.unwrap().index > acknowledged as u64);
 }
 
@@ -273,10 +273,10 @@ async fn a_leader_that_was_deposed_is_not_confirmed_and_proposes_nothing() {
     let all = BTreeSet::from([1, 2, 3]);
     let first = leader(&nodes, &all).await;
     let (engine, _stop) = serve(&nodes[&first]);
-    // From here on the driver knows that it leads.
+    // Wait until the driver knows that it leads.
     engine.linearize().await.unwrap();
     let term = nodes[&first].raft.metrics().borrow().current_term;
-    // This handle never learns that its leadership is over, so the log must refuse it.
+    // This handle never learns that its leadership is over, so the log must refuse its proposals.
     let fenced = |term| {
         let (_, leads) = watch::channel(Leadership { term, leader: None, is_ours: true });
         engine.in_term(term, leads, true)

@@ -93,12 +93,12 @@ impl Round {
         }
     }
 
-    /// Puts an older copy in the place of the folder or of a part of it.
+    /// Replaces the member's folder, or a part of it, with an older copy.
     fn age(&mut self, member: &Stopped) -> Option<(String, String)> {
         let old = self.copies.get(&member.id)?;
         let part = [".", ".", ".", "raft/log", "raft/log", "state", "raft/snapshots"][self.dice.below(7)];
         if part == "." {
-            // The lock is a file too, but holds nothing.
+            // Leave the lock file alone: it holds no data.
             for name in ["raft", "state"] {
                 replace(&old.join(name), &member.folder.path().join(name));
             }
@@ -225,7 +225,7 @@ impl Round {
         self.nodes.push(node);
     }
 
-    /// Replaces each lost member by one with an empty disk.
+    /// Replaces each lost member with a new member whose disk is empty.
     async fn replace_missing(&mut self) {
         let present: BTreeSet<MemberId> = self.nodes.iter().map(|node| node.id).collect();
         let gone: Vec<MemberId> =

@@ -144,7 +144,7 @@ fn kind(path: &str) -> &'static str {
     }
 }
 
-/// SplitMix64: enough to pick files and places.
+/// A SplitMix64 random number generator, which is good enough to pick files and offsets.
 pub(super) struct Dice(pub u64);
 
 impl Dice {
@@ -173,12 +173,12 @@ pub(super) fn damage(folder: &Path, dice: &mut Dice) -> (&'static str, &'static 
     let order =
         ["log", "log", "log", "state", "state", "snapshot", "snapshot", "member", "version", "pointer"];
     let drawn = order[dice.below(order.len())];
-    // A young member has no snapshot.
+    // Fall back to the log if no file of the chosen kind exists: a new member has no snapshot yet.
     let chosen = if kinds.contains_key(drawn) { drawn } else { "log" };
     let paths = &kinds[chosen];
     let path = paths[dice.below(paths.len())];
     let mut bytes = fs::read(path).unwrap();
-    // sled's file is mostly empty space; damage there shows nothing.
+    // Skip trailing zeros: sled's file is mostly empty space, where damage has no effect.
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let at = dice.below(used);
     let how = ["cut", "zeroed", "flipped", "flipped", "removed"][dice.below(5)];
@@ -337,7 +337,7 @@ fn a_folder_of_something_else_is_not_recovered() {
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing was added");
 }
 
-/// Nothing is damaged, but parts of the folder are from another time.
+/// Replaces parts of the folder with older, undamaged copies.
 #[tokio::test]
 async fn an_older_log_is_refused_and_older_rows_and_snapshots_are_made_anew() {
     let base = tempfile::tempdir().unwrap();
@@ -350,7 +350,7 @@ async fn an_older_log_is_refused_and_older_rows_and_snapshots_are_made_anew() {
         for command in part {
             member.engine.propose_command(command.clone()).await.unwrap().ok();
         }
-        // A snapshot of each half, and a log that begins after it.
+        // Take a snapshot after each half of the history, so that the log begins after that snapshot.
         member.replica.snapshot().await.unwrap();
         let wanted = member.replica.status().applied;
         for _ in 0..1_000 {

@@ -27,7 +27,7 @@ async fn cluster(count: u64) -> Vec<Node> {
         let admitted = nodes[0].engine.propose(keys::CLUSTER, admit).await.unwrap().unwrap();
         assert_eq!(admitted, Outcome::MemberAdmitted { member: Some(node.id) });
     }
-    // An empty list disables the membership keepers that followed the test's own list.
+    // Clear the test's list of desired members, which disables the membership tasks that followed it.
     desired.lock().clear();
     introduce(&nodes.iter().collect::<Vec<_>>());
     for node in &nodes {
@@ -62,7 +62,8 @@ fn known(node: &Node) -> BTreeSet<MemberId> {
     node.engine.read(|cluster| cluster.coordinators().filter_map(|member| member.member).collect())
 }
 
-/// Removes two coordinators concurrently, each through a different one. They leave one after the other, and the rest keep working.
+/// Removes two coordinators concurrently, with requests to two different coordinators. They must leave one after the other, and the cluster
+/// must keep working.
 async fn two_are_taken_out_at_once(count: u64, voters_left: usize) {
     let nodes = cluster(count).await;
     let first = leader(nodes.iter()).await;
@@ -79,7 +80,7 @@ async fn two_are_taken_out_at_once(count: u64, voters_left: usize) {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
-    // A removed coordinator gets no more entries, so neither is asked for its own removal. `one` may be removed before `two`.
+    // Do not ask a coordinator to remove itself, because it gets no more entries once removed. `one` may be removed before `two`.
     let asking =
         async { tokio::join!(take_out(&leads.engine, leave(one)), take_out(&one.engine, leave(two))) };
     let (first_said, second_said) = tokio::select! {

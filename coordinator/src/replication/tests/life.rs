@@ -51,7 +51,7 @@ async fn commands_that_wait_together_share_a_sync() {
     let folder = tempfile::tempdir().unwrap();
     let running = start(config(folder.path())).await.unwrap();
     let before = running.replica.status();
-    // 256 callers, each proposing again as soon as it was answered.
+    // Run 256 callers, each of which proposes again as soon as it gets an answer.
     let callers = (0..256).map(|caller| {
         let running = &running;
         async move {
@@ -80,7 +80,7 @@ async fn snapshots_let_the_log_go_and_bring_the_state_back() {
     assert!(!folder.path().join("raft/log/0000000000000001.log").exists());
     let hash = running.replica.status().state_hash;
     let counts = running.shutdown().await;
-    // Everything sled held is gone or damaged.
+    // Delete or corrupt sled's data, so that the state must be rebuilt.
     for damage in [remove_state as fn(&Path), flip_state] {
         damage(folder.path());
         let running = start(config(folder.path())).await.unwrap();
@@ -216,7 +216,7 @@ async fn the_real_engine_opens_answers_and_opens_again() {
     for _ in 0..2 {
         let (engine, replica) = crate::replication::open(config(folder.path())).await.unwrap();
         assert!(replica.status().applied > applied);
-        // This test needs an answer, but does not care which.
+        // Ignore a refusal: the test only needs the command to be answered.
         engine.propose_command(toy::command("name")).await.unwrap().ok();
         engine.linearize().await.unwrap();
         applied = replica.status().applied;
@@ -227,7 +227,7 @@ async fn the_real_engine_opens_answers_and_opens_again() {
 /// The environment variable that passes the folder to the child process of the test below.
 const CHILD_FOLDER: &str = "LOTE_TEST_REPLICA_FOLDER";
 
-/// Not a test of its own: the process that is killed. Adds names and prints each one that was acknowledged.
+/// The child process that the kill test starts, not a test in itself. It adds names and prints each acknowledged name.
 #[tokio::test]
 async fn child_that_writes_until_killed() {
     let Some(folder) = std::env::var_os(CHILD_FOLDER) else { return };
@@ -269,7 +269,7 @@ fn what_was_acknowledged_survives_a_kill() {
             }
         }
         child.kill().unwrap();
-        // The child's last lines count too, except one that was cut short.
+        // Count the child's remaining output too, except a truncated line.
         let rest: Vec<String> = lines.map_while(Result::ok).collect();
         child.wait().unwrap();
         let whole = rest.len().saturating_sub(1);

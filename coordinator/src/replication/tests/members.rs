@@ -38,7 +38,7 @@ pub(super) struct Node {
     folder: tempfile::TempDir,
 }
 
-/// The remains of a node whose process has ended.
+/// The data needed to restart a stopped node.
 pub(super) struct Stopped {
     pub id: MemberId,
     identity: Identity,
@@ -64,7 +64,7 @@ impl Stopped {
     }
 }
 
-/// A runtime that ends without waiting for anything.
+/// A tokio runtime that shuts down without waiting for its tasks.
 struct Background(Option<Runtime>);
 
 impl Background {
@@ -89,7 +89,7 @@ async fn network(identity: &Identity, listen: &Multiaddr) -> (Network, Backgroun
         let config = net::Config::new(identity.clone(), vec![listen.clone()]);
         match runtime.0.as_ref().unwrap().spawn(Network::start(config)).await.unwrap() {
             Ok(network) => return (network, runtime),
-            // The killed node's socket is not closed yet.
+            // Retry: the killed node's socket may not be closed yet.
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     }
@@ -292,7 +292,7 @@ async fn every_member_takes_writes_and_shows_those_of_the_others() {
         assert!(version > last, "task {n} was overtaken");
         last = version;
     }
-    // A repeated command gets the first answer, wherever it is repeated.
+    // A repeated command gets its original answer from every member.
     let mut answers = Vec::new();
     for node in &nodes {
         answers.push(node.engine.propose_command(Node::command(77, add("repeated"))).await.unwrap());

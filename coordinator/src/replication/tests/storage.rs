@@ -1,4 +1,4 @@
-//! openraft's own suite for storages, on our log and state machine.
+//! Runs openraft's storage test suite on our log and state machine.
 
 use super::toy::Toy;
 use crate::replication::apply::applier::{Applier, MemoryHome};
@@ -26,7 +26,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine<Toy>, tempfile::TempDir> fo
 
 type OpenraftSuite = Suite<TypeConfig, LogStore, StateMachine<Toy>, Builder, tempfile::TempDir>;
 
-/// Runs the named tests of the suite, each on a new storage, and tells which ones fail.
+/// Runs the named tests of the suite, each on a new storage, and reports the failures.
 macro_rules! run_suite {
     ($($name:ident),* $(,)?) => {{
         let mut failed: Vec<&str> = Vec::new();

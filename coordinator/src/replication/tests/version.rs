@@ -54,13 +54,13 @@ async fn a_member_stops_at_a_raise_that_its_build_does_not_support_and_stores_no
     let after = replica.status();
     assert_eq!((after.applied, after.state_hash), (before.applied, before.state_hash));
     replica.shutdown().await;
-    // The entry is in the log and waits for a build that can apply it.
+    // A restart fails too, because the entry stays in the log until a newer build applies it.
     let again = start(folder.path()).await.map(|_| ()).unwrap_err().to_string();
     assert!(again.contains(&format!("version {BEYOND}")) && again.contains("start a newer build"), "{again}");
-    // A recovery with this build must not lose the entries after the raise either.
+    // Recovery with this build must fail too, because it would lose the entries after the version upgrade.
     let error = loop {
         match crate::replication::recover::force_single(folder.path()) {
-            // The member that failed to start has not unlocked its folder yet.
+            // Retry: the member that failed to start has not unlocked its folder yet.
             Err(Error::Locked { .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
             recovered => break recovered.unwrap_err(),
         }

@@ -324,14 +324,14 @@ async fn a_snapshot_from_elsewhere_is_prepared_with_room_or_not_at_all() {
     assert_eq!((open.load(Ordering::Relaxed), machine.view().stopped()), (0, None));
     apply(&mut machine, 1..2).await;
 
-    // Prepared, then discarded, as happens when the entries arrive by other means.
+    // Prepare the snapshot and discard it, as happens when the member gets the entries by other means.
     has_room.store(true, Ordering::Relaxed);
     assert_eq!(machine.prepare((*other.snapshot).clone()).await.unwrap().name(), *name);
     assert_eq!(open.load(Ordering::Relaxed), 1);
     machine.discard().await.unwrap();
     assert_eq!(open.load(Ordering::Relaxed), 0);
 
-    // Prepared, then installed: the install adopts the prepared store.
+    // Prepare the snapshot and install it. The install must reuse the prepared store.
     machine.prepare((*other.snapshot).clone()).await.unwrap();
     assert_eq!(open.load(Ordering::Relaxed), 1);
     let install =

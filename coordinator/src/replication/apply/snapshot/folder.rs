@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 const SUFFIX: &str = ".snapshot";
 const TEMPORARY_SUFFIX: &str = ".new";
-/// The number of rows in one write, when no entry waits for the build.
+/// The number of rows per write when a snapshot is built without concurrent log entries.
 const PIECE_ROWS: usize = 1_024;
 
 /// openraft's handle to a snapshot: the path of its file, which may not be written yet.
@@ -61,7 +61,7 @@ impl Snapshots {
                 let is_newer = current.as_ref().is_none_or(|(newest, _)| newest.id < position.id);
                 let old =
                     if is_newer { current.replace((position, path)).map(|(_, old)| old) } else { Some(path) };
-                // A crash happened after the newer snapshot was renamed and before the older one was removed.
+                // Remove the older snapshot, which a crash left behind after the newer snapshot was renamed.
                 old.map_or(Ok(()), fs::remove_file).map_err(at)?;
             }
         }
@@ -123,7 +123,7 @@ impl Snapshots {
         writer.write(&piece)?;
         let path = writer.finish()?;
         if let Some(old) = self.keep(position.clone(), path) {
-            // A failure only wastes space; the next start removes the file.
+            // Ignore a failed removal: it only wastes space until the next start removes the file.
             let _ = fs::remove_file(old);
         }
         Ok(())
@@ -138,7 +138,7 @@ impl Snapshots {
         old.filter(|old| self.current.as_ref().is_none_or(|(_, current)| current != old))
     }
 
-    /// Makes a verified file from elsewhere the current snapshot.
+    /// Makes a received, verified file the current snapshot.
     pub fn adopt(&mut self, position: Applied, file: &SnapshotFile) -> Result<(), Error> {
         let temporary = if file.path.parent() == Some(&self.folder) {
             file.path.clone()

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// Bytes written between two checks of the free disk space.
 const LOOK_EVERY_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A file that is being written.
+/// Writes one snapshot file.
 pub struct Writer {
     folder: PathBuf,
     temporary: PathBuf,

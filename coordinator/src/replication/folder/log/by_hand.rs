@@ -26,7 +26,7 @@ impl Hand {
         self.0.bell.notify_one();
     }
 
-    /// Returns when there is something to write.
+    /// Waits until a write request is queued.
     pub async fn wanted(&self) {
         while self.0.gathered.lock().is_empty() {
             self.0.bell.notified().await;

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A folder. Names are plain file names.
+/// A folder of log files. Methods take plain file names, not paths.
 pub trait Disk: Debug + Send + Sync + 'static {
     fn list(&self) -> io::Result<Vec<String>>;
     /// Creates an empty file, or truncates an existing file of that name.
@@ -26,11 +26,11 @@ pub trait File: Debug + Send + Sync + 'static {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     fn truncate(&self, size: u64) -> io::Result<()>;
-    /// Everything written before is on stable storage when this returns.
+    /// Makes all earlier writes durable.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A real folder.
+/// A [`Disk`] backed by a folder of the real file system.
 #[derive(Debug)]
 pub struct FolderDisk {
     folder: PathBuf,
@@ -39,7 +39,7 @@ pub struct FolderDisk {
 }
 
 impl FolderDisk {
-    /// The folder is created if it is missing.
+    /// Opens the folder, and creates it if it is missing.
     pub fn open(folder: &Path) -> io::Result<FolderDisk> {
         create_folder(folder)?;
         Ok(FolderDisk { folder: folder.to_owned(), ballast: None })
@@ -58,8 +58,8 @@ impl FolderDisk {
     }
 }
 
-/// A file that deletes the ballast when a write finds the disk full. Another program may fill the disk between two checks of the
-/// free space.
+/// A file wrapper that frees reserved space (the ballast file) when a write finds the disk full. It is needed because another program may
+/// fill the disk between two checks of the free space.
 #[derive(Debug)]
 struct GivingWay<F> {
     file: F,
@@ -75,7 +75,7 @@ impl<F: File> File for GivingWay<F> {
         self.file.read_at(offset, into)
     }
 
-    /// After a full disk, the whole write is repeated at the same offset.
+    /// If the disk is full, deletes the ballast file and repeats the whole write at the same offset.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         match self.file.write_at(offset, bytes) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
@@ -172,7 +172,7 @@ impl File for std::fs::File {
 
     fn sync(&self) -> io::Result<()> {
         self.sync_data()?;
-        // Writes to a deleted file succeed, but the next start would not find them.
+        // Fail if the file was deleted: writes to it succeed, but the next start would not find them.
         match self.metadata()?.nlink() {
             0 => Err(io::Error::new(
                 io::ErrorKind::NotFound,
@@ -187,7 +187,7 @@ impl File for std::fs::File {
 mod tests {
     use super::*;
 
-    /// A file on a disk that is full as long as the ballast is there.
+    /// A mock file that reports a full disk while the ballast file exists.
     #[derive(Debug)]
     struct Full {
         file: std::fs::File,

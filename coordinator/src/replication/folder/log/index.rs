@@ -23,7 +23,7 @@ struct Slot {
     body: Option<Bytes>,
 }
 
-/// A journal that contradicts itself.
+/// An inconsistency between the records of the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Contradiction {
     #[error("entry {found} follows entry {last:?}")]
@@ -36,7 +36,7 @@ pub enum Contradiction {
     State,
 }
 
-/// Entries have consecutive indexes ending at `state.last`; those up to `state.purged` are gone.
+/// The in-memory index of the log. It holds the consecutive entries after `state.purged`, up to `state.last`.
 #[derive(Debug, Default)]
 pub struct Index {
     state: State,
@@ -54,7 +54,7 @@ pub enum EntrySource {
 }
 
 impl Index {
-    /// An index that only follows the state, see [`Index::follow`].
+    /// Creates an index that tracks only the log's state, not its entries; see [`Index::follow`].
     pub fn without_entries(state: State) -> Index {
         Index { state, ..Index::default() }
     }
@@ -124,7 +124,7 @@ impl Index {
         }
         self.cached_from = self.cached_from.min(self.slots.len());
         self.state.last = last;
-        // A truncated entry cannot be committed.
+        // Lower the commit position if needed, because a truncated entry cannot be committed.
         self.state.committed = self.state.committed.min(last);
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Index {
         }
     }
 
-    /// Forgets the bodies of the oldest written entries while there are more than `limit` bytes.
+    /// Evicts the cached bodies of the oldest written entries until the cache fits into `limit` bytes.
     pub fn evict(&mut self, limit: usize) {
         while self.cached_bytes > limit {
             let Some(slot) = self.slots.get_mut(self.cached_from).filter(|slot| slot.place.is_some()) else {
@@ -205,7 +205,7 @@ impl Index {
         found
     }
 
-    /// The id of an entry that is still here, or of the last purged one.
+    /// Returns the id of the entry at `index`, if that entry is in the log or is the last purged entry.
     pub fn id_at(&self, index: u64) -> Option<EntryId> {
         if let Some(purged) = self.state.purged.filter(|id| id.index == index) {
             return Some(purged);

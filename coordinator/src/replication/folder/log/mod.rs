@@ -5,10 +5,9 @@
 //!                                         └──► queue ──► writer thread: one write, one fdatasync ──► callbacks
 //! read ◄── Index: recent entries from memory, older ones from their place in a file
 //! ```
-//! Everything goes through one queue and is a record of the journal, in order: so the vote and the entries are
-//! made durable in the order they were given, and several requests share a sync. `recover` says what opening
-//! accepts: a torn tail beyond the mark is cut; anything else that is unreadable is an error naming file and
-//! offset. `segment` has the layout of a file, `record` that of a record.
+//! Every change goes through one queue and becomes a journal record. So votes and entries become durable in submission order, and several
+//! requests share a sync. On opening, `recover` truncates a torn write beyond the sync mark, and reports any other damage with its file
+//! and offset. `segment` defines the file layout, and `record` the record layout.
 //!
 //! A write survives a crash once its callback has reported success.
 
@@ -89,7 +88,7 @@ pub struct Options {
     pub segment_bytes: u64,
     /// Bytes of recent entries kept in memory.
     pub cache_bytes: usize,
-    /// Without a thread: every call does its own writing before it returns. For deterministic simulation.
+    /// Whether each call writes synchronously, without a writer thread. Used for deterministic simulation.
     pub inline: bool,
     /// Whether a missing log is created. If false, a missing log counts as data loss.
     pub may_create: bool,
@@ -151,7 +150,7 @@ impl Shared {
 }
 
 enum Way {
-    /// Unbounded, because Raft has one append under way and everything else is tiny.
+    /// A writer thread and its queue. The queue needs no bound: Raft has one append in flight, and other requests are tiny.
     Thread(Option<mpsc::Sender<Op>>, Option<std::thread::JoinHandle<()>>),
     Inline(Box<Writer>),
     ByHand(Hand),
@@ -206,10 +205,10 @@ fn open_writer(disk: Arc<dyn Disk>, options: &Options) -> Result<Writer, Error> 
     Ok(writer)
 }
 
-/// An open log. Dropping it closes it.
+/// An open log, which is closed on drop.
 pub struct Log {
     shared: Arc<Shared>,
-    /// Held while the index changes and the record is queued, so that both have the same order.
+    /// Locked while a record is indexed and queued, so that the index and the queue see records in the same order.
     way: Mutex<Way>,
 }
 
@@ -268,8 +267,7 @@ impl Log {
         self.shared.index.lock().entries()
     }
 
-    /// Appends entries with consecutive indexes. They can be read when this returns; `done` tells when they are
-    /// durable.
+    /// Appends entries with consecutive indexes. They can be read when this returns; `done` is called when they are durable.
     pub fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), Error> {
         let limit = record::SIZE_MAX - record::ENTRY_BODY_AT;
         if let Some(size) = entries.iter().map(|entry| entry.body.len()).find(|size| *size > limit) {
@@ -278,7 +276,7 @@ impl Log {
         self.submit(entries.into_iter().map(Record::Entry).collect(), true, Some(done))
     }
 
-    /// `done` tells when the vote is durable.
+    /// Saves the vote, and calls `done` once it is durable.
     pub fn save_vote(&self, vote: Vote, done: Done) -> Result<(), Error> {
         self.submit(vec![Record::Vote(vote)], true, Some(done))
     }
@@ -292,7 +290,7 @@ impl Log {
         self.submit(vec![Record::Committed(committed)], false, None)
     }
 
-    /// Forgets entries from `from` on.
+    /// Removes the entries at index `from` and later.
     pub fn truncate(&self, from: u64, done: Done) -> Result<(), Error> {
         let last = match from.checked_sub(1) {
             None => None,
@@ -312,7 +310,7 @@ impl Log {
         self.submit(vec![Record::Truncate { from, last }], true, Some(done))
     }
 
-    /// Forgets entries up to `upto`; whole segments without entries are removed.
+    /// Removes the entries up to `upto`, and deletes the segment files that no longer hold any entry.
     pub fn purge(&self, upto: EntryId, done: Done) -> Result<(), Error> {
         self.submit(vec![Record::Purge(upto)], true, Some(done))
     }

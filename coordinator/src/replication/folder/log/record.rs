@@ -1,4 +1,4 @@
-//! Records of the log and their bytes.
+//! The log's record types and their encoding.
 //!
 //! ```text
 //! length u32 │ crc32c u32 │ chain 16 bytes │ kind u8 │ body        (little-endian; length and crc cover chain…body)
@@ -13,14 +13,14 @@ use bytes::Bytes;
 
 /// Maximum size of a record on disk. The driver keeps entries far smaller.
 pub const SIZE_MAX: usize = 16 * 1024 * 1024;
-/// Length and checksum.
+/// The size of a record's length and checksum fields.
 pub const PREFIX_SIZE: usize = 8;
 const CHAIN_SIZE: usize = 16;
 /// The offset of an entry's body in its record.
 pub const ENTRY_BODY_AT: usize = PREFIX_SIZE + CHAIN_SIZE + 1 + ID_SIZE;
 const ID_SIZE: usize = 24;
 
-/// Hash over all records before.
+/// A running hash of all preceding records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Chain(pub [u8; CHAIN_SIZE]);
 
@@ -64,7 +64,7 @@ pub struct State {
     pub vote: Option<Vote>,
     /// Last position known to be committed; may lag.
     pub committed: Option<EntryId>,
-    /// Everything up to here was purged.
+    /// The last purged entry.
     pub purged: Option<EntryId>,
     /// The last entry, or `purged` if there is none.
     pub last: Option<EntryId>,

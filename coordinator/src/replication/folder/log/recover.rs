@@ -31,14 +31,14 @@ pub(super) struct Recovered {
     pub current: Current,
 }
 
-/// For each segment the greatest index of an entry in it, truncated or not.
+/// Maps each segment to the greatest entry index written to it, including truncated entries.
 pub(super) type Segments = BTreeMap<u64, Option<u64>>;
 
 /// Reads the existing segments. If there are none and `may_create` is set, creates the first.
 pub(super) fn recover(disk: &dyn Disk, may_create: bool) -> Result<Recovered, Error> {
     let names = disk.list().map_err(|error| io_error(".", "list", error))?;
     for name in names.iter().filter(|name| name.ends_with(TEMPORARY_SUFFIX)) {
-        // An unfinished segment, which holds no acknowledged write.
+        // Delete an unfinished segment: it holds no acknowledged write.
         disk.remove(name).map_err(|error| io_error(name, "remove", error))?;
     }
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::file_number(name)).collect();
@@ -71,7 +71,7 @@ pub(super) fn recover(disk: &dyn Disk, may_create: bool) -> Result<Recovered, Er
     Ok(Recovered { index, files, segments, current })
 }
 
-/// Makes a segment that is complete and durable before it gets its name.
+/// Creates a segment file atomically: it is written and synced before it gets its final name.
 pub(super) fn create(disk: &dyn Disk, number: u64, chain: Chain, state: State) -> Result<Current, Error> {
     let name = segment::file_name(number);
     let temporary = format!("{name}{TEMPORARY_SUFFIX}");
@@ -163,7 +163,7 @@ impl Replay {
         self.chain = Some(scan.chain());
         self.files.insert(number, file.clone());
         self.segments.insert(number, greatest);
-        // Readable records may be only in the page cache, if the process was killed before its sync.
+        // Count records as durable only up to the sync mark: after a kill, later records may be only in the page cache.
         let durable = promised;
         Ok(Current { number, file, end, durable, mark: head.mark, chain: scan.chain() })
     }

@@ -19,7 +19,7 @@ pub struct Salvage {
     pub greatest: Option<EntryId>,
     /// A message for each missing or unreadable part.
     pub flaws: Vec<String>,
-    /// Whether there was a segment at all.
+    /// Whether any segment file was found.
     pub found: bool,
 }
 
@@ -66,7 +66,7 @@ impl Salvage {
         };
         let end = scan.offset();
         match flaw {
-            // A torn tail beyond the mark was never acknowledged, so it does not count as damage.
+            // Ignore a torn write beyond the sync mark: it was never acknowledged.
             Some(_) if end >= head.mark.end => {}
             Some(flaw) => self.flaws.push(format!("log file `{name}` is damaged at offset {end}: {flaw}")),
             None if end < head.mark.end => {
@@ -108,7 +108,7 @@ impl Salvage {
         let Some(last) = state.last else { return };
         self.entries.split_off(&last.index.saturating_add(1));
         if self.entries.get(&last.index).is_some_and(|entry| entry.id != last) {
-            // Entries were replaced in the damaged part, so it is unknown which of the earlier ones are valid.
+            // Drop all earlier entries: the damaged part replaced some entries, and it is unknown which.
             self.entries.clear();
         }
     }

@@ -7,9 +7,9 @@
 //!   page 2   mark slot 1 │ (written in turns, so that a torn write leaves the other one)
 //!   page 3…  records, the first of them the log's `State`
 //! ```
-//! The **mark** says up to where the file is known to be on stable storage. It is written after each sync and so
-//! becomes durable with the next one: after power loss at most the last batch lies beyond it. Whatever is
-//! unreadable beyond the mark was never acknowledged and is cut; whatever is unreadable before it is damage or loss.
+//! The **mark** (sync mark) is the offset up to which the file is known to be durable. It is written after each sync and becomes durable
+//! with the next sync, so after a power loss at most the last batch lies beyond it. Unreadable data beyond the mark was never acknowledged
+//! and is truncated. Unreadable data before the mark counts as damage.
 
 use super::disk::File;
 use super::record::{self, Chain, Flaw, Record};
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use std::io;
 
 pub const PAGE_SIZE: u64 = 4_096;
-/// Where records begin.
+/// The file offset of a segment's first record.
 pub const RECORDS_AT: u64 = 3 * PAGE_SIZE;
 pub const VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"LOTELOG\n";
@@ -40,9 +40,9 @@ pub fn file_number(name: &str) -> Option<u64> {
 pub struct Mark {
     /// Increases with each write of the mark. The slot with the greater sequence number wins.
     pub sequence: u64,
-    /// Offset in the file.
+    /// The file offset up to which the segment is synced.
     pub end: u64,
-    /// The log continues in the next segment.
+    /// Whether this segment is closed and the log continues in the next segment.
     pub sealed: bool,
 }
 
@@ -56,7 +56,7 @@ impl Mark {
         file.write_at(PAGE_SIZE * (1 + self.sequence % 2), &bytes)
     }
 
-    /// The valid slot with the greater sequence.
+    /// Reads both copies of the mark, and returns the newer valid copy.
     fn read(start_of_file: &[u8]) -> Option<Mark> {
         let slots = [1, 2].map(|page| Mark::decode(start_of_file.get((PAGE_SIZE * page) as usize..)?));
         slots.into_iter().flatten().max_by_key(|mark| mark.sequence)
@@ -105,7 +105,7 @@ pub struct Head {
     pub mark: Mark,
 }
 
-/// Why the first pages cannot be used.
+/// Why a segment's header is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeadFlaw {
     #[error("the file header is unreadable")]
@@ -150,7 +150,7 @@ impl Scan {
         Scan { bytes, offset: RECORDS_AT, chain }
     }
 
-    /// Where the next record starts, or the first unreadable one.
+    /// The offset of the next record. After an error, the offset of the unreadable record.
     pub fn offset(&self) -> u64 {
         self.offset
     }

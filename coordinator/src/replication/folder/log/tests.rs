@@ -23,7 +23,7 @@ fn entry(term: u64, index: u64, size: usize) -> Entry {
     Entry { id: id(term, index), body: Bytes::from(vec![(term * 31 + index) as u8; size]) }
 }
 
-/// Where a callback leaves its answer.
+/// Holds the result that a write's callback received.
 type Answer = Arc<StdMutex<Option<Result<(), Error>>>>;
 
 fn wait() -> (Done, Answer) {
@@ -288,7 +288,7 @@ fn damage(disk: &SimulatedDisk, rng: &mut StdRng) -> String {
     what
 }
 
-/// After a kill the mark stands at the very end, so a damage either changes nothing or is an error.
+/// After a kill, the sync mark covers the whole log, so any damage must be harmless or reported as an error.
 #[test]
 fn damage_after_a_kill_is_an_error_or_harmless() {
     let (mut errors, mut harmless) = (0, 0);
@@ -322,7 +322,7 @@ fn damage_after_a_kill_is_an_error_or_harmless() {
     assert!(errors > 200 && harmless > 20, "{errors} errors, {harmless} harmless");
 }
 
-/// After power loss the last batch may lie beyond the mark: damage there is a torn tail, damage before is not.
+/// After a power loss, the last batch may lie beyond the sync mark. Only damage in that batch may be treated as a torn write.
 #[test]
 fn damage_after_power_loss_costs_at_most_the_last_batch_or_is_an_error() {
     let mut cut = 0;
@@ -389,7 +389,7 @@ fn the_errors_name_file_and_offset() {
     assert_eq!(open(&newer).unwrap_err(), Error::NewerFormat { found: 9, supported: 1 });
 }
 
-/// After a failed sync the kernel may have thrown the pages away, so trying again would prove nothing.
+/// The log must not retry a failed sync: the kernel may have dropped the dirty pages, so a success would prove nothing.
 #[test]
 fn a_failed_sync_ends_the_log_and_what_was_acknowledged_stays() {
     let disk = SimulatedDisk::new();

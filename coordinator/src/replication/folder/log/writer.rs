@@ -16,7 +16,7 @@ const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// After this idle time the mark is synced, so that damage to an idle log cannot be mistaken for a torn tail.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// Records that belong together.
+/// One write request: records that are written together.
 pub(super) struct Op {
     pub records: Vec<Record>,
     /// Whether `done` waits for stable storage.
@@ -38,7 +38,7 @@ pub(super) struct Writer {
     pub disk: Arc<dyn Disk>,
     pub shared: Arc<Shared>,
     pub current: Current,
-    /// The state as far as it was written, without entries. The shared index is ahead of it.
+    /// The log's state as of the last written record, without entries. The shared index also includes queued records.
     pub written: Index,
     pub segments: Segments,
     pub segment_bytes: u64,
@@ -123,7 +123,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes everything written durable, then notes it in the mark, which the next sync makes durable.
+    /// Syncs the file, then writes the synced offset to the segment's mark. The mark itself becomes durable with the next sync.
     fn sync(&mut self) -> Result<(), Error> {
         let current = &mut self.current;
         let name = segment::file_name(current.number);
