@@ -1,6 +1,6 @@
-//! What `cargo xtask bench sim` measures the simulator by: the same work on a plain event loop without Lote. Ten thousand
-//! nodes run a million tasks; a task is two integers, a message an event, and nothing is written, checked or lost. So the
-//! figures of the simulator can be compared between machines: they are so many times this.
+//! The baseline for `cargo xtask bench sim`: the simulator's workload on a plain event loop without Lote. Ten thousand
+//! nodes run a million tasks; a task is two integers, a message is an event, and nothing is written, checked or lost.
+//! The simulator's timings are reported as multiples of this baseline, so they can be compared between machines.
 //!
 //! One file without dependencies, compiled by `rustc` itself.
 
@@ -14,7 +14,7 @@ const TASKS: u32 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    /// The node hears of it.
+    /// The node receives the task.
     Assigned {
         node: u32,
         task: u32,
@@ -27,7 +27,7 @@ enum Event {
         node: u32,
         task: u32,
     },
-    /// The coordinator hears of its start and of its end.
+    /// The coordinator receives the report of the task's start.
     StartReported {
         task: u32,
     },
@@ -35,7 +35,7 @@ enum Event {
         node: u32,
         task: u32,
     },
-    /// The node hears that its report has arrived.
+    /// The node receives the acknowledgement of its report.
     Acknowledged {
         node: u32,
     },
@@ -112,6 +112,6 @@ fn main() {
         }
     }
     assert!(completed == TASKS && unacknowledged.iter().all(|count| *count == 0));
-    // Nanoseconds, for whoever compares.
+    // Print the nanoseconds per event for `cargo xtask bench sim`.
     println!("{}", begun.elapsed().as_nanos() as u64 / events);
 }

@@ -1,4 +1,4 @@
-//! What `lote sim` does: one run with its report, many seeds until the first violation, one run again with every event in words.
+//! Implements `lote sim`: runs one seed with a report, sweeps seeds until the first violation, or replays a seed and prints its events.
 
 mod raft;
 
@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
-/// The arguments, understood.
+/// The parsed arguments.
 struct Invocation {
     what: What,
     scenario: Scenario,
@@ -40,7 +40,7 @@ impl Invocation {
         Ok(Invocation { what, scenario, plant })
     }
 
-    /// The command that does the same with one seed.
+    /// Returns the command line that replays this seed.
     fn replay(&self, seed: u64) -> String {
         let mut text = format!("lote sim replay {} --seed {seed}", self.what.scenario);
         for (path, value) in &self.what.changes {
@@ -57,7 +57,7 @@ impl Invocation {
     }
 }
 
-/// The bug of this name, in any spelling.
+/// Looks up a planted bug by name, tolerating differences in spelling.
 fn planted<T: Copy + Debug>(name: &str, all: &[T]) -> anyhow::Result<T> {
     let named = |bug: &T| format!("{bug:?}").eq_ignore_ascii_case(&name.replace('-', ""));
     all.iter()
@@ -95,7 +95,7 @@ pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Prints Markdown: it is a page of the documentation (`docs/development/planted-bugs.md`).
+/// Prints the table of planted bugs as Markdown, for `docs/development/planted-bugs.md`.
 fn bugs(seeds: u64) -> ExitCode {
     println!("| bug | what is wrong | scenario | found in seed | by |\n| --- | --- | --- | ---: | --- |");
     let mut all_found = true;
@@ -189,7 +189,7 @@ fn replay(asked: &Invocation, seed: u64, until: Option<Seconds>, trace: bool) ->
     Ok(verdict(report.is_clean()))
 }
 
-/// What a sweep comes to.
+/// The totals of a sweep over many seeds.
 #[derive(Default)]
 struct Tally {
     runs: u64,
@@ -200,7 +200,7 @@ struct Tally {
 }
 
 impl Tally {
-    /// Simulated seconds for one of the CPU's.
+    /// Returns the simulated seconds per CPU second.
     fn rate(&self, cpu: f64) -> f64 {
         self.virtual_ms as f64 / 1_000.0 / cpu.max(0.01)
     }
@@ -215,7 +215,7 @@ impl Tally {
         for ((_, sum), (_, count)) in self.counts.iter_mut().zip(report.counts.named()) {
             *sum += count;
         }
-        // The least seed, whichever run was the quicker.
+        // Keep the lowest failing seed, regardless of which run finished first.
         let is_earlier = self.found.as_ref().is_none_or(|found| report.seed < found.seed);
         if !report.is_clean() && is_earlier {
             self.found = Some(report);
@@ -297,10 +297,10 @@ fn sweep(asked: &Invocation, first: u64, seeds: u64, jobs: u64, output: Output) 
     Ok(verdict(found.is_none()))
 }
 
-/// CPU time of this process in seconds, to a hundredth; 0 where the system does not say.
+/// Returns the CPU time of this process in seconds, with a resolution of 10 ms; 0 if it is unavailable.
 fn cpu_seconds() -> f64 {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Behind the name in brackets, which may have any characters: the 12th and 13th are ticks of 10 ms.
+    // Skip the process name in parentheses, which may contain any character. Fields 12 and 13 after it are CPU times in ticks of 10 ms.
     let fields = text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().skip(11).take(2);
     fields.filter_map(|field| field.parse::<u64>().ok()).sum::<u64>() as f64 / 100.0
 }

@@ -1,36 +1,36 @@
-//! When what fails: drawn before the run, so that a fault does not depend on what others changed.
+//! The fault schedule. It is generated before the run, so that no fault depends on the effects of other faults.
 
 use crate::scenario::{FaultsScenario, Planned};
 use crate::world::Stream;
 use serde::{Deserialize, Serialize};
 
-/// What can fail. Those of a coordinator strike the leader, or the one that the fault's number names.
+/// The kinds of faults. A coordinator fault hits either the leader or the coordinator with the fault's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
     /// Power loss of a host: its processes and unsynced state are gone, its boot id changes.
     HostCrash,
-    /// As a crash, and the machine never comes back.
+    /// Like `HostCrash`, but the machine never comes back.
     HostDeath,
-    /// The worker process dies and comes back; the keeper and its tasks go on.
+    /// The worker process dies and restarts; the keeper and its tasks keep running.
     WorkerRestart,
-    /// The worker process stands still; the keeper and its tasks go on.
+    /// The worker process is paused; the keeper and its tasks keep running.
     WorkerPause,
-    /// The whole machine stands still.
+    /// The whole machine freezes.
     HostPause,
     /// A host is cut off.
     Partition,
-    /// A host is heard and hears nothing, or the other way round.
+    /// A host can send but not receive, or the reverse.
     OneWay,
     /// A host is cut off again and again, each time for a moment.
     Flapping,
-    /// The connection of a host breaks and nothing else.
+    /// A host's connection breaks, but the network keeps working.
     Disconnect,
     /// The leader dies and comes back from its disk.
     CoordinatorCrash,
-    /// A coordinator dies and comes back, the next in turn.
+    /// A coordinator dies and restarts. The coordinators are chosen in rotation.
     CoordinatorRestart,
-    /// The leader's process stands still.
+    /// The leader's process is paused.
     CoordinatorPause,
     /// A coordinator is cut off from the others; hosts and clients reach them all.
     CoordinatorPartition,
@@ -40,18 +40,18 @@ pub enum Kind {
     DiskFull,
     /// A coordinator's disk is lost with everything on it, and an empty one takes its place.
     DiskLoss,
-    /// A coordinator's clock is set wrong by as much as the outage is long.
+    /// A coordinator's wall clock jumps by the fault's outage duration.
     ClockJump,
-    /// A pool's actor group is dropped and built anew.
+    /// A pool's actor group is dropped and rebuilt.
     GroupRestart,
-    /// An operator has a node of a host start anew, with its tasks ended or waited for.
+    /// An operator reboots a host's node, either ending its tasks or waiting for them.
     NodeReboot,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fault {
     pub kind: Kind,
-    /// Number of the host it strikes, if it strikes one.
+    /// The number of the affected host, for faults that affect a host.
     pub host: u32,
     pub outage_ms: u64,
 }
@@ -81,7 +81,7 @@ impl Kind {
         }
     }
 
-    /// Whether it strikes a coordinator.
+    /// Whether this kind of fault affects a coordinator.
     pub fn is_of_coordinator(self) -> bool {
         matches!(
             self,
@@ -97,7 +97,7 @@ impl Kind {
     }
 }
 
-/// All faults of a run; the times between two of a kind are exponentially distributed.
+/// Generates all faults of a run. The intervals between faults of one kind are exponentially distributed.
 pub fn plan(scenario: &FaultsScenario, hosts: u32, mut stream: Stream) -> Vec<(u64, Fault)> {
     let mut faults = Vec::new();
     for (kind, per_1000_minutes) in &scenario.rates {

@@ -1,4 +1,4 @@
-//! A report as one self-contained page: pictures over virtual time, all on the same axis, and the numbers beside them.
+//! Renders a report as a self-contained HTML page, with charts on one axis of virtual time and tables of numbers.
 
 use crate::report::Report;
 use crate::scenario::Scenario;
@@ -10,7 +10,7 @@ const WIDTH: u64 = 1_000;
 const HEIGHT: u64 = 160;
 /// Height of the lane of one kind of fault.
 const LANE: u64 = 14;
-/// Links shown in the table of bytes.
+/// Maximum number of network links in the traffic table.
 const LINKS_MAX: usize = 12;
 
 const STYLE: &str = "\
@@ -23,7 +23,7 @@ td.n{text-align:right;font-variant-numeric:tabular-nums}.bad{color:var(--b);font
 pre{overflow:auto;border:1px solid var(--grid);padding:.6rem;font-size:12px}.grid{stroke:var(--grid)}\
 .la{fill:none;stroke:var(--a);stroke-width:1.5}.lb{fill:none;stroke:var(--b);stroke-width:1.5}.fa{fill:var(--a);opacity:.15}";
 
-/// The page.
+/// Renders the report as HTML.
 pub fn page(scenario: &Scenario, report: &Report) -> String {
     let end_ms = report.series.samples.last().map_or(1, |last| last.at_ms).max(1);
     let mut out = String::new();
@@ -82,7 +82,7 @@ fn head(out: &mut String, report: &Report) {
     }
 }
 
-/// The axis of time that all pictures share.
+/// The time axis that all charts share.
 struct Axis {
     end_ms: u64,
 }
@@ -142,7 +142,7 @@ impl Axis {
         out.push_str("</svg>");
     }
 
-    /// A lane for each kind of fault, and one for the times without a leader.
+    /// Draws a lane for each kind of fault, and a lane for the periods without a leader.
     fn faults(&self, out: &mut String, marks: &[Mark], leaderless: &[(u64, u64)]) {
         let mut lanes: BTreeMap<&str, Vec<(u64, u64)>> = BTreeMap::new();
         for mark in marks {
@@ -215,7 +215,7 @@ fn links(out: &mut String, report: &Report) {
     out.push_str("</table>");
 }
 
-/// A number in few characters.
+/// Abbreviates a number for display.
 fn short(value: u64) -> String {
     match value {
         0..10_000 => value.to_string(),

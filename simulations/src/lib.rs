@@ -1,4 +1,4 @@
-//! The simulator: the cores that run in production, in a world we own.
+//! The simulator: runs the production decision logic in a deterministic, simulated environment.
 //!
 //! One event queue in virtual milliseconds drives the real `Cluster`, `Dispatcher`, `Allocator`, `Reconciliation`,
 //! `Session`, `LeaseBook`, `LeaseClock`, `NodeMachine` and `AttemptMachine` through a virtual network, disk, keeper
@@ -12,8 +12,8 @@
 //!                                  └────────────── oracle: checks all of it ──────────────┘
 //! ```
 //!
-//! [`coordinator`] and [`host`] are the shells: they stand where the actors and tokio tasks of production stand and
-//! are to stay as thin. [`world`] knows nothing of batch. [`oracle`] knows what nobody inside can know.
+//! [`coordinator`] and [`host`] replace the actors and tokio tasks of production, and must stay equally thin. [`world`]
+//! knows nothing of batch scheduling. [`oracle`] checks global properties that no single machine can observe.
 
 pub mod client;
 pub mod coordinator;
@@ -38,15 +38,15 @@ pub use report::{Counts, Report};
 pub use sabotage::Sabotage;
 pub use scenario::Scenario;
 
-/// How a run is watched; none of it changes what happens, but for a planted bug.
+/// Options for observing a run. Only a planted bug changes the run's behaviour.
 #[derive(Default)]
 pub struct Options {
     pub sabotage: Option<Sabotage>,
-    /// So many of the last events are kept in words.
+    /// Number of most recent events to keep as text.
     pub lines: usize,
-    /// The run ends here, unfinished, and what must hold at the end is not asked.
+    /// Stops the run early at this time, and skips the final checks.
     pub until_ms: Option<u64>,
-    /// Told of every event.
+    /// A callback for every event.
     pub listener: Option<world::Listener>,
 }
 
@@ -55,7 +55,7 @@ pub fn run(scenario: &Scenario, seed: u64) -> Report {
     run_with(scenario, seed, Options::default())
 }
 
-/// As [`run`], watched.
+/// Like [`run`], with options.
 pub fn run_with(scenario: &Scenario, seed: u64, options: Options) -> Report {
     simulation::Simulation::new(scenario, seed, options).run(seed)
 }

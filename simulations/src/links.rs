@@ -1,8 +1,8 @@
-//! Large files on their way between machines. Who pulls from whom is decided by the real `DistributionPlan` of whoever leads
-//! ([`crate::coordinator`]); here is what the links carry of it.
+//! Simulates the transfer of large files over network links. The leader's real `DistributionPlan` chooses the source
+//! for each host ([`crate::coordinator`]).
 //!
-//! A file is pieces of 1 MiB, which come in order. A host passes each on while it still arrives, in units of 64 KiB, so whoever
-//! pulls from it is one unit behind. Those who pull from the same machine share its link evenly.
+//! A file arrives in order, in pieces of 1 MiB. A host forwards each piece in units of 64 KiB while still receiving it,
+//! so the next host is one unit behind. Hosts that download from the same machine share its bandwidth evenly.
 
 use crate::world::Machine;
 use lote_shared::chunks::ChunkId;
@@ -13,7 +13,7 @@ pub const FILE: ChunkId = ChunkId([7; 32]);
 const PIECE_KBIT: u64 = 8 * 1_049;
 const UNITS_PER_PIECE: u64 = 16;
 
-/// A piece comes to a worker of a host at this time; void if the token is not that of the pull any more.
+/// The scheduled arrival of a piece at a host's worker. It is ignored if the token no longer matches the host's download.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Coming {
     pub at_ms: u64,
@@ -26,23 +26,23 @@ pub struct Coming {
 struct Pull {
     from: Machine,
     worker: u64,
-    /// The piece that is on its way.
+    /// The token of the piece in transit.
     due: Option<u64>,
-    /// When the last one came, or the pull began.
+    /// When the last piece arrived, or the download began.
     last_ms: u64,
 }
 
 #[derive(Debug)]
 pub struct Links {
-    /// What a piece takes on a link that nobody else uses.
+    /// The transfer time of one piece on an otherwise idle link.
     piece_ms: u64,
-    /// Of the file.
+    /// The number of pieces in the file.
     pieces: u32,
     held: BTreeMap<u32, u32>,
     pulls: BTreeMap<u32, Pull>,
-    /// Who pulls from each machine.
+    /// The hosts that download from each machine.
     children: BTreeMap<Machine, BTreeSet<u32>>,
-    /// Machines on which nobody serves.
+    /// Machines that currently do not serve the file.
     off: BTreeSet<Machine>,
     tokens: u64,
 }
@@ -69,7 +69,7 @@ impl Links {
         self.held(host) >= self.pieces
     }
 
-    /// A host begins to pull.
+    /// Starts a host's download from the machine `from`.
     pub fn pull(&mut self, now_ms: u64, host: u32, worker: u64, from: Machine) -> Option<Coming> {
         self.end(host);
         self.children.entry(from).or_default().insert(host);
@@ -77,7 +77,7 @@ impl Links {
         self.send(now_ms, host)
     }
 
-    /// It pulls no more.
+    /// Stops the host's download.
     pub fn end(&mut self, host: u32) {
         if let Some(pull) = self.pulls.remove(&host)
             && let Some(children) = self.children.get_mut(&pull.from)
@@ -86,7 +86,7 @@ impl Links {
         }
     }
 
-    /// The next piece for a host gets on its way, if its source has it.
+    /// Starts sending the host its next piece, if the source has that piece.
     fn send(&mut self, now_ms: u64, host: u32) -> Option<Coming> {
         let held = self.held(host);
         let from = self.pulls.get(&host).filter(|pull| pull.due.is_none())?.from;
@@ -106,7 +106,7 @@ impl Links {
         Some(Coming { at_ms, host, worker: pull.worker, token })
     }
 
-    /// A piece has come: from whom, and what gets on its way now. `None` if it was given up.
+    /// Handles an arrived piece. Returns its source and the transfers that start now; `None` if the download was abandoned.
     pub fn came(&mut self, now_ms: u64, host: u32, token: u64) -> Option<(Machine, Vec<Coming>)> {
         let pull = self.pulls.get_mut(&host).filter(|pull| pull.due == Some(token))?;
         (pull.due, pull.last_ms) = (None, now_ms);
@@ -126,7 +126,7 @@ impl Links {
         children.into_iter().filter_map(|child| self.send(now_ms, child)).collect()
     }
 
-    /// Nobody serves on this machine any more, or somebody does again.
+    /// Sets whether a machine serves the file. Returns the transfers that start as a result.
     pub fn serves(&mut self, now_ms: u64, machine: Machine, serves: bool) -> Vec<Coming> {
         if serves {
             return if self.off.remove(&machine) {
@@ -144,7 +144,7 @@ impl Links {
         Vec::new()
     }
 
-    /// For how long nothing has come to a host that pulls, and whether its source still says that it lives.
+    /// Returns how long a downloading host has received no data, and whether its source is still alive.
     pub fn silence(&self, now_ms: u64, host: u32) -> Option<(u64, bool)> {
         let pull = self.pulls.get(&host).filter(|pull| pull.due.is_none())?;
         Some((now_ms.saturating_sub(pull.last_ms), !self.off.contains(&pull.from)))
@@ -155,7 +155,7 @@ impl Links {
 mod tests {
     use super::*;
 
-    /// Runs to the end; when each host had all of it.
+    /// Runs all transfers to the end. Returns the time at which each host had the whole file.
     fn run(links: &mut Links, mut coming: Vec<Coming>) -> BTreeMap<u32, u64> {
         let mut done = BTreeMap::new();
         while let Some(next) =

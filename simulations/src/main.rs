@@ -1,4 +1,4 @@
-//! `lote-sim`: the simulator as a program. `lote sim …` starts it with its own arguments, so it understands the same.
+//! `lote-sim`: the simulator's binary. `lote sim …` starts it and passes its arguments on.
 
 mod command;
 
@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use lote_terminal::{log, reader, sim};
 use std::process::ExitCode;
 
-/// As in `lote`: the state machine makes and drops small pieces all day.
+/// Use mimalloc, as `lote` does: the state machine makes many small, short-lived allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

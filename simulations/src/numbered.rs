@@ -1,6 +1,6 @@
-//! Things by numbers that count up, such as hosts and tasks, without a tree to search.
+//! Vectors as maps for sequentially numbered items, such as hosts and tasks, to avoid tree lookups.
 
-/// The thing of this number. Those that are not there yet are made.
+/// Returns the item at index `number`, growing the vector with default values if necessary.
 pub fn of_number<T: Default>(things: &mut Vec<T>, number: usize) -> &mut T {
     if things.len() <= number {
         things.resize_with(number + 1, T::default);

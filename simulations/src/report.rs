@@ -1,4 +1,4 @@
-//! What a run tells.
+//! The report of a simulation run.
 
 use crate::oracle::Violation;
 use crate::series::Series;
@@ -6,10 +6,10 @@ use crate::world::{Line, TraceHash};
 use serde::Serialize;
 use std::fmt;
 
-/// Counters, each with its name for people.
+/// Defines `Counts` from a list of counters and their display labels.
 macro_rules! counts {
     ($($(#[$about:meta])* $field:ident: $name:literal,)*) => {
-        /// How often what happened; all zero in a quiet run means the scenario tests nothing.
+        /// Event counts of a run. If all are zero, the scenario tests nothing.
         #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
         pub struct Counts {
             $($(#[$about])* pub $field: u64,)*
@@ -51,11 +51,11 @@ counts! {
     deadline_kills: "killed at the deadline",
     /// Attempts found again by a restarted worker.
     adopted: "attempts adopted",
-    /// Entries that were being written when their coordinator died, and were there afterwards.
+    /// Unsynced entries that survived a crash of their coordinator.
     unheard_entries: "entries unheard of",
-    /// Entries applied on another coordinator before, or by one that was started anew.
+    /// Entries that were applied again, by another coordinator or after a restart.
     entries_replayed: "entries replayed",
-    /// Reports that no longer fitted.
+    /// Reports that were refused because their attempt was outdated.
     fenced: "reports fenced",
     retries: "retries",
     /// Ended tasks that take only a few dozen bytes of memory when the run is over.
@@ -63,17 +63,17 @@ counts! {
     chunks_sent_again: "chunks sent again",
     /// Attempts that a node was asked to give back unstarted.
     asked_back: "attempts asked back",
-    /// Of large files, and hosts that left who they pulled from.
+    /// MiB of large files sent by coordinators and by hosts, and the number of download sources that hosts abandoned.
     mib_from_coordinators: "MiB from coordinators",
     mib_from_hosts: "MiB from hosts",
     sources_left: "sources left",
-    /// Running tasks that were put back for others of higher priority.
+    /// Running tasks that were preempted for tasks of higher priority.
     put_back: "tasks put back",
     nodes_rebooted: "nodes started anew",
 }
 
 impl Counts {
-    /// An entry with so many commands was applied, for the first time or again.
+    /// Counts an applied entry and its commands. `is_new` is false if the entry was applied before.
     pub fn applied(&mut self, is_new: bool, commands: usize) {
         if is_new {
             self.entries += 1;
@@ -89,18 +89,18 @@ pub struct Report {
     pub scenario: String,
     pub seed: u64,
     pub tasks: u64,
-    /// Where virtual time stood at the end.
+    /// The virtual time at the end of the run.
     pub virtual_ms: u64,
     /// When the last task was completed.
     pub finished_at_ms: Option<u64>,
     pub events: u64,
     pub counts: Counts,
     pub hash: TraceHash,
-    /// Whether it ended at the time that was asked for and not by itself.
+    /// Whether the run was stopped early at the requested time.
     pub cut_short: bool,
     pub series: Series,
     pub violations: Vec<Violation>,
-    /// The last events in words, if lines were kept.
+    /// The most recent events as text, if the run kept them.
     pub last_lines: Vec<Line>,
 }
 
@@ -109,7 +109,7 @@ impl Report {
         self.violations.is_empty() && (self.finished_at_ms.is_some() || self.cut_short)
     }
 
-    /// What kept the work from being done sooner, as far as the slots can tell.
+    /// Infers from slot utilisation why the work did not finish sooner.
     pub fn bottleneck(&self) -> Option<Bottleneck> {
         let end_ms = self.finished_at_ms?;
         let used = self.series.utilisation(end_ms)?;
@@ -128,11 +128,11 @@ impl Report {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Bottleneck {
-    /// Slots were busy nearly all the time: more of them make it shorter.
+    /// Slots were busy nearly all the time, so more slots would shorten the run.
     Slots { per_mille: u64 },
-    /// For so long nothing waited any more and the last tasks ran: only shorter tasks make it shorter.
+    /// The last tasks ran for `tail_ms` after the queue was empty, so only shorter tasks would shorten the run.
     LastTasks { tail_ms: u64 },
-    /// Slots stood empty while tasks waited: adding, dispatching, the log, or faults.
+    /// Slots were idle while tasks waited. The cause is task submission, dispatching, the log, or faults.
     Supply { per_mille: u64 },
 }
 

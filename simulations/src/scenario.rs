@@ -1,6 +1,6 @@
-//! What a run consists of: machines, work, faults, and how long it may take. Read from `scenarios/*.toml`.
+//! A scenario defines a run's machines, workload, faults and time limit. Scenarios are read from `scenarios/*.toml`.
 //!
-//! Everything here is data. Whatever differs between two runs of one scenario comes from the seed.
+//! A scenario is plain data. Two runs of one scenario differ only through their seeds.
 
 use crate::faults::Kind;
 use crate::world::Stream;
@@ -37,38 +37,38 @@ pub struct Scenario {
     pub checks: ChecksScenario,
 }
 
-/// The coordinators and the wire.
+/// Settings of the coordinators and the network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterScenario {
-    /// One, three or five.
+    /// The number of coordinators: one, three or five.
     #[serde(default = "one")]
     pub coordinators: u32,
     pub lease_ms: u64,
     /// How long the log takes to make an entry durable.
     pub commit_ms: Between,
-    /// One way.
+    /// The one-way network delay.
     pub delay_ms: Between,
-    /// What large files find, in both directions of each machine's link.
+    /// The bandwidth of each machine's link for large files, in both directions.
     #[serde(default = "hundred")]
     pub link_mbit: u64,
-    /// A connection on which nothing arrives for so long is taken for broken.
+    /// The time without incoming data after which a connection counts as broken.
     pub silence_ms: u64,
-    /// Of what coordinators tell each other, per million: what never arrives, and what arrives twice.
+    /// How many messages between coordinators are lost, and how many are duplicated, per million.
     #[serde(default)]
     pub letters_lost: u32,
     #[serde(default)]
     pub letters_doubled: u32,
-    /// Clocks run too fast or too slow by up to so many millionths.
+    /// Maximum clock drift in either direction, in parts per million.
     #[serde(default)]
     pub clock_error_ppm: u32,
-    /// Between two reads of a client.
+    /// Interval between a client's reads.
     #[serde(default = "half_a_second")]
     pub read_every_ms: u64,
-    /// After which half of what people used is forgotten; 0: as in a new cluster.
+    /// The half-life of fair-share usage; 0 keeps the cluster's default.
     #[serde(default)]
     pub half_life_hours: u32,
-    /// When an operator changes the lease, and to what.
+    /// An operator's changes of the lease, as (time, new length).
     #[serde(default)]
     pub new_leases: Vec<(u64, u64)>,
 }
@@ -81,7 +81,7 @@ pub struct HostsScenario {
     pub memory_mib: u64,
     #[serde(default)]
     pub gpus: u32,
-    /// So many of the hosts have twice the cores, memory and GPUs.
+    /// The number of hosts that have twice the cores, memory and GPUs.
     #[serde(default)]
     pub large: u32,
 }
@@ -100,7 +100,7 @@ pub struct PoolScenario {
     pub nodes: u32,
     pub slots_per_node: u16,
     pub vm_size: String,
-    /// Decides every five minutes how many nodes there are; `nodes` is then the beginning.
+    /// An autoscale formula, evaluated every five minutes. With a formula, `nodes` is the initial size.
     #[serde(default)]
     pub formula: Option<String>,
     /// Whether it is a pool of machines, with a node on each host. `nodes` must then be the number of hosts.
@@ -117,11 +117,11 @@ pub struct PoolScenario {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JobScenario {
-    /// Whose it is; empty: the account's own.
+    /// The job's owner; if empty, the job belongs to the account itself.
     #[serde(default)]
     pub owner: String,
     pub tasks: u32,
-    /// Tasks of one request.
+    /// The number of tasks added per request.
     pub tasks_per_call: u32,
     pub max_retry_count: i32,
     pub wall_clock_ms: u64,
@@ -130,15 +130,15 @@ pub struct JobScenario {
     pub failing: u32,
     /// Attempts that never end by themselves, per million.
     pub hanging: u32,
-    /// Not added before.
+    /// The earliest time at which the job is added.
     #[serde(default)]
     pub from_ms: u64,
     #[serde(default)]
     pub priority: i16,
-    /// Whether its tasks make room for those of higher priority.
+    /// Whether tasks of higher priority may preempt the job's tasks.
     #[serde(default)]
     pub gives_way: bool,
-    /// Each task waits for so many before it, and one more.
+    /// Each task depends on a range of this many preceding tasks, plus one other earlier task.
     #[serde(default)]
     pub depends_on: u32,
     /// Most slots that a task needs.
@@ -147,10 +147,10 @@ pub struct JobScenario {
     /// Nodes on which each task runs at the same time; 0: ordinary tasks.
     #[serde(default)]
     pub instances: u16,
-    /// Size of a file that each task needs; one job at most has one.
+    /// The size of an input file that each task needs. At most one job may have such a file.
     #[serde(default)]
     pub file_mib: u32,
-    /// What each task asks for on each of its machines.
+    /// The resources that each task requests on each of its machines.
     #[serde(default)]
     pub cores: u32,
     #[serde(default)]
@@ -161,7 +161,7 @@ pub struct JobScenario {
     pub exclusive: bool,
     #[serde(default)]
     pub preemptible: bool,
-    /// These two are as in [`FaultRules`].
+    /// This field and the next have the same meaning as in [`FaultRules`].
     #[serde(default)]
     pub outlives_lease: bool,
     #[serde(default)]
@@ -177,7 +177,7 @@ impl JobScenario {
         }
     }
 
-    /// `None` if its tasks ask only for slots.
+    /// Returns the resource request of the job's tasks; `None` if they need only slots.
     pub fn demand(&self) -> Option<Demand> {
         let resources = Resources { cores: self.cores, memory_mib: self.memory_mib, gpus: self.gpus };
         let demand = Demand {
@@ -197,12 +197,12 @@ pub struct FaultsScenario {
     /// Faults begin after this time and stop at `until_ms`.
     pub from_ms: u64,
     pub until_ms: u64,
-    /// How long a host stays down, stands still or is cut off.
+    /// How long a host stays down, frozen or cut off.
     pub outage_ms: Between,
     pub coordinator_outage_ms: Between,
-    /// Faults a minute over the whole cluster, in thousandths; they come at random times.
+    /// The rate of each kind of fault in the whole cluster, per 1,000 minutes. The faults occur at random times.
     pub rates: BTreeMap<Kind, u64>,
-    /// What operators do, or what strikes many at once.
+    /// Faults at fixed times, such as operator actions or failures of many hosts at once.
     pub planned: Vec<Planned>,
 }
 
@@ -216,7 +216,7 @@ pub struct Planned {
     pub every_ms: u64,
     #[serde(default = "one")]
     pub times: u32,
-    /// So many of a thousand hosts at once, drawn anew each time; absent: one host, the next in turn.
+    /// The share of hosts affected, in per mille, chosen at random each time. If absent, one host is affected, in rotation.
     pub share: Option<u32>,
     pub outage_ms: Between,
 }
@@ -240,22 +240,22 @@ fn one_slot() -> u16 {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChecksScenario {
-    /// Everything must be finished so long after the faults stopped and the last task was added.
+    /// Time limit for all work to finish after the faults have stopped and the last task was added.
     pub settle_ms: u64,
     /// Virtual time between full checks of the state.
     pub checkpoint_ms: u64,
-    /// So often at least the pool is to grow from nearly nothing.
+    /// Minimum number of times that the pool must grow from almost no nodes.
     #[serde(default)]
     pub waves: u32,
-    /// Coordinators send at most so much of large files.
+    /// Maximum MiB of large files that the coordinators may send.
     #[serde(default)]
     pub sent_mib_max: Option<u64>,
-    /// Until then all owners of jobs want more than there is, and get the same.
+    /// Until this time, demand exceeds capacity for all job owners, and they must get equal shares.
     #[serde(default)]
     pub same_shares_until_ms: u64,
 }
 
-/// Bounds, both included.
+/// An inclusive range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Between {
@@ -275,7 +275,7 @@ impl Between {
 pub enum RunTime {
     Fixed(u64),
     Uniform(Between),
-    /// Many short ones and few long ones; cut off at 20 times the mean.
+    /// Exponentially distributed run times, capped at 20 times the mean.
     Exponential {
         mean: u64,
     },
@@ -304,7 +304,7 @@ impl Scenario {
         std::iter::once(&self.job).chain(&self.more_jobs)
     }
 
-    /// What host `number` says of itself. Hosts name their machines only where tasks claim them.
+    /// Returns the capacity that host `number` reports. It describes the machine only in scenarios whose tasks claim resources.
     pub fn capacity(&self, number: u32) -> HostCapacity {
         let has = self.hosts.machine(number);
         let is_claimed = self.pool.machines || self.jobs().any(|job| job.demand().is_some());
@@ -342,7 +342,7 @@ impl Scenario {
         Scenario::parse(text).ok()
     }
 
-    /// As [`Scenario::parse`], with single values exchanged: `job.tasks` and `5000`, say.
+    /// Like [`Scenario::parse`], but overrides single values. Each change is a key and a value, such as `job.tasks` and `5000`.
     pub fn parse_with(text: &str, changes: &[(String, String)]) -> Result<Scenario, Error> {
         let mut table: toml::Table = toml::from_str(text)?;
         for (path, value) in changes {
@@ -350,7 +350,7 @@ impl Scenario {
             let Some(value) = value.get("value").cloned() else { continue };
             set(&mut table, path, value)?;
         }
-        // By way of the text, so that errors look the same.
+        // Convert back to text and parse that, so that errors look the same as for a file.
         Scenario::parse(&toml::to_string(&table)?)
     }
 
@@ -370,7 +370,7 @@ impl Scenario {
         if ![1, 3, 5].contains(&self.cluster.coordinators) {
             return Err(Error::Value { name: "cluster.coordinators", why: "must be 1, 3 or 5" });
         }
-        // Two clocks may differ by a tenth: the lease has no more to spare.
+        // Limit the drift: the lease's safety margin only covers clock rates that differ by a tenth.
         if self.cluster.clock_error_ppm > 45_000 {
             return Err(Error::Value { name: "cluster.clock_error_ppm", why: "must be at most 45000" });
         }
@@ -447,7 +447,7 @@ fn set(table: &mut toml::Table, path: &str, value: toml::Value) -> Result<(), Er
     Ok(())
 }
 
-/// The scenarios of the tree, by name.
+/// The built-in scenarios, by name.
 pub const BUILT_IN: [(&str, &str); 23] = [
     ("quiet", include_str!("../scenarios/quiet.toml")),
     ("first-light", include_str!("../scenarios/first-light.toml")),

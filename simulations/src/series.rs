@@ -102,7 +102,7 @@ impl Series {
             }
             for pool in cluster.all_pools() {
                 if pool.spec.follows_machines {
-                    // Tasks differ in size, so count as many slots as tasks of today's mean size would fill.
+                    // Tasks differ in size, so estimate the slots from the current mean task size.
                     let machines =
                         cluster.nodes_of(pool.key, None).filter_map(|node| cluster.machine_of(node.host));
                     let (cores, free) = machines.fold((0, 0), |(cores, all_free), (has, free)| {

@@ -1,4 +1,4 @@
-//! What becomes of a fault when its time has come: who is struck, and how.
+//! Injects a fault that is due: picks the affected machines and applies the fault to them.
 
 use crate::coordinator::Coordinator;
 use crate::faults::{Fault, Kind};
@@ -7,15 +7,15 @@ use crate::simulation::{Event, Simulation, World};
 use crate::world::{Machine, Source, Way};
 use std::cmp::Reverse;
 
-/// Moments for which a flapping host is cut off, and the time between two.
+/// How many times a flapping host is cut off.
 const FLAPS: u64 = 8;
 
-/// Both ways between each machine inside and each outside.
+/// Returns the network paths, in both directions, between the machines in `inside` and all other machines.
 fn around(world: &World, inside: &[Machine]) -> Vec<Way> {
     let hosts = (0..world.scenario.hosts.count).map(Machine::Host);
     let coordinators = (0..world.scenario.cluster.coordinators).map(Machine::Coordinator);
     let outside: Vec<Machine> = hosts.chain(coordinators).filter(|one| !inside.contains(one)).collect();
-    // Hosts have nothing to say to each other.
+    // Omit paths between two hosts, which exchange no messages.
     let talk = |one: Machine, other: Machine| {
         matches!(one, Machine::Coordinator(_)) || matches!(other, Machine::Coordinator(_))
     };
@@ -99,7 +99,7 @@ impl Simulation {
         }
     }
 
-    /// A coordinator's process dies: that of a number, or the leader's.
+    /// Crashes coordinator `number`, or the leader if `number` is `None`.
     fn crash_coordinator(&mut self, number: Option<u32>, outage_ms: u64) {
         let world = &mut self.world;
         let struck = match number {
@@ -118,8 +118,8 @@ impl Simulation {
         }
     }
 
-    /// A lone coordinator's disk is not lost, nor one while another is being filled again: what a majority had would be
-    /// gone, and no cluster survives that.
+    /// Wipes a coordinator's disk, unless it is the only coordinator or another coordinator is still recovering from a
+    /// lost disk. In these cases committed entries would be lost, which no cluster survives.
     fn lose_disk(&mut self, number: u32, outage_ms: u64) {
         let is_whole = self.coordinators.iter().all(|one| one.is_up() && one.votes());
         if self.coordinators.len() < 3 || !is_whole {
@@ -131,7 +131,7 @@ impl Simulation {
     }
 }
 
-/// Who leads, else the first that is up.
+/// Returns the leader, or else the first running coordinator.
 fn leader(coordinators: &mut [Coordinator]) -> Option<&mut Coordinator> {
     let up = coordinators.iter_mut().filter(|one| one.is_up());
     up.max_by_key(|one| (one.reign(), Reverse(one.machine())))

@@ -1,4 +1,4 @@
-//! `lote sim` as a user has it: another process, the same run.
+//! Tests the `lote sim` command, including that a seed gives the same run in another process.
 
 use lote_simulations::{Scenario, run};
 use std::process::{Command, Output};

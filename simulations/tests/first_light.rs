@@ -1,10 +1,10 @@
-//! One coordinator and 50 nodes finish 10 000 tasks while hosts, workers, connections and the coordinator fail; and
-//! the same seed is the same run. (That another process sees the same is a test of `lote sim`.)
+//! Tests that one coordinator and 50 nodes finish 10 000 tasks while hosts, workers, connections and the coordinator
+//! fail, and that a seed always gives the same run. (The tests of `lote sim` check determinism across processes.)
 
 use lote_simulations::scenario::{FaultsScenario, JobScenario, RunTime};
 use lote_simulations::{Counts, Report, Scenario, run};
 
-/// Something that has to have happened, and how often it did.
+/// The name of an event that must occur, and a function that reads its count.
 type Mark = (&'static str, fn(&Counts) -> u64);
 
 fn check(seeds: impl Iterator<Item = u64>) {
@@ -16,7 +16,7 @@ fn check(seeds: impl Iterator<Item = u64>) {
         assert_eq!(report.tasks, 10_000);
         assert!(report.counts.tasks_packed > 9_900, "{report}");
     }
-    // A run in which nothing goes wrong shows nothing: each of these happened somewhere.
+    // Check that each of these events occurred in some run: runs without faults would prove nothing.
     let marks: [Mark; 9] = [
         ("host crashes", |counts| counts.host_crashes),
         ("coordinator crashes", |counts| counts.coordinator_crashes),
@@ -58,7 +58,7 @@ fn the_same_seed_is_the_same_run_and_another_is_not() {
     assert!(first.counts.faults > 0 && first.is_clean(), "{first}");
 }
 
-/// Nodes that saw tasks of 0 ms ask for 200 slots' worth, and are then given long ones.
+/// After tasks of 0 ms, nodes ask to prefetch 200 slots of tasks, and then receive long tasks.
 #[test]
 fn what_one_node_hoards_goes_to_idle_nodes_and_does_not_come_and_go() {
     let mut scenario = Scenario::named("slow-log").expect("it is built in");
@@ -73,7 +73,7 @@ fn what_one_node_hoards_goes_to_idle_nodes_and_does_not_come_and_go() {
     assert!(asked_back < report.tasks, "tasks went to and fro: {report}");
 }
 
-/// Over a day, however they cut up their work.
+/// The users' shares over a day are equal, regardless of how they divide their work into jobs and tasks.
 #[test]
 fn three_people_get_the_same_and_no_slot_stays_empty() {
     let report = run(&Scenario::named("turns").expect("it is built in"), 1);

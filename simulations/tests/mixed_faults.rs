@@ -1,8 +1,8 @@
-//! Three coordinators while everything fails: every seed is clean, and none is without what the scenario is for.
+//! Tests three coordinators under all kinds of faults. Every seed must pass the checks and exercise the scenario's main faults.
 
 use lote_simulations::{Report, Scenario, run};
 
-/// Seeds of a run of the tests. `lote sim sweep mixed-faults --seeds 2000` goes further.
+/// The number of seeds to test. For more, run `lote sim sweep mixed-faults --seeds 2000`.
 const SEEDS: u64 = 100;
 
 fn check(seeds: impl Iterator<Item = u64>) {
@@ -21,7 +21,7 @@ fn check(seeds: impl Iterator<Item = u64>) {
             assert!(count > 0, "no {name}: {report}");
         }
     }
-    // What is rarer happened somewhere.
+    // Rarer events must occur with at least one seed.
     let sum = |count: fn(&Report) -> u64| reports.iter().map(count).sum::<u64>();
     assert!(sum(|it| it.counts.depositions) > 0, "no leader was replaced while it ran");
     assert!(sum(|it| it.counts.sent_again) > 0, "no command was sent twice");
@@ -29,7 +29,7 @@ fn check(seeds: impl Iterator<Item = u64>) {
     assert!(sum(|it| it.counts.clock_jumps) > 0, "no clock was wrong");
 }
 
-// Two tests, for two cores.
+// The seeds are split between two tests, so that they run on two cores.
 
 #[test]
 fn odd_seeds_are_clean() {

@@ -1,11 +1,11 @@
-//! The real consensus in a world of one seed: it repeats itself, it is clean, and each planted bug is found.
+//! Tests the Raft simulation: runs are deterministic, they violate no invariant, and each planted bug is found.
 
 use lote_simulations::raft::{Bug, Options, run, run_with};
 
-/// Seeds that are tried from the one on that is known to find it: what a seed means changes with the code.
+/// The number of seeds to try, starting at a seed known to find the bug. One seed is not enough, because code changes alter its run.
 const SEEDS: u64 = 60;
 
-/// Finds the bug, by an invariant it breaks.
+/// Asserts that a seed from `known` onwards finds the bug through an `expected` invariant.
 fn check(bug: Bug, known: u64, expected: &[&str]) {
     let found = (known..known + SEEDS).find_map(|seed| {
         let report = run_with(seed, Options { bug: Some(bug), ..Options::default() });
@@ -31,7 +31,7 @@ fn without_a_bug_it_is_clean() {
     }
 }
 
-/// A test for each bug, and one that none is forgotten.
+/// Generates one test per bug, and a test that every bug is listed.
 macro_rules! found {
     ($($test:ident: $bug:ident by seed $seed:literal and $($invariant:literal)|+;)*) => {
         $(#[test]
@@ -48,7 +48,7 @@ macro_rules! found {
     };
 }
 
-// Where openraft has an assertion that release builds do not have, the member stops there, else others see what comes of it.
+// Some bugs list several invariants: in debug builds an openraft assertion stops the member, in release builds another check fails.
 found! {
     entries_that_count_before_they_are_synced: AcknowledgeBeforeSync by seed 1 and "members_go_on";
     a_vote_that_is_given_before_it_is_durable: VoteBeforeSync by seed 20

@@ -1,4 +1,4 @@
-//! Nodes that start anew under faults, with their tasks ended or waited for: every task ends, and none lives twice.
+//! Tests node reboots under faults, with tasks either ended or awaited. Every task must end, and never run twice at the same time.
 
 use lote_simulations::{Scenario, run};
 

@@ -1,3 +1,2 @@
-//! End-to-end tests. Those in Rust lie in `tests/` of this crate: a real coordinator in this process, over real
-//! sockets. Those with the real client packages are Python, in `clients/`, and are run by `cargo xtask test clients`;
-//! the benches in `bench/` by `cargo xtask bench`.
+//! End-to-end tests. The Rust tests in this crate's `tests/` run a real coordinator in-process, over real sockets. The Python tests in
+//! `clients/` use the real client packages (`cargo xtask test clients`). The benchmarks are in `bench/` (`cargo xtask bench`).

@@ -1,5 +1,5 @@
-//! A host's transfers of the cluster's own storage, against a real coordinator over loopback: chunks over libp2p, the
-//! failure codes of HTTP, and nothing over the wire twice.
+//! Tests a host's transfers to and from the cluster's own storage, against a real coordinator over loopback. Chunks
+//! travel over libp2p, failures have the same codes as over HTTP, and no content is transferred twice.
 
 use lote_coordinator::auth::blob::sas::{ContainerSas, sign_container};
 use lote_coordinator::clock;
@@ -102,7 +102,7 @@ impl World {
         http.get(self.url("cont", path, "r")).send().await
     }
 
-    /// Takes all content from the coordinator, so that only what is cached can be laid down.
+    /// Deletes all content from the coordinator, so that only cached files can be fetched.
     fn lose_content(&self) {
         let chunks = self.folder.path().join("coordinator/chunks/chunks");
         let mut lost = 0;
@@ -161,7 +161,7 @@ fn with_world(test: impl AsyncFnOnce(&World)) {
     });
 }
 
-/// Files at once of which each is laid down while it comes; more than there are threads for that.
+/// Fetches more files concurrently than there are blocking threads to write them to disk as they arrive.
 #[test]
 fn many_large_files_at_once_wait_for_each_other_and_not_for_ever() {
     const FILES: usize = 40;
@@ -215,7 +215,8 @@ fn a_file_comes_once_and_is_laid_down_from_the_cache_after_that() {
                 assert_eq!(mode(&target), bits);
             }
         }
-        // Over HTTP this content cannot come any more, so it did not. The server may hang up before its first word.
+        // Check that HTTP cannot deliver this content, which proves that the fetches did not use HTTP. The server may
+        // close without a response.
         if let Ok(answer) = world.try_get("/dir/large%20one").await {
             assert!(!answer.status().is_success() || answer.bytes().await.is_err());
         }
@@ -324,11 +325,11 @@ fn without_the_coordinator_it_is_a_transient_fault_and_no_other_way_is_taken() {
         let url = world.url("cont", "/there", "r");
         world.network.set_allowed(BTreeMap::new());
         let target = world.folder.path().join("file");
-        // HTTP would still answer.
+        // The file is still available over HTTP, but the fetch must not fall back to HTTP.
         assert!(world.get("/there").await.status().is_success());
         let error: Error = world.store.fetch(&FileToFetch::at(&url), &target, 0o600).await.unwrap_err();
         assert!(error.is_transient(), "{error}");
-        // What is not below the endpoint goes there even now.
+        // A URL outside the cluster's own endpoint is still fetched over HTTP.
         let cache = ChunkStore::open(&world.folder.path().join("another")).unwrap();
         let http = HttpStore::new(Limits::default()).unwrap();
         let idle = Duration::from_secs(30);
@@ -346,7 +347,7 @@ fn where_the_last_leader_is_gone_another_coordinator_is_asked() {
         let gone = Identity::ephemeral().peer();
         world.store.home().set(gone, vec!["http://gone:1/lote".to_owned()]);
         world.store.home().set_coordinators(vec![gone, world.coordinator.peer()]);
-        // The endpoint of before is remembered, too.
+        // The store still recognises URLs of the previous endpoint.
         let target = world.folder.path().join("file");
         assert_eq!(
             world
@@ -374,7 +375,7 @@ fn small_files_of_a_container_come_together() {
             let url = world.url("cont", "", permissions);
             ResourceSource::ContainerUrl { url, prefix: "many/".into() }
         };
-        // What may be listed and not read is not laid down, although its content is known.
+        // With permission to list but not to read, the fetch fails, even though the content is known.
         let denied = world.fetch(container("l")).await.unwrap_err();
         assert_eq!(denied.code, "BlobAccessDenied");
         world.fetch(container("rl")).await.unwrap();
@@ -382,13 +383,13 @@ fn small_files_of_a_container_come_together() {
             |n: usize| std::fs::read(world.folder.path().join(format!("wd/in/many/{n}"))).unwrap();
         (0..12).for_each(|n| assert!(laid_down(n) == content(n), "{n}"));
         assert_eq!(std::fs::read(world.folder.path().join("wd/in/many/none")).unwrap(), b"");
-        // Again, of what is here.
+        // Fetch again, this time from the host's cache.
         world.lose_content();
         world.fetch(container("rl")).await.unwrap();
     });
 }
 
-/// Such a file is written once, and the cache reads it where its task has it (`chunks::borrowed`).
+/// A large file is written to disk only once: the cache reads from the task's copy (`chunks::borrowed`).
 #[test]
 fn a_large_file_is_right_whatever_became_of_the_last_copy() {
     with_world(async |world| {

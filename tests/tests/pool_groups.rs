@@ -1,6 +1,5 @@
-//! A fault in one pool's group of actors is that group's own affair: it is built anew, while running tasks and other
-//! pools do not notice. Driven through a real coordinator and a host that speaks the real protocol over loopback;
-//! only the processes are made up.
+//! Tests that a fault in one pool's actor group restarts only that group, without affecting running tasks or other
+//! pools. A real coordinator and a host speak the real protocol over loopback; only the processes are simulated.
 
 mod fake_host;
 
@@ -16,7 +15,7 @@ use lote_shared::network::Identity;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-/// Generous: it only bounds how long a broken build hangs.
+/// A generous timeout: it only bounds how long a broken build hangs.
 const WAIT: Duration = Duration::from_secs(40);
 
 /// A coordinator, a host, and two pools of one node, each with a job whose first task runs for ever.
@@ -115,7 +114,7 @@ impl World {
         groups.into_iter().find(|group| group.pool == key).expect("the pool has a group")
     }
 
-    /// Adds a task that ends at once, and waits until it has.
+    /// Adds a task that ends at once, and waits for its completion.
     async fn passes(&self, job: &str, task: &str) {
         self.add_task(job, task).await;
         self.ends(job, task).await;
@@ -127,7 +126,7 @@ impl World {
             .await;
     }
 
-    /// What must hold after any fault in pool `a`.
+    /// Asserts that a fault in pool `a` affected neither running tasks nor pool `b`.
     async fn only_a_noticed(self, b_before: &GroupStatus) {
         self.passes("a", "after").await;
         self.passes("b", "after").await;
@@ -162,7 +161,7 @@ fn a_panic_while_starting() {
     run(async {
         let world = World::start().await;
         let (a, b) = (world.group("a").await, world.group("b").await);
-        // The first fault makes the group start again, the second strikes then.
+        // The `Handler` fault restarts the group, and the `Started` fault hits during that restart.
         world.faults.inject(world.pool("a"), ActorStep::Started, Fault::Panic);
         world.faults.inject(world.pool("a"), ActorStep::Handler, Fault::Panic);
         world.passes("a", "trigger").await;
@@ -179,7 +178,7 @@ fn a_panic_in_a_timer() {
         let world = World::start().await;
         let (a, b) = (world.group("a").await, world.group("b").await);
         world.faults.inject(world.pool("a"), ActorStep::Timer, Fault::Panic);
-        // More nodes than the host can carry: the timer of the resize fires.
+        // Request more nodes than the host can carry, so that the resize times out.
         world
             .propose(Action::PoolResize {
                 pool: PoolId::new("a").unwrap(),
@@ -205,10 +204,10 @@ fn a_busy_loop() {
         world.faults.inject(world.pool("a"), ActorStep::Handler, Fault::BusyLoop(Duration::from_secs(9)));
         world.add_task("a", "stuck").await;
         until("the loop runs", async || world.faults.struck() == 1).await;
-        // The other pool goes on while the loop holds its thread ...
+        // Pool `b` keeps working while the busy loop blocks the thread of pool `a`.
         world.passes("b", "meanwhile").await;
         assert_eq!(world.group("a").await.generation, a.generation);
-        // ... and the missed progress check brings the pool back before the loop ends.
+        // Pool `a` misses its progress check, so its group restarts before the busy loop ends.
         until("the group restarts", async || world.group("a").await.generation > a.generation).await;
         world.ends("a", "stuck").await;
         let failure = world.group("a").await.last_failure.unwrap();

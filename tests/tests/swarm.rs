@@ -1,5 +1,5 @@
-//! Content from host to host over real connections: what the hosts of a cluster do with a file that is larger than a few
-//! chunks, and what they do about peers that are dead, silent, lying or of an older build.
+//! Tests host-to-host transfers of large files over real connections, including peers that are dead, stay silent, send
+//! wrong data or run an older build.
 
 use lote_coordinator::data::swarm::{Holdings, Swarm as Plan};
 use lote_shared::chunks::{CHUNK, ChunkId, ChunkStore, FileWriter, Manifest, Position, Walk};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
 const LENGTH: usize = 5 * 1024 * 1024 + 77;
-/// Longest silence of the coordinator.
+/// How long a host waits for a silent coordinator.
 const IDLE: Duration = Duration::from_secs(10);
 
 struct Member {
@@ -79,7 +79,7 @@ impl World {
         world
     }
 
-    /// Everybody may speak with everybody.
+    /// Allows `network` to communicate with all members.
     fn admit(&self, network: &Network) {
         let mut allowed: BTreeMap<PeerId, Role> =
             self.hosts.iter().map(|(member, _)| (member.network.peer(), Role::Worker)).collect();
@@ -104,7 +104,7 @@ impl World {
         assert!(self.hosts[host].0.content(&self.manifest) == self.bytes, "host {host} has other bytes");
     }
 
-    /// The coordinator's disk is empty.
+    /// Deletes all content from the coordinator.
     fn lose_content(&self) {
         let mut all = Vec::new();
         self.coordinator.store.for_each(|id, _| all.push(id)).unwrap();
@@ -112,7 +112,7 @@ impl World {
         all.into_iter().for_each(|id| std::fs::remove_file(self.coordinator.store.path(id)).unwrap());
     }
 
-    /// A host that says it holds the file, at these addresses.
+    /// Makes a host announce that it serves the file at these addresses.
     async fn claim(&self, host: usize, addresses: &[Multiaddr]) {
         let network = &self.hosts[host].0.network;
         let mut stream = network.open(self.coordinator.network.peer(), Protocol::Swarm).await.unwrap();
@@ -139,12 +139,12 @@ async fn all_at_once_and_each_has_the_file() {
     (0..5).for_each(|host| world.check(host));
 }
 
-/// Each conversation about a plan lasts as long as its download, and a thousand hosts may need a file at once.
+/// A host keeps a stream to the coordinator open during its whole download, and a thousand hosts may download a file at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_conversations_about_plans_keep_nobody_waiting() {
     let world = World::start(34).await;
     let mut open = Vec::new();
-    // Each host may open sixteen.
+    // Open sixteen streams from each host, which is the limit per host.
     for number in 0..34 * 16_u64 {
         let network = &world.hosts[(number / 16) as usize].0.network;
         let mut stream = network.open(world.coordinator.network.peer(), Protocol::Swarm).await.unwrap();
@@ -165,7 +165,7 @@ async fn what_one_host_has_the_others_get_from_it() {
     world.bring(0).await;
     world.lose_content();
     assert!(world.bring(1).await);
-    // The first is gone as well; the second holds it.
+    // Shut down host 0 too, so that only host 1 holds the file.
     world.hosts[0].0.network.shutdown().await;
     assert!(world.bring(2).await);
     [1, 2].into_iter().for_each(|host| world.check(host));
@@ -177,7 +177,7 @@ async fn small_contents_come_together_and_go_on_from_host_to_host() {
     let small = |n: u8| vec![n; 100 * 1024 + usize::from(n)];
     let write = |n: u8| FileWriter::cached(&world.coordinator.store, ()).copy_from(&small(n)[..]).unwrap().0;
     let contents: Vec<Manifest> = (0..20).map(write).collect();
-    // Large ones, empty ones and those that are named twice do not belong to it.
+    // A bundle omits large files, empty files and duplicates.
     let others = [world.manifest, Manifest::empty(), contents[0]];
     let bundle = Bundle::of(contents.iter().chain(&others)).unwrap();
     assert_eq!(bundle.id, Bundle::of(contents.iter()).unwrap().id);
@@ -187,7 +187,7 @@ async fn small_contents_come_together_and_go_on_from_host_to_host() {
         let turn = world.hosts[host].1.turn_of(&bundle).await.unwrap();
         turn.bring_bundle(world.coordinator.network.peer(), &bundle).await.unwrap()
     };
-    // Large contents that are on their way hold up none of it.
+    // Running downloads of large files must not delay the bundle.
     let large = (0..8).map(|n| world.hosts[0].1.turn(ChunkId([n; 32])));
     let turns = futures::future::join_all(large).await;
     assert!(tokio::time::timeout(Duration::from_secs(20), bring(0)).await.expect("it waits for nobody"));
@@ -203,21 +203,21 @@ async fn small_contents_come_together_and_go_on_from_host_to_host() {
     }
 }
 
-/// What a holder answers to pulls.
+/// How a fake source host responds to download requests.
 #[derive(Clone, Copy)]
 enum Answer {
     Nothing,
     Truth,
-    /// Units of other bytes.
+    /// Sends wrong bytes.
     Wrong,
-    /// True bytes, those of several units under a seal that names this place and a length so much shorter.
+    /// Sends the correct bytes. A seal over several units names `offset`, and a length that is `shorter` bytes too small.
     Sealed {
         offset: u64,
         shorter: usize,
     },
 }
 
-/// Host 0 answers pulls like this; gives the streams that were opened to it, counted.
+/// Makes host 0 respond to download requests with `answer`. Returns a counter of the streams opened to host 0.
 async fn holder(world: &mut World, answer: Answer) -> Arc<AtomicUsize> {
     let bad = Member::start().await;
     let network = bad.network.clone();
@@ -239,7 +239,7 @@ async fn holder(world: &mut World, answer: Answer) -> Arc<AtomicUsize> {
                         break;
                     }
                 }
-                // Silent, rather than gone.
+                // Keep the stream open, so that the host appears silent instead of disconnected.
                 std::future::pending::<()>().await;
             });
         }
@@ -271,7 +271,7 @@ async fn give(stream: &mut Stream, store: &ChunkStore, id: ChunkId, answer: Answ
     stream.flush().await
 }
 
-/// How often host 0 is asked, if it answers so, while two others need the file, one after the other.
+/// Lets two hosts download the file in turn while host 0 responds with `answer`. Returns how often host 0 was asked.
 async fn beside(answer: Answer) -> usize {
     let mut world = World::start(3).await;
     let asked = holder(&mut world, answer).await;
@@ -300,7 +300,7 @@ async fn a_liar_is_left_at_its_first_lie_and_asked_by_nobody_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_false_place_or_length_of_true_bytes_is_a_lie_and_taints_nothing() {
     assert_eq!(beside(Answer::Sealed { offset: 1024 * CHUNK as u64, shorter: 0 }).await, 1);
-    // Here the first units are right, and passed on, before the last one is not.
+    // The first units are valid and are forwarded before the last unit fails verification.
     assert_eq!(beside(Answer::Sealed { offset: 0, shorter: 1 }).await, 1);
 }
 
@@ -320,7 +320,7 @@ async fn a_host_that_cannot_be_dialled_gets_everything_all_the_same() {
     }
     world.admit(&world.coordinator.network);
     assert!(world.bring(2).await);
-    // And it is no trouble to those who are told that it holds the file.
+    // Host 1 also gets the file, even if it is directed to host 2 as a source.
     assert!(world.bring(1).await);
     [1, 2].into_iter().for_each(|host| world.check(host));
 }

@@ -1,4 +1,4 @@
-//! `lote sim raft`: many seeds of coordinators that agree on a log, until the first violation; or one seed again.
+//! `lote sim raft`: runs the consensus simulation over many seeds until the first violation, or replays one seed.
 
 use super::planted;
 use anyhow::Result;
@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
-/// The command that does the same with one seed.
+/// Returns the command line that replays this seed.
 fn replay(plant: Option<Bug>, seed: u64) -> String {
     let plant = plant.map_or_else(String::new, |bug| format!(" --plant {bug:?}"));
     format!("lote sim raft --seed {seed}{plant}")
@@ -64,7 +64,7 @@ fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
             virtual_ms += report.virtual_ms;
             sums.iter_mut().zip(report.counts.named()).for_each(|((_, sum), (_, count))| *sum += count);
             bar.inc(1);
-            // The least seed, whichever run was the quicker.
+            // Keep the lowest failing seed, regardless of which run finished first.
             if !report.is_clean() && found.as_ref().is_none_or(|found| report.seed < found.seed) {
                 stop.store(true, Ordering::Relaxed);
                 found = Some(report);

@@ -141,7 +141,7 @@ impl SharedClusterState {
     pub fn flushed(&mut self, by: u32, up_to: u64) {
         self.flushed.insert(by, up_to);
         let all_have = self.flushed.values().min().copied().unwrap_or(0);
-        // A coordinator that loses its disk restarts from the entries that the logs still hold.
+        // Keep the results of all entries that the logs still hold: a coordinator that loses its disk replays them.
         let needed = all_have.saturating_sub(ENTRIES_KEPT);
         while self.came.front().is_some_and(|came| came.place.index < needed) {
             self.came.pop_front();

@@ -1,5 +1,5 @@
-//! A coordinator's rows on its disk. They are durable only as of the last flush, as in the real store: a crash takes
-//! them back to it, and the log brings them forward again.
+//! A coordinator's rows on its simulated disk. As in the real store, a crash rolls the rows back to the last flush, and
+//! replaying the log restores the later changes.
 
 use super::book::Rows;
 use crate::simulation::World;
@@ -9,14 +9,14 @@ use lote_coordinator::state::{Batch, Cluster, LoadError};
 #[derive(Debug, Default)]
 pub struct Disk {
     rows: Rows,
-    /// Every change after the last flush, with what the row was before.
+    /// The undo log: each row changed since the last flush, with its previous value.
     unflushed: Vec<(RowKey, Option<Vec<u8>>)>,
-    /// The last entry that is in the rows for good.
+    /// The index of the last entry whose rows are durable.
     flushed: u64,
 }
 
 impl Disk {
-    /// A row that is read by itself, wherever it is.
+    /// Reads one row: from the shared state if the coordinators share one, else from this disk.
     pub fn row<'a>(&'a self, world: &'a World, key: &[u8]) -> Option<&'a [u8]> {
         match &world.book {
             Some(book) => book.row(key),
@@ -28,7 +28,7 @@ impl Disk {
         self.flushed
     }
 
-    /// The rows of an applied entry, as one batch.
+    /// Writes the rows of an applied entry as one batch.
     pub fn write(&mut self, batch: Batch) {
         for (key, value) in batch.writes {
             let key = RowKey::from_slice(&key);
@@ -43,7 +43,7 @@ impl Disk {
         }
     }
 
-    /// Everything written so far survives, up to this entry.
+    /// Makes all writes durable. `applied` is the index of the last entry written.
     pub fn flush(&mut self, applied: u64) {
         self.unflushed.clear();
         self.flushed = applied;
@@ -70,7 +70,7 @@ impl Disk {
         self.rows.clone()
     }
 
-    /// Puts those of another coordinator in place.
+    /// Replaces all rows with another coordinator's snapshot.
     pub fn replace(&mut self, rows: Rows, applied: u64) {
         *self = Disk { rows, unflushed: Vec::new(), flushed: applied };
     }

@@ -1,4 +1,4 @@
-//! Tells hosts from whom to pull a large file, as `data::swarm` does: the plan is the leader's, and lost with it.
+//! Tells hosts where to download a large file from, as `data::swarm` does. Only the leader has the plan, so a new leader starts without it.
 
 use super::Coordinator;
 use crate::links::FILE;

@@ -61,7 +61,7 @@ pub enum Timer {
     Front,
     /// The paused process resumes.
     Resumes,
-    /// A timer of the leader's tree in this term.
+    /// A timer of the leader's actors, valid only in this term.
     Tree {
         term: u64,
         timer: leader::Timer,
@@ -192,7 +192,7 @@ impl Coordinator {
         Some((process.applied.index, process.cluster.as_deref()?))
     }
 
-    /// The term in which this coordinator leads, once it has built its tree.
+    /// Returns the term in which this coordinator leads, once it has started the leader's actors.
     pub fn reign(&self) -> Option<u64> {
         self.process.as_ref()?.leader.as_ref().map(|leader| leader.term)
     }
@@ -478,7 +478,7 @@ impl Coordinator {
         }
     }
 
-    /// Sends `words` and reacts to changes of the log or of leadership.
+    /// Sends the Raft messages `words`, and reacts to changes of the log or of leadership.
     fn follow(&mut self, world: &mut World, words: Words) {
         self.say_words(world, words);
         self.keep_beating(world);
@@ -524,7 +524,7 @@ impl Coordinator {
         if process.gathered.is_empty() || !self.raft.leads() || self.raft.is_busy() {
             return;
         }
-        // The next entry will have about as many commands.
+        // Preallocate for the next entry, which will have about as many commands.
         let room = Vec::with_capacity(process.gathered.len());
         let commands = std::mem::replace(&mut process.gathered, room);
         let now = self.stamp(world);

@@ -1,28 +1,27 @@
-//! The replicated log, with the promises of openraft and none of its code: terms, votes, entries that a majority has
-//! on stable storage. Tier A drives thousands of these; that the real openraft keeps the same promises is shown by the
-//! runs that have it inside.
+//! A small Raft implementation with openraft's guarantees: terms, votes, and entries that a majority has on stable storage. The simulator's
+//! first tier runs thousands of instances; the second tier checks the same guarantees on the real openraft.
 //!
-//! Pure: told what arrived and what reached the disk, it says what to tell whom. One entry is under way at a time, as
-//! in production, and takes all commands that gathered meanwhile.
+//! The code does no I/O: it takes received messages and completed syncs, and returns the messages to send. As in
+//! production, one entry is in flight at a time, and the next entry batches all waiting commands.
 //!
-//! The term, the vote and the synced part of the log survive a crash; of what was still being written some may.
+//! The term, the vote and the synced part of the log survive a crash. Some unsynced entries may survive too.
 //!
-//! A member whose disk was lost has forgotten what it promised. It learns until the leader has committed an entry
-//! without its help and it has that entry, too: then a majority of the others knows all that it may have forgotten.
+//! A member that lost its disk has forgotten its votes and entries. It stays a non-voting learner until it holds an entry that the leader
+//! committed without its help. By then a majority of the other members holds everything that it may have forgotten.
 
 use lote_coordinator::state::Command;
 use lote_shared::model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Entries of one message.
+/// Maximum number of entries in one message.
 const ENTRIES_MAX: usize = 64;
 /// A member that heard of a leader within this time takes part in no election.
 pub const ELECTION_MIN_MS: u64 = 1_000;
 pub const ELECTION_MAX_MS: u64 = 2_000;
 pub const HEARTBEAT_MS: u64 = 250;
 
-/// Term and index of an entry; a later place is a newer log.
+/// Term and index of an entry. The log that ends at the greater position is more up to date.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
     pub term: u64,
@@ -36,10 +35,10 @@ pub struct Entry {
     pub commands: Vec<Command>,
 }
 
-/// What members tell each other. `round_ms` is the leader's own clock, given back to it.
+/// A Raft message. `round_ms` is the send time by the leader's clock, which followers echo in their replies.
 #[derive(Debug, Clone)]
 pub enum Word {
-    /// Vote for me: this is the end of my log.
+    /// A vote request, with the last position of the candidate's log.
     Ask(LogPosition),
     Vote,
     Append {
@@ -48,13 +47,13 @@ pub enum Word {
         committed: u64,
         round_ms: u64,
     },
-    /// Everything up to here is as the leader has it and on stable storage.
+    /// The follower's log matches the leader's up to this index, and is synced that far.
     Stored {
         up_to: u64,
         round_ms: u64,
         learns: bool,
     },
-    /// Something before the entries is missing or different; this much may be right.
+    /// The follower rejects the entries, because an earlier entry is missing or different. Its log may match up to `up_to`.
     Gap {
         up_to: u64,
         round_ms: u64,
@@ -84,15 +83,15 @@ pub struct Letter {
     pub word: Word,
 }
 
-/// Words with the members they are for.
+/// Outgoing messages, each with its recipient.
 pub type Words = Vec<(u32, Word)>;
 
 #[derive(Debug, Default)]
 struct Log {
-    /// The last entry that was let go.
+    /// The position of the last purged entry.
     base: LogPosition,
     entries: VecDeque<Arc<Entry>>,
-    /// Up to here it is on stable storage.
+    /// The index of the last entry on stable storage.
     synced: u64,
 }
 
@@ -110,7 +109,7 @@ impl Log {
         if index == self.base.index { Some(self.base) } else { self.get(index).map(|entry| entry.place) }
     }
 
-    /// Keeps what is up to here.
+    /// Removes all entries after `index`.
     fn truncate(&mut self, index: u64) {
         self.entries.truncate(index.saturating_sub(self.base.index) as usize);
         self.synced = self.synced.min(index.max(self.base.index));
@@ -119,19 +118,19 @@ impl Log {
 
 #[derive(Debug, Default)]
 struct Follower {
-    /// The next entry to send; those from `stored` on may be under way.
+    /// The index of the next entry to send. Entries between `stored` and `next` may be in flight.
     next: u64,
     stored: u64,
-    /// Begin of the last round it answered.
+    /// The send time of the last heartbeat round that the follower answered.
     confirmed_ms: u64,
-    /// Its log ends before the leader's begins.
+    /// Whether the follower needs entries that the leader has already purged.
     is_behind: bool,
-    /// It does not count until it has this entry, committed by others.
+    /// For a learner: the entry that the other members must commit, and the learner must store, before it counts towards a majority.
     learns_up_to: Option<u64>,
 }
 
 impl Follower {
-    /// What it has reached, as far as a majority is concerned.
+    /// Returns the progress that counts towards a majority: `reached` for a voter, 0 for a learner.
     fn counts(&self, reached: u64) -> u64 {
         if self.learns_up_to.is_some() { 0 } else { reached }
     }
@@ -141,7 +140,7 @@ impl Follower {
 enum Role {
     Follower {
         leader: Option<u32>,
-        /// Up to here the log is known to be the leader's.
+        /// The last index at which this log is known to match the leader's.
         matching: u64,
         round_ms: u64,
     },
@@ -162,9 +161,9 @@ pub struct Raft {
     role: Role,
     /// When a leader was last heard of, by this member's clock.
     heard_ms: Option<u64>,
-    /// It has lost its disk, and votes for nobody.
+    /// Whether this member is a learner: it has lost its disk and must not vote.
     learns: bool,
-    /// A planted bug: the others are told of entries that are not synced.
+    /// A planted bug: this member acknowledges entries before they are synced.
     pub boasts: bool,
 }
 
@@ -184,7 +183,7 @@ impl Raft {
         }
     }
 
-    /// As [`Raft::new`], after everything was lost.
+    /// Like [`Raft::new`], for a member that has lost its disk.
     pub fn learner(me: u32, size: u32) -> Raft {
         Raft { learns: true, ..Raft::new(me, size) }
     }
@@ -201,7 +200,7 @@ impl Raft {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// Who leads, as far as is known here.
+    /// Returns the leader, if this member knows it.
     pub fn leader(&self) -> Option<u32> {
         match &self.role {
             Role::Follower { leader, .. } => *leader,
@@ -214,23 +213,23 @@ impl Raft {
         self.committed
     }
 
-    /// An entry that is committed, synced here, and still in the log. Rows must not get ahead of the log on the same disk,
-    /// whatever the others have.
+    /// Returns the entry if it is committed, synced locally, and not purged. The local sync keeps the rows from getting
+    /// ahead of the log on the same disk.
     pub fn entry(&self, index: u64) -> Option<Arc<Entry>> {
         (index <= self.committed.min(self.log.synced)).then(|| self.log.get(index).cloned()).flatten()
     }
 
-    /// Where an entry stands that is still in the log, or the last that was let go.
+    /// Returns the position of entry `index`, or of the last purged entry if the log does not have `index`.
     pub fn place(&self, index: u64) -> LogPosition {
         self.log.place(index).unwrap_or(self.log.base)
     }
 
-    /// The end of what is on stable storage.
+    /// Returns the position of the last entry on stable storage.
     pub fn stored(&self) -> LogPosition {
         self.place(self.log.synced)
     }
 
-    /// The end of what is not yet on stable storage.
+    /// Returns the position of the last entry, if that entry is not synced yet.
     pub fn unsynced(&self) -> Option<LogPosition> {
         let last = self.log.last();
         (last.index > self.log.synced).then_some(last)
@@ -241,7 +240,7 @@ impl Raft {
         self.log.last().index > self.committed
     }
 
-    /// Entries up to here are applied and in the flushed rows; so many of them are kept for others.
+    /// Purges entries up to `up_to`, which must be applied and flushed. Retains `keep` of them for lagging members.
     pub fn purge(&mut self, up_to: u64, keep: u64) {
         let up_to = up_to.min(self.committed).min(self.log.synced).saturating_sub(keep);
         while self.log.base.index < up_to
@@ -251,8 +250,7 @@ impl Raft {
         }
     }
 
-    /// The process ends. `kept` of the entries that were being written are there afterwards, and what is in the
-    /// `applied` rows is known to be committed.
+    /// Simulates a crash that `kept` unsynced entries survive. Afterwards, entries up to `applied` are known to be committed.
     pub fn crash(&mut self, kept: u64, applied: u64) {
         let left = self.log.synced + kept.min(self.log.last().index - self.log.synced);
         self.log.truncate(left);
@@ -267,7 +265,7 @@ impl Raft {
         self.log.last().index - self.log.synced
     }
 
-    /// Whoever led is known to be gone: nobody needs to wait for the silence to be long enough.
+    /// If member `gone` was this follower's leader, allows an election without waiting for the timeout, and returns true.
     pub fn leader_is_gone(&mut self, gone: u32) -> bool {
         let is_ours = matches!(self.role, Role::Follower { leader: Some(leader), .. } if leader == gone);
         if is_ours {
@@ -276,7 +274,7 @@ impl Raft {
         is_ours
     }
 
-    /// For how long no leader was heard of.
+    /// Returns the time since this member last heard from a leader.
     pub fn silence_ms(&self, now_ms: u64) -> u64 {
         self.heard_ms.map_or(u64::MAX, |heard_ms| now_ms.saturating_sub(heard_ms))
     }
@@ -302,39 +300,39 @@ impl Raft {
         let next = self.log.last().index + 1;
         let follower = |member| (member, Follower { next, ..Follower::default() });
         self.role = Role::Leader(self.others().map(follower).collect());
-        // What is committed in its own term commits everything before.
+        // Append an empty entry: committing an entry of the new term also commits all earlier entries.
         self.append(now, Vec::new());
         self.spread(now_ms)
     }
 
-    /// Steps back, say for a disk that is full.
+    /// Gives up leadership, for example because the disk is full.
     pub fn resign(&mut self) {
         self.role = ALONE;
         self.heard_ms = None;
     }
 
-    /// The leader begins an entry; what [`Raft::spread`] says is to be sent.
+    /// Appends an entry to the leader's log. The caller must then send the messages from [`Raft::spread`].
     pub fn append(&mut self, now: Timestamp, commands: Vec<Command>) -> u64 {
         let place = LogPosition { term: self.term, index: self.log.last().index + 1 };
         self.log.entries.push_back(Arc::new(Entry { place, now, commands }));
         place.index
     }
 
-    /// Sends the followers what they were not sent.
+    /// Returns the messages that carry unsent entries to the followers.
     pub fn spread(&mut self, now_ms: u64) -> Words {
         self.tell_followers(now_ms, |log, follower| follower.next <= log.last().index)
     }
 
-    /// Asks the followers whether this one still leads.
+    /// Asks the followers to confirm that this member still leads.
     pub fn round(&mut self, now_ms: u64) -> Words {
         self.tell_followers(now_ms, |_, _| true)
     }
 
-    /// A heartbeat: everything that was not answered, again.
+    /// Returns the heartbeat messages, which resend all unacknowledged entries.
     pub fn beat(&mut self, now_ms: u64) -> Words {
         let (last, committed) = (self.log.last().index, self.committed);
         let Role::Leader(followers) = &mut self.role else { return Vec::new() };
-        // Before its first answer nothing is known of a follower's log.
+        // Rewind only followers that have acknowledged an entry: the logs of the other followers are still unknown.
         let known = followers.values_mut().filter(|follower| follower.stored > 0);
         known.for_each(|follower| follower.next = follower.stored + 1);
         let learns = |follower: &Follower, known| follower.learns_up_to.is_some_and(|up_to| up_to <= known);
@@ -365,7 +363,7 @@ impl Raft {
         .collect()
     }
 
-    /// The log is on stable storage up to this place, if it still has it.
+    /// Records that the log is synced up to `up_to`, unless that entry has been removed since.
     pub fn synced(&mut self, up_to: LogPosition) -> Words {
         if self.log.place(up_to.index) != Some(up_to) {
             return Vec::new();
@@ -381,13 +379,13 @@ impl Raft {
         }
     }
 
-    /// Begin of the last round that a majority answered, by the leader's clock.
+    /// Returns the send time of the last heartbeat round that a majority answered, by the leader's clock.
     pub fn quorum_ms(&self, now_ms: u64) -> u64 {
         let Role::Leader(followers) = &self.role else { return 0 };
         self.majority(now_ms, followers.values().map(|follower| follower.counts(follower.confirmed_ms)))
     }
 
-    /// What a majority has reached.
+    /// Returns the greatest value that a majority of the members has reached.
     fn majority(&self, own: u64, others: impl Iterator<Item = u64>) -> u64 {
         let mut all: Vec<u64> = others.chain([own]).collect();
         all.sort_unstable();
@@ -398,7 +396,7 @@ impl Raft {
         let Role::Leader(followers) = &self.role else { return };
         let stored = self
             .majority(self.log.synced, followers.values().map(|follower| follower.counts(follower.stored)));
-        // An entry of an earlier term may still be replaced, however many have it.
+        // Commit only at an entry of this term: an entry of an earlier term can be overwritten even if a majority has it.
         if stored > self.committed && self.log.place(stored).is_some_and(|place| place.term == self.term) {
             self.committed = stored;
         }
@@ -415,7 +413,7 @@ impl Raft {
             (self.term, self.voted, self.role) = (term, None, ALONE);
         }
         if term < self.term {
-            // Whoever is behind learns the term; an answer would not help an old candidate.
+            // Tell an outdated leader the current term. Ignore other outdated messages: an answer would not help an old candidate.
             let told = matches!(word, Word::Append { .. });
             return if told {
                 vec![(from, Word::Gap { up_to: 0, round_ms: 0, learns: self.learns })]
@@ -460,7 +458,7 @@ impl Raft {
             Word::Gap { up_to, round_ms, learns } => {
                 let (base, next) = (self.log.base.index, self.log.last().index + 1);
                 let Some(follower) = self.follower(from) else { return Vec::new() };
-                // It may have voted for another leader and forgotten it: that it hears this one proves nothing.
+                // Exclude a learner from majorities: it may have voted for another leader and forgotten that vote.
                 follower.learns_up_to = learns.then(|| follower.learns_up_to.unwrap_or(next));
                 follower.next = (up_to + 1).min(follower.next);
                 follower.stored = follower.stored.min(up_to);
@@ -491,7 +489,7 @@ impl Raft {
             Role::Follower { leader: Some(leader), matching, .. } if *leader == from => *matching,
             _ => 0,
         };
-        // What was let go here was committed, so the leader has the same.
+        // Purged entries count as matching: they were committed, so the leader has the same entries.
         let fits = before.index <= base || self.log.place(before.index) == Some(before);
         if !fits {
             self.role = Role::Follower { leader: Some(from), matching: known, round_ms };
@@ -510,7 +508,7 @@ impl Raft {
         let matching = known.max(end);
         self.role = Role::Follower { leader: Some(from), matching, round_ms };
         self.committed = self.committed.max(committed.min(matching));
-        // What is still to be synced is answered then.
+        // If entries are unsynced, delay the reply until the sync completes.
         match self.unsynced() {
             Some(_) if !self.boasts => Vec::new(),
             _ => {
@@ -520,7 +518,7 @@ impl Raft {
         }
     }
 
-    /// Members that need the state itself.
+    /// Returns the members that need a snapshot, because the entries that they lack are purged.
     pub fn behind(&mut self) -> Vec<u32> {
         let Role::Leader(followers) = &mut self.role else { return Vec::new() };
         let take = |(member, follower): (&u32, &mut Follower)| {
@@ -529,7 +527,7 @@ impl Raft {
         followers.iter_mut().filter_map(take).collect()
     }
 
-    /// The state up to this place came from the leader, and the log goes on behind it.
+    /// Records that the leader's snapshot up to `up_to` was installed. The log continues after that position.
     pub fn install(&mut self, from: u32, up_to: LogPosition) {
         self.log = Log { base: up_to, entries: VecDeque::new(), synced: up_to.index };
         self.committed = self.committed.max(up_to.index);

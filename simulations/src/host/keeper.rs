@@ -1,7 +1,7 @@
-//! The keeper of a host, with the rules of the real one and with processes that only pretend.
+//! A host's simulated keeper (task supervisor). It follows the real keeper's rules, but its processes are simulated.
 //!
-//! It survives its worker; it does not survive a power loss, and of the exits nobody acknowledged only some were on
-//! the disk by then. At the deadline that the worker last passed on, it kills what does not outlive the lease, whatever the worker does.
+//! The keeper survives a crash of its worker, but not a power loss, which also loses some unacknowledged exits. At the lease deadline that
+//! the worker last set, the keeper kills all processes that must not outlive the lease, without the worker's help.
 
 use super::process::Lifetime;
 use litemap::LiteMap;
@@ -9,13 +9,13 @@ use lote_shared::model::AttemptRef;
 use lote_worker::keeper::wire::Cause;
 use smallvec::{SmallVec, smallvec};
 
-/// Patience with a process at the deadline, as in the real keeper.
+/// The grace period for processes at the lease deadline, as in the real keeper.
 const DEADLINE_GRACE_MS: u64 = 200;
 /// Exit codes of processes that were ended by a signal.
 const EXIT_TERM: i32 = 143;
 const EXIT_KILL: i32 = 137;
 
-/// When to look at which process again; both are ignored when it has ended by then.
+/// The keeper's timers. A timer for a process that has already ended is ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Timer {
     /// The process ends by itself, with this code.
@@ -23,9 +23,9 @@ pub enum Timer {
         attempt: AttemptRef,
         exit_code: i32,
     },
-    /// It gives in to SIGTERM.
+    /// The process exits in response to SIGTERM.
     Terminated(AttemptRef),
-    /// Its grace is over.
+    /// The grace period is over, so the process is killed.
     Killed(AttemptRef),
     Deadline,
 }
@@ -38,21 +38,21 @@ pub struct Exit {
     pub cause: Cause,
 }
 
-/// What follows from a call.
+/// An action or notification that the keeper returns to its caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// The worker is told of an exit, ...
+    /// Tell the worker that a process has exited.
     Exited(Exit),
-    /// ... or that the process was not started, because the lease has run out.
+    /// Tell the worker that the process was not started, because the lease has expired.
     Refused(AttemptRef),
     At(u64, Timer),
-    /// A process is there from now on, and so many slots' worth.
+    /// A process has started, and uses this number of slots.
     Born(AttemptRef, u16),
-    /// It is gone; its exit code.
+    /// A process has ended with this exit code.
     Died(AttemptRef, i32),
 }
 
-/// Mostly one thing or two.
+/// The effects of one call; usually one or two.
 pub type Effects = SmallVec<[Effect; 2]>;
 
 #[derive(Debug)]
@@ -63,11 +63,11 @@ struct Process<C> {
     outlives_lease: bool,
 }
 
-/// With each attempt a worker leaves a context for its successor; what is in it is nothing to the keeper.
+/// The simulated keeper. `C` is opaque data that a worker stores with each attempt, so that a restarted worker can adopt the attempt.
 #[derive(Debug)]
 pub struct Keeper<C> {
     running: LiteMap<AttemptRef, Process<C>>,
-    /// Exits nobody acknowledged. Those of an earlier boot have no context.
+    /// Unacknowledged exits. Exits from an earlier boot have no context.
     exits: LiteMap<AttemptRef, (Exit, Option<C>)>,
     deadline_ms: Option<u64>,
 }
@@ -79,7 +79,7 @@ impl<C: Clone> Keeper<C> {
         Keeper { running: LiteMap::new(), exits, deadline_ms: None }
     }
 
-    /// The power fails: what the disk holds may or may not be what was written last.
+    /// Simulates a power loss, and returns the exits that survive. `on_disk` decides whether each exit had reached the disk.
     pub fn power_loss(self, mut on_disk: impl FnMut() -> bool) -> Vec<Exit> {
         self.exits.values().map(|(exit, _)| *exit).filter(|_| on_disk()).collect()
     }
@@ -88,19 +88,19 @@ impl<C: Clone> Keeper<C> {
         self.running.keys().copied()
     }
 
-    /// The lease holds until then.
+    /// Sets the time at which the lease expires.
     pub fn set_deadline(&mut self, at_ms: u64) -> Effects {
         self.deadline_ms = Some(at_ms);
         smallvec![Effect::At(at_ms, Timer::Deadline)]
     }
 
-    /// The worker has what it needs of an exit.
+    /// Forgets an exit that the worker has processed.
     pub fn acknowledge(&mut self, attempt: AttemptRef) -> Effects {
         self.exits.remove(&attempt);
         Effects::new()
     }
 
-    /// The worker wants a process ended.
+    /// Ends a process at the worker's request: SIGTERM first, then a kill after `grace_ms`.
     pub fn end(&mut self, now_ms: u64, attempt: AttemptRef, grace_ms: u64) -> Effects {
         self.end_for(now_ms, attempt, Cause::Asked, grace_ms)
     }
@@ -110,7 +110,7 @@ impl<C: Clone> Keeper<C> {
         if self.running.contains_key(&attempt) || self.exits.contains_key(&attempt) {
             return Effects::new();
         }
-        // After the deadline nothing starts, whoever asks: a worker that stood still may not know that it has passed.
+        // Refuse to start a process after the lease deadline: a worker that was paused may not know that the deadline has passed.
         if self.deadline_ms.is_some_and(|deadline| deadline <= now_ms) {
             return smallvec![Effect::Refused(attempt)];
         }
@@ -130,7 +130,7 @@ impl<C: Clone> Keeper<C> {
         }
     }
 
-    /// The processes that the deadline ends.
+    /// Returns the attempts whose processes are killed when the lease expires.
     fn fenced(&self) -> Vec<AttemptRef> {
         self.running
             .iter()
@@ -148,7 +148,7 @@ impl<C: Clone> Keeper<C> {
         }
     }
 
-    /// The machine stood still until now: what should have been dead meanwhile never runs on.
+    /// Resumes after a machine freeze. If the lease expired during the freeze, the affected processes die before they can run again.
     pub fn thaw(&mut self, now_ms: u64) -> Effects {
         if self.deadline_ms.is_none_or(|deadline| deadline > now_ms) {
             return Effects::new();
@@ -165,7 +165,7 @@ impl<C: Clone> Keeper<C> {
 
     fn check_deadline(&mut self, now_ms: u64, grace_ms: u64) -> Effects {
         if self.deadline_ms.is_none_or(|deadline| deadline > now_ms) {
-            return Effects::new(); // It was moved on meanwhile.
+            return Effects::new(); // The deadline was extended after this timer was set.
         }
         let attempts = self.fenced();
         let end = |attempt| self.end_for(now_ms, attempt, Cause::Deadline, grace_ms);
@@ -186,13 +186,13 @@ impl<C: Clone> Keeper<C> {
 
     fn died(&mut self, attempt: AttemptRef, exit_code: i32, cause: Cause) -> Effects {
         let Some(process) = self.running.remove(&attempt) else { return Effects::new() };
-        // Who ends by itself after SIGTERM was sent has still been ended by whoever sent it.
+        // Once SIGTERM was sent, report the reason for the signal as the cause, even if the process ended by itself.
         let exit = Exit { attempt, exit_code, cause: process.ending.unwrap_or(cause) };
         self.exits.insert(attempt, (exit, Some(process.context)));
         smallvec![Effect::Died(attempt, exit_code), Effect::Exited(exit)]
     }
 
-    /// Contexts of what runs.
+    /// Returns the contexts of the running processes.
     pub fn running(&self) -> impl Iterator<Item = &C> {
         self.running.values().map(|process| &process.context)
     }
@@ -211,7 +211,7 @@ mod tests {
         AttemptRef { task: TaskKey(task), attempt: Attempt(1) }
     }
 
-    /// Runs a keeper's own timers up to `until_ms`; the deaths as (time, task, cause).
+    /// Fires the keeper's timers up to `until_ms`. Returns the process exits as (time, task, cause).
     fn run(keeper: &mut Keeper<u64>, mut timers: Vec<(u64, Timer)>, until_ms: u64) -> Vec<(u64, u64, Cause)> {
         let mut deaths = Vec::new();
         timers.sort_by_key(|(at_ms, _)| *at_ms);
@@ -261,7 +261,7 @@ mod tests {
             deaths,
             [(900, 3, Cause::Itself), (1_007, 2, Cause::Deadline), (1_200, 1, Cause::Deadline)]
         );
-        // Nothing starts after it either.
+        // No process starts after the deadline.
         let late = spawn(&mut keeper, 4, None, None);
         assert_eq!(late, []);
         let lifetime = Lifetime { run_ms: None, exit_code: 0, term_ms: None, slots: 1 };

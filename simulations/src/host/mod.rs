@@ -302,7 +302,7 @@ impl Host {
 
     pub fn dialled(&mut self, world: &mut World, worker: u64, session: Option<SessionId>) {
         if worker != self.workers || self.worker.is_none() {
-            // The worker process that dialled has died.
+            // Close the new session: the worker process that dialled has died.
             if let Some(session) = session {
                 world.close(session, Side::Host, true);
             }

@@ -1,4 +1,4 @@
-//! What task processes do: how long they run, how they end, and whether they listen to SIGTERM.
+//! The behaviour of simulated task processes: their run time, their exit code, and their reaction to SIGTERM.
 
 use crate::scenario::JobScenario;
 use crate::world::Random;
@@ -7,19 +7,19 @@ use lote_shared::model::AttemptRef;
 /// One process in sixteen ignores SIGTERM and has to be killed.
 const STUBBORN_PER_MILLION: u32 = 62_500;
 
-/// The fate of one process, fixed by the seed, the task and the attempt.
+/// The behaviour of one process, determined by the seed, the task and the attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lifetime {
-    /// `None` = never ends by itself.
+    /// The run time; `None` if the process never ends by itself.
     pub run_ms: Option<u64>,
     pub exit_code: i32,
-    /// Time from SIGTERM to its end; `None` = ignores it.
+    /// The time from SIGTERM to the exit; `None` if the process ignores SIGTERM.
     pub term_ms: Option<u64>,
-    /// What the task needs.
+    /// The number of slots that the task needs.
     pub slots: u16,
 }
 
-/// How long the coordination command of an attempt takes to return 0. What it leaves runs on.
+/// Returns how long an attempt's coordination command takes to exit with 0. Its background processes keep running.
 pub fn coordination_ms(random: Random, attempt: AttemptRef) -> u64 {
     random.short_stream("coordination", &[attempt.task.0, u64::from(attempt.attempt.0)]).between(20, 2_000)
 }
@@ -37,7 +37,7 @@ impl Lifetime {
         Lifetime { run_ms, exit_code, term_ms, slots }
     }
 
-    /// To the keeper a coordination never ends.
+    /// Makes the process run until it is killed, which is how the keeper sees a coordination command.
     pub fn without_end(self) -> Lifetime {
         Lifetime { run_ms: None, ..self }
     }

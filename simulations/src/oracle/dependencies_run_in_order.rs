@@ -1,7 +1,7 @@
-//! No process starts before everything has ended that its task waits for.
+//! Checks that no task's process starts before all of the task's dependencies have ended.
 //!
-//! The state has an invariant of the same name, by what it believes the dependencies to be. This one goes by what the
-//! client asked for, and by the processes that really ran.
+//! The state's invariant of the same name trusts the recorded dependencies. This check uses the client's requests and
+//! the processes that really ran.
 
 use lote_coordinator::state::TaskRecord;
 use lote_shared::model::{DependsOn, TaskKey};
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub struct Dependencies {
-    /// What was asked for, by the numbers that are the ids of tasks.
+    /// The dependencies that the client requested, by numeric task id.
     asked: BTreeMap<i32, DependsOn>,
     numbers: BTreeMap<TaskKey, i32>,
     /// Whether the task of this number is completed.

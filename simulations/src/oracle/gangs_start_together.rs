@@ -1,21 +1,21 @@
-//! The command of a task that runs on several nodes starts when the coordination command has returned on each of them, and
-//! nothing of one attempt runs anywhere while something of a later one does (`task-execution.md` §13).
+//! Checks that a multi-node task's main command starts only after the coordination command has returned on every node,
+//! and that processes of two attempts never run at the same time (`task-execution.md` §13).
 
 use lote_shared::model::{AttemptRef, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 pub struct Gangs {
-    /// Of which attempt of which task each coordination is.
+    /// Maps each subtask's attempt to the attempt of its multi-node task.
     parts: BTreeMap<AttemptRef, AttemptRef>,
-    /// Nodes on which coordinations have returned, by the attempt of their task.
+    /// For each attempt of a multi-node task, the subtasks whose coordination command has returned.
     returned: BTreeMap<AttemptRef, BTreeSet<TaskKey>>,
-    /// So many nodes each attempt needs whose own command may start.
+    /// The number of nodes needed by each attempt whose main command may start.
     needed: BTreeMap<AttemptRef, u16>,
 }
 
 impl Gangs {
-    /// `part` is a coordination of this attempt of a task.
+    /// Records that `part` is a subtask of the multi-node attempt `whole`.
     pub fn coordinates(&mut self, whole: AttemptRef, part: AttemptRef) {
         self.parts.insert(part, whole);
     }
@@ -26,12 +26,12 @@ impl Gangs {
         }
     }
 
-    /// The own command of a task is about to start that runs on so many nodes.
+    /// Records that the main command of a task on `instances` nodes is about to start.
     pub fn gathered(&mut self, whole: AttemptRef, instances: u16) {
         self.needed.insert(whole, instances);
     }
 
-    /// A process starts; `runs` says which others do.
+    /// Checks the start of a process. `runs` tells whether another attempt's process is running.
     pub fn born(&self, attempt: AttemptRef, runs: impl Fn(AttemptRef) -> bool) -> Result<(), String> {
         let whole = match (self.parts.get(&attempt), self.needed.get(&attempt)) {
             (Some(whole), _) => *whole,

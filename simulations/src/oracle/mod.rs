@@ -1,7 +1,7 @@
-//! Who sees everything and says what must not be.
+//! The oracle: observes the whole simulation and reports violated invariants.
 //!
-//! Beside the named invariants of the state (`coordinator::state::invariants`), which every replica can check, there
-//! are properties only the world can see: what processes really ran, what was really promised to whom.
+//! Every replica can check the state's own invariants (`coordinator::state::invariants`). The oracle also checks
+//! properties that need a global view: which processes really ran, and which writes were acknowledged.
 
 mod dependencies_run_in_order;
 mod gangs_start_together;
@@ -33,7 +33,7 @@ use replicas_identical_at_same_index::Replicas;
 use restarts_are_allowed::Restarts;
 use results_are_true::Results;
 
-/// What follows from the first ones says nothing new.
+/// Maximum number of recorded violations. Later violations usually just follow from the first.
 const VIOLATIONS_MAX: usize = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub struct Oracle {
     pub restarts: Restarts,
     shares: Shares,
     promise: Promise,
-    /// The entry up to which the state was looked at.
+    /// The log index at which the state was last checked.
     looked_at: u64,
 }
 
@@ -98,12 +98,12 @@ impl Oracle {
         self.note(at_ms, "gangs_start_together", result);
     }
 
-    /// A client asks for a task that waits for others.
+    /// Records the dependencies that a client requests for a task.
     pub fn depends(&mut self, task: i32, on: DependsOn) {
         self.dependencies.asked(task, on);
     }
 
-    /// `exit_code` is what a worker can learn of it; `None` if its end is known to nobody.
+    /// Records the end of a process. `exit_code` is `None` if no worker can learn how the process ended.
     pub fn died(&mut self, attempt: AttemptRef, exit_code: Option<i32>) {
         self.live.died(attempt);
         if let Some(exit_code) = exit_code {
@@ -111,17 +111,17 @@ impl Oracle {
         }
     }
 
-    /// Processes that run, or stand still on a machine that does.
+    /// Returns the number of live processes, including the processes on frozen machines.
     pub fn live(&self) -> u64 {
         self.live.count()
     }
 
-    /// All processes of a host stand still: they do nothing until it goes on.
+    /// Records that a host is frozen. Its processes do not count as running until they resume.
     pub fn frozen(&mut self, host: u32) {
         self.live.frozen(host);
     }
 
-    /// A process goes on.
+    /// Records that a frozen process resumes.
     pub fn thawed(&mut self, at_ms: u64, attempt: AttemptRef) {
         let result = self.live.thawed(attempt);
         self.note(at_ms, "one_live_attempt_per_task", result);
@@ -132,24 +132,24 @@ impl Oracle {
         self.acknowledged.ended(attempt);
     }
 
-    /// A client was told that these tasks are added, `tasks` in all.
+    /// Records that the adding of these tasks was acknowledged to a client. `tasks` is the total so far.
     pub fn added(&mut self, ids: impl Iterator<Item = TaskId>, tasks: u64) {
         ids.for_each(|id| self.acknowledged.added(id));
         self.reads.added(tasks);
     }
 
-    /// What a read that begins now has to see.
+    /// Returns the minimum task counts that a read starting now must see.
     pub fn known(&self) -> TaskTally {
         self.reads.known()
     }
 
-    /// What it saw.
+    /// Checks the counts that a read returned against the counts known `before` the read began.
     pub fn read(&mut self, at_ms: u64, before: TaskTally, seen: TaskTally) {
         let result = self.reads.answered(before, seen);
         self.note(at_ms, "reads_are_linearizable", result);
     }
 
-    /// A coordinator applied an entry; whether it was the first to do so.
+    /// Checks an entry that a coordinator has applied. Returns whether the entry was applied for the first time.
     pub fn applied(
         &mut self,
         at_ms: u64,
@@ -171,13 +171,13 @@ impl Oracle {
         true
     }
 
-    /// An entry was applied that nobody applied before, and nobody will again.
+    /// Checks an entry that was applied once, to the state that all coordinators share.
     pub fn applied_for_all(&mut self, at_ms: u64, index: u64, cluster: &Cluster, batch: &Batch) {
         self.replicas.reached(index);
         self.look_at(at_ms, cluster, batch);
     }
 
-    /// At what an entry has changed.
+    /// Checks the records that an entry has changed.
     fn look_at(&mut self, at_ms: u64, cluster: &Cluster, batch: &Batch) {
         for (key, _) in batch.changed() {
             let Some((_, keys::Table::Task, rest)) = keys::split(key) else { continue };
@@ -193,7 +193,7 @@ impl Oracle {
         self.note(at_ms, "no_acknowledged_write_lost", result);
     }
 
-    /// Everything the state can say about itself. One that is not newer than what was looked at says nothing new.
+    /// Checks all invariants of the state. Skips a state that is not newer than the last state checked.
     pub fn check_state(&mut self, at_ms: u64, index: u64, cluster: &Cluster) {
         if index < self.replicas.newest() {
             return;
@@ -212,7 +212,7 @@ impl Oracle {
         }
     }
 
-    /// What the owners of jobs have now; at the end of that time, whether it was the same.
+    /// Samples the slots that each job owner holds. If `is_end`, also checks that all owners got equal shares.
     pub fn check_shares(&mut self, at_ms: u64, cluster: &Cluster, is_end: bool) {
         let result = self.shares.look(at_ms, cluster);
         self.note(at_ms, "people_get_the_same", result);
@@ -221,13 +221,13 @@ impl Oracle {
         }
     }
 
-    /// All coordinators, each with the entry it has applied last.
+    /// Compares the states of all coordinators. Each state comes with its last applied index.
     pub fn check_replicas<'a>(&mut self, at_ms: u64, replicas: impl Iterator<Item = (u64, &'a Cluster)>) {
         let result = replicas_identical_at_same_index::check(replicas);
         self.note(at_ms, "replicas_identical_at_same_index", result);
     }
 
-    /// When everything had time to end.
+    /// Runs the final checks, after all work has had time to finish.
     pub fn check_end(&mut self, at_ms: u64, cluster: &Cluster) {
         let result = self.acknowledged.check_tasks(cluster);
         self.note(at_ms, "no_acknowledged_write_lost", result);

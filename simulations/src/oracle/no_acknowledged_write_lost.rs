@@ -1,12 +1,12 @@
-//! What somebody was told to be done stays done: a task that a client was told to be added is there, and an attempt
-//! whose end a host was told to be durable is not live in the state.
+//! Checks that acknowledged writes persist: a task acknowledged to a client exists, and an attempt whose end was
+//! acknowledged to a host is not live in the state.
 
 use lote_coordinator::state::{Cluster, TaskPlace};
 use lote_shared::model::{AttemptRef, TaskId};
 
 #[derive(Debug, Default)]
 pub struct Acknowledged {
-    /// Ends that were not yet compared with the state.
+    /// Attempts whose acknowledged end has not been checked against the state yet.
     ends: Vec<AttemptRef>,
     tasks: Vec<TaskId>,
 }
@@ -20,7 +20,7 @@ impl Acknowledged {
         self.tasks.push(task);
     }
 
-    /// After an entry that nobody applied before: so the state is at least as new as what was acknowledged.
+    /// Checks that attempts with an acknowledged end are not live. Pass the newest state, which includes all acknowledged writes.
     pub fn check_ends(&mut self, cluster: &Cluster) -> Result<(), String> {
         for attempt in std::mem::take(&mut self.ends) {
             let task = cluster.task(attempt.task).filter(|task| task.attempt == attempt.attempt);

@@ -1,7 +1,7 @@
 //! At no time do two processes of one task run, and no host runs more than its slots.
 //!
-//! A process on a machine that stands still does nothing; it counts again when the machine goes on, and by then the
-//! keeper has ended it if its deadline has passed. Tasks that outlive the lease have their own rule, `restarts_are_allowed`.
+//! A process on a frozen machine does not count until the machine resumes. By then the keeper has killed the process if
+//! the lease has expired. Tasks that outlive the lease have their own rule, `restarts_are_allowed`.
 
 use crate::numbered::of_number;
 use lote_shared::model::{Attempt, AttemptRef, TaskKey};
@@ -18,10 +18,10 @@ struct Process {
 
 #[derive(Debug, Default)]
 pub struct LiveProcesses {
-    /// By the key of the task, which counts up; seldom more than one.
+    /// The live processes of each task, indexed by task key. A task seldom has more than one.
     of_task: Vec<SmallVec<[Process; 1]>>,
     count: u64,
-    /// By the number of the host.
+    /// The slots in use, indexed by host number.
     slots_used: Vec<u32>,
 }
 
@@ -83,7 +83,7 @@ impl LiveProcesses {
         self.of(attempt.task).iter().find(|process| process.attempt == attempt.attempt)
     }
 
-    /// Whether it runs and does not stand still.
+    /// Whether the attempt has a live process that is not frozen.
     pub fn runs(&self, attempt: AttemptRef) -> bool {
         self.find(attempt).is_some_and(|process| !process.still)
     }

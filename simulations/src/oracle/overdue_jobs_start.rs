@@ -1,12 +1,12 @@
-//! The scheduler's promise: where the running tasks have time limits, the oldest overdue job starts no later than the last of the
-//! limits that they had when it became that, plus the grace time and a minute. And claims never exceed a machine.
+//! Checks the scheduler's guarantee: once a job is the oldest overdue job, it starts by the latest time limit of the tasks running then,
+//! plus the grace time and a minute. This applies only if all of them have limits. Also checks that claims never exceed a machine.
 //!
-//! The promise begins again when a job of a higher priority waits, or a host is away or comes back, as all do for a new leader.
+//! The deadline is reset when a job of higher priority waits, or a host is away or reconnects (all hosts do after a change of leader).
 
 use lote_coordinator::state::{Cluster, HostState, JobRecord};
 use lote_shared::model::{JobKey, Resources, Timestamp};
 
-/// The grace time of simulated tasks is below 30 s.
+/// Allowed delay: a minute plus the grace time of simulated tasks, which is below 30 s.
 const SLACK_MS: u64 = 90_000;
 
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ pub fn check_claims(cluster: &Cluster) -> Result<(), String> {
         let sum = |count: usize| {
             claims.iter().take(count).fold(Resources::default(), |sum, (.., claim)| sum.plus(claim))
         };
-        // One node may hold more equal tasks of one job than fit, because it runs only one in each slot.
+        // If one node holds only identical tasks of one job, count one task per slot: the remaining tasks are prefetched and do not run.
         let only_node = claims
             .first()
             .filter(|first| claims.iter().all(|claim| claim == *first))

@@ -1,4 +1,4 @@
-//! People who want as much as the others get as much, and no slot stays empty while a task waits that could use it.
+//! Checks fair share: users with equal demand get equal shares, and no slot stays empty while a waiting task could use it.
 
 use lote_coordinator::state::Cluster;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ const EMPTY_MAX_MS: u64 = 300_000;
 
 #[derive(Debug, Default)]
 pub struct Shares {
-    /// Time of slots that the tasks of each owner had.
+    /// The slot-milliseconds that each owner's tasks have used.
     got_ms: BTreeMap<String, u64>,
     looked_at_ms: u64,
     empty_since_ms: Option<u64>,

@@ -1,7 +1,7 @@
-//! Whoever reads sees everything that was answered to anybody before he asked. The history of the clients is checked:
-//! tasks are only added and only completed, so no count that a read gives may be below what was known when it began.
+//! Checks that a read reflects every answer that any client received before the read began. Tasks are only added and
+//! completed, so a read must never return lower counts than were known at its start.
 
-/// What was known at some moment.
+/// The numbers of added and completed tasks at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TaskTally {
     pub tasks: u64,
@@ -14,17 +14,17 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// What a read that begins now has to see.
+    /// Returns the minimum task counts that a read starting now must see.
     pub fn known(&self) -> TaskTally {
         self.known
     }
 
-    /// So many tasks were acknowledged in all.
+    /// Records the total number of acknowledged tasks.
     pub fn added(&mut self, tasks: u64) {
         self.known.tasks = self.known.tasks.max(tasks);
     }
 
-    /// A read that began when `before` was known was answered.
+    /// Checks the counts that a read returned against the counts known `before` the read began.
     pub fn answered(&mut self, before: TaskTally, seen: TaskTally) -> Result<(), String> {
         if seen.tasks < before.tasks || seen.completed < before.completed {
             return Err(format!("a read saw {seen:?} after {before:?} had been answered"));

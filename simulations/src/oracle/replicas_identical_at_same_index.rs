@@ -1,23 +1,23 @@
-//! Whoever applies an entry gets the same answers and writes the same rows: every coordinator, and one that applies it
-//! again after a crash. In the end all of them hold the same state, the indexes in memory included.
+//! Checks that an entry gives the same replies and rows on every coordinator, and again when replayed after a crash. At
+//! the end, all coordinators must hold the same state, including the in-memory indexes.
 //!
-//! Not a violation: one that lags. Only what was applied is compared.
+//! A lagging replica is not a violation: only applied entries are compared.
 
 use lote_coordinator::state::Cluster;
 use std::collections::BTreeMap;
 
-/// Entries that are remembered.
+/// Number of entries whose results are kept for comparison.
 const KEPT: usize = 50_000;
 
 #[derive(Debug, Default)]
 pub struct Replicas {
-    /// A hash of what each entry came to, and who was the first to apply it.
+    /// For each entry, the hash of its result and the coordinator that applied it first.
     entries: BTreeMap<u64, (blake3::Hash, u32)>,
     newest: u64,
 }
 
 impl Replicas {
-    /// Whether nobody applied this entry before.
+    /// Compares an entry's result with its earlier result. Returns true if the entry was applied for the first time.
     pub fn applied(&mut self, by: u32, index: u64, written: blake3::Hash) -> Result<bool, String> {
         if index > self.newest {
             self.newest = index;
@@ -35,7 +35,7 @@ impl Replicas {
         }
     }
 
-    /// Somebody has come as far as this.
+    /// Records that some coordinator has applied the log up to `index`.
     pub fn reached(&mut self, index: u64) {
         self.newest = self.newest.max(index);
     }
@@ -45,7 +45,7 @@ impl Replicas {
     }
 }
 
-/// Compares whole states; some coordinators may look at the same one.
+/// Compares the replicas' whole states. Several coordinators may share one state.
 pub fn check<'a>(replicas: impl Iterator<Item = (u64, &'a Cluster)>) -> Result<(), String> {
     let mut by_index: BTreeMap<u64, Vec<&Cluster>> = BTreeMap::new();
     for (index, cluster) in replicas {

@@ -1,7 +1,8 @@
-//! A task that must not run twice never does, and one that outlives the lease never starts again while its machine answers.
+//! Checks that a task that must not run twice starts only once, and that a task that outlives the lease never restarts
+//! while its machine responds.
 //!
-//! Not a violation: the latter starts again after its process has failed, after its machine has lost power, or after that machine has had
-//! no new lease for about the pool's wait.
+//! A task that outlives the lease may restart after its process has failed, its machine has lost power, or its machine
+//! has had no lease renewal for about the pool's waiting time.
 
 use lote_shared::model::{AttemptRef, FaultRules, TaskKey};
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ struct Latest {
     host: u32,
     born_ms: u64,
     outlives_lease: bool,
-    /// It has ended by itself, or with its machine.
+    /// Whether the process has ended by itself or died with its machine.
     is_over: bool,
 }
 
@@ -26,7 +27,7 @@ struct Leases {
 
 #[derive(Debug, Default)]
 pub struct Restarts {
-    /// Only tasks with one of the two rules.
+    /// The latest process of each task that must not run twice or that outlives the lease.
     latest: BTreeMap<TaskKey, Latest>,
     hosts: BTreeMap<u32, Leases>,
 }
@@ -36,7 +37,7 @@ impl Restarts {
         self.latest.get(&task).is_some_and(|latest| latest.outlives_lease)
     }
 
-    /// A silence of `silence_ms` or more allows a new start.
+    /// Records a host's lease renewal. A gap of at least `silence_ms` between renewals allows the host's tasks to restart.
     pub fn renewed(&mut self, at_ms: u64, host: u32, silence_ms: u64) {
         let leases = self.hosts.entry(host).or_default();
         if at_ms - leases.renewed_ms >= silence_ms {
@@ -51,7 +52,7 @@ impl Restarts {
         }
     }
 
-    /// The error names the invariant.
+    /// Checks that the task may start another process. The error names the violated invariant.
     pub fn born(
         &mut self,
         at_ms: u64,

@@ -1,4 +1,4 @@
-//! A completed task stays completed, and its result is what its latest attempt really did: nobody else's report.
+//! Checks that a completed task stays completed, and that its result is the real outcome of its latest attempt.
 
 use crate::numbered::of_number;
 use lote_coordinator::state::{TaskPlace, TaskRecord};
@@ -7,9 +7,9 @@ use smallvec::SmallVec;
 
 #[derive(Debug, Default)]
 pub struct Results {
-    /// By the key of the task: how the processes of its attempts ended, until a result was compared with it.
+    /// The exit codes of each task's attempts, indexed by task key. They are kept until the task's result has been checked.
     exits: Vec<SmallVec<[(Attempt, i32); 1]>>,
-    /// By the key of the task: which attempt completed it.
+    /// The attempt that completed each task, indexed by task key.
     completed: Vec<Option<Attempt>>,
 }
 
@@ -18,7 +18,7 @@ impl Results {
         of_number(&mut self.exits, attempt.task.0 as usize).push((attempt.attempt, exit_code));
     }
 
-    /// A task's record was written; `None` = removed.
+    /// Checks a task's changed record. `task` is `None` if the record was removed.
     pub fn changed(&mut self, key: TaskKey, task: Option<&TaskRecord>) -> Result<(), String> {
         let Some(task) = task else { return Err(format!("task {key} was removed and nobody asked for it")) };
         let completed = of_number(&mut self.completed, key.0 as usize);

@@ -1,5 +1,5 @@
-//! Bugs planted on purpose, to show that the checks find such bugs. Production code knows nothing of them: they lie in
-//! what the simulation puts around it, where a real one would have the same effect.
+//! Bugs planted on purpose, to show that the checks find such bugs. They are injected in the simulation's wrappers
+//! around the production code, where they have the same effect as a real bug.
 
 use super::runtime::{Runtime, TypeConfig};
 use super::world::World;
@@ -40,7 +40,7 @@ bugs! { Bug:
     IgnoreDeadline in "raft",
 }
 
-/// The disk under the log.
+/// Returns the disk for the log, with the planted bug if that bug affects the disk.
 pub fn disk(bug: Option<Bug>, disk: SimulatedDisk) -> Arc<dyn Disk> {
     match bug {
         Some(Bug::AcknowledgeBeforeSync) => Arc::new(Hasty(disk)),
@@ -48,7 +48,7 @@ pub fn disk(bug: Option<Bug>, disk: SimulatedDisk) -> Arc<dyn Disk> {
     }
 }
 
-/// The commands of the entry at `index` as they are applied.
+/// Returns the commands to apply for the entry at `index`, as altered by the planted bug.
 pub fn commands(bug: Option<Bug>, index: u64, commands: &[Command]) -> Vec<Command> {
     let mut commands = commands.to_vec();
     if bug == Some(Bug::ApplyTwice) {
@@ -105,7 +105,7 @@ impl File for HastyFile {
     }
 }
 
-/// openraft's view of the log, with a bug in it or none. The world hears of every vote that is given.
+/// The log storage for openraft, with an optional planted bug. Reports every vote to the simulation.
 #[derive(Clone)]
 pub struct Adapter {
     pub store: LogStore,

@@ -1,8 +1,8 @@
-//! What a member's data lie on in the simulation: a slow disk for the log that can lose power in the middle of a write,
-//! stores that lag behind as sled does, and a number of free bytes.
+//! A member's simulated storage: a slow log disk that can lose power in the middle of a write, stores that flush late
+//! as sled does, and a count of free bytes.
 //!
-//! The small rest of a member's folder (its number, snapshots, the name of the current state) are real files; they are
-//! written and renamed as a whole and are no subject here.
+//! A member's other files (its number, snapshots, the name of the current state) are real. They are replaced
+//! atomically, so the simulation does not test them.
 
 use super::bug::{self, Bug};
 use super::runtime::Process;
@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// As the thread of a real log, which settles when it has been idle for so long.
+/// The idle time after which the log writer calls `settle`, as the real log's thread does.
 const IDLE: Duration = Duration::from_millis(100);
 const SIZE_BYTES: u64 = 1 << 20;
 
@@ -30,17 +30,17 @@ const SIZE_BYTES: u64 = 1 << 20;
 #[derive(Default)]
 pub struct Hardware {
     log: SimulatedDisk,
-    /// Whoever writes the log now.
+    /// The handle that drives the writes of the currently open log.
     hand: Option<Hand>,
     stores: BTreeMap<PathBuf, Arc<LaggingStore>>,
-    /// Something else has filled it.
+    /// Whether the disk is full, as if another program had filled it.
     pub is_full: bool,
-    /// Every sync takes so much longer.
+    /// Extra delay of every sync.
     pub slow_ms: u64,
 }
 
 impl Hardware {
-    /// The power goes, perhaps in the middle of a write. To be called when the process is dead.
+    /// Simulates a power loss, possibly in the middle of a write. The process must already be dead.
     pub fn lose_power(&mut self, chance: &mut Stream) {
         if let Some(hand) = self.hand.take()
             && chance.coin()
@@ -52,7 +52,7 @@ impl Hardware {
         self.forget_buffers(chance);
     }
 
-    /// The process is killed; what it gave to the system stays.
+    /// Simulates a killed process: writes that have reached the operating system survive.
     pub fn lose_process(&mut self, chance: &mut Stream) {
         self.hand = None;
         self.log = self.log.kill();
@@ -66,7 +66,7 @@ impl Hardware {
     }
 }
 
-/// One process's way to them.
+/// One process's access to its machine's disks.
 pub struct Mounted {
     pub hardware: Arc<Mutex<Hardware>>,
     pub process: Process,
@@ -82,7 +82,7 @@ impl fmt::Debug for Mounted {
 
 impl Disks for Mounted {
     fn open_log(&self, folder: &Folder, options: &log::Options) -> Result<Log, Error> {
-        // Only the folder is made: others are beside it.
+        // Call this only to create the folder, which other files need. The log itself uses the simulated disk.
         folder.log_disk()?;
         let disk = bug::disk(self.bug, self.hardware.lock().log.clone());
         let (log, hand) = Log::open_by_hand(disk, options)?;
@@ -94,7 +94,7 @@ impl Disks for Mounted {
                     hand.settle();
                     hand.wanted().await;
                 }
-                // Most syncs are quick, now and then one is not.
+                // Make 1% of the syncs slow.
                 let sync_ms = if chance.chance(10_000) { chance.below(400) } else { chance.below(5) };
                 let slow_ms = hardware.lock().slow_ms;
                 tokio::time::sleep(Duration::from_millis(sync_ms + slow_ms)).await;
@@ -105,7 +105,7 @@ impl Disks for Mounted {
     }
 
     fn open_store(&self, path: &Path) -> Result<Arc<dyn Store>, store::Error> {
-        // The folder stands for the store: one that was removed or renamed is gone.
+        // A real folder marks that the simulated store exists. If the folder was removed or renamed, the store starts empty.
         let is_new = !path.is_dir();
         std::fs::create_dir_all(path).map_err(|error| store::Error::Io(error.to_string()))?;
         let stores = &mut self.hardware.lock().stores;
@@ -120,7 +120,7 @@ impl Disks for Mounted {
     }
 }
 
-/// A store of which a crash leaves what was flushed and some first part of the batches behind that.
+/// A store that, after a crash, keeps the flushed batches and a prefix of the unflushed batches.
 #[derive(Debug, Default)]
 struct LaggingStore {
     live: MemoryStore,

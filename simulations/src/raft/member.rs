@@ -1,5 +1,5 @@
-//! One coordinator of the simulated cluster: a machine that outlives its processes, and the process that runs on it.
-//! What runs is [`life::live`], as on the `lote-raft` thread of production; here the thread is missing.
+//! One simulated coordinator: a machine, and the process that currently runs on it. The process runs [`life::live`]
+//! like production's `lote-raft` thread, but without a thread of its own.
 
 use super::bug::{self, Adapter, Bug};
 use super::disks::{Hardware, Mounted};
@@ -32,14 +32,14 @@ use tokio::time::Instant;
 const BEGIN_MS: i64 = 1_700_000_000_000;
 const FLUSH_EVERY: Duration = Duration::from_millis(500);
 
-/// What all members have in common.
+/// The state that all members share.
 pub struct Site {
     pub world: Arc<World>,
     pub fabric: Fabric,
     pub weather: Weather,
     pub folder: PathBuf,
     pub bug: Option<Bug>,
-    /// The coordinators there should be.
+    /// The desired membership of the cluster.
     pub roster: Mutex<BTreeMap<MemberId, Member>>,
     pub tenant: Arc<Tenant>,
 }
@@ -48,7 +48,7 @@ pub fn identity(member: MemberId) -> Member {
     Member { peer: peer(member).to_string(), addresses: Vec::new() }
 }
 
-/// A machine.
+/// A member's machine, which outlives its processes.
 pub struct Host {
     pub number: MemberId,
     site: Arc<Site>,
@@ -59,18 +59,18 @@ pub struct Host {
     pub running: Option<Running>,
 }
 
-/// A process.
+/// A member's running process.
 #[derive(Clone)]
 pub struct Running {
     pub process: Process,
     pub engine: Engine,
-    /// Once it has started.
+    /// The replica; `None` until it has started.
     pub replica: watch::Receiver<Option<Arc<Replica<TypeConfig>>>>,
     pub landlord: Arc<LeaseGranter>,
     is_told_to_end: Arc<AtomicBool>,
 }
 
-/// A machine's two clocks, of which one can be set wrong.
+/// A machine's monotonic clock and wall clock. A fault can shift the wall clock.
 #[derive(Debug)]
 pub struct Clock {
     began: Instant,
@@ -145,7 +145,7 @@ impl Host {
         self.running = Some(running);
     }
 
-    /// The process ends at once; with `power` so does the machine.
+    /// Kills the process. If `power` is true, the machine also loses power.
     pub fn crash(&mut self, power: bool) {
         let Some(running) = self.running.take() else { return };
         self.note(if power { "loses power" } else { "is killed" });
@@ -160,14 +160,14 @@ impl Host {
         }
     }
 
-    /// Ends the process in good order.
+    /// Shuts the process down gracefully.
     pub async fn stop(&mut self) {
         let Some(running) = &self.running else { return };
         self.note("is stopped");
         running.is_told_to_end.store(true, Ordering::Relaxed);
         let replica = running.replica.borrow().clone();
         if let Some(replica) = replica {
-            // One that hangs is killed, as a service manager does.
+            // Kill the process if its shutdown hangs, as a service manager would.
             let _ = tokio::time::timeout(Duration::from_secs(10), replica.shutdown()).await;
         }
         self.crash(false);
@@ -188,7 +188,7 @@ impl Host {
     }
 }
 
-/// The life of a process: as [`life::run`], with everything on one thread.
+/// Runs a member's process like [`life::run`], but on a single thread.
 async fn run(
     site: Arc<Site>,
     number: MemberId,
@@ -241,7 +241,7 @@ async fn run(
                     if running.is_told_to_end.load(Ordering::Relaxed) {
                         return;
                     }
-                    // openraft has no reason to tell when it panics.
+                    // Treat a stop without a reason as a panic: openraft reports no reason when it panics.
                     replica.status().stopped.unwrap_or_else(|| "its Raft panicked".to_owned())
                 }
                 Ok(Err(error)) => format!("it does not start: {error}"),
@@ -257,7 +257,7 @@ async fn run(
     let _ = end.send(true);
 }
 
-/// Notes who leads, and has the leader bring Raft's membership to what the roster says, until the member ends.
+/// Until the member stops, records leadership changes and, while the member leads, adjusts Raft's membership to the roster.
 async fn watch_over(site: &Arc<Site>, number: MemberId, running: &Running, replica: &Replica<TypeConfig>) {
     let roster = site.clone();
     replica.keep_membership(move || Some(roster.roster.lock().clone()));
@@ -281,7 +281,7 @@ async fn watch_over(site: &Arc<Site>, number: MemberId, running: &Running, repli
     }
 }
 
-/// The engine's state, with somebody who looks at every entry.
+/// Wraps the engine's state so that the simulation can check every applied entry.
 struct Watched {
     machine: EngineMachine,
     member: MemberId,

@@ -173,7 +173,7 @@ async fn simulate(seed: u64, options: Options, folder: &std::path::Path) -> Repo
     clients.is_over.store(true, Ordering::Relaxed);
     let settling = async {
         for work in working {
-            // A client that panicked has already printed its message.
+            // Ignore the error: a client that panicked has already printed its message.
             let _ = work.await;
         }
         while !cluster.is_even() {

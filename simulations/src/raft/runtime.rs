@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::task::{AbortHandle, JoinHandle};
 
-/// Of a million polls so many find that others go first.
+/// How many polls per million yield to other tasks first, to vary the scheduling order.
 const GIVE_WAY_PER_MILLION: u32 = 60_000;
 
 openraft::declare_raft_types!(
@@ -30,11 +30,11 @@ openraft::declare_raft_types!(
 );
 
 thread_local! {
-    /// Whose task is being polled.
+    /// The process whose task is being polled.
     static CURRENT: RefCell<Option<Process>> = const { RefCell::new(None) };
 }
 
-/// One life of one member's process; clones mean the same.
+/// A handle to one run of a member's process. Clones refer to the same process.
 #[derive(Clone)]
 pub struct Process(Arc<Mutex<Inner>>);
 
@@ -42,7 +42,7 @@ struct Inner {
     random: Random,
     chance: Stream,
     is_dead: bool,
-    /// While it is frozen: who wants to go on.
+    /// The wakers of the tasks that wait for the process to resume; `None` unless the process is frozen.
     frozen: Option<Vec<Waker>>,
     tasks: Vec<AbortHandle>,
     spawned: u64,
@@ -71,7 +71,7 @@ impl Process {
         task
     }
 
-    /// No task of it does anything from now on; what they held is dropped before time goes on.
+    /// Stops all tasks of the process. Their resources are dropped before simulated time advances.
     pub fn kill(&self) {
         let mut inner = self.0.lock();
         inner.is_dead = true;
@@ -82,7 +82,7 @@ impl Process {
         self.0.lock().is_dead
     }
 
-    /// Stands still until [`Process::thaw`].
+    /// Suspends all tasks of the process until [`Process::thaw`].
     pub fn freeze(&self) {
         self.0.lock().frozen.get_or_insert_default();
     }
@@ -129,7 +129,7 @@ impl<F: Future> Future for Task<F> {
     }
 }
 
-/// Random numbers of the process that asks.
+/// A random number generator that draws from the current process's seeded stream.
 #[derive(Debug)]
 pub struct Chance;
 
@@ -139,7 +139,7 @@ impl RngCore for Chance {
     }
 
     fn next_u64(&mut self) -> u64 {
-        // Only openraft's core draws, and it is a task of a process.
+        // A current process is always set here: only openraft's core draws numbers, and it runs as a task of a process.
         CURRENT.with_borrow(|process| process.as_ref().map_or(0, |process| process.0.lock().chance.number()))
     }
 

@@ -27,7 +27,7 @@ const LEASE_MS: u64 = 2_000;
 /// Interval at which a leader checks its lease book.
 const TICK: Duration = Duration::from_millis(100);
 
-/// The host.
+/// The simulated host that holds the lease.
 pub struct Tenant {
     world: Arc<World>,
     bug: Option<Bug>,

@@ -1,4 +1,4 @@
-//! What lies between the members: delays, lost packets, cut directions, and machines that stand still.
+//! Network conditions between the members: delays, packet loss, one-way cuts, and frozen machines.
 
 use crate::world::{Random, Stream, peer};
 use lote_coordinator::replication::MemberId;
@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A lost packet is sent again after so long.
+/// Delay before a lost packet is retransmitted.
 const SENT_AGAIN_MS: u64 = 200;
 
-/// Clones mean the same.
+/// The current network conditions. Clones share the same state.
 #[derive(Clone)]
 pub struct Weather(Arc<Mutex<Inner>>);
 
@@ -51,13 +51,13 @@ impl Weather {
         self.0.lock().frozen.remove(&peer(member));
     }
 
-    /// So many packets are lost, and everything takes up to so much longer.
+    /// Sets the packet loss rate and the maximum extra delay.
     pub fn worsen(&self, lost_per_million: u32, slow_ms: u64) {
         let mut inner = self.0.lock();
         (inner.lost_per_million, inner.slow_ms) = (lost_per_million, slow_ms);
     }
 
-    /// Every direction is open and quick again.
+    /// Restores all links to normal.
     pub fn clear(&self) {
         self.worsen(0, 0);
         self.0.lock().cut.clear();

@@ -1,4 +1,4 @@
-//! What everybody in a run shares: the seed, the time, the trace, and who notes what must not be.
+//! The state shared by a whole run: the seed, the time, the trace, and the invariant checks.
 
 use super::Counts;
 use crate::oracle::Violation;
@@ -17,7 +17,7 @@ pub struct World {
     votes: watch::Sender<Option<Voted>>,
 }
 
-/// A member is about to say that it votes for a candidate.
+/// A vote that a member is about to send to a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Voted {
     pub member: MemberId,
@@ -30,11 +30,11 @@ struct Inner {
     violations: Vec<Violation>,
     /// Every entry that anybody applied.
     applied: BTreeMap<u64, Applied>,
-    /// Who said that it leads, by term.
+    /// The member that announced its leadership in each term.
     leaders: BTreeMap<u64, MemberId>,
 }
 
-/// What is left at the end.
+/// The data collected by the end of a run.
 pub struct Left {
     pub trace: Trace,
     pub counts: Counts,
@@ -75,7 +75,7 @@ impl World {
         self.inner.lock().violations.is_empty()
     }
 
-    /// A member applied an entry: whoever did before came to the same state, and time went on.
+    /// Checks an applied entry: the state must match that of other members at this index, and time must not go backwards.
     pub fn applied(&self, member: MemberId, applied: &Applied) {
         let index = applied.index().unwrap_or(0);
         self.note(Source::Member(member), "applied", &applied.hash, || {
@@ -108,7 +108,7 @@ impl World {
         }
     }
 
-    /// A member gives its vote, to a candidate or to one that leads already.
+    /// Records a member's vote for a candidate or an established leader.
     pub fn voted(&self, member: MemberId, vote: &Vote<MemberId>) {
         let (term, candidate) = (vote.leader_id.term, vote.leader_id.node_id);
         let payload = [term.to_le_bytes(), candidate.to_le_bytes()].concat();
@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    /// Tells who votes for whom from now on.
+    /// Subscribes to future votes.
     pub fn votes(&self) -> watch::Receiver<Option<Voted>> {
         self.votes.subscribe()
     }
@@ -128,7 +128,7 @@ impl World {
         self.inner.lock().applied.keys().next_back().copied().unwrap_or(0)
     }
 
-    /// Ends the run; nothing is noted any more.
+    /// Ends the run and stops recording.
     pub fn leave(&self) -> Left {
         let mut inner = self.inner.lock();
         Left {

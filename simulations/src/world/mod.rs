@@ -1,8 +1,7 @@
-//! What the simulator owns instead of the operating system: time, chance, the wire, and a record of it all.
+//! The simulator's replacements for the operating system's time, randomness and network, and a trace of all events.
 //!
-//! Nothing in here knows about batch. [`Queue`] orders events, [`Stream`]s draw every random choice, [`Network`]
-//! decides which bytes arrive and when, [`Trace`] folds every event into one hash. All are plain structs; whoever
-//! drives them passes the time in, so each can be tested alone.
+//! This module knows nothing of batch scheduling. [`Queue`] orders events, [`Stream`]s make all random choices, [`Network`] decides which
+//! bytes arrive and when, and [`Trace`] hashes all events. The caller passes the time in, so each struct can be tested alone.
 
 mod network;
 mod peer;

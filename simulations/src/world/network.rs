@@ -1,25 +1,25 @@
-//! The wire between machines.
+//! The simulated network between machines.
 //!
 //! A session is a connection of a host to a coordinator: what one side sends arrives in order, each message after a
 //! random delay, or not at all once the connection broke. So messages are reordered between machines and never within
 //! a session, and the only loss is that of a suffix, when a session ends.
 //!
 //! ```text
-//!   close   other side hears of it behind what was sent before; with a reset the last messages are lost
-//!   vanish  nobody says anything; the other side notices after `silence_ms`
-//!   cut     messages wait; healed in time they arrive late, else whoever hears nothing takes it for broken
+//!   close   the other side notices after all earlier messages; with a reset the last messages are lost
+//!   vanish  nothing is sent; the other side notices after `silence_ms`
+//!   cut     messages wait; they arrive late if the cut heals in time, else the receiver times out
 //! ```
 //!
-//! A cut has a direction. Several may cover the same way; it carries again when the last of them is healed.
+//! A cut blocks one direction of a link. Cuts may overlap; the direction works again when the last cut is healed.
 //!
-//! Coordinators speak to each other in letters: each arrives for itself, late, twice or never.
+//! Coordinators exchange datagrams (*letters*). Each datagram may be delayed, duplicated or lost independently.
 //!
-//! The network makes no events itself: every call says when it wants to be asked again, by [`Arrival`] or [`Notice`].
+//! The network schedules no events itself. Its methods return each [`Arrival`] or [`Notice`] with a time, for the caller to schedule.
 
 use super::random::Stream;
 use std::collections::{BTreeMap, VecDeque};
 
-/// What is to happen, each with its time in milliseconds.
+/// Events for the caller to schedule, each with its time in milliseconds.
 pub type Due<T> = Vec<(u64, T)>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,10 +28,10 @@ pub enum Machine {
     Coordinator(u32),
 }
 
-/// From one machine to another.
+/// A directed network path: (sender, receiver).
 pub type Way = (Machine, Machine);
 
-/// One connection; never used again.
+/// Identifies a connection. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SessionId(pub u64);
 
@@ -55,21 +55,21 @@ pub struct NetworkSettings {
     /// Bounds of the one-way delay of a message.
     pub delay_min_ms: u64,
     pub delay_max_ms: u64,
-    /// A side that hears nothing for so long takes the connection for broken.
+    /// The time without incoming data after which a side treats the connection as broken.
     pub silence_ms: u64,
-    /// Letters that never arrive, and those that do twice, per million.
+    /// How many messages between coordinators are lost, and how many are duplicated, per million.
     pub letters_lost: u32,
     pub letters_doubled: u32,
 }
 
-/// Something may have arrived: take it with [`Network::take`].
+/// Signals that a message may have arrived. Receive the message with [`Network::take`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arrival {
     pub session: SessionId,
     pub to: Side,
 }
 
-/// A side may learn that its session is over: ask [`Network::noticed`].
+/// Signals that a side may now detect the end of its session. Check with [`Network::noticed`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Notice {
     pub session: SessionId,
@@ -79,9 +79,9 @@ pub struct Notice {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Why {
-    /// The other side closed it.
+    /// The other side closed the session.
     Closed,
-    /// The other side is no more and said nothing.
+    /// The other side died without closing the session.
     Vanished,
     /// This cut of the link lasted too long.
     Cut(u64),
@@ -90,7 +90,7 @@ enum Why {
 #[derive(Debug)]
 struct Cut {
     number: u64,
-    /// How many faults cover it.
+    /// The number of active faults that cut this path.
     depth: u32,
 }
 
@@ -98,14 +98,14 @@ struct Cut {
 struct Session<M> {
     /// The host and the coordinator.
     ends: [Machine; 2],
-    /// Whether the host's and the coordinator's end take it for open.
+    /// Whether the host's end and the coordinator's end are still open.
     open: [bool; 2],
-    /// On the way to the host's and to the coordinator's end, with the time of arrival.
+    /// Messages in transit to the host and to the coordinator, each with its arrival time.
     on_the_way: [VecDeque<(u64, M)>; 2],
 }
 
 impl<M> Session<M> {
-    /// The way to this side.
+    /// Returns the network path that leads to side `to`.
     fn way(&self, to: Side) -> Way {
         (self.ends[to.other() as usize], self.ends[to as usize])
     }
@@ -124,9 +124,9 @@ fn session_of<M>(sessions: &mut [Option<Session<M>>], id: SessionId) -> Option<&
 pub struct Network<M> {
     settings: NetworkSettings,
     stream: Stream,
-    /// All there ever were, by their numbers; `None` = both ends are closed.
+    /// All sessions of the run, indexed by id; `None` once both ends are closed.
     sessions: Vec<Option<Session<M>>>,
-    /// Ways that carry nothing.
+    /// The network paths that are currently cut.
     cuts: BTreeMap<Way, Cut>,
     next_cut: u64,
 }
@@ -144,27 +144,27 @@ impl<M> Network<M> {
         self.stream.between(self.settings.delay_min_ms, self.settings.delay_max_ms)
     }
 
-    /// Whether nothing gets from one of the two to the other, or back.
+    /// Whether the link between the two machines is cut in either direction.
     pub fn is_cut(&self, one: Machine, other: Machine) -> bool {
         !self.cuts.is_empty()
             && (self.cuts.contains_key(&(one, other)) || self.cuts.contains_key(&(other, one)))
     }
 
-    /// When a letter arrives, each time it does.
+    /// Returns the arrival times of a message between coordinators: no time if it is lost, two times if it is duplicated.
     pub fn letter(&mut self, now_ms: u64, from: Machine, to: Machine) -> impl Iterator<Item = u64> + use<M> {
         let (first, second) = (now_ms + self.delay(), now_ms + self.delay());
-        // Letters go over connections, which need both ways.
+        // A cut in either direction loses the message, because real connections need both directions.
         let arrives = !self.is_cut(from, to) && !self.stream.chance(self.settings.letters_lost);
         let again = arrives && self.stream.chance(self.settings.letters_doubled);
         arrives.then_some(first).into_iter().chain(again.then_some(second))
     }
 
-    /// When a call for a connection reaches the other side.
+    /// Returns the time at which a connection request reaches the other side.
     pub fn dial(&mut self, now_ms: u64) -> u64 {
         now_ms + self.delay() + self.delay()
     }
 
-    /// Connects, if both ways carry anything.
+    /// Opens a session, unless the link is cut in either direction.
     pub fn open(&mut self, host: u32, coordinator: u32) -> Option<SessionId> {
         let ends = [Machine::Host(host), Machine::Coordinator(coordinator)];
         if self.is_cut(ends[0], ends[1]) {
@@ -185,7 +185,7 @@ impl<M> Network<M> {
         Some((due, Arrival { session: id, to }))
     }
 
-    /// The next message that has arrived at this side, if its end is open and the way to it is whole.
+    /// Returns the next message that has arrived at side `to`, unless that end is closed or the path to it is cut.
     pub fn take(&mut self, now_ms: u64, id: SessionId, to: Side) -> Option<M> {
         let session = session_of(&mut self.sessions, id)?;
         let is_cut = !self.cuts.is_empty() && self.cuts.contains_key(&session.way(to));
@@ -197,7 +197,7 @@ impl<M> Network<M> {
         if due { way.pop_front().map(|(_, message)| message) } else { None }
     }
 
-    /// Host and coordinator of a session that at least one side takes for open.
+    /// Returns the host and the coordinator of a session, if at least one end is still open.
     pub fn ends(&self, id: SessionId) -> Option<(u32, u32)> {
         match self.session(id)?.ends {
             [Machine::Host(host), Machine::Coordinator(coordinator)] => Some((host, coordinator)),
@@ -205,12 +205,12 @@ impl<M> Network<M> {
         }
     }
 
-    /// Whether this side takes the session for open.
+    /// Whether this side's end of the session is still open.
     pub fn is_open(&self, id: SessionId, side: Side) -> bool {
         self.session(id).is_some_and(|session| session.open[side as usize])
     }
 
-    /// One side closes, or its process dies and its system closes for it: `reset` loses messages on the way.
+    /// Closes one side's end, as its process or operating system would. With `reset`, messages in transit are lost.
     pub fn close(&mut self, now_ms: u64, id: SessionId, by: Side, reset: bool) -> Option<(u64, Notice)> {
         let delay = self.delay();
         let lost = if reset { self.stream.number() } else { 0 };
@@ -225,14 +225,14 @@ impl<M> Network<M> {
         Some((due, Notice { session: id, to, why: Why::Closed }))
     }
 
-    /// One side is gone without a word: its power failed.
+    /// Drops one side's end without notifying the other side, as a power failure does.
     pub fn vanish(&mut self, now_ms: u64, id: SessionId, side: Side) -> Option<(u64, Notice)> {
         let silence_ms = self.settings.silence_ms;
         self.end(id, side)?;
         Some((now_ms + silence_ms, Notice { session: id, to: side.other(), why: Why::Vanished }))
     }
 
-    /// Closes one end; the session, if the other end is still open.
+    /// Closes one end. Returns the session if the other end is still open.
     fn end(&mut self, id: SessionId, side: Side) -> Option<&mut Session<M>> {
         let session = self.sessions.get_mut(id.0 as usize)?;
         let ended = session.as_mut()?;
@@ -244,7 +244,7 @@ impl<M> Network<M> {
         session.as_mut()
     }
 
-    /// Whether the side learns from this notice that its session is over; its end is closed then.
+    /// Returns whether this notice makes the side detect that its session is over. If so, closes that side's end.
     pub fn noticed(&mut self, notice: Notice) -> bool {
         let Some(session) = self.session(notice.session) else { return false };
         let cut = self.cuts.get(&session.way(notice.to)).map(|cut| cut.number);
@@ -260,7 +260,7 @@ impl<M> Network<M> {
         learns && open
     }
 
-    /// A way carries nothing from now on.
+    /// Cuts a network path. Returns the timeouts to schedule for the sessions that use the path.
     pub fn cut(&mut self, now_ms: u64, way: Way) -> Due<Notice> {
         if let Some(cut) = self.cuts.get_mut(&way) {
             cut.depth += 1;
@@ -274,7 +274,7 @@ impl<M> Network<M> {
         self.sessions_on(way).map(notice).collect()
     }
 
-    /// Sessions with an open end there, and which end that is.
+    /// Returns the sessions on this path whose receiving end is open, each with its receiving side.
     fn sessions_on(&self, way: Way) -> impl Iterator<Item = (SessionId, Side)> {
         let to = if matches!(way.1, Machine::Host(_)) { Side::Host } else { Side::Coordinator };
         let on = move |session: &Session<M>| session.way(to) == way && session.open[to as usize];
@@ -282,8 +282,8 @@ impl<M> Network<M> {
         numbered.filter(move |(_, session)| session.as_ref().is_some_and(on)).map(move |(id, _)| (id, to))
     }
 
-    /// One fault less on a way. If it carries again, what waited arrives after a fresh delay, and whose other side
-    /// closed meanwhile learns it.
+    /// Removes one cut from a path. After the last cut, waiting messages arrive with a new delay, and each side learns
+    /// if its peer closed the session during the cut.
     pub fn heal(&mut self, now_ms: u64, way: Way) -> (Due<Arrival>, Due<Notice>) {
         let (mut arrivals, mut notices) = (Vec::new(), Vec::new());
         let Some(cut) = self.cuts.get_mut(&way) else { return (arrivals, notices) };
@@ -328,7 +328,7 @@ mod tests {
     struct Rig {
         network: Network<u32>,
         queue: Queue<Event>,
-        /// (time, side, message); `None` = noticed the end.
+        /// The received messages as (time, side, message). `None` means that the side detected the end of the session.
         seen: Vec<(u64, Side, Option<u32>)>,
     }
 

@@ -1,13 +1,13 @@
-//! The one event queue: virtual milliseconds, ties broken by the order in which events were put in.
+//! The simulator's event queue, ordered by virtual millisecond and then by insertion.
 
 use std::collections::BTreeMap;
 
-/// Milliseconds from now on that have a line ready.
+/// How many upcoming milliseconds have a preallocated event list.
 const NEAR_MS: u64 = 4_096;
-/// Stands for no slot.
+/// The null value for a slot index.
 const NONE: u32 = u32::MAX;
 
-/// Events of one millisecond, as a chain of slots.
+/// The events of one millisecond, as a linked list of slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Line {
     first: u32,
@@ -18,22 +18,21 @@ const EMPTY: Line = Line { first: NONE, last: NONE };
 
 #[derive(Debug)]
 struct Slot<E> {
-    /// `None` while nobody uses the slot.
+    /// `None` while the slot is free.
     event: Option<E>,
     next: u32,
 }
 
-/// Events in the order in which they happen. A run has many in each millisecond, so they stand in line by
-/// milliseconds instead of in one heap of single events. The slot that became free last is used next: most of its
-/// memory is still near the processor.
+/// Events in time order. Each millisecond has many events, so the queue keeps one list per millisecond instead of a
+/// heap. The most recently freed slot is reused first, because it is probably still in the CPU cache.
 #[derive(Debug)]
 pub struct Queue<E> {
     now_ms: u64,
-    /// What is left of this millisecond.
+    /// The remaining events of the current millisecond.
     now: Line,
-    /// What happens within the next [`NEAR_MS`], by the remainder of its time.
+    /// The events within the next [`NEAR_MS`], indexed by their time modulo that constant.
     near: Vec<Line>,
-    /// What was further away when it was put in.
+    /// The events that were too far in the future for `near` when they were scheduled.
     later: BTreeMap<u64, Line>,
     slots: Vec<Slot<E>>,
     free: u32,
@@ -50,7 +49,7 @@ fn line_of(at_ms: u64) -> usize {
     (at_ms % NEAR_MS) as usize
 }
 
-/// Puts one line behind another.
+/// Appends the list `behind` to `line`.
 fn join<E>(slots: &mut [Slot<E>], line: &mut Line, behind: Line) {
     match slots.get_mut(line.last as usize) {
         Some(last) => (last.next, line.last) = (behind.first, behind.last),
@@ -64,7 +63,7 @@ impl<E> Queue<E> {
         self.now_ms
     }
 
-    /// Puts an event in; one for the past happens now, after what is already due.
+    /// Schedules an event. An event in the past happens now, after the events that are already due.
     pub fn at(&mut self, at_ms: u64, event: E) {
         let slot = self.keep(event);
         let line = if at_ms <= self.now_ms {
@@ -109,7 +108,7 @@ impl<E> Queue<E> {
         let mut coming = self.now_ms + 1..self.now_ms + NEAR_MS;
         let near_ms = coming.find(|at_ms| self.near[line_of(*at_ms)] != EMPTY);
         self.now_ms = later_ms.into_iter().chain(near_ms).min()?;
-        // What was put in when this was far away comes first.
+        // Events from `later` come first, because they were scheduled before the events in `near`.
         if later_ms == Some(self.now_ms) {
             self.now = self.later.pop_first()?.1;
         }
@@ -135,7 +134,7 @@ mod tests {
         while let Some((at_ms, name)) = queue.pop() {
             seen.push((at_ms, name));
             if name == "c" {
-                queue.at(1, "late"); // The past is over: it happens now.
+                queue.at(1, "late"); // An event in the past happens now.
             }
         }
         assert_eq!(seen, [(3, "a"), (3, "b"), (5, "c"), (5, "d"), (5, "late")]);

@@ -19,11 +19,11 @@ pub struct Stream(Generator);
 #[derive(Debug, Clone)]
 enum Generator {
     Long(Box<ChaCha8Rng>),
-    /// SplitMix64: a sum and what [`mix`] makes of it.
+    /// The state of a SplitMix64 generator: a counter that [`mix`] scrambles for each draw.
     Short(u64),
 }
 
-/// Makes numbers that have nothing in common of such as are neighbours.
+/// Scrambles a number, so that adjacent inputs give unrelated outputs.
 fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -37,9 +37,9 @@ impl Random {
         Random { seed }
     }
 
-    /// The stream of this name and these numbers, from its beginning.
+    /// Creates the random stream that the seed, `name` and `numbers` determine.
     pub fn stream(self, name: &str, numbers: &[u64]) -> Stream {
-        // In one piece: a hasher that takes several is made for long ones.
+        // Hash one buffer: an incremental hasher only pays off for long inputs.
         let mut bytes = Vec::with_capacity(64);
         for number in [self.seed].iter().chain(numbers) {
             bytes.extend(number.to_le_bytes());
@@ -48,7 +48,7 @@ impl Random {
         Stream(Generator::Long(Box::new(ChaCha8Rng::from_seed(*blake3::hash(&bytes).as_bytes()))))
     }
 
-    /// The same for a few draws: every process has one, and it costs as good as nothing to make.
+    /// Like `stream`, but very cheap to create and meant for a few draws. Every simulated process has such a stream.
     pub fn short_stream(self, name: &str, numbers: &[u64]) -> Stream {
         let parts = name.bytes().map(u64::from).chain(numbers.iter().copied());
         let sum = parts.fold(mix(self.seed ^ GOLDEN), |sum, part| mix(sum.wrapping_add(GOLDEN) ^ part));

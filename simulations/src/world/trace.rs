@@ -1,17 +1,17 @@
-//! A hash over every event of a run, and the last events in words.
+//! The trace of a run: a hash of all events, and the most recent events as text.
 //!
-//! Two runs with the same hash saw the same events with the same bytes in the same order; so a core that looks at a
-//! clock, at chance or at the order of a hash map is found by running a seed twice.
+//! Two runs with the same hash had identical events in the same order. So running a seed twice detects code that
+//! depends on a real clock, unseeded randomness or the order of a hash map.
 
 use std::collections::VecDeque;
 use std::fmt;
 
-/// Events are short, and the hash is many times as fast with long pieces.
+/// Events are buffered up to this size before hashing, because hashing long inputs is much faster.
 const PIECE_BYTES: usize = 64 * 1024;
 /// Longest text of a line.
 const DETAIL_MAX: usize = 400;
 
-/// Who an event belongs to.
+/// The component that produced an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
     World,
@@ -56,13 +56,13 @@ impl fmt::Display for TraceHash {
     }
 }
 
-/// One event in words.
+/// One event as text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
     pub at_ms: u64,
     pub source: Source,
     pub kind: &'static str,
-    /// What a person wants to know; not hashed.
+    /// A human-readable description, which is not hashed.
     pub detail: String,
 }
 
@@ -73,12 +73,12 @@ impl fmt::Display for Line {
     }
 }
 
-/// Hears of every event as it happens.
+/// A callback for every event.
 pub type Listener = Box<dyn FnMut(&Line) + Send>;
 
 pub struct Trace {
     hasher: blake3::Hasher,
-    /// What is to be hashed next.
+    /// Buffered bytes that are not hashed yet.
     piece: Vec<u8>,
     events: u64,
     /// How many lines are kept; 0 = none.
@@ -88,13 +88,13 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Keeps the last `keep` events in words, and tells the listener of all of them.
+    /// Creates a trace that keeps the last `keep` events as text, and passes every event to the listener.
     pub fn new(keep: usize, listener: Option<Listener>) -> Trace {
         let (hasher, piece) = (blake3::Hasher::new(), Vec::with_capacity(PIECE_BYTES));
         Trace { hasher, piece, events: 0, keep, lines: VecDeque::new(), listener }
     }
 
-    /// Takes an event in. `payload` is hashed; `detail` is for people and made only if somebody wants lines.
+    /// Records an event. `payload` is hashed; `detail` builds the description, and is called only if the text is needed.
     pub fn event(
         &mut self,
         at_ms: u64,
@@ -104,7 +104,7 @@ impl Trace {
         detail: impl FnOnce() -> String,
     ) {
         self.events += 1;
-        // Lengths first, so that no two different events look alike.
+        // Hash the lengths first, so that different events never give the same bytes.
         let head = [at_ms, source.code(), kind.len() as u64, payload.len() as u64].map(u64::to_le_bytes);
         for part in [head.as_flattened(), kind.as_bytes(), payload] {
             self.piece.extend_from_slice(part);

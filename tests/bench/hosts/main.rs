@@ -1,7 +1,7 @@
-//! The hosts of a large cluster in one process, for `leader.py`. They speak the worker's own session over the real network and
-//! decide as its nodes do, but start no process: a task whose command is `sleep SECONDS` takes about so long, any other no time.
+//! Runs the hosts of a large cluster in one process, for `leader.py`. They use the worker's real session and node logic over the real
+//! network, but start no processes. A task with the command `sleep SECONDS` takes about that long; any other task ends at once.
 //!
-//! It says `up` once all hosts are welcomed. Each line that it reads is then answered with what happened since the one before.
+//! The program prints `up` once all hosts are welcomed. It then answers each input line with the statistics since the previous line.
 
 mod host;
 mod seen;
@@ -19,11 +19,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-/// Few, or none of them gets through its handshake in time on a busy machine.
+/// Maximum number of concurrent joins. With many more, all handshakes time out on a busy machine.
 const JOINS_AT_ONCE: usize = 2;
 /// A coordinator turns away more handshakes than this from one address.
 const GREETINGS_AT_ONCE: usize = 64;
-/// A busy machine may not answer in time.
+/// The number of tries, because a request may time out on a busy machine.
 const TRIES: usize = 5;
 
 #[derive(Debug, Parser)]
@@ -47,7 +47,7 @@ async fn main() -> anyhow::Result<()> {
     open_files::take_all();
     let token = Token::parse(&join)?;
     let admissions = futures::stream::iter(0..hosts).map(|number| admit(&token, number, cores));
-    // Every session hears of each new member, so sessions begin once all hosts have joined.
+    // Let all hosts join before any session starts, because each open session is notified of every new member.
     let admitted: Vec<Host> = admissions.buffer_unordered(JOINS_AT_ONCE).try_collect().await?;
     let seen = Arc::new(Seen::default());
     for (number, host) in admitted.into_iter().enumerate() {

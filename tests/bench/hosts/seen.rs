@@ -1,4 +1,4 @@
-//! What all hosts see together: how long free slots waited for their next task.
+//! Statistics across all hosts: how long free slots waited for their next task.
 
 use lote_coordinator::clock::monotonic;
 use parking_lot::Mutex;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 #[derive(Debug, Default)]
 struct Waits {
-    /// What ended before does not count.
+    /// The start of the measurement. Tasks that ended earlier are ignored.
     since: Duration,
     micros: Vec<u128>,
 }
@@ -23,14 +23,14 @@ impl Seen {
         self.welcomed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns when so many hosts are welcomed.
+    /// Waits until the leader has welcomed `count` hosts.
     pub async fn await_welcomed(&self, count: usize) {
         while self.welcomed.load(Ordering::Relaxed) < count {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// A task starts in the slot of one that ended then.
+    /// Records that a task starts in a slot whose previous task ended at `ended`.
     pub fn starts_after(&self, ended: Duration) {
         let mut waits = self.waits.lock();
         if ended >= waits.since {
@@ -38,7 +38,7 @@ impl Seen {
         }
     }
 
-    /// As JSON; begins again.
+    /// Returns the statistics as JSON, and resets them.
     pub fn take(&self) -> String {
         let empty = Waits { since: monotonic(), micros: Vec::new() };
         let mut micros = std::mem::replace(&mut *self.waits.lock(), empty).micros;

@@ -1,4 +1,4 @@
-//! What all targets share: no input may take much time or memory.
+//! Time and memory limits that all fuzz targets apply to each input.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -12,7 +12,7 @@ static ALLOCATOR: Counting = Counting;
 static HELD: AtomicUsize = AtomicUsize::new(0);
 static MOST: AtomicUsize = AtomicUsize::new(0);
 
-// SAFETY: the system's allocator does everything; only sums are kept here.
+// SAFETY: every call is forwarded to the system allocator; this wrapper only counts bytes.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let held = HELD.fetch_add(layout.size(), Relaxed).wrapping_add(layout.size());
@@ -26,13 +26,13 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Panics if the work on an input of so many bytes takes more than a parser should.
+/// Runs `work`, and panics if it uses more time or memory than a parser should for an input of `bytes` bytes.
 pub fn bounded<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     let time = Duration::from_millis(30) + Duration::from_micros(5) * bytes as u32;
     within(time, (16 << 20) + 256 * bytes, work)
 }
 
-/// Panics if the work takes more of the processor's time, or more bytes of memory at once.
+/// Runs `work`, and panics if its CPU time exceeds `time` or its peak memory exceeds `memory` bytes.
 pub fn within<T>(time: Duration, memory: usize, work: impl FnOnce() -> T) -> T {
     let (began, held) = (processor(), HELD.load(Relaxed));
     MOST.store(held, Relaxed);
@@ -43,7 +43,7 @@ pub fn within<T>(time: Duration, memory: usize, work: impl FnOnce() -> T) -> T {
     done
 }
 
-/// Of this thread: what others do on the machine does not count.
+/// Returns the CPU time of this thread, which excludes other load on the machine.
 fn processor() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)

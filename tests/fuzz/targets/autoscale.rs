@@ -1,5 +1,4 @@
-//! Formulas of autoscale: no run takes long, what it says of its results is a formula with the same results, and arithmetic is that of
-//! the processor.
+//! Autoscale formulas: every run is fast, its results text is a formula that gives the same results, and arithmetic matches `f64`.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -10,7 +9,7 @@ use std::time::Duration;
 
 const NOW: Timestamp = Timestamp(1_705_492_800_000);
 
-/// So many samples of everything.
+/// A history with this number of samples for every variable.
 struct History(u64);
 
 impl Samples for History {
@@ -44,10 +43,10 @@ fuzz_target!(|text: &str| {
     }
 });
 
-/// A part of a calculation: as text, its value, and how tightly it holds together.
+/// A subexpression: its text, its value, and its precedence.
 type Part = (String, f64, u8);
 
-/// Makes a calculation of these bytes, with no brackets but those that it needs.
+/// Builds an arithmetic expression with minimal parentheses from these bytes, and checks its value.
 fn calculates(bytes: &[u8]) {
     let mut parts: Vec<Part> = vec![("2".to_owned(), 2.0, 8)];
     for byte in bytes.iter().take(50) {

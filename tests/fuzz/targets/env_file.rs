@@ -1,4 +1,4 @@
-//! `.env` files: what is read can be written and is read again as the same.
+//! `.env` files: parsed variables can be written out and parse again to the same values.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -12,7 +12,7 @@ fuzz_target!(|data: &[u8]| {
     let mut written = String::new();
     for (name, value) in &found {
         let value = value.replace('\\', r"\\").replace('"', "\\\"").replace('\r', r"\r");
-        // A default that stands for itself: the reference is to no variable, since no name has a line's end.
+        // Escape `${` by writing its `$` as the default value of a variable that cannot exist, because its name is a newline.
         written += &format!("'{name}'=\"{}\" # a remark\n", value.replace("${", "${\n:-$}{"));
     }
     assert_eq!(read(written.as_bytes()).expect(&written), found, "{written}");

@@ -1,4 +1,4 @@
-//! `$filter`: what is read selects what a second, plain reading of the same text selects, and nothing else is read.
+//! `$filter`: the parser accepts the same filters, and selects the same items, as a simple reference implementation.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -40,7 +40,7 @@ fuzz_target!(|text: &str| {
     for member in MEMBERS {
         let plain = Plain { rest: text, member, depth: 0 }.all();
         match &filter {
-            // Its own limits; the plain reading has none.
+            // Ignore errors about the parser's size limits, which the reference implementation does not have.
             Err(error) if error.what.contains("more than") => {}
             Err(error) => assert_eq!(plain, None, "{error}"),
             Ok(filter) => {
@@ -56,7 +56,7 @@ fuzz_target!(|text: &str| {
     }
 });
 
-/// Reads and judges at once, letter by letter.
+/// The reference implementation: parses and evaluates a filter in one pass, character by character.
 struct Plain<'a> {
     rest: &'a str,
     member: Member,
@@ -130,7 +130,7 @@ impl<'a> Plain<'a> {
     fn one(&mut self) -> Option<bool> {
         if self.mark('(').is_some() {
             self.depth += 1;
-            // Deeper ones are refused.
+            // Reject filters that are nested more than 100 levels deep.
             let holds = if self.depth > 100 { return None } else { self.or()? };
             self.depth -= 1;
             self.mark(')')?;

@@ -1,4 +1,4 @@
-//! Lists of hosts: folding the names of a list gives a list of the same names.
+//! Host lists: compressing the expanded names of a list gives a list with the same names.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -7,7 +7,7 @@ use lote_fuzz::bounded;
 
 fuzz_target!(|text: &str| {
     let words: Vec<String> = text.split(' ').map(str::to_owned).collect();
-    // `::::` reads files.
+    // Skip inputs with `::::`, which would read files.
     if words.iter().any(|word| word.starts_with("::::")) {
         return;
     }
@@ -15,7 +15,7 @@ fuzz_target!(|text: &str| {
         (0..words.len()).filter(|at| [":::", ":::+"].contains(&words[*at].as_str())).collect();
     let ends = marks.iter().skip(1).copied().chain([words.len()]);
     let mut entries: Vec<Vec<&str>> = vec![vec![]];
-    // The entries without the last list and those paired with it, and the rows of these.
+    // `before` holds the combinations before the last `:::` list. `rows` holds that list's values, zipped with its `:::+` lists.
     let (mut before, mut rows): (Vec<Vec<&str>>, Vec<Vec<&str>>) = (vec![vec![]], vec![]);
     let mut most = 1;
     for (mark, end) in marks.iter().zip(ends) {

@@ -1,4 +1,4 @@
-//! Messages between coordinators and workers: what is read is written again as the same, whatever the bytes claim of their length.
+//! Messages between coordinators and workers: a decoded message survives a round trip, and false length fields do no harm.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! `#SBATCH` lines: an indented remark above them hides none.
+//! `#SBATCH` lines: an indented comment does not hide the directives below it.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

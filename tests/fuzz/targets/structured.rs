@@ -1,4 +1,4 @@
-//! Structured bodies: content comes back however the body is cut, and nothing that is not whole is taken.
+//! Structured bodies: the content decodes correctly however the body is split, and an incomplete or damaged body is rejected.
 #![no_main]
 
 use bytes::Bytes;
@@ -41,7 +41,7 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(decoded(&body, cut), None, "byte {at} was changed");
 });
 
-/// As another client may write it: in segments of any length.
+/// Encodes `content` in segments of `size` bytes, since other clients may choose any segment length.
 fn in_segments(content: &[u8], size: usize) -> Vec<u8> {
     let sum = |part: &[u8]| {
         let mut digest = Digest::new();

@@ -1,4 +1,4 @@
-//! Trees of folders: an index that is accepted names only paths below its folder, and none below a link.
+//! Folder trees: an accepted index has no path that leaves its folder or passes through a link.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -104,7 +104,7 @@ pub struct Inputs<'a> {
 pub struct Run {
     pub targets: Targets,
     pub option: DeallocationOption,
-    /// `$TargetDedicatedNodes=3;…`, and the formula's own variables.
+    /// The assigned targets and user-defined variables as text, such as `$TargetDedicatedNodes=3;…`.
     pub results: String,
     pub error: Option<RunError>,
 }
@@ -113,7 +113,7 @@ pub struct Run {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunError {
     pub code: RunErrorCode,
-    /// `Line 1, Col 9: …`
+    /// The error's position and description, such as `Line 1, Col 9: …`.
     pub detail: String,
 }
 

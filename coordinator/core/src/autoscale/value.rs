@@ -17,7 +17,7 @@ pub(super) enum Value {
     Text(String),
     /// Ticks since 1970.
     Time(i64),
-    /// Ticks.
+    /// A duration in ticks.
     Interval(i64),
     Option(DeallocationOption),
 }

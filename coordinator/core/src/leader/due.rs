@@ -43,7 +43,8 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
     commands
 }
 
-/// The deadlines that apply at this cluster version. Before version 10 a job keeps its start time, which would undo every later hold.
+/// Returns the deadlines that apply at this cluster version. Omits job start times before version 10: there a job keeps
+/// its start time after it has passed, so the deadline would release every later hold.
 fn deadlines(cluster: &Cluster) -> impl Iterator<Item = (Timestamp, Deadline)> {
     let starts_jobs = cluster.version() >= ClusterVersion::V10;
     cluster
@@ -51,7 +52,7 @@ fn deadlines(cluster: &Cluster) -> impl Iterator<Item = (Timestamp, Deadline)> {
         .filter(move |(_, deadline)| starts_jobs || !matches!(deadline, Deadline::JobEnable(_)))
 }
 
-/// When there may be something to propose next.
+/// Returns the next time at which a command may be due.
 pub fn next(cluster: &Cluster) -> Option<Timestamp> {
     deadlines(cluster).next().map(|(at, _)| at)
 }

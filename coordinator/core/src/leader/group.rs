@@ -8,7 +8,7 @@ use crate::scheduling::{Decision, Dispatcher};
 use crate::state::Cluster;
 use lote_types::model::{NodeKey, PoolKey, TaskKey};
 
-/// Assignments in flight at once; more would only queue behind them.
+/// Maximum number of assignments in flight. Further assignments would only wait in a queue.
 const ASSIGNMENTS_MAX: usize = 8;
 
 /// Each plan reads every machine, so the next plan waits one millisecond per this many machines.
@@ -23,7 +23,7 @@ pub enum Plan {
     /// result. Hosts learn of the change through the state's events.
     Do {
         decisions: Vec<Decision>,
-        /// [`Group::on_look_again`] is due in [`Group::LOOK_AGAIN_MS`].
+        /// Whether the caller must call [`Group::on_look_again`] after [`Group::LOOK_AGAIN_MS`].
         is_to_look_again: bool,
     },
 }
@@ -36,7 +36,7 @@ pub struct Group {
     is_looking_up: bool,
     is_to_look_again: bool,
     assignments: usize,
-    /// No plan is worth making before this reading of the leader's clock.
+    /// The earliest time for the next plan, by the leader's monotonic clock.
     next_plan_ms: u64,
 }
 
@@ -61,7 +61,7 @@ impl Group {
         !std::mem::replace(&mut self.is_plan_due, true)
     }
 
-    /// How long the caller should put off a plan that is due, so that one plan serves the ends of many tasks.
+    /// Returns how long the caller should delay a due plan, so that one plan handles many task completions.
     pub fn pause_ms(&self, now: Now) -> u64 {
         self.next_plan_ms.saturating_sub(now.ms)
     }

@@ -5,7 +5,7 @@
 //! 3. Resume the attempts that have outlived the wait for the host, and compare the host's inventory with the state ([`Reconciliation`]).
 //! 4. End the attempts that the host no longer has.
 //!
-//! Before 2 and 4 the handshake checks that the host has not said hello again: a later inventory makes this one worthless.
+//! Before steps 2 and 4 the handshake checks that the host has not sent a newer `Hello`, which would make this inventory outdated.
 //! [`super::Hosts::on_welcomed`] then sends the decisions made between the comparison and the opening of the session.
 
 use super::returning::{Reconciliation, resumed, taken_back};
@@ -57,16 +57,16 @@ pub enum Rejection {
 enum Stage {
     New,
     Probing(HostKey),
-    /// Awaits the check before `HostJoined`.
+    /// Awaits the answer to `CheckNewest` before proposing `HostJoined`.
     Probed,
     Joining,
     /// Awaits a command that requeues attempts from before the host's restart.
     TakingBack(HostKey),
-    /// Awaits a command that resumes attempts, and holds the rest.
+    /// Awaits the reply to a command that resumes attempts. The queue holds the remaining commands.
     Resuming(HostKey, VecDeque<(AccountId, Action)>),
-    /// Awaits the check before the plan is carried out.
+    /// Awaits the answer to `CheckNewest` before carrying out the reconciliation.
     Compared(HostKey, Box<Reconciliation>),
-    /// Awaits one of the plan's commands, and holds the rest.
+    /// Awaits the reply to a command of the reconciliation. The queue holds the remaining commands.
     Settling(HostKey, Box<Reconciliation>, VecDeque<(AccountId, Action)>),
     Over,
 }
@@ -104,7 +104,7 @@ impl Handshake {
             (_, Response::IsNewest(false)) => Request::Reject(Rejection::Replaced),
             (Stage::Probed, Response::IsNewest(true)) => self.join(),
             (Stage::Joining, Response::Reply(Err(refusal))) => Request::Reject(Rejection::Refused(refusal)),
-            // A later command is refused only if its change is made already, or no longer needed.
+            // Ignore refusals after `HostJoined`: they only mean that the change is already made or no longer needed.
             (Stage::Joining, Response::Reply(Ok(Outcome::HostJoined(host))))
             | (Stage::TakingBack(host), Response::Reply(_)) => self.take_back_or_resume(cluster, host),
             (Stage::Resuming(host, commands), Response::Reply(_)) => {

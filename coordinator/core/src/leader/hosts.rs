@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const LOOK_FOR_GONE_MS: u64 = 60_000;
 /// Interval between checks for idle nodes while some pool has no nodes.
 const LOOK_FOR_IDLE_MS: u64 = 1_000;
-/// The most that one tick adds to the wait for a silent host.
+/// Maximum time that one tick counts towards the wait for a silent host, in case the leader itself was frozen.
 const TICK_MAX_MS: u64 = 4 * super::TICK_MS;
 /// Most directories in one `Clean` message. With one message per directory, deleting a large job would overflow the session's queue.
 const CLEANED_MAX: usize = 256;
@@ -100,7 +100,7 @@ pub struct WelcomedHost {
     /// The session number. It is greater than the numbers of the host's earlier, abandoned sessions.
     pub session: u64,
     pub boot: BootId,
-    /// The length of the lease in the welcome.
+    /// The lease length that the welcome message told the host.
     pub lease_ms: u64,
     pub nodes: Vec<NodeKey>,
     /// Attempts the host has or was just sent.
@@ -150,7 +150,7 @@ pub struct Hosts {
     configured_ms: u64,
     /// The latest revision of the lease setting that this leader has seen.
     revision: u32,
-    /// When all leases from before that change have run out.
+    /// The time by which all leases granted under the previous lease setting have expired.
     settled_ms: Option<u64>,
 }
 
@@ -187,7 +187,7 @@ impl Hosts {
             (terms.longest_ms > terms.lease_ms).then(|| now.ms + lost_after_ms(terms.longest_ms));
     }
 
-    /// Follows a change of the lease. A host learns the length from its welcome, so all sessions end.
+    /// Applies a changed lease setting. Closes all sessions, because a host learns the lease length from the welcome of a new session.
     fn follow_lease(&mut self, now: Now, cluster: &Cluster) -> Vec<Effect> {
         let terms = cluster.lease_terms(self.configured_ms);
         if terms.revision != self.revision {
@@ -290,7 +290,7 @@ impl Hosts {
         // A frozen leader cannot hear hosts, so that time must not count as their silence.
         let passed_ms =
             now.ms.saturating_sub(std::mem::replace(&mut self.ticked_ms, now.ms)).min(TICK_MAX_MS);
-        // Hosts that had a session with the previous leader and have not connected to this one.
+        // Mark hosts as unknown if they had a session with the previous leader and have not connected to this leader.
         for host in self.leases.silent(now.ms) {
             if is_joined(cluster, host) && !self.sessions.contains_key(&host) && self.unknown.insert(host) {
                 effects.push(Effect::Propose(Proposal::HostUnknown { host }));
@@ -347,11 +347,11 @@ impl Hosts {
                 self.waited_ms.insert(*host, 0);
                 self.end_unless_joined(cluster, *host).into_iter().collect()
             }
-            // If the proposal failed, the next leader only waits longer than it has to.
+            // Do not retry a failed proposal: the only cost is that the next leader waits longer than necessary.
             Proposal::LeaseSettled { .. } => Vec::new(),
             Proposal::HostLost { host, .. } => {
                 self.losing.remove(host);
-                // The host may have reconnected by now and have a new lease.
+                // Remove the lease only if it is still expired: the host may have reconnected by now.
                 if self.leases.lost(now.ms).contains(host) {
                     self.leases.remove(*host);
                 }
@@ -452,7 +452,7 @@ impl Hosts {
 
     fn launch(&self, cluster: &Cluster, node: NodeKey, attempts: &[AttemptRef]) -> Option<Effect> {
         let open = self.sessions.get(&cluster.node(node)?.host)?;
-        // An attempt that is sent twice could run twice, because the host forgets attempts that have ended.
+        // Skip attempts that were already sent. They could run twice, because the host forgets attempts that have ended.
         let attempts = attempts.iter().filter(|attempt| !open.known.contains(attempt));
         let attempts: Vec<AttemptRef> = attempts.copied().collect();
         (!attempts.is_empty()).then_some(Effect::Launch { session: open.number, node, attempts })

@@ -62,7 +62,7 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
                 actions: vec![Action::HostLoad { host, load }],
             };
         }
-        // The host's `HostJoined` was applied in this term, so the state has every task assigned to the host, except deleted tasks.
+        // Tasks missing from the state are deleted: the state is up to date, because the host's `HostJoined` was applied in this term.
         HostMessage::Kept { node, tasks } => {
             let tasks = cluster.leftovers(host, node, &tasks);
             return if tasks.is_empty() {
@@ -71,7 +71,7 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
                 MessageHandling::Answer(LeaderMessage::Forget { node, tasks })
             };
         }
-        // Before cluster version 10 the worker may be rolled back to a release that cannot read packed job directories.
+        // Do not answer before cluster version 10: the worker may be rolled back to a release that cannot read packed job directories.
         HostMessage::HaveJobsEnded { .. } if cluster.version() < ClusterVersion::V10 => {
             return MessageHandling::Nothing;
         }

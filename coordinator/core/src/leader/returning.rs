@@ -27,7 +27,7 @@ pub(super) fn taken_back(cluster: &Cluster, host: HostKey) -> Option<Action> {
     Some(Action::Continue { cursor })
 }
 
-/// Returns the commands that resume attempts of the inventory that the state had given up.
+/// Returns the commands that resume attempts which the host still holds although the state had given them up.
 pub(super) fn resumed(cluster: &Cluster, host: HostKey, hello: &Hello) -> Vec<(AccountId, Action)> {
     let mut commands = Vec::new();
     for node in cluster.nodes_on_host(host) {

@@ -225,7 +225,7 @@ impl Allocator {
     /// Returns the allocations to propose now: replacements for nodes of lost hosts if there are any, else resizes.
     pub fn plan(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Allocation> {
         let replaced = self.replace(now, cluster);
-        // Applying a replacement removes the node and makes its pool grow again.
+        // Resize in a later run if nodes are being replaced: each replacement removes a node and makes its pool grow again.
         if replaced.is_empty() { self.resize(now, cluster) } else { replaced }
     }
 
@@ -399,7 +399,7 @@ impl Allocator {
         let mut nodes: Vec<_> = staying_nodes.collect();
         excess -= excess.min(nodes.iter().filter(|node| self.revoking.contains(&node.key)).count());
         nodes.retain(|node| !self.revoking.contains(&node.key));
-        // Two workers of one machine count as two machines while only one has reported a new machine id. The second node goes first.
+        // Remove duplicate nodes of a machine first. They arise while only one of a machine's two workers has reported a new machine id.
         let needed = if pool.spec.follows_machines { cluster.hosts_for(pool.key) } else { BTreeSet::new() };
         nodes.sort_by_cached_key(|node| (needed.contains(&node.host), leaves_before(cluster, node)));
         for node in nodes.into_iter().take(excess.min(DECISIONS_MAX.saturating_sub(out.len()))) {

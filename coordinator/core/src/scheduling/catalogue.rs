@@ -13,7 +13,7 @@ pub struct Size {
     pub memory_mib: u64,
 }
 
-/// The entry of names that are not listed.
+/// The name of the fallback entry for sizes that are not listed.
 pub const ANY: &str = "*";
 const DEFAULT: Size = Size { cores: 1, memory_mib: 1_024 };
 
@@ -66,7 +66,7 @@ impl Default for Catalogue {
     }
 }
 
-/// The name of a size with this many cores, and the memory of the entry `*`.
+/// Returns the size name for this number of cores. Such a size has the memory of the fallback entry `*`.
 pub fn of_cores(cores: u32) -> String {
     format!("{cores}cores")
 }

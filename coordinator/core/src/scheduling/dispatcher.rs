@@ -143,7 +143,7 @@ pub struct Dispatcher {
     resynced_to: NodeKey,
     /// Nodes that held more tasks than they have slots for at their last check.
     crowded: BTreeSet<NodeKey>,
-    /// In a pool of machines: the nodes that ask for more tasks than they have slots, and the nodes that hold such tasks.
+    /// In a pool of machines: `eager` lists the nodes that ask to prefetch tasks, and `successors` the nodes that hold prefetched tasks.
     eager: BTreeSet<NodeKey>,
     successors: BTreeMap<NodeKey, Successors>,
     turns: u64,
@@ -503,12 +503,13 @@ impl Dispatcher {
         };
         let Some(node) = node else {
             if start.is_some() && !self.flights.is_empty() {
-                // Another task took the slots that the planner counted on. The answer to that assignment triggers a new plan.
+                // End this step: another task took the slots that the planner counted on. The answer to that assignment
+                // triggers a new plan.
                 round.is_over = true;
                 return;
             }
             if is_choosy && walk.manager.is_some() {
-                // Other jobs may still find a node, although this manager did not.
+                // Skip only this job: its manager found no node, but other jobs still might.
                 round.walks.remove(&job);
                 return;
             }
@@ -680,7 +681,7 @@ impl ReadyTaskCursor<'_> {
             self.left = 0;
             return;
         }
-        // The planner may have chosen a later task of the class.
+        // Do not advance for a planned job: the planner may have chosen a later task of the class instead of the first.
         let class = self.classes.iter_mut().find(|(class, _)| *class == slots && self.planned.is_none());
         if let Some((_, tasks)) = class {
             tasks.next();

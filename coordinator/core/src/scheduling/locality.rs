@@ -1,6 +1,6 @@
 //! Computes the locality hints for a pool's dispatcher: which nodes already hold the input of its tasks.
 //!
-//! Nothing is looked up while no host is known to hold anything large, so a pool whose tasks take no files pays nothing.
+//! Lookups are skipped while no host is known to hold a large file, so they cost nothing for pools whose tasks have no input files.
 
 use super::Dispatcher;
 use super::near::{Input, NodesByLocality, NodesOfHosts};

@@ -34,7 +34,7 @@ impl GangMember {
         let hosts = nodes.filter_map(|node| cluster.host(node.host));
         let primary = cluster.node(task.last_node?)?;
         let pool = &cluster.pool(primary.pool)?.spec;
-        // In a pool of machines several tasks may have the same primary node.
+        // In a pool of machines, derive the port from the task: several tasks may have the same primary node.
         let offset =
             if pool.follows_machines { task.key.0 } else { primary.key.0.into() } % u64::from(PORTS.1);
         let cores = cluster.grant_of(task.key, task.last_node).resources.cores.max(1);

@@ -35,9 +35,9 @@ pub struct AttemptLaunch {
     grant: Grant,
     /// How often the task has started before.
     restarts: u32,
-    /// `None` for a worker of an older release.
+    /// Details of the assignment; `None` if the worker's release is too old to read them.
     assignment: Option<Box<Assignment>>,
-    /// The job's order, if `scontrol update` has changed its size.
+    /// The job's Slurm resource request, if `scontrol update` has changed the job's size.
     resized: Option<Box<Order>>,
     /// The spec of a job preparation or release task; `None` for an ordinary task, whose spec the caller reads from the store.
     pub spec: Option<TaskSpec>,
@@ -168,7 +168,7 @@ fn launch_of(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch> {
 
 fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Option<AttemptLaunch> {
     let member = GangMember::of(cluster, task, None);
-    // The wall clock of a multi-node task started with its coordination command.
+    // Deduct the time already used: the wall clock of a multi-node task starts with its coordination command.
     let used_ms = match (&member, task.started) {
         (Some(_), Some(started)) => cluster.clock().since_ms(started),
         _ => 0,
@@ -195,7 +195,7 @@ fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Opt
 
 /// Returns how often the task has started before. Below cluster version 11, restarts after a lost host count as one at most.
 fn restarts(cluster: &Cluster, task: &TaskRecord) -> u32 {
-    // The main command of a multi-node task follows its coordination command, which has already set `started`.
+    // Ignore `started` while a multi-node task is coordinating: the current attempt's coordination command has set it.
     let has_run = task.started.is_some() && !matches!(task.place, TaskPlace::Coordinating { .. });
     cluster.restart_count(task).max((has_run && cluster.version() < ClusterVersion::V11).into())
 }
@@ -213,7 +213,7 @@ fn assignment(cluster: &Cluster, task: &TaskRecord, node: NodeKey, restarts: u32
 fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assignment> {
     let node = cluster.node(node).filter(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL))?;
     let (spec, pool, owner) = (&cluster.job(job)?.spec, &cluster.pool(node.pool)?.spec, cluster.owner(job));
-    // Only the jobs of Lote's own submission try other hosts.
+    // Only jobs submitted through Lote's own interface set `tries_other_hosts`, so the flag identifies them.
     let is_native = spec.faults.tries_other_hosts;
     let gpus = if spec.slurm.is_some() || (owner.is_some() && (is_native || pool.follows_machines)) {
         VisibleGpus::Nothing

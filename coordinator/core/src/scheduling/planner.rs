@@ -37,12 +37,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The local state of one pool's dispatcher, which the replicated state lacks.
 pub struct LocalView<'a> {
     pub pool: PoolKey,
-    /// The free slots of one of its nodes; `None` if the node asks for no tasks.
+    /// Returns the free slots of a node of the pool; `None` if the node asks for no tasks.
     pub free_slots: &'a dyn Fn(NodeKey) -> Option<u32>,
     /// Assignments that are proposed and not applied yet.
     pub proposed: &'a [(TaskKey, &'a [NodeKey])],
     pub near: &'a NodesByLocality,
-    /// Most starts in its pool that the dispatcher can take.
+    /// Maximum number of task starts that the dispatcher accepts from this plan.
     pub starts_max: usize,
 }
 
@@ -61,7 +61,7 @@ pub struct Start {
 #[derive(Debug, Default)]
 pub struct Plan {
     pub starts: Vec<Start>,
-    /// Jobs whose next task has room on a machine, and lacks only slots of a node there.
+    /// Jobs whose next task fits a machine's free resources, but finds too few free slots on the node there.
     pub short_of_slots: BTreeSet<JobKey>,
     /// Whether any task has to wait.
     pub has_waiting: bool,
@@ -70,13 +70,13 @@ pub struct Plan {
 /// Why the planner runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// Reservations are worked out only once a later task finds room, so a full cluster costs little.
+    /// To start tasks. Reservations are computed only once a later task fits, which keeps planning cheap on a full cluster.
     Dispatch,
     Forecast,
     MakeRoom,
 }
 
-/// Most starts in a plan for which no dispatcher sets a bound.
+/// Maximum number of task starts in a plan if no dispatcher sets a limit.
 const STARTS_MAX: usize = 4_096;
 
 /// Decides which tasks start now.
@@ -84,12 +84,12 @@ pub fn plan(now: Timestamp, cluster: &Cluster, local: &LocalView) -> Plan {
     Planner::new(now, cluster, Some(local), Purpose::Dispatch).run().plan
 }
 
-/// Decides which running attempts give way now, grouped by the waiting job that they make room for.
+/// Returns the running attempts to preempt now, grouped by the waiting job that needs their resources.
 pub fn make_room(now: Timestamp, cluster: &Cluster, local: &LocalView) -> BTreeMap<JobKey, Vec<AttemptRef>> {
     Planner::new(now, cluster, Some(local), Purpose::MakeRoom).run().victims.by_waiter
 }
 
-/// Tasks of one job that found room only where it is reserved.
+/// One job's candidates for backfilling: tasks that fit only on reserved machines.
 struct Deferred<'a> {
     turn: Turn,
     tasks: TaskLine<'a>,
@@ -107,7 +107,7 @@ struct Planner<'a> {
     ready: ReadyTasks<'a>,
     machines: Machines<'a>,
     reservations: Reservations<'a>,
-    /// Units of named limits that this plan has given out, or keeps for overdue tasks.
+    /// Units of named limits that this plan has allocated to starting tasks or reserved for overdue tasks.
     limits: HeldResources,
     deferred: Vec<Deferred<'a>>,
     victims: make_room::Victims,
@@ -183,7 +183,7 @@ impl<'a> Planner<'a> {
         if self.is_limit_reached(&task) {
             return self.wait(turn, &task);
         }
-        // A task may take room only after the tasks before it have made their reservations.
+        // Before this task starts, let the blocked tasks ahead of it make their reservations.
         let mut sites = self.best_sites(turn, &task);
         if sites.is_some() && self.reserve_for_blocked() {
             sites = self.best_sites(turn, &task);
@@ -226,7 +226,7 @@ impl<'a> Planner<'a> {
     fn wait(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Verdict {
         self.plan.has_waiting = true;
         if turn.is_overdue {
-            // No later task may take the units of limits that this one needs.
+            // Charge this task's units of named limits now, so that no later task takes them.
             let site = self.machines.suitable(&self.pools[turn.pool], turn.pool, task).next();
             self.charge(turn.pool, task, site);
         }
@@ -261,12 +261,12 @@ impl<'a> Planner<'a> {
         Verdict::Started { slots: u64::from(slots) * sites.len() as u64 }
     }
 
-    /// The task's time limit, or else its estimate.
+    /// Returns the task's time limit, or its estimated run time if it has no limit.
     fn takes_ms(&self, task: &WaitingTask) -> u64 {
         task.time_limit_ms().unwrap_or_else(|| self.cluster.estimate_ms(task.record.job, self.now))
     }
 
-    /// Starts tasks in reserved room where they delay no reservation: higher priorities first, then the shortest.
+    /// Starts tasks on reserved machines if they delay no reservation: higher priorities first, then the shortest tasks.
     fn backfill(&mut self) {
         let mut deferred = std::mem::take(&mut self.deferred);
         deferred.sort_by_key(|deferred| {

@@ -21,7 +21,7 @@ use lote_types::spec::{JobSpec, MultiInstance, PoolSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const ACCOUNT: AccountId = AccountId(1);
-/// The time at which a replay begins. Any time will do but the default, which means "never" in the state.
+/// The start time of a replay. The value is arbitrary, but must not be the default, which means "never" in the state.
 const BEGIN: Timestamp = Timestamp(1_700_000_000_000);
 /// While jobs wait, a plan is made at least this often, because jobs become overdue without an event.
 const PLAN_EVERY_MS: u64 = 600_000;
@@ -42,7 +42,7 @@ pub struct LoggedJob {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplayedJob {
     pub start_ms: u64,
-    /// Its run time, cut at its time limit.
+    /// The job's run time, capped at its time limit.
     pub run_ms: u64,
     pub machines: u16,
 }
@@ -261,7 +261,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Does at once what the state asks of hosts and of the leader.
+    /// Handles the state's events immediately, in place of the hosts and the leader.
     fn act_as_hosts(&mut self) -> Result<(), Refusal> {
         while let Some(event) = self.events.pop_front() {
             match event {

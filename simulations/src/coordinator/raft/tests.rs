@@ -2,11 +2,11 @@ use super::*;
 
 const NOW: Timestamp = Timestamp(1_000);
 
-/// Members whose letters arrive at once, and whose disks sync when told.
+/// A test cluster in which messages arrive at once and disks sync on demand.
 struct Rig {
     members: Vec<Raft>,
     now_ms: u64,
-    /// Members that nothing reaches and that reach nobody.
+    /// Isolated members, which can neither send nor receive.
     cut: BTreeSet<u32>,
 }
 
@@ -71,7 +71,7 @@ fn a_majority_elects_and_commits() {
     let mut rig = Rig::new(3);
     rig.campaign(0);
     assert!(rig.members[0].leads());
-    // Followers learn with the next entry or heartbeat that one is committed.
+    // Followers learn of a commit only with the next entry or heartbeat.
     assert_eq!((rig.append(0), rig.committed()), (2, vec![2, 1, 1]));
     rig.cut = BTreeSet::from([2]);
     assert_eq!((rig.append(0), rig.committed()), (3, vec![3, 2, 1]));
@@ -136,7 +136,7 @@ fn a_crash_keeps_what_was_synced_and_some_of_the_rest() {
     assert_eq!((raft.stored().index, raft.committed(), raft.leads()), (2, 0, false));
 }
 
-/// Found by seed 854 of `mixed-faults`: such a leader answered reads.
+/// Regression test for seed 854 of `mixed-faults`, in which a deposed leader answered reads.
 #[test]
 fn whoever_forgot_its_vote_does_not_confirm_the_old_leader() {
     let mut rig = Rig::new(3);
@@ -145,7 +145,7 @@ fn whoever_forgot_its_vote_does_not_confirm_the_old_leader() {
     rig.cut = BTreeSet::from([0]);
     rig.campaign(2);
     assert!(rig.members[2].leads());
-    // 1 had voted for 2, and loses its disk; the old leader reaches it again.
+    // Member 1 loses its disk after voting for member 2. Then the old leader reaches member 1 again.
     rig.members[1] = Raft::learner(1, 3);
     rig.cut = BTreeSet::from([2]);
     rig.now_ms += 5_000;

@@ -1,5 +1,5 @@
-//! What programs do with `azure_storage_blob`. Called by test_blob_others.py with the URL of a container, its signature
-//! included, and a folder with files. Ends with an error at the first thing that is not as it should be.
+//! Tests typical uses of `azure_storage_blob`. `test_blob_others.py` calls this program with a container's signed URL
+//! and a folder of files. The program exits with an error at the first failed check.
 
 use azure_core::http::{Body, Etag, RequestContent, Url};
 use azure_storage_blob::models::{
@@ -33,7 +33,7 @@ async fn bytes(blob: &BlobClient) -> Outcome<Vec<u8>> {
     Ok(blob.download(None).await?.body.collect().await?.into())
 }
 
-/// The service's own code of an error, as programs look at it.
+/// Extracts the storage error code from a result, as an application would.
 fn code<T>(result: azure_core::Result<T>) -> Outcome<Option<StorageErrorCode>> {
     match result {
         Ok(_) => Err("a call succeeded that should not".into()),
@@ -109,7 +109,7 @@ async fn names(container: &BlobContainerClient) -> Outcome {
     Ok(())
 }
 
-/// The files that the caller made: up, down, and the same.
+/// Uploads the files in `folder`, downloads them again, and checks that they are unchanged.
 async fn files(container: &BlobContainerClient, folder: &Path) -> Outcome {
     for entry in std::fs::read_dir(folder)? {
         let name = entry?.file_name().into_string().map_err(|_| "a name that is not UTF-8")?;

@@ -101,7 +101,7 @@ impl Dispatcher {
         let needs = usize::from(cluster.instances(task).unwrap_or(1));
         let is_free = |node: &NodeKey| !self.slots_to_node.contains_key(node);
         let mut nodes: Vec<NodeKey> = match cluster.open_subtask(task) {
-            // The task's previous attempt has not ended on all nodes yet.
+            // Choose no nodes: the task's previous attempt has not ended on all nodes yet.
             Some(_) => Vec::new(),
             None => {
                 cluster.gang_nodes(task, self.rooms.keys().copied().filter(is_free)).take(needs).collect()

@@ -10,13 +10,13 @@ use crate::state::{Cluster, TaskPlace};
 use lote_types::model::{NodeKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 
-/// Interval between checks for tasks that have to give way.
+/// Interval between checks for tasks to preempt.
 const CLEARING_MS: u64 = 1_000;
 
 impl Dispatcher {
-    /// Calls the planner with what this dispatcher knows of its nodes and its proposals.
+    /// Calls `plan` with this dispatcher's local view: its nodes' free slots and its unapplied proposals.
     fn with_local_view<T>(&self, cluster: &Cluster, plan: impl FnOnce(&LocalView) -> T) -> T {
-        // The state counts an assignment as soon as it is applied, which is before its answer arrives here.
+        // Omit assignments that are applied but not yet answered: the state already counts them.
         let is_unapplied =
             |task: &TaskKey| cluster.task(*task).is_some_and(|task| task.place == TaskPlace::Ready);
         let singles = self
@@ -46,13 +46,13 @@ impl Dispatcher {
         })
     }
 
-    /// The planner's decisions for this pool. A pool in which no task claims resources costs nothing.
+    /// Returns the planner's decisions for this pool. Skips the planner if no task of the pool claims resources.
     pub(super) fn planned(&mut self, now: Timestamp, cluster: &Cluster, view: &ReadyPool) -> Plan {
         if !view.is_planned() {
             return Plan::default();
         }
         let mut plan = self.with_local_view(cluster, |local| planner::plan(now, cluster, local));
-        // A start in another pool may change this pool's plan, and no event reports that.
+        // Plan again soon if a task starts in another pool: that start may change this pool's plan, and no event reports it.
         self.lacks |= plan.has_waiting || plan.starts.iter().any(|start| start.pool != self.pool);
         plan.starts.retain(|start| start.pool == self.pool);
         plan
@@ -66,7 +66,7 @@ impl Dispatcher {
             .map_or(0, |_| self.asks.len() as u64)
     }
 
-    /// The node of a planned start in a pool of Azure's sizes, if it still has the slots.
+    /// Returns the node that the planner chose, if the node still has enough free slots. For pools with an Azure VM size.
     pub(super) fn planned_node(&self, start: &Start) -> Option<NodeKey> {
         let has_slots = |node: &NodeKey| {
             self.rooms
@@ -109,7 +109,7 @@ impl Dispatcher {
         }
     }
 
-    /// Preempts the tasks that give way to waiting tasks of this pool.
+    /// Preempts running tasks to free resources for this pool's waiting tasks.
     pub(super) fn make_room(&mut self, now: Timestamp, cluster: &Cluster, decisions: &mut Vec<Decision>) {
         if !self.lacks || self.next_clearing.is_some_and(|at| now < at) {
             return;

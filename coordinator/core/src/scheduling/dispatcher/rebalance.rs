@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// How long an attempt must have waited on its node before a recall; also the interval between checks.
 pub(super) const REBALANCE_MS: u64 = 1_000;
 
-/// Slots that could start something now, by node.
+/// The number of slots on each node that could start a task now.
 struct Free(BTreeMap<NodeKey, u32>);
 
 impl Free {
@@ -62,7 +62,7 @@ pub(super) fn has_waited(now: Timestamp, cluster: &Cluster, attempt: AttemptRef)
     matches!(place, Some(TaskPlace::Assigned { at, .. }) if now.since_ms(at) >= REBALANCE_MS)
 }
 
-/// Attempts that a node cannot start now and that waited long enough, youngest first, as far as `free` has room.
+/// Returns the attempts to recall from a node, youngest first: queued attempts that have waited long enough and fit into `free`.
 fn beyond_its_slots(
     now: Timestamp,
     cluster: &Cluster,
@@ -83,7 +83,7 @@ fn beyond_its_slots(
             break;
         }
         if !free.take(held.slots) {
-            continue; // A narrower one may fit.
+            continue; // A task that needs fewer slots may fit.
         }
         beyond -= u32::from(held.slots);
         attempts.push(held.attempt);

@@ -1,6 +1,7 @@
-//! Sends short tasks ahead to the full nodes of a pool of machines (`state/pools/successors.rs`), and recalls them.
+//! Queues short tasks in advance on the full nodes of a pool of machines, and recalls them. These prefetched tasks are
+//! called *successors* (`state/pools/successors.rs`).
 //!
-//! The planner's order is not touched, because tasks are sent ahead only while no other job waits for a machine.
+//! Prefetching cannot violate the planner's order, because it happens only while no other job waits for a machine.
 
 use super::rebalance::{REBALANCE_MS, has_waited};
 use super::{Decision, Dispatcher, IN_FLIGHT_MAX, beyond_slots};
@@ -9,7 +10,7 @@ use crate::state::{Cluster, held_slots_max};
 use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 
-/// The tasks that were sent ahead to one node.
+/// The prefetched tasks of one node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Successors {
     job: JobKey,
@@ -17,7 +18,7 @@ pub(super) struct Successors {
 }
 
 impl Dispatcher {
-    /// Adds successors to `chunks` for the nodes that ask for more tasks than they have slots.
+    /// Adds prefetched tasks to `chunks` for the nodes that ask for more tasks than they have slots.
     pub(super) fn send_ahead(
         &mut self,
         cluster: &Cluster,
@@ -60,8 +61,7 @@ impl Dispatcher {
         }
     }
 
-    /// Looks at the nodes that have changed: which of them ask for more tasks than they have slots, and which hold successors that an
-    /// earlier leader sent.
+    /// Records which of the changed nodes ask to prefetch tasks, and which hold prefetched tasks from an earlier leader.
     pub(super) fn look_for_successors(&mut self, cluster: &Cluster) {
         for node in std::mem::take(&mut self.dirty) {
             let Some(carrier) = cluster.carrier(node) else { continue };
@@ -78,7 +78,7 @@ impl Dispatcher {
         }
     }
 
-    /// Recalls successors if another job waits, or if the tasks before them have turned out to be long.
+    /// Recalls prefetched tasks if another job waits, or if the tasks ahead of them run longer than expected.
     pub(super) fn recall_successors(
         &mut self,
         now: Timestamp,
@@ -90,7 +90,7 @@ impl Dispatcher {
             self.slots_to_node.contains_key(node)
                 || cluster.carrier(*node).is_some_and(|node| beyond_slots(&node) > 0)
         });
-        // No event tells this pool that time has passed.
+        // Keep polling while nodes hold prefetched tasks: no event signals that they have waited too long.
         self.lacks |= !self.successors.is_empty();
         let is_time_to_look = self.rebalanced.is_none_or(|at| now.since_ms(at) >= REBALANCE_MS);
         if is_time_to_look {
@@ -98,12 +98,12 @@ impl Dispatcher {
         }
         for (node, sent) in &mut self.successors {
             let is_in_the_way = waiting.iter().any(|job| *job != sent.job);
-            // Successors that were on their way during a recall are recalled when they have arrived.
+            // Delay an urgent recall while assignments to the node are in flight, so that the recall includes them.
             let is_urgent = is_in_the_way && !sent.is_recalled && !self.slots_to_node.contains_key(node);
             if !is_urgent && !is_time_to_look {
                 continue;
             }
-            // The node knows best which of them it has not started, and returns only those.
+            // Recall every attempt that is not reported as started. The node returns only the attempts that really have not started.
             let unstarted = cluster.attempts_on(*node).filter(|held| !held.started && held.ending.is_none());
             let attempts: Vec<AttemptRef> = unstarted.map(|held| held.attempt).collect();
             if !attempts.is_empty()

@@ -1,4 +1,4 @@
-//! The one answer to "when does my job start" and "why does it wait": the plan for this moment, as any coordinator can work it out.
+//! Tells users when a job will start and why it waits. The answers come from the current plan, which any coordinator can compute.
 
 use super::order::{Order, Verdict};
 use super::reservations::{end_by_estimate, end_by_limit};
@@ -9,7 +9,7 @@ use crate::state::{Cluster, JobRecord, TaskRecord};
 use lote_types::model::{AccountId, HostKey, JobKey, PoolKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most hosts that a sentence names.
+/// Maximum number of host names listed in a message.
 const NAMED_MAX: usize = 4;
 
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl Forecast {
             && others.any(|other| (other.account, &other.spec.pool) == (job.account, &job.spec.pool))
     }
 
-    /// When the planner expects a task to end that starts at `started`, and whether that is an estimate and not a time limit.
+    /// Returns the expected end of a task that starts at `started`, and whether the end comes from an estimate instead of a time limit.
     pub fn end_of(
         cluster: &Cluster,
         task: &TaskRecord,
@@ -81,7 +81,7 @@ impl Forecast {
             .planned_pools()
             .filter(|view| view.pool.account == account)
             .flat_map(|view| view.shapes());
-        // Most of the time no job is overdue, and no plan is needed.
+        // Skip the plan if no job is overdue, which is the usual case.
         if !people.any(|(person, _)| cluster.overdue_job(account, person, now).is_some()) {
             return Vec::new();
         }
@@ -127,7 +127,7 @@ impl Forecast {
         })
     }
 
-    /// The places of a pool's waiting jobs in the order, from 1, if each job were to start one task. Counts at most `max` jobs.
+    /// Returns the queue positions (from 1) of a pool's first `max` waiting jobs, assuming that each job starts one task.
     pub fn places(cluster: &Cluster, pool: PoolKey, now: Timestamp, max: usize) -> BTreeMap<JobKey, u64> {
         let pools: Vec<ReadyPool> = cluster.planned_pools().filter(|view| view.pool.key == pool).collect();
         let (mut order, mut ready, mut places) = (Order::default(), ReadyTasks::default(), BTreeMap::new());
@@ -167,7 +167,7 @@ impl Reservation {
     }
 }
 
-/// "gpu2 is", or "n1, n2 are".
+/// Formats host names with the matching verb: "gpu2 is", or "n1, n2 are".
 fn are(cluster: &Cluster, hosts: &[HostKey]) -> String {
     let names: Vec<&str> =
         hosts.iter().take(NAMED_MAX).filter_map(|host| Some(cluster.host(*host)?.name.as_str())).collect();
@@ -178,7 +178,7 @@ fn are(cluster: &Cluster, hosts: &[HostKey]) -> String {
     }
 }
 
-/// Names a job to the owner of the job `reader`. Accounts do not see each other's jobs.
+/// Returns how a message for the owner of `reader` refers to `job`. Jobs of other accounts are not identified.
 fn name(reader: &JobRecord, cluster: &Cluster, job: JobKey) -> Option<String> {
     let record = cluster.job(job)?;
     Some(match cluster.owner(job) {

@@ -1,4 +1,4 @@
-//! The machines during one plan: what is free on each, and which of them fits a task best.
+//! Tracks the free resources of each machine during one plan, and finds the machine that fits a task best.
 //!
 //! A *site* is a node of a pool. Sites of several pools share a machine, and draw on the same free resources.
 
@@ -23,7 +23,7 @@ struct Site<'a> {
 pub(super) struct Machine<'a> {
     /// A host on the machine.
     pub host: HostKey,
-    /// The claims in the state, and those of this plan.
+    /// The resources in use: the claims in the state plus the claims that this plan has added.
     pub taken: Resources,
     /// The claims that this plan has added.
     pub booked: Vec<(&'a TaskRecord, Resources)>,
@@ -39,7 +39,7 @@ pub(super) struct ReservedRoom {
     pub spare: Resources,
 }
 
-/// How well a site fits a task; the least is the best. The order of the fields is the sort order.
+/// Sort key for how well a site (a node) fits a task; lower is better. Fields are compared in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     /// The machine is reserved, or has a drain planned.
@@ -51,17 +51,17 @@ struct Rank {
     wastes_gpu_machine: bool,
     /// The task would leave free GPUs without a core or memory to use them with.
     strands_gpus: bool,
-    /// The node's place among those that hold the task's input.
+    /// The node's position in the task's data locality ranking.
     distance: usize,
-    /// In a pool of machines: the machine's GPUs, then what is left of its GPUs, cores and memory. Elsewhere: the fill type.
+    /// Best-fit key. In a pool of machines: total GPUs, then the remaining GPUs, cores and memory. In other pools it follows the fill type.
     fit: [u64; 4],
     site: SiteIndex,
 }
 
-/// The least memory that is of use to a task with a GPU.
+/// The minimum free memory that a machine needs for its free GPUs to count as usable.
 const MEMORY_FOR_GPU_MIB: u64 = 4_096;
 
-/// The sites that had room for tasks of one shape, slots and kind, best first. An entry is checked again before it is used.
+/// The sites that fit tasks with identical requirements, best first. An entry may be stale, so it is rechecked before use.
 type Ranking = BinaryHeap<Reverse<Rank>>;
 
 #[derive(Default)]
@@ -69,7 +69,7 @@ pub(super) struct Machines<'a> {
     sites: Vec<Site<'a>>,
     by_node: BTreeMap<NodeKey, SiteIndex>,
     machines: Vec<Machine<'a>>,
-    /// For each pool: its sites, and those of them that had any room when the plan began.
+    /// For each pool: all its sites, and the sites that had free resources when the plan began.
     pools: Vec<(std::ops::Range<SiteIndex>, Vec<SiteIndex>)>,
     has_sized_pool: bool,
     rankings: BTreeMap<(ShapeKey, u16, u16), Ranking>,
@@ -109,7 +109,7 @@ impl<'a> Machines<'a> {
         all
     }
 
-    /// Whether planning is worthwhile. In a pool of Azure's sizes, even finding that slots are lacking is a useful result.
+    /// Whether planning is worthwhile. Always true with a pool of an Azure VM size, whose dispatcher must learn which jobs lack slots.
     pub fn has_room(&self) -> bool {
         self.has_sized_pool || self.pools.iter().any(|(_, open)| !open.is_empty())
     }
@@ -138,12 +138,12 @@ impl<'a> Machines<'a> {
         self.node(site).has.minus(&self.machine(site).taken)
     }
 
-    /// Whether a task may start on the site only if it ends in time, or stays out of the way.
+    /// Whether the site's machine is reserved or has a drain planned, so that only backfilling may start tasks there.
     pub fn is_restricted(&self, site: SiteIndex) -> bool {
         self.machine(site).reserved.is_some() || self.node(site).drains_at.is_some()
     }
 
-    /// The sites of a pool on which the task could run if nothing else did.
+    /// Returns the pool's sites on which the task could run if they were idle.
     pub fn suitable(
         &self,
         view: &ReadyPool,
@@ -153,7 +153,7 @@ impl<'a> Machines<'a> {
         self.pools[pool].0.clone().filter(move |site| view.suits(task, self.node(*site)))
     }
 
-    /// Whether only other tasks on the machines keep the task from starting, and not their size or the limits of its owner.
+    /// Whether the task could start on idle machines: they are large enough, and its owner's limits allow it.
     pub fn could_start(
         &self,
         view: &ReadyPool,
@@ -165,7 +165,7 @@ impl<'a> Machines<'a> {
         self.suitable(view, pool, task).filter(is_allowed).nth(usize::from(task.machines) - 1).is_some()
     }
 
-    /// Whether the task waits in a pool of Azure's sizes although one of its machines has room.
+    /// Whether a machine has enough free resources for the task, which then waits only for slots. For pools with an Azure VM size.
     pub fn lacks_only_slots(
         &self,
         view: &ReadyPool,
@@ -191,7 +191,7 @@ impl<'a> Machines<'a> {
             && view.allows_task(task, node.record.key, held)
     }
 
-    /// Ranks a site for a task, without regard to the task's wishes; `None` if the task does not fit there now.
+    /// Ranks a site for a task, ignoring the task's node preferences; `None` if the task does not fit there now.
     fn rank(
         &self,
         view: &ReadyPool,
@@ -228,7 +228,8 @@ impl<'a> Machines<'a> {
         })
     }
 
-    /// Calls `read` with the ranking for this task. Tasks of one shape share a ranking, so that each costs a look at a few sites.
+    /// Calls `read` with the site ranking for this task. Tasks with identical requirements share a cached ranking, so
+    /// each checks few sites.
     fn with_ranking<T>(
         &mut self,
         view: &ReadyPool,

@@ -1,6 +1,6 @@
-//! Chooses the running tasks that give way to a task that fits nowhere: on each machine the lowest priority first, then the youngest,
-//! and only tasks that hold something which the waiting task lacks. Claims of tasks that are ending count as free, so that no room is
-//! made twice.
+//! Chooses running tasks to preempt for a task that fits nowhere: on each machine the lowest priority first, then the
+//! youngest. A victim must hold a resource that the waiting task lacks. Resources of tasks that are already ending
+//! count as free, to avoid needless preemptions.
 
 use super::Planner;
 use super::machines::SiteIndex;
@@ -18,22 +18,22 @@ const LOOKS_MAX: usize = 16;
 pub(super) struct Victims {
     pub by_waiter: BTreeMap<JobKey, Vec<AttemptRef>>,
     chosen: BTreeSet<TaskKey>,
-    /// The claims that this plan already counts as given back.
+    /// The claims that this plan already counts as released.
     released: BTreeSet<(HostKey, TaskKey)>,
     looks: usize,
 }
 
-/// How one site can be cleared for a task.
+/// The preemptions that would make a task fit on one site.
 struct Clearing {
     site: SiteIndex,
     victims: Vec<Victim>,
-    /// The tasks that leave, victims included, and the sum of their claims.
+    /// The tasks that must end first (victims, and tasks that are already ending), and the sum of their claims.
     leaving: Vec<TaskKey>,
     freed: Resources,
 }
 
 impl<'a> Planner<'a> {
-    /// Makes room for a task on as many sites as it needs, and returns them; `None` if too few tasks give way.
+    /// Chooses victims on as many sites as the task needs, and returns these sites; `None` if too few tasks can be preempted.
     pub(super) fn clear_sites(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Option<Vec<SiteIndex>> {
         self.victims.looks += 1;
         if self.victims.looks > LOOKS_MAX {

@@ -26,7 +26,7 @@ enum Class {
     Preemptible,
 }
 
-/// A job among its owner's jobs. The order of the fields is the sort order.
+/// A job's entry in its owner's queue. Entries are sorted by their fields, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
     priority: Reverse<i16>,
@@ -53,7 +53,7 @@ pub(super) enum ShapeKey {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Turn {
     pub job: JobKey,
-    /// The index of its pool.
+    /// The index of the job's pool.
     pub pool: usize,
     pub priority: i16,
     pub is_overdue: bool,
@@ -69,8 +69,8 @@ pub(super) enum Verdict {
     Started {
         slots: u64,
     },
-    /// The task waits, but another task of its job may start. `lacking` has its slots and machines, if all tasks of its group that
-    /// need as many have to wait too.
+    /// The task waits, but another task of its job may start. `lacking` holds the task's numbers of slots and machines
+    /// if every task of the group that needs at least as many must wait too.
     Waits {
         lacking: Option<(u16, u16)>,
     },
@@ -86,7 +86,7 @@ struct Group<'a> {
     lacking: Vec<(u16, u16)>,
 }
 
-/// A user among the users of an account: the user's next job, the user's fair-share score, and the user's index.
+/// Sort key of a user within an account: priority and class of the user's next job, fair-share score, and the user's index.
 type UserRank = (Reverse<i16>, Class, u64, usize);
 
 struct User {
@@ -110,7 +110,7 @@ pub(super) struct Order<'a> {
 }
 
 impl<'a> Order<'a> {
-    /// Enters the first job of every group, and each user's overdue job.
+    /// Fills the queues with the first job of every group and each user's overdue job.
     pub fn fill(&mut self, now: Timestamp, cluster: &'a Cluster, pools: &[ReadyPool<'a>]) {
         for (pool, view) in pools.iter().copied().enumerate() {
             let is_by_age = view.pool.spec.job_order == JobOrder::CreationTime;
@@ -228,7 +228,7 @@ impl<'a> Order<'a> {
     /// Puts the job back if it may have another task to start, and fetches the next job of its group.
     pub fn settle(&mut self, Turn { user, entry, .. }: Turn, verdict: Verdict) {
         self.users[user].misses += usize::from(matches!(verdict, Verdict::Waits { .. }));
-        // An overdue job has its ordinary entry too, so its extra entry serves one task.
+        // Do not requeue the extra entry of an overdue job (it has no group): the job's ordinary entry serves its further tasks.
         if let Some(index) = entry.group {
             let group = &mut self.groups[index];
             let again = Entry { is_new: false, ..entry };
@@ -248,7 +248,7 @@ impl<'a> Order<'a> {
                     Some(again)
                 }
             };
-            // No task needs less than one slot on one machine.
+            // Drop the group if even the smallest possible task (one slot on one machine) does not fit.
             if !group.lacking.contains(&(1, 1)) {
                 self.users[user].jobs.extend(again);
                 if entry.is_new {
@@ -259,7 +259,7 @@ impl<'a> Order<'a> {
         self.line_up(user);
     }
 
-    /// Whether a task of the same group that needs no more than this one has to wait.
+    /// Whether an equal or smaller task of the same group already has to wait, so that this task cannot fit either.
     pub fn is_known_to_lack(&self, turn: Turn, task: &WaitingTask) -> bool {
         let mut lacking = turn.entry.group.into_iter().flat_map(|group| &self.groups[group].lacking);
         lacking.any(|(slots, machines)| *slots <= task.needs.slots && *machines <= task.machines)

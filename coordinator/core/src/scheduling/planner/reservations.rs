@@ -1,7 +1,7 @@
-//! Reservations: a task that fits nowhere keeps the machines on which it can start soonest. Other tasks start there only if they end
-//! in time, use what it leaves over, or give way to it.
+//! Reservations: a task that fits nowhere reserves the machines on which it can start soonest. Other tasks start there only if they end
+//! before that start, use only resources that the reserving task does not need, or can be preempted for it.
 //!
-//! Times come from time limits, and from estimates where tasks have none. For an overdue job estimates do not count.
+//! End times come from time limits, or from estimates for tasks without a limit. Reservations of overdue jobs ignore estimates.
 
 use super::Planner;
 use super::machines::{ReservedRoom, SiteIndex};
@@ -14,12 +14,12 @@ use lote_types::model::{HostKey, JobKey, Resources, TaskKey, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Most reservations at a time, and most for one user.
+/// Maximum number of simultaneous reservations: in total, and per user.
 const RESERVATIONS_MAX: usize = 8;
 const OF_USER_MAX: usize = 2;
 /// Most blocked tasks that a plan considers for a reservation.
 const BLOCKED_MAX: usize = 64;
-/// The longest time limit that may start behind a task without one, on a machine that is reserved for an overdue job.
+/// Maximum time limit of a backfilled task while an overdue job's reservation waits for a task without a time limit.
 const BEHIND_UNLIMITED_MS: u64 = 3_600_000;
 
 /// Machines that are kept for a waiting task.
@@ -35,7 +35,7 @@ pub struct Reservation {
     /// Whether `start` depends on estimates, because tasks in the way have no time limit.
     pub is_estimate: bool,
     pub is_overdue: bool,
-    /// The task that has to end last.
+    /// The last running task that must end before the reserving task can start.
     pub after: Option<TaskKey>,
 }
 
@@ -75,7 +75,7 @@ struct Candidate {
     missing: (u32, u32, u64),
 }
 
-/// Why a task may start in reserved room.
+/// Why a task may start on a reserved machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Leave {
     /// The task leaves the machine before the reserving task starts.
@@ -85,7 +85,7 @@ enum Leave {
 }
 
 impl<'a> Planner<'a> {
-    /// Lets the blocked tasks make their reservations. Returns whether any did.
+    /// Makes reservations for the blocked tasks. Returns whether any reservation was made.
     pub(super) fn reserve_for_blocked(&mut self) -> bool {
         let before = self.reservations.made.len();
         for (turn, task) in std::mem::take(&mut self.reservations.blocked) {
@@ -96,7 +96,7 @@ impl<'a> Planner<'a> {
         self.reservations.made.len() > before
     }
 
-    /// Reserves machines for a task, unless it could use one that is reserved already.
+    /// Reserves machines for a task, unless the task could run on a machine that is already reserved.
     fn reserve(&mut self, turn: Turn, task: WaitingTask<'a>) {
         let sites: Vec<SiteIndex> =
             self.machines.suitable(&self.pools[turn.pool], turn.pool, &task).collect();
@@ -161,7 +161,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// When a task gives its claim back, as the reserving job sees it, and whether that is an estimate.
+    /// Returns when `holder` is expected to release its resources to the waiting job, and whether that time is an estimate.
     fn end_of(&mut self, holder: &TaskRecord, waiter: Turn) -> (Timestamp, bool) {
         if holder.is_leaving_node() && !self.ready.is_started(holder.key) {
             return (self.now, false);
@@ -187,7 +187,7 @@ impl<'a> Planner<'a> {
         (end_by_estimate(started, estimate_ms, now), true)
     }
 
-    /// The best sites on which a task may start although they are restricted, as many as it needs.
+    /// Returns the best sites for backfilling the task, as many as it needs. They may be reserved or have a drain planned.
     pub(super) fn backfill_sites(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Option<Vec<SiteIndex>> {
         let mut sites = self.machines.fitting(&self.pools[turn.pool], turn, task, self.order.held(task));
         sites.retain(|site| {
@@ -212,7 +212,8 @@ impl<'a> Planner<'a> {
             }
             (None, _) => false,
         };
-        // A task cannot be preempted in its first moments. One such task after another would put the reservation off for ever.
+        // A new task cannot be preempted at once, so it must become preemptible before the reservation starts.
+        // Otherwise a stream of such tasks could delay the reservation for ever.
         let gives_way = || {
             task.is_preemptible
                 && reservation.start.is_none_or(|start| self.now.plus_ms(PREEMPTED_AFTER_MS) <= start)
@@ -251,7 +252,7 @@ pub(super) fn end_by_limit(task: &TaskRecord, started: Timestamp) -> Option<Time
     task.constraints.max_wall_clock.as_limit_ms().map(|ms| started.plus_ms(ms))
 }
 
-/// A task that has outlived its estimate is expected to take as long again as it has run.
+/// Returns a task's estimated end. A task that has exceeded its estimate is expected to take twice its run time so far.
 pub(super) fn end_by_estimate(started: Timestamp, estimate_ms: u64, now: Timestamp) -> Timestamp {
     let ran_ms = now.since_ms(started);
     if ran_ms < estimate_ms { started.plus_ms(estimate_ms) } else { now.plus_ms(ran_ms) }

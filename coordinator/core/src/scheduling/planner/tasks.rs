@@ -32,7 +32,7 @@ struct Taken {
 }
 
 impl Taken {
-    /// The first task of the line that can be assigned.
+    /// Returns the first task in the queue `line` that can be assigned.
     fn first(&self, cluster: &Cluster, line: &mut TaskLine) -> Option<TaskKey> {
         // A multi-node task waits until its previous attempt has ended on all nodes.
         while line
@@ -63,7 +63,7 @@ impl<'a> ReadyTasks<'a> {
         let tasks = self.jobs.entry(job).or_insert_with(|| {
             let mut lines: Vec<_> = view.tasks(job).map(|(_, tasks)| TaskLine::new(tasks.iter())).collect();
             lines.extend(view.manager(job).map(|(task, _)| TaskLine::new(std::iter::once(task))));
-            // In other pools the dispatcher gathers whole nodes for multi-node tasks.
+            // Plan multi-node tasks only in pools of machines. In other pools the dispatcher reserves whole nodes for them.
             if view.pool.spec.follows_machines && view.gangs(job).next().is_some() {
                 lines.push(TaskLine::new(view.gangs(job)));
             }
@@ -96,7 +96,7 @@ impl<'a> ReadyTasks<'a> {
         self.taken.tasks.contains(&task)
     }
 
-    /// Takes the line that begins with this task out of its job.
+    /// Removes and returns the job's task queue that begins with this task.
     pub fn set_aside(&mut self, task: &WaitingTask) -> TaskLine<'a> {
         let lines = self.jobs.get_mut(&task.record.job).map(|tasks| &mut tasks.lines);
         let found = lines.and_then(|lines| {

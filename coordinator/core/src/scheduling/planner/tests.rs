@@ -147,7 +147,7 @@ fn a_heavy_user_s_large_job_starts_once_it_is_overdue_even_across_a_failover() {
     lab.pass(60);
     lab.fail_over();
     lab.pass(80);
-    // Ben's sweep is overdue first, for one task.
+    // Ben's sweep becomes overdue first, so one of its tasks starts before `large`.
     assert_eq!(lab.starts("large"), [6_130]);
 }
 

@@ -19,7 +19,7 @@ pub(super) struct Opening {
     pub at: Timestamp,
     /// Whether this time depends on an estimate.
     pub is_estimate: bool,
-    /// The task that has to end last.
+    /// The last running task that must end before enough resources are free.
     pub after: Option<TaskKey>,
 }
 

@@ -183,7 +183,7 @@ impl Lab {
         self.queued.values().map(VecDeque::len).sum()
     }
 
-    /// Another coordinator leads, with the state from the stored rows.
+    /// Simulates a change of leader: reloads the state from the stored rows.
     pub fn fail_over(&mut self) {
         self.check();
         self.w.cluster = self.w.reload();

@@ -27,7 +27,8 @@ fn random_job(dice: &mut Dice) -> Ask {
     }
 }
 
-/// The first reservation, if its job is the oldest overdue one now and in a minute: the job, the tasks it has started, and the start that is shown.
+/// Returns the first reservation's job, number of started tasks and promised start time. Returns `None` unless the job
+/// is overdue and will still be the oldest overdue job in a minute.
 fn promise(lab: &Lab) -> Option<(JobKey, usize, Timestamp)> {
     let forecast = lab.forecast();
     let first = forecast.reservations().first().filter(|first| first.is_overdue)?;
@@ -93,7 +94,7 @@ fn the_state_stays_sound_under_drains_rules_preemption_and_successors() {
                 6..=10 => lab.ask_ahead(dice.below(20) as u32),
                 11 => {
                     let at = lab.w.now.plus_ms(dice.below(20) * MINUTE_MS);
-                    // The state refuses a second drain of one host.
+                    // Ignore the result: the state refuses a second drain of the same host.
                     drop(lab.w.act(Action::HostDrainAt { peer, at, reason: String::new() }));
                 }
                 12..=16 => drop(lab.w.act(Action::HostMaintain { peer, begins: false })),

@@ -1,4 +1,4 @@
-//! Tasks that are sent ahead to full nodes.
+//! Tests the prefetching of tasks on full nodes.
 
 use super::lab::*;
 use crate::state::Action;
