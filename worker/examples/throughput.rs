@@ -1,8 +1,8 @@
 //! Compares `true` tasks run through a whole worker with bare calls of the keeper's spawn code: `cargo run --release -p lote-worker
 //! --example throughput [tasks]`.
 //!
-//! CPU is that of all processes together (this one with the scripted leader in it, the keeper, and the tasks), so the
-//! difference of the two figures is what the worker costs above the bare spawn.
+//! The CPU time covers all processes: this process with its scripted leader, the keeper, and the tasks. So the difference between the two
+//! figures is the worker's overhead over a bare spawn.
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 

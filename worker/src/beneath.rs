@@ -1,6 +1,6 @@
 //! Opens files without leaving a directory, whatever links a task has created.
 //!
-//! `openat2` does it in the kernel. Kernels before Linux 5.6 do not know it, and some containers refuse it; there the path is resolved one
+//! `openat2` enforces this in the kernel. Linux before 5.6 lacks that call, and some containers refuse it; there the path is resolved one
 //! component at a time, with the same outcome.
 
 use rustix::fs::{
@@ -20,7 +20,7 @@ pub fn open_beneath(directory: BorrowedFd<'_>, path: &Path, flags: OFlags) -> Re
     let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     loop {
         match openat2(directory, path, flags | OFlags::CLOEXEC, Mode::empty(), how) {
-            // The tree changed under the kernel's walk.
+            // Retry: the tree changed while the kernel resolved the path, or a signal interrupted the call.
             Err(Errno::AGAIN | Errno::INTR) => {}
             Err(Errno::NOSYS | Errno::PERM) => return walk(directory, path, flags, true),
             other => return other,
@@ -65,7 +65,7 @@ fn walk(root: BorrowedFd<'_>, path: &Path, flags: OFlags, beneath: bool) -> Resu
         let kind = FileType::from_raw_mode(fstat(&found)?.st_mode);
         let is_link = kind == FileType::Symlink;
         if !is_link && left.is_empty() {
-            // The entry may have been replaced by a symlink since the check.
+            // Use `NOFOLLOW`, because a symlink may have replaced the entry since the check.
             return openat(here, &name, flags | OFlags::NOFOLLOW, Mode::empty());
         }
         if kind == FileType::Directory {
@@ -114,7 +114,7 @@ mod tests {
 
     const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-    /// Paths through the tree and out of it.
+    /// Generates paths, some inside the test tree and some that escape it.
     fn paths() -> impl Strategy<Value = String> {
         let part = prop_oneof![4 => prop::sample::select(&NAMES[..]), 2 => Just(".."), 1 => Just(".")];
         let relative = prop::collection::vec(part, 1..5).prop_map(|parts| parts.join("/"));
@@ -141,7 +141,7 @@ mod tests {
                 let _ = fs::write(inside(path).join("d"), path);
             }
             for (path, target) in &links {
-                // An earlier link may lead out of here.
+                // Check the real parent first: an earlier symlink may lead out of the test directory.
                 let parent = inside(path).parent().and_then(|parent| parent.canonicalize().ok());
                 if parent.is_some_and(|parent| parent.starts_with(outer.path())) {
                     let _ = symlink(target, inside(path));

@@ -19,7 +19,7 @@ const SETTLE_EVERY: Duration = Duration::from_secs(10);
 const SETTLE_LOOKS_MAX: u32 = 30;
 /// The copying runs at the lowest priority.
 const SETTLE_NICE: i32 = 19;
-/// File timestamps come from a coarse clock.
+/// A safety margin for comparing file timestamps, which come from a coarse clock.
 const MARGIN: Duration = Duration::from_secs(1);
 /// The bounds of the default size.
 const SIZE_MAX: u64 = 20 << 30;
@@ -67,7 +67,7 @@ fn evictions(mut cached: Vec<Cached>, bytes_max: u64, before: SystemTime) -> Vec
     gone
 }
 
-/// Marks all chunks of a file as used now; whether all of them are here. Blocks.
+/// Marks all chunks of a file as recently used. Returns whether all are cached. Blocking.
 pub fn touch(cache: &ChunkStore, manifest: &Manifest) -> bool {
     let mut group = cache.cache_group();
     let mut all_here = true;
@@ -123,7 +123,7 @@ async fn keep_small(cache: &ChunkStore, folders: &Arc<Folders>, bytes_max: u64) 
     loop {
         ticks.tick().await;
         let (cache, folders) = (cache.clone(), Arc::clone(folders));
-        // Unpacked snapshots count too, and those that no task uses get half of the room at most.
+        // Unpacked snapshots count towards the cache's limit; unused snapshots may take at most half of it.
         let swept = tokio::task::spawn_blocking(move || {
             sweep(&cache, bytes_max.saturating_sub(folders.sweep(bytes_max / 2)))
         })

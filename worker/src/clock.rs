@@ -1,7 +1,7 @@
 //! The host's two clocks: the boot clock for durations and deadlines, and cluster time for reports.
 //!
-//! Cluster time is the leader's, as of its last frame, moved on by the boot clock. It never runs backwards here. Until
-//! a leader has spoken it is the machine's own time of day.
+//! Cluster time is the time in the leader's last frame, advanced by the boot clock. It never runs backwards here. Before the first frame
+//! from a leader, it is the machine's own time of day.
 
 use crate::keeper::sys::boottime_ms;
 use crate::node::machine::Now;
@@ -12,7 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A frame that is at most this far behind the clock was probably delayed on its way.
 const DELAY_MAX_MS: u64 = 1_000;
-/// How far such a frame sets the clock back, which is enough to follow the drift of two clocks.
+/// How far a delayed frame may set the clock back; enough to correct the drift between two clocks.
 const DRIFT_MS: u64 = 2;
 
 #[derive(Debug, Clone)]
@@ -43,7 +43,7 @@ impl Clock {
         Now { ms, time: Timestamp(time_ms.max(latest_ms)) }
     }
 
-    /// The leader's time, just received. A delayed frame hardly moves the clock, or running tasks would seem shorter by the delay.
+    /// Syncs the clock to the leader's time. A delayed frame hardly moves the clock, or running tasks would seem shorter by the delay.
     pub fn heard(&self, time: Timestamp) {
         let (known, heard) = (self.epoch_ms.load(Ordering::Relaxed), time.0.saturating_sub(boottime_ms()));
         let is_delayed =

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// An unchanged condition is repeated after this many checks, because a cluster below version 11 drops it.
+/// An unchanged host condition is resent after this many checks, because a cluster below version 11 drops the report.
 const REPEAT_AFTER: u32 = 60;
 
 pub fn now(host: &HostContext, roots: &Roots) -> HostCondition {

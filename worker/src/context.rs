@@ -25,9 +25,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// One generation of the host: made when the keeper is connected, dropped as a whole when anything in it fails.
+/// The context that the host's actors share. It is created when the keeper connects, and dropped when any part of the host fails.
 pub struct HostContext {
-    /// The host's name, for people.
+    /// The host's display name.
     pub name: String,
     /// The path of `lote`, for tasks that call it.
     pub program: String,
@@ -39,11 +39,11 @@ pub struct HostContext {
     pub source: Arc<dyn Source>,
     pub sink: Arc<dyn Sink>,
     pub retries: Retries,
-    /// Between SIGTERM and SIGKILL.
+    /// The time between SIGTERM and SIGKILL when a task is ended.
     pub grace_ms: u64,
     pub slurm_grace_ms: u64,
     pub task_users: TaskUsers,
-    /// Whether root of this machine may have tasks run as root.
+    /// Whether tasks that this machine's root user submits may run as root.
     pub serves_root: bool,
     pub people: People,
     /// The name of the worker's user.
@@ -53,7 +53,7 @@ pub struct HostContext {
     pub machine: Machine,
     pub trust: Trust,
     pub reserved_disk_bytes: u64,
-    /// Where logs go before they are deleted.
+    /// The directory to which logs are copied before they are deleted.
     pub kept_logs: Option<PathBuf>,
     pub hooks: Hooks,
     pub known_folders: KnownFolders,
@@ -123,7 +123,7 @@ pub struct NodeContext {
     pub layout: NodeLayout,
 }
 
-/// Runs a step; a panic in it is an error with the panic's message.
+/// Runs a step, and turns a panic into an error with the panic's message.
 pub fn guarded<T>(step: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(step)).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());

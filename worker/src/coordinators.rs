@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 const FILE: &str = "coordinators";
 const VERSION: u8 = 1;
-/// Longest file that is read.
+/// The maximum size of the stored list, in bytes.
 const FILE_MAX: u64 = 1024 * 1024;
 const CHECK_BYTES: usize = 32;
 /// The maximum number of coordinators to remember from the hints of non-leaders.
@@ -25,7 +25,7 @@ const RUMOURS_MAX: usize = 32;
 
 #[derive(Debug)]
 struct State {
-    /// Where to try, in the order learnt.
+    /// The addresses of each coordinator, in the order in which they were learnt.
     coordinators: BTreeMap<PeerId, Vec<Multiaddr>>,
     workers: Vec<ParsedMember>,
     /// The current content of the file.
@@ -94,7 +94,7 @@ impl Coordinators {
         }
     }
 
-    /// Adds the hints of a non-leader. They are tried, but not stored on disk.
+    /// Adds the coordinators that a non-leader has named. The host tries them, but does not store them on disk.
     pub fn heard(&self, rumour: &[Member]) {
         let mut state = self.state.lock();
         for known in members::read(rumour).into_iter().filter(|known| known.role == Role::Coordinator) {
@@ -113,7 +113,7 @@ impl Coordinators {
         self.network.set_allowed(all.collect());
         let workers = state.workers.iter().map(|known| (&known.peer, &known.addresses));
         for (peer, addresses) in state.coordinators.iter().chain(workers) {
-            // The address book puts the newest address first.
+            // Add in reverse to keep the order, because the address book puts the newest address first.
             for address in addresses.iter().rev() {
                 self.network.add_address(*peer, address.clone());
             }

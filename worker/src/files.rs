@@ -1,10 +1,9 @@
 //! Serves the files of this host's nodes to coordinators (`protocol::files`; spec `files-and-storage.md` §7), and their other requests
 //! about a node: [`crate::logs`], [`crate::logins`].
 //!
-//! Every path is opened from a descriptor of the node's root ([`crate::beneath`]): `..`, absolute
-//! paths and links that lead out are refused at the moment of opening, whatever a task does to the tree
-//! concurrently. Links that stay inside are followed; those of a task must stay in its own directory, where nothing is read that the
-//! task could not read. Deletion never follows the last link.
+//! Every path is opened relative to a descriptor of the node's root ([`crate::beneath`]). The open itself refuses `..`, absolute paths and
+//! symlinks that lead out, whatever a task does to the tree concurrently. Other symlinks are followed, but a task's symlinks must stay in
+//! its own directory, where only files that the task could read are served. Deletion never follows a final symlink.
 //!
 //! A file that is not on the disk may be in a [pack](packs), and is then served from there.
 
@@ -58,7 +57,7 @@ const BLOCK_BYTES: usize = 128 * 1024;
 /// The timeout for the request on a new stream.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
 
-/// A node that is served.
+/// A node whose files this host serves.
 #[derive(Debug, Clone)]
 pub struct Served {
     pub root: PathBuf,
@@ -87,7 +86,7 @@ impl Roots {
         self.of_nodes.write().clear();
     }
 
-    /// Whether the node is one of this host.
+    /// Whether the node belongs to this host.
     pub fn has(&self, node: NodeKey) -> bool {
         self.of_nodes.read().contains_key(&node)
     }
@@ -97,12 +96,12 @@ impl Roots {
     }
 }
 
-/// Handlers for requests about files, logs, logins, signals and what a task uses.
+/// Handlers for requests about files, logs, logins, signals and a task's resource usage.
 #[derive(Clone)]
 pub struct Services {
     pub roots: Roots,
     pub logs: LogUploads,
-    /// `None`: nobody may log in here.
+    /// Manages SSH logins to nodes; `None` if logins are disabled on this host.
     pub logins: Option<Arc<Logins>>,
     pub machine: Machine,
     pub folders: Arc<FolderRequests>,
@@ -110,7 +109,7 @@ pub struct Services {
     pub keeper: PathBuf,
 }
 
-/// Accepts until the network ends; the limits on streams are the network's.
+/// Accepts streams until the network shuts down. The network layer limits the number of streams.
 pub async fn serve(mut incoming: Incoming, services: Services) {
     let mut minutes = tokio::time::interval(Duration::from_secs(60));
     loop {
@@ -314,7 +313,7 @@ impl<'a> NodeFiles<'a> {
         }
         let deleted = self.root.delete(path, recursive);
         if deleted.is_ok() {
-            // Otherwise a packed task of the same name would reappear.
+            // Erase the packed copy too, or a packed task of the same name would reappear.
             self.packs.erase(path).map_err(|error| Error::Io(error.to_string()))?;
         }
         or_packed(deleted, || self.packs.delete(path, recursive))
@@ -350,7 +349,7 @@ impl Root {
     }
 
     fn open_named(&self, path: &[u8], flags: OFlags) -> Result<OwnedFd, Error> {
-        // `..` that stays inside would be allowed by the kernel, but nobody needs it.
+        // Refuse every `..`, although the kernel would allow it inside the root: no client needs it.
         if path.starts_with(b"/") || path.split(|byte| *byte == b'/').any(|part| part == b"..") {
             return Err(Error::OutsideRoot);
         }

@@ -1,6 +1,6 @@
 //! The operator's commands on a worker: the health check, and the prolog and epilog of tasks. A failure drains the machine.
 //!
-//! They run as the worker's user, often root. So they get the worker's variables and none of the job's, which its owner chooses.
+//! Hooks run as the worker's user, often root. So they get the worker's environment, never the job's, which the job's owner controls.
 
 use crate::outgoing::Outgoing;
 use lote_shared::model::Assignment;
@@ -18,7 +18,7 @@ const OUTPUT_WITHIN: Duration = Duration::from_millis(100);
 /// How much of the end of a command's output is kept.
 const TAIL_BYTES: usize = 4_096;
 
-/// Shell commands, each optional.
+/// The operator's hooks, each an optional shell command.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hooks {
     pub health_check: Option<String>,
@@ -34,7 +34,7 @@ pub(crate) enum Hook {
 }
 
 impl Hook {
-    /// A command that hangs, for example on a file server, has failed.
+    /// The time after which a hook counts as failed, for example because it hangs on a file server.
     fn time_limit(self) -> Duration {
         match self {
             Hook::HealthCheck => CHECK_EVERY,
@@ -80,7 +80,7 @@ impl Hooks {
     }
 }
 
-/// The error says how the command failed, with its last line.
+/// Runs a hook's command. The error says how the command failed, and includes its last output line.
 async fn run(command: &str, task: Option<&Assignment>, limit: Duration) -> Result<(), String> {
     let mut shell = Command::new("/bin/sh");
     shell.arg("-c").arg(format!("exec 2>&1\n{command}")).current_dir("/").process_group(0);

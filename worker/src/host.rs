@@ -311,7 +311,7 @@ impl Host {
                 Some((node, name, subject, started_ms))
             });
             let Some((node, name, subject, started_ms)) = subject else {
-                // The attempt cannot be adopted: its node is unknown, or the exit is from an earlier keeper.
+                // End and discard an attempt that cannot be adopted: its node is unknown, or its exit is from an earlier keeper.
                 self.context.ask_keeper(Request::End { key: key.clone(), grace_ms: self.context.grace_ms });
                 self.context.ask_keeper(Request::Acknowledge { key });
                 continue;
@@ -569,7 +569,7 @@ impl Host {
             tracing::error!(node = %grant.node, id = grant.node_id, "ignored a node whose id is not a valid directory name");
             return;
         }
-        // Any existing directory is a leftover: no node of this host has this id.
+        // Remove any existing directory: it is a leftover, since no node of this host has this id.
         let directory = self.context.node_directory(&grant.node_id);
         let journal = crate::removal::remove_tree(&directory)
             .and_then(|()| NodeJournal::create(&directory, self.context.boot, &grant));

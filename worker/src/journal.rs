@@ -1,5 +1,5 @@
-//! A small append file of checked records: length, check, bincode. One `write` per batch, no fsync: it has to survive
-//! the death of a process, not of the machine, which loses its tasks anyway.
+//! A small append-only file of records, each with length, checksum and bincode body. Each batch takes one `write` and no fsync: the file
+//! need only survive a process crash, because a machine crash loses the tasks anyway.
 //!
 //! Reading ends at the first torn or damaged record, and the file is cut there.
 
@@ -12,7 +12,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 const VERSION: u8 = 1;
-/// A longer record is corrupt.
+/// The maximum size of a record; a longer record counts as corrupt.
 const RECORD_LIMIT_BYTES: u32 = 1024 * 1024;
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
     /// Opens or makes the file and returns the records in it.
     pub fn open(path: &Path) -> io::Result<(Journal<T>, Vec<T>)> {
         let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)?;
-        // The file holds secrets of tasks, and an older build may have left it readable for others.
+        // Make the file private: it holds secrets of tasks, and an older build may have left it readable for others.
         file.set_permissions(PermissionsExt::from_mode(0o600))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
@@ -49,7 +49,7 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
         if self.torn {
             self.file.set_len(self.length)?;
         }
-        // A partial write on a full disk would hide all later records from the next reader.
+        // Mark the file as torn until the write succeeds: a partial write on a full disk would hide all later records.
         self.torn = true;
         if let Err(error) = self.file.write_all(&frames) {
             self.torn = self.file.set_len(self.length).is_err();

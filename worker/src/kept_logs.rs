@@ -5,7 +5,7 @@
 //!          nodes/<node>/stdout.txt          of the node's start task
 //! ```
 //!
-//! Empty files are left out. A name that is taken already gets a number: tests use the same names again and again.
+//! Empty files are skipped. A name that is already taken gets a numeric suffix, because tests reuse names.
 
 use crate::files::open_below;
 use crate::logs::{self, NAMES};
@@ -20,7 +20,7 @@ pub fn keep(directory: &Path, place: &Path, node: &str, folder: &Path) {
     }
 }
 
-/// Copies all logs of a node, whose root this is.
+/// Copies all logs of the node at `root`.
 pub fn keep_node(root: &Path, node: &str, folder: &Path) {
     for place in logs::directories(root) {
         keep(&root.join(&place), &place, node, folder);
@@ -34,7 +34,7 @@ pub fn keep_all(data_dir: &Path, folder: &Path) {
     }
 }
 
-/// People look for a job and a task; only jobs of schedules have several runs.
+/// Returns the path for a directory's copied logs. Omits `job-1`, because only the jobs of schedules have several runs.
 fn name(place: &Path, node: &str) -> PathBuf {
     match place.strip_prefix("workitems") {
         Ok(task) => Path::new("tasks").join(task.iter().filter(|part| *part != "job-1").collect::<PathBuf>()),

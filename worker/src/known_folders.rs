@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// With more folders the list begins again.
+/// The list is cleared when it exceeds this many folders.
 const FOLDERS_MAX: usize = 65_536;
 
 type Hash = [u8; 8];
@@ -25,7 +25,7 @@ fn hash(folder: &str) -> Hash {
 }
 
 impl KnownFolders {
-    /// The list is only a hint, so a file that cannot be read or written is no error.
+    /// Loads the list. I/O errors are ignored, because the list is only a hint.
     pub fn open(data_dir: &Path) -> KnownFolders {
         let (file, mut bytes) = (data_dir.join("known-folders"), Vec::new());
         let _ = File::open(&file)

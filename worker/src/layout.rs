@@ -76,8 +76,8 @@ pub fn removed(root: &Path) -> PathBuf {
     root.with_file_name("removed")
 }
 
-/// A path from a request or a blob's name, made of plain names only: never absolute, never `..`. Empty parts and
-/// `.` are dropped, `\` is left alone. `None` if the path could leave its directory.
+/// Turns a requested path or a blob's name into a safe relative path. Drops empty components and `.`, and leaves `\` alone. `None` if the
+/// path could leave its directory: if it is absolute or contains `..`.
 pub fn inside(path: &str) -> Option<PathBuf> {
     if path.contains('\0') {
         return None;

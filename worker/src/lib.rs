@@ -211,7 +211,7 @@ impl Worker {
         config.capacity.labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
         let id = match config.machine.is_empty() {
             true => lote_shared::machine::kernel(),
-            // A `lote up` keeps its id when its machine gets another name.
+            // Leave the host name out of the id for `lote up`, so that the id survives renaming the machine.
             false if config.serves_root => config.machine.clone(),
             false => lote_shared::machine::with_name(&config.machine),
         };
@@ -259,7 +259,7 @@ impl Worker {
         let network = network::Config::new(identity, config.listen.clone());
         let network = Network::start(network::Config { discover: config.discover, ..network }).await?;
         let coordinators = Coordinators::open(&config.data_dir, network.clone(), &config.coordinators);
-        // If a `lote up` runs all tasks as root, keyless access would make every user of the machine root.
+        // Offer no keyless access if a `lote up` runs all tasks as root: it would make every user of the machine root.
         let is_open = users != TaskUsers::Worker || !is_alone;
         if rustix::process::geteuid().is_root() && is_open {
             match Desk::of_people(network.clone(), coordinators.clone()) {

@@ -20,15 +20,15 @@ use std::sync::Arc;
 
 const NAME_MAX: usize = 32;
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Groups whose members may become root, by the customs of distributions.
+/// The groups whose members may become root on common Linux distributions.
 const ADMINISTRATORS: [&str; 2] = ["sudo", "wheel"];
 
 /// The users of one worker's nodes.
 #[derive(Debug)]
 pub struct Logins {
-    /// Tells this worker's users from those of another on the same machine.
+    /// Distinguishes this worker's users from the users of other workers on the same machine.
     worker: String,
-    /// The directories of its nodes, by their names.
+    /// The folder that contains the directories of this worker's nodes.
     nodes: PathBuf,
     clock: Clock,
     /// Serialises changes to the passwd database.
@@ -146,7 +146,8 @@ impl Logins {
             options.push("--user-group");
         }
         run("useradd", &options, &[name], None).inspect_err(|_| {
-            // Otherwise a group of this name is the machine's own, and may be why `useradd` failed.
+            // Delete the group only if it was created above. Any other group of this name is the machine's, and may be why `useradd`
+            // failed.
             if is_own(group) {
                 let _ = run("groupdel", &[], &[name], None);
             }
@@ -201,7 +202,7 @@ fn last_day(terms: &LoginTerms) -> String {
 fn is_of_before(known: &PasswdEntry, node: &Path) -> bool {
     let Ok(folder) = fs::metadata(node) else { return true };
     let home = fs::metadata(&known.home).and_then(|home| home.created());
-    // Not every file system tells when a folder was made.
+    // Return false if the file system records no creation times.
     matches!((folder.created(), home), (Ok(node), Ok(home)) if home < node)
 }
 
@@ -286,7 +287,7 @@ mod tests {
         fs::create_dir(&home).unwrap();
         let known = PasswdEntry { name: "ann".into(), user: 1, group: 1, home: home.clone(), ours: None };
         assert!(is_of_before(&known, &node), "it is gone");
-        let Ok(before) = born(&home) else { return }; // This file system does not tell.
+        let Ok(before) = born(&home) else { return }; // Skip the test without creation times.
         fs::create_dir(&node).unwrap();
         while born(&node).unwrap() <= before {
             fs::remove_dir(&node).unwrap();

@@ -22,7 +22,7 @@ const FIRST_WITHIN: Duration = Duration::from_secs(5);
 /// The log files in a task's directory.
 pub(crate) const NAMES: [&str; 4] = ["stdout.txt", "stderr.txt", "fileuploadout.txt", "fileuploaderr.txt"];
 
-/// Where logs go. Cheap to clone.
+/// Uploads the logs of nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct LogUploads {
     pub sink: Arc<dyn Sink>,
@@ -122,7 +122,7 @@ fn find(node: &Served, (from, until): (Timestamp, Timestamp)) -> Vec<PathBuf> {
         let begun = log.created().map_or(Timestamp(0), timestamp);
         log.is_file() && log.modified().map_or(Timestamp(0), timestamp) >= from && begun <= until
     };
-    // A pack does not record creation times.
+    // Filter packed logs by modification time only, because a pack does not record creation times.
     let is_wanted_packed = |name: &PathBuf| {
         let log = files.properties(&name.to_string_lossy());
         log.is_ok_and(|log| !log.directory && (from..=until).contains(&log.modified))

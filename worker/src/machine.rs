@@ -35,7 +35,7 @@ pub fn unless_in_task(variable: &'static str) -> Option<&'static str> {
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 
-/// The task that has a seat, with its node.
+/// The node and task that hold a reservation.
 pub type Holder = (NodeKey, TaskKey);
 
 /// The current reservations of the machine's resources.
@@ -45,7 +45,7 @@ struct Parts {
     cores: Cores,
     shared_cores: watch::Sender<Vec<u32>>,
     gpus: Gpus,
-    /// The seat of each multi-node task's subtask, which the task's own command shares.
+    /// The reservation of each subtask of a multi-node task, which the task's main command shares.
     shared: BTreeMap<(NodeKey, TaskKey), Weak<Seat>>,
 }
 
@@ -73,7 +73,7 @@ impl Machine {
         Machine { has, driver, parts: Arc::new(Mutex::new(parts)) }
     }
 
-    /// As [`Machine::this`], but watches the GPUs, and refuses more of them than it may use.
+    /// Like [`Machine::this`], but also monitors the GPUs, and fails if `gpus` exceeds the number that the worker may use.
     pub fn with_gpus(gpus: Option<u32>) -> Result<Machine, String> {
         let machine = Machine::this(gpus);
         match gpus.filter(|gpus| *gpus > machine.has.gpus) {
@@ -119,7 +119,7 @@ impl Machine {
         std::thread::Builder::new().name("gpus".into()).spawn(watch).map(drop)
     }
 
-    /// Follows the cores on which tasks without cores of their own run; empty stands for all.
+    /// Subscribes to the list of cores for tasks without reserved cores; empty means all cores.
     pub fn shared_cores(&self) -> watch::Receiver<Vec<u32>> {
         self.parts.lock().shared_cores.subscribe()
     }
@@ -141,7 +141,7 @@ impl Machine {
         })
     }
 
-    /// Keeps the seat of a subtask for the command of its multi-node task on the same node.
+    /// Registers a subtask's reservation, so that the main command of its multi-node task can share it on the same node.
     pub fn share(&self, node: NodeKey, task: TaskKey, seat: &Arc<Seat>) {
         let mut parts = self.parts.lock();
         parts.shared.retain(|_, seat| seat.strong_count() > 0);
@@ -198,10 +198,10 @@ pub struct Seat {
     holder: Holder,
     number: u32,
     pub cores: Vec<u32>,
-    /// Exceeds the length of `cores` where a worker offers more cores than its machine has.
+    /// The number of cores granted. It can exceed `cores.len()` if the worker offers more cores than its machine has.
     core_count: u32,
     pub gpus: Vec<String>,
-    /// The task cannot have its GPUs, because one was lost.
+    /// Whether the task could not get its GPUs because a GPU has failed.
     pub lacks_gpus: bool,
 }
 

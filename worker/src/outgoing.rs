@@ -44,7 +44,7 @@ struct State {
     finals: BTreeMap<u64, (NodeKey, Vec<AttemptRef>)>,
     /// The leader's software version, which decides the messages that it understands.
     leader: LeaderBuild,
-    /// A failure of the machine that waits for a leader that can read it.
+    /// A report of a machine failure, held back until the leader's version understands it.
     failure: Option<HostMessage>,
     /// The number of the last message sent on the current stream.
     sent: u64,

@@ -107,7 +107,7 @@ fn is_removed(parent: BorrowedFd<'_>, name: &CStr) -> Result<bool> {
 fn open(parent: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = match openat(parent, name, flags, Mode::empty()) {
-        // This branch could follow a symlink, which would be dangerous for root, but root never gets this error.
+        // `chmodat` could follow a symlink. That would be dangerous only for root, and root never gets this error.
         Err(Errno::ACCESS) => {
             chmodat(parent, name, Mode::RWXU, AtFlags::empty())?;
             openat(parent, name, flags, Mode::empty())

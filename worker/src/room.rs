@@ -23,7 +23,7 @@ fn kept(total: u64) -> u64 {
 
 /// Checks that `bytes` more fit on the disk of this open file or directory; otherwise returns a disk-full error.
 pub fn ask(place: impl AsFd, bytes: u64) -> io::Result<()> {
-    // A disk that cannot be measured is not called full.
+    // Allow the write if the disk cannot be measured.
     let Ok(disk) = fstatvfs(place) else { return Ok(()) };
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     let kept = kept(disk.f_blocks.saturating_mul(disk.f_frsize));
@@ -41,7 +41,7 @@ pub fn ask(place: impl AsFd, bytes: u64) -> io::Result<()> {
 
 /// The node reserves the disk's inode count divided by this number.
 const FILES_KEPT_PART: u64 = 32;
-/// Below the reserve divided by this number, a failure may be due to a full disk.
+/// If the free space is below the reserve divided by this number, a task's failure may be due to the full disk.
 const SPENT_PART: u64 = 16;
 /// The maximum number of a task's files to count.
 const COUNTED_MAX: u64 = 100_000;
@@ -82,11 +82,11 @@ impl Disk {
     pub fn of(place: &Path, reserved: u64) -> io::Result<Disk> {
         let disk = statvfs(place)?;
         let free = Room { bytes: disk.f_bavail.saturating_mul(disk.f_frsize), files: disk.f_favail };
-        // Some file systems report no inode counts.
+        // A file system that reports no inode counts gets an inode reserve of 0.
         Ok(Disk { free, kept: Room { bytes: reserved, files: disk.f_files / FILES_KEPT_PART } })
     }
 
-    /// Whether nodes take no more tasks.
+    /// Whether the free space is below the reserve, so that nodes accept no more tasks.
     pub fn is_low(&self) -> bool {
         self.free.bytes < self.kept.bytes || self.free.files < self.kept.files
     }

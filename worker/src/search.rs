@@ -19,7 +19,7 @@ const PATIENCE_MAX_MS: u64 = 10_000;
 /// The maximum number of redirects to follow without a pause.
 const HOPS_MAX: u32 = 3;
 
-/// The next try.
+/// The next connection attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Try<P> {
     pub peer: P,
@@ -29,18 +29,18 @@ pub struct Try<P> {
     pub patience_ms: u64,
 }
 
-/// Coordinators are told apart by their peer ids; the simulator gives them numbers.
+/// The state of the search for the leader. `P` identifies a coordinator: a peer id, or a number in the simulator.
 #[derive(Debug)]
 pub struct Search<P> {
     /// The coordinators in the order to try them, without duplicates.
     turn: VecDeque<P>,
     /// The presumed leader, which is tried first and without a pause.
     hint: Option<P>,
-    /// How many of `turn` are still to be tried without a pause.
+    /// How many coordinators in `turn` are still to be tried without a pause.
     fresh: usize,
     hops: u32,
     pause_ms: u64,
-    /// Handshakes since the last session that took too long.
+    /// The number of handshakes that have timed out since the last session.
     slow: u32,
     /// A coordinator known to be unreachable. Redirects to it are stale.
     unreachable: Option<P>,
@@ -94,7 +94,7 @@ impl<P: Copy + PartialEq> Search<P> {
         self.tried(peer, PAUSE_MAX_MS);
     }
 
-    /// A coordinator answered that it does not lead, and who does as far as it knows.
+    /// Records that `peer` is not the leader. `leader` is the leader that `peer` named, if any.
     pub fn redirected(&mut self, peer: P, leader: Option<P>) {
         let rumour = leader.filter(|leader| *leader != peer && Some(*leader) != self.unreachable);
         match rumour.filter(|leader| self.turn.contains(leader) && self.hops < HOPS_MAX) {
@@ -104,7 +104,7 @@ impl<P: Copy + PartialEq> Search<P> {
                 self.move_back(peer);
             }
             None => {
-                // The unreachable coordinator may be back by the next round.
+                // Forget which coordinator was unreachable: it may be back by the next round.
                 self.unreachable = None;
                 self.tried(peer, ELECTION_PAUSE_MAX_MS);
             }

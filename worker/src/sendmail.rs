@@ -17,7 +17,7 @@ const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 static SENDING: Semaphore = Semaphore::const_new(4);
 static WAITING: Semaphore = Semaphore::const_new(10_000);
 
-/// Looks on the worker's `PATH`, and never on that of a job.
+/// Finds `sendmail` on the worker's `PATH`, never on a job's `PATH`.
 pub fn find() -> Option<PathBuf> {
     let own = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&own).chain(std::env::split_paths(SYSTEM_PATH));

@@ -12,7 +12,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// `None`, with a message on stderr, where this process may not mount: these tests need root.
+    /// Mounts the disk, which needs root. Prints a message and returns `None` if this process may not mount.
     pub fn mount(kib: u32) -> Option<SmallDisk> {
         let directory = tempfile::tempdir().unwrap();
         let size = format!("size={kib}k");
@@ -38,7 +38,7 @@ impl SmallDisk {
         let mut filler = fs::File::create(self.filler()).unwrap();
         while filler.write_all(&[7; 512]).is_ok() {}
         let length = filler.metadata().unwrap().len();
-        // A tmpfs frees only whole pages.
+        // Round up, because a tmpfs frees only whole pages.
         filler.set_len(length.saturating_sub(left.next_multiple_of(4096) as u64)).unwrap();
     }
 

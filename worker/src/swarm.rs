@@ -26,7 +26,7 @@ use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 /// The limit on concurrent downloads, each with a chunk or two in memory. Large files and bundles count separately, so that small files do
 /// not wait for large ones.
 const DOWNLOADS_MAX: usize = 8;
-/// Peers that pull from here at once, each with a chunk in memory.
+/// The maximum number of peers that download from this host at once; each keeps a chunk in memory.
 const PULLS_MAX: usize = 32;
 /// The timeout for a silent source. A source that is itself waiting for data sends keep-alives.
 const SILENCE: Duration = Duration::from_millis(800);
@@ -48,7 +48,7 @@ pub struct Rates {
     pub download: Rate,
 }
 
-/// Clones share their state.
+/// This host's side of peer-to-peer file transfers. Clones share their state.
 #[derive(Clone)]
 pub struct Swarm {
     network: Network,
@@ -85,7 +85,7 @@ impl Swarm {
         }
     }
 
-    /// Gives chunks to peers until the network ends.
+    /// Serves chunks to peers until the network shuts down.
     pub async fn serve(self, mut incoming: Incoming) {
         let room = Arc::new(Semaphore::new(PULLS_MAX));
         while let Some((peer, mut stream)) = incoming.next().await {
@@ -115,7 +115,7 @@ impl Swarm {
         self.turn_in(&self.room, content).await
     }
 
-    /// As [`Swarm::turn`]; large contents do not hold up a bundle.
+    /// Like [`Swarm::turn`], for a bundle of small files. Bundles have their own slots, so large files do not delay them.
     pub async fn turn_of(&self, bundle: &Bundle) -> Result<Turn<'_>, Error> {
         self.turn_in(&self.room_of_bundles, bundle.id).await
     }
@@ -127,7 +127,7 @@ impl Swarm {
         Ok(Turn { swarm: self, _alone: alone, _room: room })
     }
 
-    /// Where peers can reach this host: at loopback only if it listens nowhere else.
+    /// Returns the addresses at which peers can reach this host. Loopback is included only if the host listens nowhere else.
     fn reachable(&self) -> Vec<String> {
         let (near, far): (Vec<String>, Vec<String>) = self
             .network
@@ -240,7 +240,7 @@ struct Download<'a> {
     coordinator: PeerId,
     /// The stream to the coordinator. `None` once it breaks; the download then uses only the sources that it already knows.
     plan: Option<Patient>,
-    /// Still to be tried, best first.
+    /// The sources that have not been tried yet, best first.
     sources: VecDeque<Source>,
     current: Option<(Source, Puller<Patient>)>,
     target: Option<Arc<Target>>,
@@ -251,7 +251,7 @@ struct Download<'a> {
 }
 
 impl Download<'_> {
-    /// Asks the coordinator from whom to pull.
+    /// Asks the coordinator which peers to download from.
     async fn ask(&mut self, request: &Request) -> Result<(), Error> {
         let lost = || Error::Broken("lost the stream to the distribution planner".into());
         let plan = self.plan.as_mut().ok_or_else(lost)?;

@@ -1,4 +1,5 @@
-//! Tunnels between coordinators and running tasks (`protocol::tunnel`), to a task's terminal, to a new process in it, or to a port of this machine.
+//! Tunnels between coordinators and running tasks (`protocol::tunnel`). A tunnel leads to a task's terminal, to a new process in the task,
+//! or to a port of this machine.
 //!
 //! Port tunnels connect only to the loopback addresses, where this machine's tasks can reach the ports as well.
 

@@ -392,7 +392,7 @@ async fn a_host_follows_the_leader_and_remembers_who_coordinates() {
     held.sort_unstable();
     assert_eq!(held, [1, 2], "what runs and what ended meanwhile");
     assert_eq!(second.outcome(2).await, exited(0), "the result of the gap");
-    // A leader may ask for a sign of life at any time.
+    // A leader may ask for a ping at any time.
     let pings = second.pings;
     second.probe().await;
     second.until("it pings", |leader| leader.pings > pings).await;
@@ -424,7 +424,7 @@ async fn a_worker_that_is_stopped_while_its_keeper_starts_leaves_none() {
     let identity = Identity::ephemeral();
     let leader = Leader::new(identity.peer()).await;
     let begun = directory.path().join("begun");
-    // A keeper that takes its time, as on a loaded machine.
+    // Delay the keeper's start, as on a loaded machine.
     let script = format!("touch {}; sleep 1; exec \"$@\"", begun.display());
     let mut command: Vec<std::ffi::OsString> = vec!["sh".into(), "-c".into(), script.into(), "sh".into()];
     command.extend(keeper_command());
@@ -443,7 +443,7 @@ async fn a_worker_that_is_stopped_between_two_tries_ends_its_keeper() {
     let identity = Identity::ephemeral();
     let leader = Leader::new(identity.peer()).await;
     let worker = worker(directory.path(), &leader, &identity).await;
-    // Every generation fails once it has a keeper.
+    // Break the nodes' folder, so that the host fails each time after it connects to the keeper.
     let nodes = directory.path().join("data/nodes");
     std::fs::remove_dir(&nodes).unwrap();
     std::fs::write(&nodes, "no directory").unwrap();

@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 struct Bench {
     directory: tempfile::TempDir,
     connection: Connection,
-    /// Events read but not asked for yet.
+    /// Events that were received but not yet consumed by the test.
     seen: Vec<Event>,
 }
 
@@ -130,7 +130,7 @@ impl Bench {
         }
     }
 
-    /// Kills the keeper, and finds the next one.
+    /// Kills the keeper, and connects to a new keeper.
     async fn lose_keeper(&mut self) {
         kill_keeper(self.directory.path());
         while self.connection.events.recv().await.is_some() {}
@@ -234,7 +234,7 @@ async fn what_cannot_be_started_says_why() {
     assert_eq!(bench.failure("h").await.0, SpawnError::Launch);
     bench.spawn_with("i", &["/bin/true", "a\0b"], &[]);
     assert_eq!(bench.failure("i").await.0, SpawnError::Launch);
-    // A key that is held cannot be used again.
+    // A key cannot be reused until its exit is acknowledged.
     bench.spawn("j", &["true"]);
     bench.exit("j").await;
     bench.spawn("j", &["true"]);
@@ -274,7 +274,7 @@ async fn a_process_of_somebody_else_has_nothing_of_ours_and_says_why_it_cannot_s
     bench.shut_down().await;
 }
 
-/// Daemons of every kind: own group, own session, double fork, without environment, deaf to SIGTERM.
+/// Starts daemons of every kind: with their own group, with their own session, double-forked, without environment, ignoring SIGTERM.
 const DAEMONS: &str = r#"
     setsid sh -c 'echo $$ >> daemons; trap "" TERM; while :; do sleep 1; done' &
     (setsid sh -c '(echo $(exec sh -c "echo \$PPID") >> daemons; exec sleep 1000) & ' &)
@@ -353,7 +353,7 @@ async fn grace_lets_a_task_tidy_up() {
     bench.shut_down().await;
 }
 
-/// Stands for a worker that is killed: its connection simply ends.
+/// Simulates a killed worker by dropping its connection.
 #[tokio::test]
 async fn a_new_client_finds_running_attempts_and_exits_again() {
     let mut bench = Bench::new().await;

@@ -1,4 +1,4 @@
-//! Resource and output files against a server that answers, refuses, stalls and cuts short.
+//! Tests downloads and uploads against a server that answers, refuses, stalls or truncates its responses.
 
 #[path = "support/server.rs"]
 mod server;

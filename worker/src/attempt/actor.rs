@@ -82,7 +82,7 @@ pub struct Done {
     pub survivors: u32,
     /// The output line that explains the attempt's failure; no text if the outcome already names the reason.
     pub said: Option<String>,
-    /// The last properties of the attempt's result, which are reported before its end.
+    /// The final properties of the attempt's result. The node reports them before it reports the attempt's end.
     pub result: Option<Others>,
 }
 
@@ -133,16 +133,16 @@ pub struct AttemptActor {
     seat: Option<Arc<Seat>>,
     /// The effects to carry out when the actor starts; empty for an adopted attempt.
     first: Effects,
-    /// The reason of a failure, taken from the end of the attempt's output.
+    /// The reason for a failure, taken from the end of the attempt's output.
     said: String,
-    /// The step of its setup at which the process exited.
+    /// The setup step that failed, if the process exited during its setup.
     failed_step: Option<traces::SetupStep>,
     killed: Option<KillReason>,
     transfer: Option<SpawnHandle>,
     tick: Option<SpawnHandle>,
-    /// The mounts of the attempt's snapshot, once its trees are laid out.
+    /// The mounts for the attempt's folder snapshot; set once the snapshot is unpacked.
     mounts: Option<Box<crate::keeper::mounts::Plan>>,
-    /// Sends the new lines of the output files to the submitter's folder.
+    /// The background future that sends new output lines to the submitter's folder.
     following: Option<SpawnHandle>,
     done: bool,
 }
@@ -320,7 +320,7 @@ impl AttemptActor {
                     let work = tokio::task::spawn_blocking(move || {
                         refused.map_or(Ok(()), Err)?;
                         if is_application {
-                            // The coordination attempt has already created and filled the directories.
+                            // Nothing to prepare: the task's coordination attempt has already created and filled the directories.
                             return Ok(());
                         }
                         directories::prepare(&directories)?;
@@ -329,7 +329,7 @@ impl AttemptActor {
                         })?;
                         if is_filled { directories::release(&directories, owner) } else { Ok(()) }
                     });
-                    // In a snapshot every user has a folder for output files.
+                    // Skip the check of the output files if the task runs in a snapshot, where every user has a folder to write to.
                     let output = self
                         .output_to()
                         .filter(|_| self.mounted().is_none())
@@ -524,7 +524,7 @@ impl AttemptActor {
         }
     }
 
-    /// See [`TaskUsers::group_of_job`]. The start task's files are for all jobs.
+    /// Returns the job's Unix group ([`TaskUsers::group_of_job`]). A start task gets the pool's group, because all jobs use its files.
     fn job_group(&self) -> u32 {
         match &self.subject {
             AttemptSubject::Task(_) => {
@@ -534,7 +534,7 @@ impl AttemptActor {
         }
     }
 
-    /// The folder for the packages that belong to the job's owner, if the task has such packages and the worker can close the folder.
+    /// The folder and group for the job owner's private packages. `None` if there are no such packages or access cannot be restricted.
     fn private_packages(&self) -> Option<(PathBuf, u32)> {
         let is_private = |file: &&ResourceFile| {
             matches!(file.source, ResourceSource::Package { .. }) && !file.file_path.is_empty()
@@ -644,12 +644,12 @@ impl Actor for AttemptActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         let first = std::mem::take(&mut self.first);
         if self.seat.as_ref().is_some_and(|seat| seat.lacks_gpus) {
-            // The leader assigned the task before it heard of the loss.
+            // Report the attempt as lost: the leader assigned the task before it learnt that a GPU had failed.
             let reason = "a GPU of its machine has fallen off the bus".to_owned();
             return self.finish(AttemptOutcome::Lost { reason }, 0, ctx);
         }
         if first.is_empty() {
-            // An adopted attempt may have written its marker file before the worker restarted.
+            // Resume polling: an adopted attempt may have written its marker file before the worker restarted.
             self.watch_mark(ctx);
             self.watch_container(ctx);
             self.watch_terminal();

@@ -129,12 +129,12 @@ pub struct ResourceLimits {
     pub cores: Vec<u32>,
     /// `None`: the container's options choose its GPUs.
     pub gpus: Option<GpuAccess>,
-    /// The group that opens the job's directories, if that is not the pool's.
+    /// The group with access to the job's directories, if it differs from the pool's group.
     pub job_group: Option<u32>,
 }
 
 impl ResourceLimits {
-    /// Returns the options that hold the container to these limits, and removes those of the user that would replace them.
+    /// Returns the runtime options that enforce these limits, and removes conflicting user options from `own`.
     fn options(&self, here: Here, own: &mut Vec<String>) -> Result<Vec<String>, String> {
         let gpus = self.gpus.as_ref().map(|gpus| gpus.replace(own, here.is_podman)).transpose()?;
         take(own, &["--memory", "-m"], |_| self.memory_mib > 0);
@@ -243,7 +243,7 @@ pub fn command(
             command.extend(["run", "--rm", "--label"].map(str::to_owned));
             let label = format!("{LABEL}={}", places.label);
             command.push(label.clone());
-            // Runtimes refuse to overwrite an existing id file.
+            // Remove any old id file, because runtimes refuse to overwrite it.
             make_place(places.id).map_err(|error| format!("the container's id cannot be kept: {error}"))?;
             command.extend(["--cidfile".to_owned(), text(places.id)]);
             command.extend(Some(access.login.clone()).filter(|option| !option.is_empty()));
@@ -259,7 +259,7 @@ pub fn command(
                 .ok_or("containerRunOptions has a quote that is not closed")?;
             command.extend(held.options(here, &mut options)?);
             command.extend(confine(options.clone(), trust, here)?);
-            // If the user's last option lacks its value, it takes the `--` as its value, not the image name.
+            // `--` goes before the image, so that a final user option without a value cannot consume the image name.
             let image = container.settings.image.clone();
             if let Role::Coordinates(mark) = role {
                 let mounted = mark.parent().map(text).unwrap_or_default();
@@ -404,7 +404,7 @@ pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
     )
 }
 
-/// The container's id, once there is one; `path` as in [`ContainerPaths`].
+/// Reads the container's id from its id file (see [`ContainerPaths`]); `None` until the runtime has written it.
 pub fn id(path: &Path) -> Option<String> {
     let written = read(path, ID_MAX).ok()?;
     Some(written.trim().to_owned()).filter(|id| !id.is_empty())

@@ -17,7 +17,7 @@ const MAKE_TRIES: u32 = 10;
 /// Makes the task directory and an empty `wd`. Whatever an earlier attempt, or an earlier task of the same name,
 /// left there is removed (`task-execution.md` §2).
 ///
-/// Only the worker can enter the directory until it is released.
+/// Only the worker can enter the directory until `release` hands it to the task's user.
 pub fn prepare(task: &TaskLayout) -> Result<(), FailureInfo> {
     make(task).map_err(|error| failure(&error))
 }
@@ -49,7 +49,7 @@ fn make(task: &TaskLayout) -> io::Result<()> {
                 empty(&task.directory)?;
                 break;
             }
-            // The job's directory is deleted with its last task, which may happen between two steps here.
+            // Recreate the job's directory and retry: removing the job's last task may just have deleted it.
             Err(error) if error.kind() == ErrorKind::NotFound && tries < MAKE_TRIES => {
                 task.directory.parent().map_or(Ok(()), fs::create_dir_all)?;
             }
@@ -82,7 +82,7 @@ pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
     let left = match moved {
         Ok(()) => Some(place),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
-        // Another user's directory cannot be moved without write permission on it.
+        // Delete the directory in place: moving another user's directory needs write permission on it.
         Err(_) => return Some(directory.to_owned()),
     };
     for parent in directory.ancestors().skip(1).take(2) {

@@ -22,13 +22,13 @@ pub struct Sources<'a> {
     pub task: Option<(&'a str, &'a str, &'a [EnvironmentSetting])>,
     /// The task's (or start task's) own settings.
     pub settings: &'a [EnvironmentSetting],
-    /// The user the process runs as; `None` in a container, where the image has the defaults.
+    /// The user that the process runs as; `None` in a container, whose image sets the default variables.
     pub user: Option<&'a str>,
     /// Free space below which the node becomes unusable.
     pub reserved_disk_bytes: u64,
 }
 
-/// Names and values, sorted by name.
+/// Builds the process's environment variables, sorted by name.
 pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let working = text(&sources.directories.working());

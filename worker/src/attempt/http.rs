@@ -20,7 +20,7 @@ use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt, BufWriter};
 use tokio_util::io::ReaderStream;
 
-/// Redirects followed (`files-and-storage.md` §4).
+/// The maximum number of redirects to follow (`files-and-storage.md` §4).
 const REDIRECTS_MAX: usize = 5;
 /// Blob REST version of our requests.
 const API_VERSION: &str = "2021-12-02";
@@ -29,13 +29,13 @@ const LIST_LIMIT_BYTES: usize = 32 * 1024 * 1024;
 const LIST_PAGE_BLOBS: usize = 5_000;
 /// The number of bytes to read from an error response.
 const REASON_BYTES: usize = 8 * 1024;
-/// Blocks a blob may have.
+/// The maximum number of blocks in a blob.
 const BLOCKS_MAX: u64 = 50_000;
 const BUFFER_BYTES: usize = 128 * 1024;
 /// The maximum number of concurrent block uploads per file.
 const BLOCKS_AT_ONCE: usize = 3;
 
-/// Everything but unreserved characters and `/`.
+/// The characters to percent-encode in a URL path: all but the unreserved characters and `/`.
 const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// Limits of time and size; the defaults are for production.
@@ -44,7 +44,7 @@ pub struct Limits {
     pub connect: Duration,
     /// The timeout for a server that sends nothing.
     pub idle: Duration,
-    /// Files up to this size go up in one request.
+    /// Files up to this size are uploaded in one request.
     pub single_bytes: u64,
     pub block_bytes: u64,
 }
@@ -156,7 +156,7 @@ impl HttpStore {
         parse_list(&body)
     }
 
-    /// One request with a part of a file as its body.
+    /// Sends one PUT request with a part of a file as its body.
     async fn put(
         &self,
         url: Url,
@@ -267,7 +267,7 @@ impl Sink for HttpStore {
         name: &'a str,
         file: &'a Path,
         headers: &'a [(String, String)],
-        // An HTTP server cannot check which attempt uploads.
+        // Unused, because an HTTP server cannot check which attempt uploads.
         _producer: Option<Producer>,
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(self.upload_file(container, name, file, headers))
@@ -283,7 +283,7 @@ pub(super) async fn create(target: &Path, mode: u32) -> Result<File, Error> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(mode & 0o777);
     let file = options.open(target).await.map_err(Error::Create)?;
-    // The umask may have cleared some bits.
+    // Set the mode again, because the umask may have cleared some bits.
     let permissions = std::os::unix::fs::PermissionsExt::from_mode(mode & 0o777);
     file.set_permissions(permissions).await.map_err(Error::Create)?;
     Ok(file)
@@ -343,7 +343,7 @@ fn failed(error: reqwest::Error) -> Error {
     if error.is_redirect() || error.is_builder() { Error::Refused(text) } else { Error::Broken(text) }
 }
 
-/// Reads the answer of List Blobs.
+/// Parses a List Blobs response.
 fn parse_list(xml: &[u8]) -> Result<Page, Error> {
     let broken = |what: String| Error::Broken(format!("the container's list cannot be read: {what}"));
     let text = std::str::from_utf8(xml).map_err(|error| broken(error.to_string()))?;

@@ -27,7 +27,7 @@ const SHARING: [u64; 3] = [0x5846_5342, 0x9123_683e, 0xca45_1a4e];
 /// Signals that missing chunks may still arrive. Dropping it clears the flag, so a cancelled download leaves no thread waiting.
 pub struct Coming(Arc<AtomicBool>);
 
-/// The other end of [`Coming`].
+/// The reading side of [`Coming`]: shows whether more chunks may arrive.
 pub struct Seen(Arc<AtomicBool>);
 
 impl Coming {
@@ -39,7 +39,7 @@ impl Coming {
         Seen(Arc::clone(&self.0))
     }
 
-    /// For a download that has already finished.
+    /// Returns a flag that says the download has already finished.
     pub fn over() -> Seen {
         Coming::new().seen()
     }
@@ -66,7 +66,7 @@ pub fn create(path: &Path, mode: u32) -> Result<File, Error> {
         file => file,
     };
     let file = file.map_err(Error::Create)?;
-    // The umask may have cleared some bits.
+    // Set the mode again, because the umask may have cleared some bits.
     file.set_permissions(Permissions::from_mode(mode)).map_err(Error::Create)?;
     Ok(file)
 }
@@ -87,7 +87,7 @@ pub fn lay_down(
     (file, target): (File, Option<&Target>),
     coming: &Seen,
 ) -> Result<(), Error> {
-    // The next try fetches any missing or damaged chunks.
+    // Report cache errors as transient: the next try fetches any missing or damaged chunks.
     let broken = |error: chunks::Error| Error::Broken(format!("the cache of chunks: {error}"));
     room::ask(&file, manifest.length).map_err(Error::Write)?;
     let mut layer = Layer::new(cache, arriving, manifest, can_share(&file), (file, target));
@@ -174,7 +174,7 @@ impl<'a> Layer<'a> {
                 vec![bytes.map_err(Laying::Read)?.into()]
             }
         };
-        // The chunk may have just arrived.
+        // Check again: the download may just have written the chunk into the file.
         if is_laid() {
             return Ok(());
         }

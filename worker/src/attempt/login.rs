@@ -1,4 +1,4 @@
-//! Passwords of registries, as container runtimes read them.
+//! Writes registry passwords in the format that container runtimes read.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// Podman is told the file, docker the directory.
+/// The name of the auth file. Podman takes the file's path; docker takes its directory and expects this name.
 pub const LOGIN_FILE: &str = "config.json";
 
 /// The worker's docker configuration directory.
@@ -32,7 +32,7 @@ pub fn log_in<'a>(
         let login = BASE64.encode(format!("{}:{}", registry.username, registry.password));
         let login = serde_json::json!({ "auth": login });
         if registry.server == Registry::DEFAULT_SERVER {
-            // Docker's name for Docker Hub.
+            // Docker looks up the Docker Hub login under this URL.
             logins.insert("https://index.docker.io/v1/".to_owned(), login.clone());
         }
         logins.insert(registry.server.clone(), login);

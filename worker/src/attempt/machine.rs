@@ -17,28 +17,28 @@ use smallvec::{SmallVec, smallvec};
 
 /// The exit code that shells report after SIGKILL.
 const KILLED: i32 = 128 + 9;
-/// Uploads have a limit of their own (`task-execution.md` §10).
+/// The time limit for uploads, separate from the task's time limit (`task-execution.md` §10).
 pub const UPLOAD_LIMIT_MS: u64 = 3_600_000;
 
 /// The task settings that the state machine needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     pub has_resource_files: bool,
-    /// Conditions of the output files, in their order.
+    /// The upload condition of each output file, in the order of the files.
     pub uploads: Vec<UploadCondition>,
-    /// From start to forced end; `None` = no limit.
+    /// The attempt's time limit; `None` = no limit.
     pub wall_clock_ms: Option<u64>,
-    /// Whether a non-zero exit code is final.
+    /// Whether the task has no retry left, so that a non-zero exit code is final.
     pub last_try: bool,
     /// Whether the task restarts with a higher memory limit if it exceeds this one.
     pub has_more_memory_to_come: bool,
-    /// Between SIGTERM and SIGKILL.
+    /// The time between SIGTERM and SIGKILL.
     pub grace_ms: u64,
-    /// How long before the end by its wall clock the process gets a signal.
+    /// How long before its time limit the process gets a warning signal.
     pub warn_before_ms: Option<u64>,
-    /// Whether the process gets that signal before a requeue too.
+    /// Whether the process also gets the warning signal before a requeue.
     pub warns_of_requeue: bool,
-    /// Whether the attempt keeps running without a lease. Its uploads then wait for the coordinators without a limit.
+    /// Whether the attempt keeps running after the host's lease expires. Its uploads then wait for a coordinator indefinitely.
     pub outlives_lease: bool,
 }
 
@@ -78,11 +78,11 @@ pub enum Input {
     },
     /// Updates whether a non-zero exit code is final.
     LastTry(bool),
-    /// The worker shuts down: the attempt is to be run again elsewhere, uncounted.
+    /// The worker is shutting down. The task runs again elsewhere without using up a retry.
     HostStopping {
         grace_ms: u64,
     },
-    /// The attempt failed because others filled the disk.
+    /// The attempt failed because files other than its own filled the disk.
     NoRoom {
         why: String,
         survivors: u32,
@@ -95,20 +95,20 @@ pub enum Input {
 pub enum Effect {
     Prepare,
     Fetch,
-    /// Drop a running fetch or upload; no result is wanted.
+    /// Cancel the running download or upload, and discard its result.
     CancelTransfer,
     Launch,
     /// End the process tree; answered by [`Input::Process`].
     EndProcess {
         grace_ms: u64,
     },
-    /// Send the signal that warns of the end.
+    /// Send the signal that warns the process that it will soon be ended.
     Warn,
     /// Upload these output files (indices); answered by [`Input::Uploaded`].
     Upload(Vec<usize>),
     /// Report that the coordination command returned 0.
     Coordinated,
-    /// The last effect.
+    /// Report the attempt's outcome. No effect follows.
     Finish {
         outcome: AttemptOutcome,
         survivors: u32,
@@ -155,7 +155,7 @@ pub struct AttemptMachine {
     step: Step,
     ending: Option<Ending>,
     coordinated: bool,
-    /// A restart of the worker resets this, because a repeated warning is better than a missed one.
+    /// Whether the warning signal was sent. A worker restart resets this flag, because warning twice is better than not warning.
     is_warned: bool,
     /// The time limit is not enforced before this time.
     spared_until_ms: u64,
@@ -164,7 +164,7 @@ pub struct AttemptMachine {
 }
 
 impl AttemptMachine {
-    /// A new attempt; it starts now.
+    /// Starts a new attempt, and returns its state machine and first effects.
     pub fn start(plan: Plan, now_ms: u64) -> (AttemptMachine, Effects) {
         let machine = AttemptMachine {
             plan,
@@ -197,7 +197,7 @@ impl AttemptMachine {
         self.plan.wall_clock_ms
     }
 
-    /// When a [`Input::Tick`] is wanted.
+    /// Returns when the next [`Input::Tick`] is due.
     pub fn next_tick_ms(&self) -> Option<u64> {
         match self.step {
             Step::Done => None,
@@ -249,7 +249,7 @@ impl AttemptMachine {
                 smallvec![Effect::Warn]
             }
             (_, Input::Kill(reason)) => {
-                // A fenced attempt may already run elsewhere: no time to lose.
+                // Give a fenced (outdated) attempt no grace period, because its task may already run elsewhere.
                 let grace_ms = if reason == KillReason::Fenced { 0 } else { self.plan.grace_ms };
                 self.end(Ending::Killed, grace_ms)
             }
@@ -281,7 +281,7 @@ impl AttemptMachine {
                 let (outcome, survivors) = (uploaded(*result, failure), *survivors);
                 self.finish(outcome, survivors)
             }
-            // A late result of a step that was abandoned.
+            // Ignore a late result of a cancelled step.
             (
                 _,
                 Input::Prepared(_)
@@ -382,7 +382,7 @@ impl AttemptMachine {
             (_, Some(ending @ (Ending::Killed | Ending::HostStopping))) => {
                 return self.finish(outcome_of(ending, Some(exit_code)), survivors);
             }
-            // The keeper applies the time limit of such an attempt while no worker does.
+            // Count this as a timeout: without a worker, the keeper enforces the time limit of attempts that outlive the lease.
             (Cause::Deadline, _) if self.plan.outlives_lease && self.is_over_time(now_ms) => {
                 Ended::WallClock(Some(exit_code))
             }

@@ -40,7 +40,7 @@ pub fn show(root: &Path, share: &str, path: &Path) -> Result<(), FailureInfo> {
     place().map_err(|error| failed(format!("{}: {error}", link.display())))
 }
 
-/// Where a share is mounted, by the kernel's table. The latest mount counts.
+/// Finds a share's mount point in the kernel's mount table. The latest mount wins.
 fn find(table: &str, share: &str) -> Option<PathBuf> {
     let wanted = plain(share);
     let place = |line: &str| {
@@ -54,7 +54,7 @@ fn find(table: &str, share: &str) -> Option<PathBuf> {
     table.lines().rev().find_map(place)
 }
 
-/// One spelling for `\\server\share`, `//server/share/` and `https://server/share`.
+/// Normalises a share's name, so that `\\server\share`, `//server/share/` and `https://server/share` compare equal.
 fn plain(share: &str) -> String {
     let text = share.replace('\\', "/");
     let text = text.strip_prefix("https:").or(text.strip_prefix("http:")).unwrap_or(&text);
@@ -74,7 +74,7 @@ fn plain(share: &str) -> String {
     }
 }
 
-/// The kernel writes blanks and the like as `\040`.
+/// Decodes the octal escapes in the kernel's mount table, such as `\040` for a space.
 fn unescaped(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -8,7 +8,7 @@ use lote_shared::words::duration;
 /// The end of one run of a job.
 #[derive(Debug)]
 pub struct RunEnd<'a> {
-    /// `12` or `12_3`.
+    /// The Slurm job id, such as `12`, or `12_3` for an array task.
     pub job: String,
     pub host: &'a str,
     pub at: Timestamp,
@@ -19,7 +19,7 @@ pub struct RunEnd<'a> {
 }
 
 impl RunEnd<'_> {
-    /// The last line of the output. Its capitals and `oom_kill` are the words that programs search for.
+    /// Returns the line to append to the job's output. Keep its upper-case words and `oom_kill`: programs search for them.
     pub fn line(&self) -> Option<String> {
         let RunEnd { job, host, at, .. } = self;
         let cancelled = format!("*** JOB {job} ON {host} CANCELLED AT {at}");
@@ -41,7 +41,7 @@ impl RunEnd<'_> {
         Some(format!("lote: error: {text}\n"))
     }
 
-    /// The events of `--mail-type` that this end counts as, and the words for the subject.
+    /// Returns the `--mail-type` events that this outcome triggers, and the text for the mail's subject.
     pub fn mail(&self) -> (&'static [Event], String) {
         const FAILURE: &[Event] = &[Event::End, Event::Fail];
         let (events, state): (&[Event], String) = match (self.outcome, self.killed) {

@@ -1,4 +1,4 @@
-//! Output that goes to files of the task's user.
+//! Redirects a task's output to files that belong to the task's user.
 //!
 //! A task with a `Process` opens its files itself (`keeper/setup.rs`). The files of `outputTo`, from the Batch interface, are opened twice.
 //! The worker opens them first with the user's rights, so that it can report why they cannot be opened. Then a wrapper shell opens them,
@@ -14,7 +14,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
-/// Without a timeout, an unreachable file server would make the task impossible to end.
+/// The timeout for opening output files. Without it, an unreachable file server would make the task impossible to end.
 const OPEN_WITHIN: Duration = Duration::from_secs(60);
 
 /// Refuses output files for a user of a pool, who has no files outside the node.
@@ -71,7 +71,7 @@ pub fn append(path: &str, user: Option<&User>, line: &str) -> io::Result<()> {
     })
 }
 
-/// `None` is the worker's own user.
+/// Runs `work` with the file permissions of `user`, or of the worker if `user` is `None`.
 pub fn as_user<T>(user: Option<&User>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     match user {
         Some(user) => acting_in(user.credentials, &user.groups, work)?,
@@ -79,7 +79,7 @@ pub fn as_user<T>(user: Option<&User>, work: impl FnOnce() -> io::Result<T>) -> 
     }
 }
 
-/// The command within a shell that opens the files.
+/// Wraps the command in a shell that redirects its output to the files.
 pub fn wrap(to: &OutputTo, command: Vec<String>) -> Vec<String> {
     let (script, paths) = match (&to.stdout, &to.stderr) {
         (None, None) => return command,

@@ -7,8 +7,8 @@
 //! coordinator or a broken stream is a transient fault. Before the worker's first welcome, which only adopted tasks can precede, downloads
 //! use HTTP and uploads wait.
 //!
-//! Such an upload names its attempt, and is refused if the attempt is fenced, so it never overwrites the next attempt's output. Other URLs
-//! have no such protection.
+//! An upload to the cluster's storage names its attempt, and is refused if the attempt is outdated (fenced). So it never overwrites the
+//! next attempt's output. Other URLs have no such protection.
 //!
 //! The cache survives crashes, but nothing depends on it: a torn or missing chunk is noticed and fetched again.
 
@@ -43,14 +43,14 @@ const CONVERSATIONS_MAX: usize = 8;
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
 /// How long an upload waits for the worker's first welcome before it is retried.
 const WELCOME_WITHIN: Duration = Duration::from_secs(60);
-/// Endpoints remembered; each coordinator names one per account, for each of its names.
+/// The maximum number of storage endpoints to remember. A coordinator announces an endpoint per account and host name.
 const ENDPOINTS_MAX: usize = 1_024;
 
 /// The location of the cluster's own storage, from the coordinators' welcomes. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct Home {
     told: Arc<Mutex<Option<StorageRoutes>>>,
-    /// Whether a welcome has arrived.
+    /// Whether a coordinator's welcome message has announced the storage endpoints.
     known: Arc<watch::Sender<bool>>,
 }
 
@@ -60,8 +60,8 @@ struct StorageRoutes {
     peer: PeerId,
     /// The fallbacks if `peer` is unreachable.
     others: Vec<PeerId>,
-    /// Newest first. Old endpoints stay while there is room: tasks from an earlier leader still name them, and every coordinator serves
-    /// every blob.
+    /// The storage URLs, newest first. Old URLs stay while there is room: tasks from an earlier leader still use them, and every
+    /// coordinator serves every blob.
     endpoints: Vec<String>,
 }
 
@@ -82,7 +82,7 @@ impl Home {
         }
     }
 
-    /// `endpoints` are URLs without a final slash.
+    /// Records a coordinator and its storage endpoints, which are URLs without a trailing slash.
     pub fn set(&self, peer: PeerId, mut endpoints: Vec<String>) {
         let mut home = self.told.lock();
         let (before, others) = home.take().map(|told| (told.endpoints, told.others)).unwrap_or_default();
@@ -229,7 +229,7 @@ impl OwnStore {
         })?;
         let mut client = Client::new(Patient::new(stream, self.idle));
         let result = talk(&mut client).await;
-        // After an error the stream may be in the middle of something; dropping it tells the peer.
+        // Close cleanly only on success. After an error the stream may be mid-message, and dropping it tells the peer.
         if result.is_ok() {
             client.end().await;
             client.into_inner().into_inner().close().await;
@@ -248,7 +248,7 @@ impl OwnStore {
     /// coordinator names, as a large file does.
     async fn gather_files(&self, mut files: Vec<FileToFetch>) -> Vec<FileToFetch> {
         let owned: Vec<_> = files.iter().map(|file| self.home.of(&file.url)).collect();
-        // A signature may allow listing but not reading. It covers all listed blobs or none, so one check is enough.
+        // Check read access, since a signature may allow only listing. One check is enough: the signature covers all listed blobs.
         let listed = files.iter().zip(&owned).find_map(|(file, own)| file.content.and(own.as_ref()));
         if let Some((peers, url)) = listed
             && let Err(error) = self.resolve(peers, url).await
@@ -317,7 +317,7 @@ impl OwnStore {
             return Ok(manifest.length);
         }
         if !self.lay_here(manifest, target, mode, false).await? {
-            // The swarm did not deliver every chunk, or a cached chunk was evicted before it was touched.
+            // Fetch the rest from a coordinator: peers did not deliver every chunk, or the cache evicted a chunk.
             let fetch =
                 async |client: &mut Conversation| client.fetch(&self.cache, &manifest).await.map_err(failed);
             self.converse(peers, fetch).await?;
@@ -497,7 +497,8 @@ impl Sink for OwnStore {
         producer: Option<Producer>,
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
-            // An adopted task may end before its worker is welcomed. An upload over HTTP could not be fenced.
+            // Wait for the storage endpoints: an adopted task may end before the worker has a session, and over HTTP the cluster could not
+            // refuse an outdated attempt's upload.
             if producer.is_some() && !self.home.is_known(WELCOME_WITHIN).await {
                 return Err(Error::Broken("no coordinator has said yet which storage is its own".into()));
             }

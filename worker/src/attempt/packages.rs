@@ -21,7 +21,7 @@ use zip::{CompressionMethod, HasZipMetadata, System, ZipArchive};
 
 /// The maximum number of entries in a package.
 const ENTRIES_MAX: usize = 500_000;
-/// Longest target of a link.
+/// The maximum length of a symlink's target.
 const LINK_MAX: u64 = 4_096;
 /// The directories outside a package that its symlinks may point to.
 const PROGRAMS: [&str; 3] = ["/bin/", "/usr/bin/", "/usr/local/bin/"];
@@ -73,7 +73,7 @@ pub async fn deploy(
                 .map_err(|error| failed(error.to_string()))
         }
     };
-    // The zip may have filled the disk.
+    // Delete the zip even after a failure, because it may have filled the disk.
     let _ = tokio::fs::remove_file(&zip).await;
     if result.is_err() {
         let _ = tokio::task::spawn_blocking(move || remove_tree(&unpacked)).await;
@@ -115,7 +115,7 @@ pub enum Error {
     TooMany,
 }
 
-/// Unpacks into a directory that is made for it.
+/// Creates the directory `into` and unpacks the zip there.
 fn unpack(zip: &Path, into: &Path) -> Result<(), Error> {
     remove_tree(into)?;
     fs::create_dir_all(into)?;
@@ -200,7 +200,7 @@ impl Names {
     }
 }
 
-/// Where an entry belongs, and whether it is a directory.
+/// Returns a zip entry's path in the package, and whether the entry is a directory.
 fn place<R: Read>(entry: &ZipFile<'_, R>) -> Result<(PathBuf, bool), Error> {
     let mut name = entry.name()?.into_owned();
     // Old Windows tools use a backslash as the separator; Windows names cannot contain one.

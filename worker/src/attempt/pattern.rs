@@ -1,8 +1,8 @@
 //! The pattern language of output files (`files-and-storage.md` §5).
 //!
-//! `*` any run within a name, `?` one character, `[a-c]` and `[!a-c]` sets, `**` any directories. Special characters
-//! are written in brackets. A wildcard never matches a leading dot. A pattern is split into a *base*, its longest
-//! leading part without wildcards, and the rest; names of matches are relative to the base.
+//! `*` matches any characters within a name, `?` one character, `[a-c]` and `[!a-c]` a set, and `**` any number of directories. Brackets
+//! escape special characters. A wildcard never matches a leading dot. A pattern is split into a *base*, its longest leading part without
+//! wildcards, and the rest; names of matches are relative to the base.
 
 use crate::names::as_text;
 use rustix::io::Errno;
@@ -14,7 +14,7 @@ use std::path::{Component, Path, PathBuf};
 
 /// The search stops after this many matches.
 const MATCHES_MAX: usize = 100_000;
-/// The maximum number of obstacles to report.
+/// The maximum number of search errors to report.
 const OBSTACLES_MAX: usize = 20;
 /// The search stops after this many steps, because symlinks can make a small tree arbitrarily large.
 const STEPS_MAX: usize = 500_000;
@@ -22,9 +22,9 @@ const STEPS_MAX: usize = 500_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Token {
     Character(char),
-    /// `?`
+    /// `?`: matches one character.
     One,
-    /// `*`
+    /// `*`: matches any number of characters within a name.
     Run,
     Set {
         negated: bool,
@@ -36,14 +36,14 @@ enum Token {
 enum Part {
     Name(String),
     Wild(Vec<Token>),
-    /// `**`
+    /// `**`: matches any number of directories.
     Any,
 }
 
 /// A parsed pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pattern {
-    /// Absolute; the file itself if the pattern has no wildcard.
+    /// The absolute path before the first wildcard; the file itself if the pattern has no wildcard.
     pub base: PathBuf,
     rest: Vec<Part>,
 }
@@ -72,7 +72,7 @@ pub struct Obstacle {
 }
 
 impl Pattern {
-    /// `text` with its variables already expanded; relative patterns start at `working`.
+    /// Parses a pattern whose variables are already expanded. Relative patterns start at `working`.
     pub fn parse(text: &str, working: &Path) -> Pattern {
         let mut base = if text.starts_with('/') { PathBuf::from("/") } else { working.to_owned() };
         let mut rest: Vec<Part> = Vec::new();
@@ -82,7 +82,7 @@ impl Pattern {
                     base.pop();
                 }
                 (Part::Name(name), true) => base.push(name),
-                // `**/**` is `**`.
+                // Collapse `**/**` into `**`.
                 (Part::Any, false) if rest.last() == Some(&Part::Any) => {}
                 (other, _) => rest.push(other),
             }
@@ -156,14 +156,14 @@ impl Search<'_> {
         }
         let visible: Vec<OsString> =
             names.into_iter().filter(|name| !name.as_encoded_bytes().starts_with(b".")).collect();
-        // `**` matches zero directories, ...
+        // First let `**` match zero directories.
         if is_last {
             visible.iter().for_each(|name| self.take_name(&step, name, true));
         } else {
             let (path, name) = (step.path.clone(), step.name.clone());
             self.waiting.push(Step { path, name, part: step.part + 1 });
         }
-        // ... or one more. Links to directories are not followed here: they may lead in circles.
+        // Then let `**` match one more directory. Do not follow symlinks here, because they may form a cycle.
         for name in visible {
             let path = step.path.join(&name);
             if self.look(&path, fs::symlink_metadata(&path)).is_some_and(|found| found.is_dir()) {
@@ -311,7 +311,7 @@ fn matches(tokens: &[Token], name: &str) -> bool {
     }
 }
 
-/// Whether a path below the folder of a pattern matches it, as [`Pattern::find`] would have it.
+/// Whether a path, relative to the pattern's folder, matches by the same rules as in [`Pattern::find`].
 pub fn fits(pattern: &str, path: &str) -> bool {
     let parts = pattern.split('/').filter(|part| !part.is_empty() && *part != ".");
     let parts: Vec<Part> = parts.map(parse_part).collect();
@@ -490,7 +490,7 @@ mod tests {
     #[test]
     fn what_could_not_be_looked_at_is_told() {
         let task = tree(&["a/b"]);
-        // A path longer than any that can be opened.
+        // Build a path that is too long to open.
         let mut directory = fs::File::open(task.path().join("a")).unwrap();
         for _ in 0..20 {
             let here = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&directory));

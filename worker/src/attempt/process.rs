@@ -8,22 +8,22 @@ use lote_shared::spec::slurm::variables::{self, Here};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The facts of the machine that a process needs.
+/// The machine-specific values needed to start a process.
 #[derive(Debug)]
 pub struct Place<'a> {
     /// The task's working directory.
     pub working: &'a Path,
     /// The path of `lote`.
     pub program: &'a str,
-    /// Names the user and the machine.
+    /// Names the user and the machine in error messages.
     pub who: String,
     pub output: Option<OutputTo>,
     /// See [`Setup::earlier_output_suffix`].
     pub earlier_output_suffix: Option<String>,
 }
 
-/// The options of a job from `sbatch` that starts without `lote slurm inside`, which takes longer than a short job. That command is needed to
-/// learn the other machines of a job, to ignore a signal, and to open `--input`.
+/// Returns the options of an `sbatch` job if it can skip the `lote slurm inside` wrapper, which takes longer than a short job. The wrapper
+/// is needed to find a job's other machines, to ignore a signal, and to open `--input`.
 fn direct_order(process: &Process) -> Option<&Order> {
     process
         .slurm
@@ -31,17 +31,17 @@ fn direct_order(process: &Process) -> Option<&Order> {
         .filter(|order| order.nodes <= 1 && order.steps_signal.is_none() && order.rare().stdin.is_none())
 }
 
-/// Gives such a job Slurm's variables. The new process adds its own id.
+/// Sets Slurm's variables for a job that skips `lote slurm inside`. The new process adds its own process id.
 pub fn add_slurm_variables(process: &Process, now_s: u64, environment: &mut BTreeMap<String, String>) {
     let Some(order) = direct_order(process) else { return };
     let here = Here { now_s, ..Here::read(|name| environment.get(name).cloned()) };
-    // The submitter's variables may be those of another job.
+    // Remove inherited job variables: the submitter may have been inside another job.
     environment.retain(|name, _| !variables::is_of_a_job(name));
     let own = variables::of_job(order, &here).into_iter().filter(|(name, _)| *name != variables::PROCESS_ID);
     environment.extend(own.map(|(name, value)| (name.to_owned(), value)));
 }
 
-/// `words` are those of the task's command line.
+/// Returns the process's arguments and setup steps. `words` is the task's command line, already split.
 pub fn start(process: &Process, words: Vec<String>, place: Place<'_>) -> (Vec<String>, Setup) {
     let file = process.start.file().map(|name| place.working.join(name).to_string_lossy().into_owned());
     let is_direct = direct_order(process).is_some();

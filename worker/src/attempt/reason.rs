@@ -1,13 +1,13 @@
 //! Extracts the reason for a failure from the end of a command's output.
 //!
-//! Many programs write more after it: a trace, advice, their version. So each line has a weight, and the last line of the greatest weight
-//! is the reason. A report of a child program's failure counts only if the child printed no reason itself.
+//! Many programs print more after the reason: a stack trace, advice, their version. So each line gets a weight, and the last line with the
+//! greatest weight is the reason. A report of a child program's failure counts only if the child printed no reason itself.
 
 use crate::layout::TaskLayout;
 
 /// The maximum length of a reason, in characters.
 pub const LENGTH_MAX: usize = 200;
-/// An error followed by more ordinary lines than this did not stop the command.
+/// Ignore an error that is followed by more ordinary lines than this, because it did not stop the command.
 const TEXTS_AFTER: usize = 50;
 /// The minimum number of digits in a memory address; shorter numbers are ordinary values.
 const ADDRESS_MIN: usize = 6;
@@ -89,7 +89,7 @@ const ERRORS: [&str; 19] = [
     "Signal: ",
     "exited on signal ",
     "No rule to make target",
-    // R has the names of files only in its warnings.
+    // Treat these R warnings as errors, because only they name the file.
     "cannot open file '",
     "cannot open compressed file '",
 ];
@@ -98,11 +98,11 @@ const LABELS: [&str; 8] = ["Error", "error", "Exception", "exception", "Fatal", 
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Weight {
-    /// A part of a trace, advice.
+    /// A line of a stack trace, or advice.
     Aside,
     /// A warning or a progress message.
     Logged,
-    /// The failure of another program.
+    /// A report that a child program failed.
     OfOther,
     Text,
     Error,
@@ -114,11 +114,11 @@ enum Within {
     Nothing,
     /// A Python traceback: indented frames, then the exception.
     Traceback,
-    /// Up to a line that is not indented.
+    /// A stack trace, which ends at the first unindented line.
     Trace,
-    /// Up to a blank line.
+    /// A Go stack trace, which ends at a blank line.
     Goroutine,
-    /// Up to a line of dashes.
+    /// An MPI launcher's report, which ends at a line of dashes.
     Launcher,
 }
 
@@ -138,7 +138,7 @@ struct Line<'a> {
     part: Part,
 }
 
-/// The line of stderr that tells best why a command failed; empty if none does.
+/// Returns the stderr line that best explains why a command failed, or an empty string.
 pub fn reason(stderr: &str, directories: &TaskLayout) -> String {
     best(stderr, Weight::Aside, directories)
 }
@@ -186,9 +186,9 @@ fn lines(end: &str) -> Vec<Line<'_>> {
     let mut lines = Vec::new();
     for line in end.split('\n') {
         let line = without_rank(line.strip_suffix('\r').unwrap_or(line));
-        // Groups of exceptions are drawn as trees.
+        // Strip the tree drawing that Python puts before the lines of an exception group.
         let line = line.trim_start().strip_prefix("| ").unwrap_or(line);
-        // A progress bar keeps overwriting its line, and an error may follow on the same line.
+        // Keep only the text after a progress bar: the bar overwrites its line, and an error may follow on the same line.
         let (is_bar, line) = match line.rsplit_once('\r') {
             Some((_, last)) => (true, behind_bar(last)),
             None => (false, line),
@@ -226,7 +226,7 @@ fn follow(text: &str, is_indented: bool, within: Within) -> (Part, Within) {
 }
 
 impl Line<'_> {
-    /// `None` for a progress bar.
+    /// Rates how likely this line is to be the reason for the failure; `None` for a progress bar.
     fn weight(&self) -> Option<Weight> {
         let begins = |with: &[&str]| with.iter().any(|with| self.text.starts_with(with));
         let has = |parts: &[&str]| parts.iter().any(|part| self.text.contains(part));

@@ -37,7 +37,7 @@ pub struct TraceSources {
 /// The findings about a failed attempt.
 #[derive(Debug, Default)]
 pub struct Traces {
-    /// The end of its stderr.
+    /// The end of the attempt's stderr.
     end: String,
     /// The reason for the failure, taken from the output.
     reason: String,
@@ -56,7 +56,7 @@ pub fn are_wanted(input: &Input) -> bool {
     }
 }
 
-/// Blocking.
+/// Examines a failed attempt's output and disk usage. Blocking.
 pub fn look(place: &TraceSources) -> Traces {
     let (to, user) = place.output.as_ref().map_or((None, None), |(to, user)| (Some(to), user.as_ref()));
     let end = |path: Option<&String>, stream: PathBuf| {
@@ -66,7 +66,7 @@ pub fn look(place: &TraceSources) -> Traces {
         };
         file.and_then(end_of).unwrap_or_default()
     };
-    // A process that failed before it had opened the user's files wrote its reason to the task's own.
+    // Read the default stderr file first: a process that failed before it redirected its output wrote the reason there.
     let mut stderr = end(None, place.directories.stderr());
     if let Some(path) = to.and_then(|to| to.stderr.as_ref()).filter(|_| stderr.is_empty()) {
         stderr = end(Some(path), place.directories.stderr());

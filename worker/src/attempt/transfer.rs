@@ -11,7 +11,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// Why a transfer failed, in the terms the failure codes need.
+/// Why a transfer failed. The variants determine the task's failure code.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the server answered 404")]
@@ -93,7 +93,7 @@ pub struct Page {
     pub next: Option<String>,
 }
 
-/// Where files come from.
+/// A store from which files are downloaded.
 pub trait Source: Send + Sync {
     /// Prefetches files if a batch is cheaper, and returns them with any manifests it found. Errors are left for [`Source::fetch`] to
     /// report.
@@ -101,8 +101,8 @@ pub trait Source: Send + Sync {
         Box::pin(async { files })
     }
 
-    /// Streams the content of `file` into the new or emptied file `target` with permission bits `mode`. Complete and
-    /// checked (length; MD5 where given) when this returns; after an error the file's content is undefined.
+    /// Streams `file` into the new or emptied file `target` with permission bits `mode`. On success the length and any MD5 have been
+    /// verified; after an error the content of `target` is undefined.
     fn fetch<'a>(
         &'a self,
         file: &'a FileToFetch,
@@ -122,11 +122,10 @@ pub trait Source: Send + Sync {
     fn blob_url(&self, container: &str, name: &str) -> Result<String, Error>;
 }
 
-/// Where files go.
+/// A store to which files are uploaded.
 pub trait Sink: Send + Sync {
-    /// Stores the present content of `file` as blob `name` of the container, over whatever was there. Durable by
-    /// the store's own promise when this returns the number of bytes. The cluster's own storage takes it only as long as
-    /// `producer` is the task's latest attempt.
+    /// Uploads `file` as blob `name` of the container, replacing any existing blob. Returns the number of bytes once the store confirms
+    /// that they are durable. The cluster's own storage accepts the upload only while `producer` is the task's latest attempt.
     fn upload<'a>(
         &'a self,
         container: &'a str,
@@ -157,7 +156,7 @@ impl Default for Retries {
     }
 }
 
-/// Runs `operation`, again after transient faults.
+/// Runs `operation`, and retries it after transient faults.
 pub async fn retrying<T, F>(retries: Retries, mut operation: impl FnMut() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
@@ -183,7 +182,7 @@ where
     }
 }
 
-/// A URL as it may be shown: without query (signatures) and user information.
+/// Makes a URL safe to display by removing its query (signatures) and user information.
 pub fn shown(url: &str) -> String {
     let bare = url.split(['?', '#']).next().unwrap_or_default();
     match bare.split_once("://") {

@@ -1,4 +1,4 @@
-//! Unpacks the files of `--folder`, which arrive as one tree, in a task's working directory before the task's user gets it. Blocking.
+//! Unpacks the archive of `--folder` into a task's working directory, before the directory is handed to the task's user. Blocking.
 
 use super::fetch::local_failure;
 use lote_shared::folders::archive;
@@ -21,7 +21,7 @@ pub fn tree(working: &Path) -> Result<(), FailureInfo> {
 
 fn unpack(working: &Path) -> io::Result<()> {
     let mut tree = match File::open(working.join(TREE_FILE)) {
-        // A retry has replaced all of its files.
+        // Nothing to unpack: the archive is missing if a retry has replaced all of its files.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };

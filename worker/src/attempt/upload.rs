@@ -19,7 +19,7 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-/// Files of a task that are uploaded at the same time.
+/// The maximum number of concurrent uploads per task.
 const UPLOADS_AT_ONCE: usize = 8;
 /// The maximum number of characters of a path in a message.
 const PATH_SHOWN: usize = 400;
@@ -51,7 +51,7 @@ pub enum Reader {
 }
 
 impl UploadContext {
-    /// The directory that a container's file has to stay in; `None` if it is nowhere where the task may write.
+    /// Returns the task-writable directory that contains `path`, to which reading is confined; `None` if there is no such directory.
     fn of_container(&self, path: &Path) -> Option<PathBuf> {
         let own = [self.directories.directory.clone(), self.node_root.join("shared")];
         own.into_iter().find(|root| lies_in(path, root))
@@ -164,11 +164,11 @@ async fn open(path: &Path, place: &UploadContext) -> io::Result<File> {
             Some(root) => open_below(&root, &path),
             None => Err(io::ErrorKind::PermissionDenied.into()),
         },
-        // Magic links in /proc would expose the worker's open files, whatever the thread's user is.
+        // Refuse the magic links in /proc, which would expose the worker's open files whatever the thread's user is.
         Reader::Worker | Reader::Task(_) => {
             let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
             let file = place.as_task(|| Ok(File::from(open_without_magic(&path, flags)?)))?;
-            // The task may have replaced the file with a pipe, which would block the read.
+            // Accept only a regular file: the task may have replaced it with a pipe, which would block the read.
             if file.metadata()?.is_file() {
                 Ok(file)
             } else {
@@ -215,7 +215,7 @@ impl Uploaded {
         Some(before)
     }
 
-    /// Files that are in no blob any more.
+    /// Returns the files whose blobs were all overwritten by other files.
     fn lost(self) -> impl Iterator<Item = Item> {
         let kept: BTreeSet<PathBuf> = self.blobs.into_values().collect();
         self.replaced.into_iter().filter(move |item| !kept.contains(&item.file))
@@ -250,7 +250,7 @@ fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
             wanted.obstacles.push(Obstacle { path: found.path, why });
         }
     }
-    // Outside these folders many paths are unreadable for a task, and none of them is its output.
+    // Report unreadable paths only inside these folders. Elsewhere they are common, and are not the task's output.
     let own = |path: &Path| place.folder.iter().chain([&place.node_root]).any(|own| lies_in(path, own));
     let was_given_up = |obstacle: &Obstacle| obstacle.path == pattern.base;
     wanted
@@ -259,7 +259,7 @@ fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
     wanted
 }
 
-/// `path` is the blob's name for a plain pattern, a directory for one with wildcards, or if it ends in a slash.
+/// Returns a matched file's blob name. `path` is a directory if it ends in a slash or the pattern has wildcards, else the name itself.
 fn blob_name(path: &str, wildcard: bool, found: &Match) -> String {
     let is_directory = wildcard || path.ends_with('/');
     let path = path.trim_matches('/');

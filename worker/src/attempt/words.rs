@@ -1,8 +1,8 @@
 //! Splits a command line into words, with shell quoting but no other shell syntax (`task-execution.md` §5).
 
-/// `None`: a quote is not closed.
+/// Splits the line into words; `None` if a quote is not closed.
 pub fn words(line: &str) -> Option<Vec<String>> {
-    // Like a shell, `shell_words` treats a word that starts with `#` as a comment.
+    // Hide `#` behind an unused character, or `shell_words` would treat it as the start of a comment.
     let stand_in =
         ('\u{E000}'..='\u{F8FF}').find(|letter| !line.contains(*letter)).unwrap_or('#').to_string();
     let words = shell_words::split(&line.replace('#', &stand_in)).ok()?;

@@ -37,7 +37,7 @@ impl ListQuery {
         name.starts_with(&self.prefix) && self.after.as_deref().is_none_or(|after| name > after)
     }
 
-    /// Whether anything below this directory can be wanted.
+    /// Whether any path below this directory can match the query.
     fn descends(&self, directory: &str) -> bool {
         let below = format!("{directory}/");
         let by_prefix = below.starts_with(&self.prefix) || self.prefix.starts_with(&below);
@@ -46,7 +46,7 @@ impl ListQuery {
     }
 }
 
-/// Listings whose next page may be asked for.
+/// Unfinished listings, cached until their next page is requested.
 #[derive(Debug, Default)]
 pub struct Listings(Mutex<VecDeque<PausedListing>>);
 
@@ -82,7 +82,7 @@ impl Listings {
 }
 
 impl NodeFiles<'_> {
-    /// One page, and whether there are more.
+    /// Returns one page of a listing, and whether more pages follow.
     pub fn list(
         &self,
         node: NodeKey,
@@ -137,7 +137,7 @@ impl NodeFiles<'_> {
         Ok(found.into_iter().map(|(name, is_directory)| (join(below, &name), is_directory)).collect())
     }
 
-    /// The directories of the packed tasks, from the node's root; `jobs` are those of their jobs.
+    /// Returns the directories of the packed tasks in the job directories `jobs`, relative to the node's root.
     pub fn packed_tasks<'a>(&'a self, jobs: &'a [PathBuf]) -> impl Iterator<Item = PathBuf> + 'a {
         let of_job = |job: &'a PathBuf| {
             self.packs.tasks(job).into_iter().flatten().map(|task| job.join(task.as_str()))
@@ -148,7 +148,7 @@ impl NodeFiles<'_> {
 }
 
 impl Root {
-    /// The names in a directory, each with whether it is a directory itself.
+    /// Lists a directory's entries as pairs of name and is-directory flag.
     pub(super) fn entries(
         &self,
         path: &str,
@@ -159,7 +159,7 @@ impl Root {
         let entries = std::iter::from_fn(move || {
             let entry = directory.read()?.and_then(|entry| {
                 let kind = match entry.file_type() {
-                    // Some file systems do not report the type in directory entries.
+                    // Fall back to `stat`: some file systems do not report the type in directory entries.
                     FileType::Unknown => {
                         statat(directory.fd()?, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
                             .map_or(FileType::Unknown, |stat| FileType::from_raw_mode(stat.st_mode))

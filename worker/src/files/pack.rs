@@ -1,4 +1,4 @@
-//! A pack: one file with the small directories of some hundred tasks, one slot after the other.
+//! A pack: an archive file that holds the small directories of a few hundred tasks, in one slot per task.
 //!
 //! ```text
 //! slot   size u32 │ length of the task's id u8 │ id │ length of the body u32 │ check │ body │ zeros
@@ -42,7 +42,7 @@ fn encode(task: &str, items: &[Item]) -> io::Result<Vec<u8>> {
     Ok([&[id_length], task.as_bytes(), &length.to_le_bytes(), &check(&body), &body].concat())
 }
 
-/// The id with which a slot begins, and what follows it.
+/// Splits a slot into its task id and the remaining bytes.
 fn split_id(slot: &[u8]) -> Option<(&str, &[u8])> {
     let (length, rest) = slot.split_first()?;
     let (id, rest) = rest.split_at_checked(usize::from(*length))?;
@@ -66,7 +66,7 @@ pub fn append(pack: &mut Vec<u8>, task: &str, items: &[Item]) -> io::Result<Slot
     Ok(Slot { at, size })
 }
 
-/// The tasks of a pack, up to where a crash cut it off.
+/// Lists the tasks in a pack. If a crash truncated the pack, the list ends there.
 pub fn tasks(pack: &File) -> io::Result<Vec<(SmolStr, Slot)>> {
     let length = u32::try_from(pack.metadata()?.len()).map_err(io::Error::other)?;
     let (mut found, mut at, mut head) = (Vec::new(), 0, [0; SIZE_BYTES + 1 + u8::MAX as usize]);

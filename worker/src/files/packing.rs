@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 
 /// A job with fewer directories on the node is not packed. Jobs from Slurm's commands count together.
 const TASKS_MIN: usize = 32;
-/// Requests for the node's files wait while one pack is made.
+/// The maximum number of tasks per pack. Requests for the node's files wait while a pack is written.
 const PACK_TASKS: usize = 256;
-/// A directory is small with at most this many files and directories, ...
+/// A directory is packed only if it has at most this many files and subdirectories.
 const ITEMS_MAX: usize = 16;
-/// ... whose names and contents total at most this many bytes.
+/// A directory is packed only if its file names and contents total at most this many bytes.
 const BYTES_MAX: u64 = 16 * 1024;
 
 /// A task's directory that is to be packed.
@@ -87,7 +87,7 @@ impl Packs {
         Ok(())
     }
 
-    /// Makes one pack. Returns the directories that it replaces, which are set aside.
+    /// Writes one pack. Returns the packed directories, which have been moved aside for deletion.
     fn pack_some(&self, directory: &str, tasks: &[Loose]) -> io::Result<Vec<PathBuf>> {
         let tasks: Vec<&Loose> = tasks.iter().filter(|task| self.wanted.lock().contains(&task.job)).collect();
         if tasks.is_empty() {
@@ -109,7 +109,7 @@ impl Packs {
             let mut replaced = Vec::new();
             for (Loose { job, name }, _) in slots {
                 let (real, wanted) = (self.root.join(directory).join(name.as_str()), self.wanted.lock());
-                // The directory may be in use again, or have been removed since it was read.
+                // Move the directory only if its job is still to be packed: it may have been reused or removed since it was read.
                 let aside = wanted.contains(job).then(|| set_aside(&real, &removed(&self.root))).flatten();
                 drop(wanted);
                 match aside.filter(|aside| *aside != real) {

@@ -1,7 +1,7 @@
 //! The packed tasks of a node: finds, reads and deletes their files (`files-and-storage.md` §6).
 //!
-//! The [packs](super::pack) of a job lie beside the directories of its tasks, in `.packs`, a name that no task can have. They
-//! are the only record of what is packed; memory has the index of a few jobs. A real directory hides a packed one of its name.
+//! A job's [packs](super::pack) lie beside its task directories in `.packs`, a name that no task can have. The packs are the only record of
+//! which tasks are packed; the indexes of a few jobs are cached. A real directory hides a packed directory of the same name.
 //!
 //! Small jobs share the packs in `workitems/.packs`, which name each task by its path from `workitems`. The directories of these jobs
 //! exist only as parts of those names.
@@ -29,7 +29,7 @@ const INDEXES_MAX: usize = 4;
 /// A path in a task's directory, or that directory itself.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TaskPath {
-    /// Relative to the node's root.
+    /// The job's directory, relative to the node's root.
     job: PathBuf,
     task: String,
     below: String,
@@ -95,7 +95,7 @@ impl Index {
         self.folder.join(number.to_string())
     }
 
-    /// Tasks that run as the worker could put a link or a pipe there.
+    /// Opens a pack without following symlinks or blocking: a task that runs as the worker could put a symlink or pipe at its path.
     fn open(&self, number: u32, is_new: bool) -> io::Result<File> {
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
         OpenOptions::new()
@@ -159,7 +159,7 @@ impl Index {
         if *left > 0 { slot.keep(&self.open(number, false)?, task, &[]) } else { self.remove_pack(number) }
     }
 
-    /// The directories of the job are deleted with its last pack, as they are with its last task.
+    /// Deletes a pack. Deleting a job's last pack also deletes the job's empty directories, as deleting its last task does.
     fn remove_pack(&mut self, number: u32) -> io::Result<()> {
         self.counts.remove(&number);
         fs::remove_file(self.path(number))?;
@@ -178,7 +178,7 @@ pub struct Packs {
     pub(super) wanted: Mutex<BTreeSet<SmolStr>>,
     /// The directories of small jobs, waiting until there are enough for a shared pack.
     pub(super) of_small_jobs: Mutex<Vec<Loose>>,
-    /// The latest first.
+    /// The cached indexes, most recently used first.
     indexes: Mutex<VecDeque<Index>>,
 }
 
@@ -203,7 +203,7 @@ impl Packs {
         }
     }
 
-    /// `job`: its directory, from the node's root. After an error the index is read from the disk again.
+    /// Calls `work` with the index of the job directory `job` (relative to the node's root). An error drops the cached index.
     pub(super) fn with_index<T>(
         &self,
         job: &Path,
@@ -211,7 +211,7 @@ impl Packs {
     ) -> io::Result<T> {
         let (folder, mut indexes) = (self.root.join(job).join(FOLDER), self.indexes.lock());
         let known = indexes.iter().position(|index| index.folder == folder).and_then(|at| indexes.remove(at));
-        // An operator, or a request for the node's files, may have removed the job's directory.
+        // Discard the cached index if its folder is gone: an operator or a file request may have removed the job's directory.
         let mut index =
             known.filter(|_| folder.exists()).map_or_else(|| Index::load(folder, job.iter().count()), Ok)?;
         let result = work(&mut index)?;
@@ -239,7 +239,7 @@ impl Packs {
         Err(Error::NotFound)
     }
 
-    /// The names of at most `most` tasks in the shared packs, from `path` on.
+    /// Returns the names of at most `most` tasks below `path` in the shared packs, relative to `path`.
     pub(super) fn shared_below(&self, path: &str, most: usize) -> Result<Vec<SmolStr>, Error> {
         let Some(prefix) = shared_prefix(path) else { return Ok(Vec::new()) };
         let names = |index: &mut Index| {
@@ -259,17 +259,17 @@ impl Packs {
     }
 
     pub(super) fn item(&self, path: &str) -> Result<Item, Error> {
-        // The directory of a small job has the properties of its first task's.
+        // A packed small job has no directory of its own, so report the properties of its first task's directory.
         let of_first = self.shared_below(path, 1)?.pop().map(|task| format!("{path}/{task}"));
         let (mut items, at) =
             self.find(&TaskPath::of(of_first.as_deref().unwrap_or(path)).ok_or(Error::NotFound)?)?;
         Ok(items.swap_remove(at))
     }
 
-    /// The names in a packed directory, each with whether it is a directory.
+    /// Lists a packed directory's entries as pairs of name and is-directory flag.
     pub(super) fn children(&self, path: &str) -> Result<Vec<(String, bool)>, Error> {
         if !self.shared_below(path, 1)?.is_empty() {
-            // The caller adds what the shared packs have, as it does to a real directory.
+            // Return nothing: the caller adds the entries from the shared packs, as it does for a real directory.
             return Ok(Vec::new());
         }
         let path = TaskPath::of(path).ok_or(Error::NotFound)?;
@@ -303,7 +303,7 @@ impl Packs {
             if path.below.is_empty() {
                 return index.erase(name);
             }
-            // Read again, as another request may have deleted some since.
+            // Read the items again, because another request may just have deleted some.
             let mut items = index.items(name)?;
             items.retain(|item| item.name != path.below && path.rest_of(item).is_none());
             let (number, slot) = index.tasks.get(name).ok_or(ErrorKind::NotFound)?;
@@ -313,7 +313,7 @@ impl Packs {
 
     /// Erases the task with this directory if it is packed, or the tasks of small jobs below this directory.
     pub fn erase(&self, directory: &str) -> io::Result<()> {
-        // A request that deletes the directory already holds this lock.
+        // Lock recursively, because a request that deletes the directory already holds this lock.
         let _nothing_moves = self.moving.read_recursive();
         if let Some(prefix) = shared_prefix(directory) {
             return self.with_index(Path::new(JOBS), |index| {

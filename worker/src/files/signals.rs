@@ -7,7 +7,7 @@ use lote_shared::protocol::files::Error;
 use lote_shared::spec::slurm::steps;
 use rustix::fs::{Dir, FileType, OFlags, fstat};
 
-/// The steps' folder belongs to the task, which could fill it.
+/// The maximum number of entries to read from the steps' folder, which the task could fill.
 const ENTRIES_MAX: usize = 100_000;
 
 /// Returns whether the signal was sent. Blocking.

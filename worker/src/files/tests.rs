@@ -1,4 +1,4 @@
-//! Operations on a tree with traps: nothing outside is seen, read or deleted.
+//! Tests file operations on a tree with escaping symlinks: nothing outside the root may be listed, read or deleted.
 
 mod packed;
 
@@ -132,7 +132,7 @@ fn nothing_outside_is_reached() {
     for path in ["z/outdir/file", "../secret/file", "z/absolute/file", "", ".", "a/.."] {
         assert_eq!(tree.delete(path, true), Err(Error::OutsideRoot), "{path}");
     }
-    // Deleting a link deletes the link.
+    // Deleting a symlink leaves its target alone.
     assert_eq!(tree.delete("z/outdir", true), Ok(Response::Deleted));
     assert!(tree.secret().exists());
     let listing = |path: &str| {

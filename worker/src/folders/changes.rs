@@ -16,13 +16,13 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
-/// Python writes these folders by itself.
+/// The name of Python's bytecode cache folders, which do not count as changes.
 const CACHE: &[u8] = b"__pycache__";
-/// A piece of a log repeats so many bytes, by which the receiver recognises the file.
+/// Each piece of a log repeats this many earlier bytes, so that the receiver can check that it appends to the right file.
 const OVERLAP: u64 = 256;
 const PIECE_MAX: u64 = 8 << 20;
 
-/// A folder that a task has written to.
+/// The upper layer of an overlay: the folder that holds a task's writes.
 struct Layer {
     root: File,
     user: u32,
@@ -61,10 +61,10 @@ impl Layer {
         }
     }
 
-    /// Lists all paths at which the task sees something else than `base`, and the folders above them.
+    /// Lists all paths at which the task's view differs from `base`, and their parent folders.
     fn list<'a>(&self, base: &'a Index, is_skipped: fn(&[u8]) -> bool) -> io::Result<Paths<'a>> {
         let (mut all, mut moved) = (Paths::new(), BTreeSet::<Vec<u8>>::new());
-        // Each folder comes with the folder of the snapshot that shows through its parent.
+        // The folders to visit, each paired with the snapshot folder that underlies its parent in the overlay.
         let mut next = vec![(Vec::new(), Some(Vec::new()))];
         while let Some((path, above)) = next.pop() {
             let folder = self.open(&path, OFlags::DIRECTORY)?;
@@ -136,7 +136,7 @@ fn hide_below(all: &mut Paths, base: &Index, folder: &[u8]) {
     all.extend(base.below(folder).map(|entry| (entry.path.clone(), Seen::Deleted)));
 }
 
-/// Returns a file with the tree whose contents `fill` writes, unless the tree is empty.
+/// Writes a tree archive, with the contents from `fill`, to a new file; `None` if the tree is empty.
 fn write_tree(
     stage: &Stage,
     fill: impl FnOnce(&mut BufWriter<File>) -> io::Result<Index>,
@@ -170,7 +170,7 @@ pub fn result(stage: &Stage, snapshot: &Snapshot, logs: &[Vec<u8>]) -> io::Resul
                     Entry { path, ..entry.clone() }
                 }
                 Seen::Upper(found) => {
-                    // Opening a file for writing copies it to the layer, even if nothing is written.
+                    // The file may be unchanged: the overlay copies a file up as soon as it is opened for writing.
                     let may_be_same = !found.is_dir()
                         && old.is_some_and(|old| found.is_symlink() || old.length() == found.len());
                     if may_be_same && Some(&upper.pack(path.clone(), &found, &mut io::sink())?) == old {
@@ -199,7 +199,7 @@ pub fn result(stage: &Stage, snapshot: &Snapshot, logs: &[Vec<u8>]) -> io::Resul
         for (number, other) in (1..).zip(&snapshot.others) {
             let changed =
                 Layer::at(&stage.upper(number)).and_then(|layer| layer.list(&nothing, |name| name == CACHE));
-            // Tools leave empty lock files.
+            // Do not count empty files as changes, because tools leave empty lock files.
             let is_change =
                 |seen: &Seen| !matches!(seen, Seen::Upper(found) if found.is_dir() || found.len() == 0);
             index
@@ -210,7 +210,7 @@ pub fn result(stage: &Stage, snapshot: &Snapshot, logs: &[Vec<u8>]) -> io::Resul
     })
 }
 
-/// Packs the new end of each output file. `sent` has their paths with the lengths that were sent, and gets the new lengths.
+/// Packs the bytes appended to each output file. `sent` maps each path to the length sent so far, and is updated.
 pub fn new_output(stage: &Stage, sent: &mut BTreeMap<Vec<u8>, Option<u64>>) -> io::Result<Option<File>> {
     let upper = Layer::at(&stage.upper(0))?;
     write_tree(stage, |tree| {

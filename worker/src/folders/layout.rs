@@ -1,6 +1,7 @@
 //! Unpacks a tree, with any results on top of it, into the folder that overlays take as their lower layer. Blocking.
 //!
-//! Only the worker can enter a layout and nothing changes it, so a new version links its unchanged files from the version before.
+//! Only the worker can enter an unpacked tree (a layout), and nothing changes it. So a new version hard-links its unchanged files from the
+//! previous version.
 
 use super::{paths_in, short_hash};
 use crate::removal::remove_tree;
@@ -18,24 +19,24 @@ use std::time::SystemTime;
 
 pub const FILES: &str = "files";
 const INDEX: &str = "index";
-/// Written last. It holds the layout's size in bytes, and its time is that of the last use.
+/// The file that marks a layout as complete. It holds the layout's size in bytes, and its timestamp records the last use.
 const SIZE: &str = "size";
-/// The room that an entry takes on the disk beside its content.
+/// The disk overhead of an entry, in addition to its content.
 const ENTRY_BYTES: u64 = 4_096;
 
 pub struct Layout {
-    /// The versions of one folder and user share the part before the hyphen.
+    /// The layout's name. All versions for the same folder and user share the part before the hyphen.
     pub key: String,
     id: String,
-    /// The tree, and then the results.
+    /// The snapshot's tree, followed by the results to apply on top of it.
     pub contents: Vec<Manifest>,
     owner: Option<(u32, u32)>,
 }
 
-/// An entry, the number of the tree that has it, and the place of its bytes there.
+/// An entry, the index of the tree that contains it, and the offset of its content in that tree.
 type Merged = (Entry, usize, u64);
 
-/// The last use and the size of a complete layout.
+/// Returns a layout's time of last use and its size; `None` if the layout is incomplete.
 pub fn usage(layout: &Path) -> Option<(SystemTime, u64)> {
     let file = File::open(layout.join(SIZE)).ok()?;
     Some((file.metadata().ok()?.modified().ok()?, io::read_to_string(file.take(20)).ok()?.parse().ok()?))
@@ -47,7 +48,7 @@ pub fn index_of(layout: &Path) -> io::Result<Index> {
     Index::decode(&bytes)
 }
 
-/// Applies the trees in order. Of two versions the later one counts, as in a shared folder.
+/// Merges the trees in order. The later version of a file wins, as in a shared folder.
 fn merge(trees: impl Iterator<Item = io::Result<Index>>) -> io::Result<Vec<Merged>> {
     let mut all = BTreeMap::new();
     for (number, index) in trees.enumerate() {
@@ -90,7 +91,7 @@ impl Layout {
     pub fn make(&self, all: &Path, cache: &ChunkStore) -> io::Result<()> {
         let indexes = self.contents.iter().enumerate().map(|(number, content)| {
             let (index, id) = archive::open(&mut Reader::new(cache, *content))?;
-            // The voucher covers the id, and the holders of the account's key can change the blob.
+            // Verify the id, which the submitter's voucher covers: anyone with the account's key could have changed the blob.
             if number == 0 && id != self.id {
                 Err(invalid("the stored snapshot differs from the submitted one"))
             } else {

@@ -41,7 +41,7 @@ pub struct Folders {
     /// Why this machine cannot mount snapshots.
     pub obstacle: Option<String>,
     laying: Turns<String>,
-    /// Held while a stage names its layouts, and while a layout is given up.
+    /// Locked while an attempt claims its unpacked snapshots (layouts), and while a layout is evicted.
     claims: Mutex<()>,
 }
 
@@ -71,7 +71,7 @@ fn short_hash(text: &str) -> String {
 }
 
 impl Folders {
-    /// Tries a mount. Blocking.
+    /// Opens the snapshot folders, and tests whether this machine can mount snapshots. Blocking.
     pub fn open(data_dir: &Path, store: OwnStore) -> Folders {
         let all = data_dir.join("folders");
         let root = all.join(short_hash(&lote_shared::machine::kernel()));
@@ -90,12 +90,12 @@ impl Folders {
         Folders { root, store, obstacle, laying: Turns::new(), claims: Mutex::new(()) }
     }
 
-    /// The stage of the attempt with this key.
+    /// Returns the staging folder of the attempt with this key.
     pub fn stage(&self, key: &str) -> Stage {
         Stage(self.root.join(STAGES).join(short_hash(key)))
     }
 
-    /// Gives up the stages of all attempts but these, which the keeper has.
+    /// Discards all staging folders except for the attempts in `keys`, which the keeper still tracks.
     pub fn keep_stages<'a>(&self, keys: impl Iterator<Item = &'a str>) {
         let kept: BTreeSet<PathBuf> = keys.map(|key| self.stage(key).0).collect();
         paths_in(&self.root.join(STAGES))
@@ -103,12 +103,12 @@ impl Folders {
             .for_each(|path| self.discard(&path));
     }
 
-    /// Frees a name at once. The next [`Folders::sweep`] removes the files.
+    /// Moves a folder aside, so that its path is free at once. The next [`Folders::sweep`] removes the files.
     fn discard(&self, path: &Path) {
         let _ = fs::rename(path, self.root.with_file_name(format!("old-{:016x}", rand::random::<u64>())));
     }
 
-    /// Lays out the trees of an attempt and prepares its stage. The paths in `needed` stay visible to the attempt.
+    /// Unpacks an attempt's snapshot and prepares its staging folder. The paths in `needed` stay visible to the attempt.
     pub async fn prepare(
         self: Arc<Self>,
         stage: Stage,
@@ -146,7 +146,7 @@ impl Folders {
         let fetches = stream::iter(layout.contents.clone())
             .map(|content| retrying(retries, move || self.store.fetch_content(content)));
         fetches.buffer_unordered(FETCHES_AT_ONCE).try_collect::<()>().await.map_err(io::Error::other)?;
-        // The thread goes on if the attempt is cancelled, so it owns the turn.
+        // Move the guards into the thread, because it keeps running if the attempt is cancelled.
         blocking(move || {
             let _kept = (turn, hold);
             layout.make(&all, &cache)
@@ -154,7 +154,7 @@ impl Folders {
         .await
     }
 
-    /// Removes the layouts that were used longest ago, down to `bytes_max`. Returns the bytes that stay. Blocking.
+    /// Evicts the least recently used layouts, down to `bytes_max`. Returns the remaining size in bytes. Blocking.
     pub fn sweep(&self, bytes_max: u64) -> u64 {
         let claims = self.claims.lock();
         let used: BTreeSet<PathBuf> = paths_in(&self.root.join(STAGES))

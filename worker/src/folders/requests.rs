@@ -1,4 +1,4 @@
-//! Answers coordinators about a user's folder: whether this machine has it, and by writing results into it, as that user.
+//! Handles coordinators' requests about a user's folder: checks whether this machine has it, and writes results into it as that user.
 
 use super::{Folders, blocking};
 use crate::attempt::output::as_user;
@@ -17,9 +17,9 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// A file server that is away blocks a thread for each look.
+/// Limits concurrent folder checks, because each check blocks a thread while a file server is unreachable.
 static LOOKS: Semaphore = Semaphore::const_new(64);
-/// A new leader may repeat a delivery that is still running.
+/// Serialises the writing of results, because a new leader may repeat a delivery that is still running.
 static WRITING: Turns<String> = Turns::new();
 const NOBODY: u32 = 65_534;
 
@@ -39,7 +39,7 @@ fn user(user: u32, group: u32, groups: Vec<u32>) -> User {
     }
 }
 
-/// `user` is the one as whom this worker would write.
+/// Checks whether this machine sees the submitter's folder. `user` is the user id with which this worker would write there.
 fn look(folder: &Path, marker: u64, user: Option<u32>) -> Sight {
     let sight =
         folder.metadata().and_then(|found| match folder.join(marker_name(marker)).symlink_metadata() {
@@ -54,7 +54,7 @@ fn look(folder: &Path, marker: u64, user: Option<u32>) -> Sight {
 }
 
 impl FolderRequests {
-    /// The worker acts only as a user that it would run the job's tasks as. `None` is its own user.
+    /// Returns the user to act as, by the same rules as for the job's tasks. `None` is the worker's own user.
     async fn user(&self, person: Option<Person>) -> Result<Option<User>, String> {
         match person {
             None if self.task_users == TaskUsers::Worker => Ok(None),
@@ -110,7 +110,7 @@ impl FolderRequests {
         let _hold = cache.hold();
         self.folders.store.fetch_content(content).await.map_err(io::Error::other)?;
         blocking(move || {
-            // The user cannot open the cache.
+            // Copy the tree to a temporary file first, because the user cannot open the cache.
             let mut tree = tempfile::tempfile_in(root)?;
             io::copy(&mut Reader::new(&cache, content), &mut tree)?;
             as_user(user.as_ref(), || write_back(tree, Path::new(&folder), &job, &task))

@@ -1,7 +1,8 @@
-//! An attempt's own folders, and the plan of the mounts that show its trees at the submitter's paths. Blocking.
+//! Creates an attempt's staging folder (stage), and plans the mounts that show its snapshot at the submitter's paths. Blocking.
 //!
-//! Tree `N` is an overlay: `upperN` takes what the task writes, and `pointsN` adds mount points. If the machine lacks a tree's path, a
-//! stand-in covers the nearest folder that exists, and that folder's entries are bound back in. The machine's own folders never change.
+//! Tree `N` is an overlay: `upperN` holds the task's writes, and `pointsN` adds mount points. If the machine lacks a tree's path, a
+//! substitute folder (stand-in) is mounted over the nearest existing ancestor, whose entries are then bind-mounted into the stand-in. The
+//! machine's own folders never change.
 
 use super::layout::FILES;
 use super::{LAYOUTS, make_folder, remove};
@@ -20,24 +21,24 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 const HOME: &str = "home";
-/// Their stand-ins are writable, and go with the attempt.
+/// A stand-in mounted over one of these folders is writable, and is deleted with the attempt.
 const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
-/// Entries of a folder that a stand-in binds back in.
+/// The maximum number of a folder's entries to bind-mount into its stand-in.
 const ENTRIES_MAX: usize = 5_000;
 
 #[derive(Debug, Clone)]
 pub struct Stage(pub(super) PathBuf);
 
-/// Something that the task sees at a path.
+/// The kind of mount that the task sees at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mount {
     Tree(usize),
-    /// A folder that the machine lacks, or that lacks an entry.
+    /// A substitute for a folder that is missing on this machine or lacks a needed entry.
     StandIn {
         number: usize,
         exists: bool,
     },
-    /// A path of the machine below a tree, such as the data folder of a `lote up` in the project.
+    /// A host path that stays visible inside a snapshot, such as the data folder of a `lote up` in the project.
     Kept,
 }
 
@@ -49,7 +50,7 @@ fn bind(source: &Path, target: &Path, is_optional: bool) -> io::Result<Step> {
     Ok(Step::Bind { source: text(source)?, target: text(target)?, is_optional })
 }
 
-/// Returns the nearest folder on a path that exists, and the whole path, both without links.
+/// Returns the path's nearest existing folder and the whole path, both with symlinks resolved.
 fn resolve(path: &Path) -> (PathBuf, PathBuf) {
     let found = path.ancestors().find_map(|known| {
         let real = known.canonicalize().ok().filter(|real| real.is_dir())?;
@@ -58,7 +59,7 @@ fn resolve(path: &Path) -> (PathBuf, PathBuf) {
     found.unwrap_or_else(|| ("/".into(), path.to_owned()))
 }
 
-/// Creates a mount point. Its time tells it from the files that the task writes beside it.
+/// Creates a mount point. Its timestamp distinguishes it from the files that the task writes beside it.
 fn make_point(path: &Path, is_folder: bool) -> io::Result<()> {
     if is_folder {
         return fs::create_dir_all(path);
@@ -77,7 +78,7 @@ fn find_mounts(
     trees.sort();
     let mut outer: Option<(&Path, PathBuf)> = None;
     for (named, number) in trees {
-        // Inside another tree the machine's links do not count.
+        // Do not resolve the machine's symlinks for a path inside another tree, which hides them.
         if let Some(path) =
             outer.as_ref().and_then(|(outer, real)| Some(real.join(named.strip_prefix(outer).ok()?)))
         {
@@ -118,7 +119,7 @@ fn find_mounts(
 }
 
 impl Stage {
-    /// Creates the stage with the keys of its layouts, which then stay.
+    /// Creates the staging folder and records the layouts that it uses, which protects them from eviction.
     pub(super) fn create(&self, layouts: &[String]) -> io::Result<()> {
         make_folder(&self.0, 0o711)?;
         fs::write(self.0.join(LAYOUTS), layouts.join("\n"))
@@ -131,12 +132,12 @@ impl Stage {
             .collect())
     }
 
-    /// The layout of the task's folder.
+    /// Returns the path of the unpacked snapshot of the task's folder.
     pub(super) fn layout(&self) -> io::Result<PathBuf> {
         Ok(self.0.join("../..").join(LAYOUTS).join(self.layouts()?.first().ok_or(io::ErrorKind::NotFound)?))
     }
 
-    /// The files that the task has written to a tree. Tree 0 is its folder.
+    /// The overlay's upper directory, which holds the task's writes to a tree. Tree 0 is the task's own folder.
     pub fn upper(&self, tree: usize) -> PathBuf {
         self.0.join(format!("upper{tree}"))
     }
@@ -149,7 +150,7 @@ impl Stage {
         remove(&self.0);
     }
 
-    /// Paths are relative, because the options have no safe way to name every path.
+    /// Returns an overlay's mount options and target. Paths are relative, because mount options cannot safely quote every path.
     fn overlay(&self, number: usize, lower: &str) -> io::Result<(CString, CString)> {
         for name in ["upper", "work", "tree"] {
             make_folder(&self.0.join(format!("{name}{number}")), 0o700)?;
@@ -191,7 +192,7 @@ impl Stage {
             None => make_folder(folder, 0o700),
         };
         let mut plan = Plan { stage: text(&self.0)?, ..Plan::default() };
-        // The innermost mounts come first, and the outer ones take them along.
+        // Mount the innermost paths first; the recursive bind mounts of the outer paths then include them.
         for (path, mount) in mounts.iter().rev() {
             let source = source_of(path, *mount);
             match *mount {
@@ -214,7 +215,7 @@ impl Stage {
                         || TEMPORARY.iter().any(|folder| path == Path::new(folder))
                     {
                         true => give(&self.0.join(&source))?,
-                        // A result beside the folder would be lost, so writing it fails.
+                        // Make the stand-in read-only, because files written outside the snapshot's folder would be lost.
                         false => plan.steps.push(Step::ReadOnly(text(&source)?)),
                     }
                 }

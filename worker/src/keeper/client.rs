@@ -1,8 +1,8 @@
-//! The worker's end of the keeper's socket: finds or starts the keeper, says hello, asks for the list.
+//! The worker's end of the keeper's socket: finds or starts the keeper, does the handshake, and requests the list of attempts.
 //!
-//! [`connect`] returns when boot id and list are there; from then on requests go through a [`Link`], gathered into
-//! frames, and batches of events arrive on a bounded channel. When that channel ends, the connection is gone: the
-//! keeper may live or not, and only connecting again tells (same boot id: everything still runs).
+//! [`connect`] returns once it has the boot id and the list. Requests then go through a [`Link`], batched into frames, and batches of
+//! events arrive on a bounded channel. That channel closes when the connection is lost. Only reconnecting shows whether the keeper
+//! survived: the same boot id means that everything still runs.
 
 use super::sockets::socket_path;
 use super::start::Options;
@@ -23,9 +23,9 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A keeper that was just started has this long to open its socket, and any keeper to answer.
+/// The time limit for a new keeper to open its socket, and for any keeper to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-/// The first starts may fail because the keeper before is still ending.
+/// How often to try starting the keeper in a systemd scope. The first tries may fail while the previous keeper is still exiting.
 const SCOPE_TRIES: u32 = 12;
 const REQUESTS_QUEUED_MAX: usize = 65_536;
 const REQUESTS_PER_FRAME_MAX: usize = 512;
@@ -51,20 +51,20 @@ pub struct Config {
     pub directory: PathBuf,
     /// Program and first arguments; `--dir <directory>` is added.
     pub command: Vec<OsString>,
-    /// Starts the keeper in a scope of systemd where there is one; see [`scope`].
+    /// Whether to start the keeper in a systemd scope, if systemd is available; see [`scope`].
     pub wants_scope: bool,
 }
 
 /// The requests that the keeper supports beyond [`Request::Spawn`]. An older keeper supports fewer, and stays until its host is idle.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Knows {
-    /// [`Request::SpawnWith`].
+    /// Whether the keeper supports [`Request::SpawnWith`].
     pub more: bool,
-    /// [`Request::SpawnOn`].
+    /// Whether the keeper supports [`Request::SpawnOn`].
     terms: bool,
-    /// [`Request::SpawnBound`].
+    /// Whether the keeper supports [`Request::SpawnBound`].
     bounds: bool,
-    /// [`Request::SpawnInTerminal`].
+    /// Whether the keeper supports [`Request::SpawnInTerminal`].
     pub terminals: bool,
     /// The level of [`Request::Start`]; 0 for a keeper of an older release.
     pub start: u32,
@@ -76,7 +76,7 @@ impl Knows {
     pub fn spawn(self, spawn: Spawn, options: Options) -> Request {
         let spawn = Box::new(spawn);
         if self.start > 0 {
-            // If the options had no JSON form, the keeper would refuse the empty text.
+            // If serialising fails, the empty string is a safe fallback: the keeper refuses it.
             return Request::Start(spawn, serde_json::to_string(&options).unwrap_or_default());
         }
         let Options { more, terms, is_bound, terminal, .. } = options;
@@ -140,14 +140,14 @@ pub async fn connect(config: &Config) -> Result<Connection, Error> {
                     reap_in_time(child);
                     return Ok(connection);
                 }
-                // The keeper may be exiting, and its socket will then disappear.
+                // Retry: the keeper may be exiting, and its socket will then disappear.
                 Ok(Err(_)) => {}
                 Err(_) => return Err(Error::NoAnswer(config.directory.clone())),
             }
         }
         let running = child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
         if !running {
-            // A keeper without a scope is better than none.
+            // After `SCOPE_TRIES` failed starts, start the keeper without a systemd scope.
             starts += 1;
             child = Some(start(config, config.wants_scope && starts <= SCOPE_TRIES)?);
         }
@@ -166,8 +166,8 @@ pub async fn find(config: &Config) -> Result<Connection, Error> {
     timeout(ANSWER_WITHIN, greet(open(config).await?)).await.map_err(silent)?
 }
 
-/// A keeper is the worker's child, so the worker has to reap it. It outlives us or ends at our request, so a parked thread of 16 KiB is the
-/// simplest waiter.
+/// Reaps the keeper, which is the worker's child, when it exits. The keeper outlives the worker or ends at its request, so a blocked thread
+/// with a 16 KiB stack is the simplest way to wait.
 fn reap_in_time(child: Option<std::process::Child>) {
     let Some(mut child) = child else { return };
     let waiter = std::thread::Builder::new().name("keeper-wait".into()).stack_size(16 * 1024);
@@ -249,7 +249,7 @@ async fn greet(stream: UnixStream) -> Result<Connection, Error> {
                     let link = Link { requests };
                     return Ok(Connection { boot, running, exited, told, knows, link, events });
                 }
-                // The listing already covers earlier events.
+                // Ignore other events: the listing that follows covers them.
                 _ => {}
             }
         }

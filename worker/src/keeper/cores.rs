@@ -6,7 +6,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Short tasks reserve cores hundreds of times a second, and a move may have to read all processes.
+/// The pause between two re-pinnings. Short tasks reserve cores hundreds of times a second, and re-pinning may have to scan all processes.
 const MOVE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The cores on which the calling thread may run.
@@ -19,7 +19,7 @@ pub fn list(cores: &[u32]) -> String {
     cores.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// An empty list means all cores.
+/// Converts a list of cores to an affinity mask. An empty list means all cores.
 fn set_of(cores: &[u32]) -> CpuSet {
     if cores.is_empty() {
         return sched_getaffinity(None).unwrap_or_default();
@@ -33,7 +33,7 @@ fn set_of(cores: &[u32]) -> CpuSet {
     set
 }
 
-/// A process inherits the cores of the thread that starts it.
+/// Runs `start` with this thread pinned to `cores`, so that the new process inherits the affinity.
 pub(super) fn on_cores<T>(cores: &[u32], start: impl FnOnce() -> T) -> T {
     if cores.is_empty() {
         return start();
@@ -72,7 +72,7 @@ pub(super) fn run_mover(keeper: &Arc<Keeper>) {
         }
         drop(state);
         moves.retain(|(key, _)| !keeper.groups.as_ref().is_some_and(|groups| groups.move_to(key, &wanted)));
-        // The second pass finds the processes that were born during the first.
+        // Make two passes, to catch processes that were forked during the first pass.
         for _ in 0..if moves.is_empty() { 0 } else { 2 } {
             let processes = tree::processes();
             let owners = warden::owners(&keeper.lock().table);
@@ -90,12 +90,12 @@ pub(super) fn run_mover(keeper: &Arc<Keeper>) {
     }
 }
 
-/// Leaves alone the threads that have chosen their own cores.
+/// Re-pins a process's threads from `before` to `wanted`. Skips threads that have set their own affinity.
 fn move_threads(process: u32, before: &CpuSet, wanted: &CpuSet) {
     let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
     for thread in threads.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)) {
         if sched_getaffinity(Some(thread)).is_ok_and(|cores| cores == *before) {
-            // The thread may have ended.
+            // Ignore errors: the thread may have ended.
             let _ = sched_setaffinity(Some(thread), wanted);
         }
     }

@@ -5,12 +5,12 @@
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
-// The numbers of `linux/bpf.h`.
+// Constants from `linux/bpf.h`.
 const PROG_LOAD: libc::c_long = 5;
 const PROG_ATTACH: libc::c_long = 8;
 const PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const ATTACH_CGROUP_DEVICE: u32 = 6;
-/// The filters of the groups above and below apply too.
+/// The attach flag that keeps the filters of parent and child control groups in effect too.
 const ALLOW_MULTI: u32 = 2;
 const CHARACTER_DEVICE: u32 = 2;
 const LOAD_WORD: u8 = 0x61;
@@ -44,7 +44,8 @@ struct Attach {
     flags: u32,
 }
 
-/// Register 1 points to three words: the kind of device and access, the major and the minor number. Register 0 is 1 to allow.
+/// Builds the BPF filter. Register 1 points to three words: device type and access, major number, minor number. Returning 1 in register 0
+/// allows the access.
 fn program(denied: &[(u32, u32)]) -> Vec<Instruction> {
     let with = |code, (to, from): (u8, u8), offset, value| {
         let registers = if cfg!(target_endian = "little") { from << 4 | to } else { to << 4 | from };
@@ -62,7 +63,7 @@ fn program(denied: &[(u32, u32)]) -> Vec<Instruction> {
     all
 }
 
-/// The filter stays until the group is removed.
+/// Denies these devices to a control group. The filter stays until the group is removed.
 pub fn deny(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> io::Result<()> {
     let instructions = program(denied);
     let load = Load {

@@ -1,11 +1,11 @@
 //! A control group for each attempt that runs as a user of its own.
 //!
-//! Its processes are born into it and cannot leave it, whatever they do to their environment or session. So the group is the most reliable
-//! sign of a process's attempt. Attempts that run as the keeper's user could leave a group and get none; for them `tree` uses the other
-//! signs.
+//! An attempt's processes start in its group and cannot leave it, whatever they do to their environment or session. So the group is the
+//! most reliable way to find a process's attempt. Attempts that run as the keeper's user get no group, because they could leave it; `tree`
+//! identifies their processes by other means.
 //!
-//! Where the keeper has the controllers, a group also holds its attempt to its memory, its cores and a share of the machine's processes.
-//! A device filter needs no controller.
+//! If the cgroup controllers are available, a group also limits its attempt's memory, cores and number of processes. A device filter needs
+//! no controller.
 //!
 //! ```text
 //! <control group of the keeper>/lote-<keeper's id>/<number>
@@ -47,9 +47,10 @@ struct Group {
     /// The group's name.
     number: u32,
     directory: Arc<File>,
-    /// An empty list means all cores.
+    /// The cores that the group may use; empty means all cores.
     cores: Vec<u32>,
-    /// A group with a memory limit or a filter serves one attempt: the files that it leaves in memory would count against the next.
+    /// False for a group with a memory limit or a device filter: files that an attempt leaves in memory would count against the next
+    /// attempt.
     is_reusable: bool,
 }
 
@@ -74,7 +75,7 @@ impl Groups {
             let left = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
             left.filter(|path| path.is_dir()).for_each(|group| clear(&group));
         }
-        // If the disk is full, the next keeper identifies the processes by the other signs.
+        // Ignore a full disk: the next keeper can also identify the processes without their control groups.
         let _ = fs::write(record, &own);
         let is_root = rustix::process::geteuid().is_root();
         let mut groups = Groups {
@@ -114,12 +115,12 @@ impl Groups {
         Ok(Group { number, directory: Arc::new(File::open(path)?), cores: Vec::new(), is_reusable: true })
     }
 
-    /// The group for an attempt's first process. `None`: no group can be made, and it would have limited nothing.
+    /// Returns the control group for an attempt's first process. `None` if creating the group failed but the attempt has no limits anyway.
     pub fn take(&self, key: &str, terms: &Terms, denied: &[(u32, u32)]) -> io::Result<Option<Arc<File>>> {
         let memory_mib = terms.memory_mib.filter(|_| self.support.has_controllers);
         let is_reusable = memory_mib.is_none() && denied.is_empty();
         let mut uses = self.uses.lock();
-        // When systemd restarts the keeper's service, it removes empty groups.
+        // Reuse only a group that still exists: systemd removes empty groups when it restarts the keeper's service.
         let is_there = |group: &Group| self.path(group.number).exists();
         let free = std::iter::from_fn(|| uses.free.pop_if(|_| is_reusable)).find(is_there);
         let group = free.map(Ok).unwrap_or_else(|| {
@@ -136,7 +137,7 @@ impl Groups {
         drop(uses);
         if let Some(mib) = memory_mib {
             fs::write(path.join("memory.max"), format!("{mib}M"))?;
-            // Otherwise the attempt would swap instead of ending. A kernel that does not count swap lacks the file.
+            // Forbid swap, or the attempt would swap instead of ending. Ignore errors: the file needs swap accounting in the kernel.
             let _ = fs::write(path.join("memory.swap.max"), "0");
         }
         if !denied.is_empty() {
@@ -154,13 +155,13 @@ impl Groups {
         Ok(())
     }
 
-    /// Gives a running attempt other cores; false if no group holds it to its cores.
+    /// Moves a running attempt to other cores. Returns false if no control group restricts its cores.
     pub fn move_to(&self, key: &str, cores: &[u32]) -> bool {
         self.support.has_controllers
             && self.uses.lock().by_key.get_mut(key).is_some_and(|group| self.set_cores(group, cores).is_ok())
     }
 
-    /// Reads a file of the controllers, if the group has served only this attempt.
+    /// Reads a file of the attempt's control group, unless the group is reused across attempts.
     fn read(&self, key: &str, file: &str) -> Option<String> {
         let is_own = |group: &&Group| self.support.has_controllers && !group.is_reusable;
         let number = self.uses.lock().by_key.get(key).filter(is_own)?.number;
@@ -228,7 +229,7 @@ fn counter(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
-/// Kills whatever is in a group, and removes it.
+/// Kills all processes in a control group, and removes the group.
 fn clear(group: &Path) {
     let all_at_once = fs::write(group.join("cgroup.kill"), "1").is_ok();
     for _ in 0..50 {

@@ -1,4 +1,5 @@
-//! Starts a further process, a guest, in a running attempt: as its user, with its limits, devices and mounts. A guest ends with the attempt.
+//! Starts an extra process (a guest) in a running attempt, with the attempt's user, limits, devices and mounts. Guests end with the
+//! attempt.
 //!
 //! The worker connects to a socket and names the attempt. After the keeper's answer the connection is the guest's standard input.
 
@@ -16,7 +17,7 @@ use std::time::Duration;
 pub const SOCKET: &str = "guests.sock";
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// How the guests of an attempt start.
+/// The settings for starting extra processes (guests) in an attempt.
 #[derive(Debug)]
 pub struct Template {
     command: Vec<String>,
@@ -26,7 +27,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// Returns `None` if the attempt takes no guests.
+    /// Derives the guests' settings from the main process; `None` if the attempt allows no guests.
     pub fn of(main: &Arc<Spawn>, conditions: &Conditions, group: Option<Arc<File>>) -> Option<Template> {
         let command = conditions.guest_command.clone()?;
         let conditions = Conditions {
@@ -40,7 +41,7 @@ impl Template {
     }
 }
 
-/// Has the keeper in `directory` start a guest, and returns the connection to it. Blocking; the error is for people.
+/// Asks the keeper in `directory` to start a guest, and returns the connection to the guest. Blocking; the error is a user message.
 pub fn ask(directory: &Path, key: &str) -> Result<UnixStream, String> {
     let exchange = || {
         let (path, _open) = socket_path(directory, SOCKET)?;
@@ -64,7 +65,7 @@ pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
             wire::read_frame::<String>(&mut stream).ok().flatten().and_then(|mut keys| keys.pop())
         {
             let refusal = start(keeper, &key, &stream).err();
-            // The worker may have stopped waiting.
+            // Ignore a failed write: the worker may have stopped waiting.
             let _ = wire::write_frame(&mut stream, refusal.as_slice());
         }
     }

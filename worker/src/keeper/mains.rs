@@ -14,14 +14,14 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 const LINE_BYTES: u64 = 43;
-/// A larger file is corrupt.
+/// The maximum number of bytes to read; only a corrupt file is larger.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Identifies a process by its id and its approximate start time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Main {
     pub process: u32,
-    /// Milliseconds since boot.
+    /// The earliest possible start time, in milliseconds since boot.
     pub from_ms: u64,
     pub to_ms: u64,
 }
@@ -56,7 +56,7 @@ fn boot() -> String {
 /// Returns the processes that an earlier keeper recorded since boot. Some may have ended long ago.
 pub fn read(path: &Path) -> Vec<Main> {
     let mut text = Vec::new();
-    // A new directory has no such file.
+    // Ignore errors: the file does not exist in a new directory.
     let _ = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text));
     let text = String::from_utf8_lossy(&text);
     text.strip_prefix(&boot()).into_iter().flat_map(str::lines).filter_map(Main::parse).collect()
@@ -66,16 +66,16 @@ pub fn read(path: &Path) -> Vec<Main> {
 pub struct Mains {
     file: File,
     first_line: u64,
-    /// The lines of living processes, and those that are free.
+    /// The line of the file that records each living process, by process id.
     lines: BTreeMap<u32, u64>,
     free: Vec<u64>,
 }
 
 impl Mains {
-    /// An empty file in place of an earlier keeper's.
+    /// Creates an empty file, replacing the file of any earlier keeper.
     pub fn create(path: &Path) -> io::Result<Mains> {
         let (file, boot) = (File::create(path)?, boot());
-        // If the disk is full, the next keeper works without this file.
+        // Ignore a full disk: the next keeper can work without this file.
         let _ = file.write_all_at(boot.as_bytes(), 0);
         Ok(Mains { file, first_line: boot.len() as u64, lines: BTreeMap::new(), free: Vec::new() })
     }

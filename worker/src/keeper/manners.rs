@@ -16,8 +16,8 @@ pub fn run_behind() {
     let _ = rustix::process::setpriority_process(None, NICENESS);
 }
 
-/// Each task leads a session, and kernels with autogroups give each session the same share of the processors, whatever the niceness of its
-/// processes. Non-root users can renice an autogroup only ten times a second, machine-wide.
+/// Lowers the priority of a task's autogroup. Each task leads a session, and kernels with autogroups give each session the same CPU share,
+/// whatever its processes' niceness. Non-root users can renice an autogroup only ten times a second, machine-wide.
 pub fn run_session_behind(leader: u32) {
     let _ = write(&format!("/proc/{leader}/autogroup"), NICENESS);
 }

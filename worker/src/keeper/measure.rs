@@ -17,7 +17,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// The number of requests that are served concurrently.
 pub(super) const THREADS: usize = 2;
 
-/// The format must never change, like that of the messages of [`wire`].
+/// The keeper's reply with the measured usage. As with the messages in [`wire`], its format must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measured {
     pub cpu_percent: u32,
@@ -26,7 +26,7 @@ pub struct Measured {
     pub peak_kib: u64,
 }
 
-/// Asks the keeper in `directory` what these attempts use together. Blocking; the error is for people.
+/// Asks the keeper in `directory` for the total resource usage of these attempts. Blocking; the error is a message for the user.
 pub fn ask(directory: &Path, keys: &[String]) -> Result<Measured, String> {
     let exchange = || {
         let (path, _open) = socket_path(directory, SOCKET)?;
@@ -45,7 +45,7 @@ pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
     for mut stream in listener.incoming().flatten() {
         let _ = stream.set_read_timeout(Some(ANSWER_WITHIN));
         if let Ok(Some(keys)) = wire::read_frame::<String>(&mut stream) {
-            // The worker may have stopped waiting.
+            // Ignore a failed write: the worker may have stopped waiting.
             let _ = wire::write_frame(&mut stream, measure(keeper, &keys).as_slice());
         }
     }
@@ -79,7 +79,7 @@ fn processes_of(keeper: &Keeper, keys: &[String]) -> Vec<u32> {
     let members = keeper.members(&all, &owners).by_key;
     let mut found: BTreeSet<u32> =
         keys.iter().filter_map(|key| members.get(key)).flatten().map(|(id, _)| *id).collect();
-    // Docker's containers descend from its daemon.
+    // Find a container's processes by their marker variable: under docker they descend from its daemon, not from the keeper.
     if has_container {
         let markers: Vec<String> = keys.iter().map(|key| format!("{}/{key}", keeper.id)).collect();
         found.extend(

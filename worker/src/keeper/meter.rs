@@ -116,7 +116,7 @@ impl Keeper {
         true
     }
 
-    /// Ends the attempts that have exceeded their memory, once their grace is over.
+    /// Ends the attempts that have exceeded their memory limit, once their grace period is over.
     fn end_over_memory(&self, state: &mut State) {
         let now_ms = sys::boottime_ms();
         let due = state.table.entries.iter().filter_map(|(key, entry)| {
@@ -133,7 +133,7 @@ impl Keeper {
 fn note_excess(entry: &mut Entry, excess: OverMemory) {
     let OverMemory { used_mib, limit_mib } = excess;
     entry.over_memory.get_or_insert((sys::boottime_ms(), Cause::Memory { used_mib, limit_mib }));
-    // A new file, so that no link of the task is followed. Without it only `srun` lacks the reason.
+    // `create_new` avoids following a symlink that the task made. Ignore errors: `srun` then merely cannot report the reason.
     if let Some(Ok(mark)) = entry.memory_mark.take().map(std::fs::File::create_new) {
         let _ = serde_json::to_writer(mark, &excess);
     }

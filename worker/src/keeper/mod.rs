@@ -1,4 +1,4 @@
-//! The keeper: the small process that owns task processes, so that nothing the worker does or suffers ends them.
+//! The keeper: the small process that owns task processes, so that they survive a crash, pause or upgrade of the worker.
 //!
 //! ```text
 //!  worker ──Unix socket── connection threads ─┐        ┌─ spawner threads
@@ -16,10 +16,9 @@
 //! * **Ends** when told, when its directory is gone, on SIGTERM, or when nothing runs and no worker has been
 //!   connected for the length of a lease.
 //!
-//! Cost per short task: one request and one event (both batched), two opens, one `posix_spawn`, two waits and one
-//! write. The second wait is the trick that makes leftover processes cheap to exclude: re-parented processes become
-//! children of the *main thread* while ours are children of the spawner threads, so one `waitid(__WNOTHREAD)` on the
-//! main thread says whether there is any. Only then `/proc` is searched.
+//! Cost per short task: one request and one event (both batched), two opens, one `posix_spawn`, two waits and one write. The second wait
+//! cheaply rules out leftover processes. Re-parented processes become children of the *main thread*, while main processes are children of
+//! the spawner threads, so one `waitid(__WNOTHREAD)` on the main thread detects leftovers. Only then is `/proc` searched.
 
 pub mod client;
 pub(crate) mod cores;
@@ -75,7 +74,7 @@ use wire::{Cause, Event, Exit, More, Request, Spawn, SpawnError};
 const LEFTOVER_GRACE_MS: u64 = 5_000;
 /// How long an idle keeper without a worker keeps running, until a worker sets the lease length.
 const LEASE_DEFAULT_MS: u64 = 60_000;
-/// Acknowledged exits are dropped from the file once it has grown to this, and to twice what was left the last time.
+/// The exit journal is compacted once it reaches this size and has doubled since the last compaction.
 const RECORDS_KEPT_BYTES: u64 = 64 * 1024;
 /// Only this many of an earlier keeper's latest exits are reported, since no worker waits for them.
 const EARLIER_EXITS_MAX: usize = 4_096;
@@ -106,8 +105,8 @@ fn context(what: &'static str) -> impl Fn(io::Error) -> Error {
     move |source| Error::Io { what, source }
 }
 
-/// A line for `keeper.log`. Not `eprintln!`, which panics when the disk is full: a keeper that lost a thread to that
-/// would hold ended attempts for ever.
+/// Writes a line to `keeper.log`. Avoids `eprintln!`, which panics on a full disk: a keeper that lost a thread to such a panic would hold
+/// ended attempts for ever.
 fn say(line: &str) {
     let _ = writeln!(io::stderr(), "lote keeper: {line}");
 }
@@ -116,9 +115,9 @@ fn say(line: &str) {
 struct State {
     table: Table,
     records: Journal<Exit>,
-    /// Length of `records` when only held exits were in it.
+    /// The size of `records` after the last compaction.
     compacted_bytes: u64,
-    /// Keys of held exits that are not in `records` because the write failed.
+    /// The keys of unacknowledged exits that are not in `records` because the write failed.
     unrecorded: BTreeSet<String>,
     mains: Mains,
     spawns: VecDeque<(Spawn, Conditions)>,
@@ -128,14 +127,14 @@ struct State {
     /// The current connection, kept so that a newer connection can close it.
     stream: Option<UnixStream>,
     finished: bool,
-    /// See [`Request::ShareCores`].
+    /// The cores for attempts without reserved cores; see [`Request::ShareCores`].
     shared_cores: Vec<u32>,
 }
 
 struct Keeper {
     directory: PathBuf,
     boot: u64,
-    /// Marker values are `<id>/<key>`.
+    /// This keeper's id. The marker variable of each task process has the value `<id>/<key>`.
     id: String,
     null: File,
     groups: Option<Groups>,
@@ -157,8 +156,8 @@ pub fn control_group() -> Option<String> {
 /// Name of the socket in the keeper's directory.
 pub const SOCKET: &str = "keeper.sock";
 
-/// Runs a keeper in `directory` until it is to end: what the hidden subcommand `lote keeper --dir D` calls. Must be
-/// called on the main thread, before others are started, and the process should exit when it returns.
+/// Runs a keeper in `directory` until it shuts down; the hidden subcommand `lote keeper --dir D` calls this. Must be called on the main
+/// thread before other threads start, and the process should exit when it returns.
 pub fn run(directory: &Path) -> Result<(), Error> {
     if rustix::thread::gettid() != rustix::process::getpid() {
         return Err(Error::NotMainThread);
@@ -167,7 +166,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
         .recursive(true)
         .mode(0o700)
         .create(directory)
-        // An older build may have left the directory accessible to others.
+        // Make the directory private: an older build may have left it accessible to others.
         .and_then(|()| std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700)))
         .map_err(context("create the directory"))?;
     let lock = OpenOptions::new()
@@ -183,7 +182,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
     sys::keep_files();
     sys::block_termination().map_err(context("block signals"))?;
     manners::give_memory_back_first();
-    // A session of our own, away from the terminal `lote up` was started in; refused if we lead one already.
+    // Start a new session to detach from the terminal of `lote up`. Ignore the error if the keeper already leads a session.
     let _ = rustix::process::setsid();
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
         .map_err(|e| context("become subreaper")(e.into()))?;
@@ -283,7 +282,7 @@ pub fn run(directory: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// The directory's identity, made once: it tells our marked processes from those of another worker's keeper.
+/// Reads or creates the directory's id, which distinguishes this keeper's task processes from another keeper's.
 fn identity(directory: &Path) -> io::Result<String> {
     let path = directory.join("id");
     match std::fs::read_to_string(&path) {
@@ -306,7 +305,7 @@ fn exit_code(status: i32) -> i32 {
     }
 }
 
-/// Reaps dead re-parented processes and says whether living ones remain. Only on the main thread.
+/// Reaps dead re-parented processes, and returns whether any are still alive. Call it only on the main thread.
 fn orphans_live() -> bool {
     let options =
         WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::from_bits_retain(WAIT_NO_THREAD);
@@ -324,7 +323,7 @@ impl Keeper {
         self.state.lock()
     }
 
-    /// The main thread: reaps everything.
+    /// Reaps all child processes. Runs on the main thread.
     fn run_reaper(&self) {
         loop {
             let started = {
@@ -362,7 +361,7 @@ impl Keeper {
         }
     }
 
-    /// The main process of `key` was reaped.
+    /// Handles the exit of the main process of attempt `key`.
     fn main_ended(&self, state: &mut State, key: &str, orphans: bool, now_ms: u64) {
         let orphans = orphans || state.table.entries.get(key).is_some_and(|entry| entry.has_guests);
         let ends_all = state.table.entries.get(key).is_some_and(|e| !e.leave_children || e.ending.is_some());
@@ -403,8 +402,8 @@ impl Keeper {
     }
 
     fn record(&self, state: &mut State, exit: &Exit) {
-        // A full disk must not keep the exit from the worker; it is lost only if keeper *and* worker die before there
-        // is room again.
+        // Report the exit even if a full disk prevents recording it. The exit is lost only if both keeper and worker die before the disk
+        // has space again.
         if let Err(error) = state.records.append(std::slice::from_ref(exit)) {
             if state.unrecorded.is_empty() {
                 say(&format!("exit of `{}` not recorded, tried again: {error}", exit.key));
@@ -536,7 +535,7 @@ impl Keeper {
                 self.warden.notify_one();
             }
             Request::List => {
-                // The listing covers the events that are still queued for the writer.
+                // Drop the queued events, which the listing covers; keep only the handshake replies.
                 let greets = |event: &Event| {
                     matches!(event, Event::Hello { .. } | Event::KnowsGroups(_))
                         || KNOWN.iter().any(|(_, known)| known == event)
@@ -595,7 +594,7 @@ impl Keeper {
                 key: spawn.key.clone(),
                 arguments: more.after,
                 environment: more.after_environment,
-                // The attempt's directory may have been deleted by then.
+                // Run the clean-up command in `/`, because the attempt's directory may have been deleted by then.
                 directory: "/".to_owned(),
                 stdout: spawn::NOWHERE.to_owned(),
                 stderr: spawn::NOWHERE.to_owned(),
@@ -633,7 +632,7 @@ impl Keeper {
         }
     }
 
-    /// Which of these processes belong to these attempts.
+    /// Assigns each of `processes` to the attempt in `owners` that it belongs to.
     fn members(&self, processes: &BTreeMap<u32, tree::Process>, owners: &[tree::Owner]) -> tree::Members {
         let prefix = format!("{}/", self.id);
         let marked = |id| tree::marker(id)?.strip_prefix(&prefix).map(str::to_owned);
@@ -664,5 +663,5 @@ impl Keeper {
     }
 }
 
-/// Long enough for the last event to be read.
+/// How long an exiting keeper waits, so that the worker can read the last event.
 const FAREWELL: Duration = Duration::from_millis(200);

@@ -1,7 +1,8 @@
 //! Makes the mount namespace in which an attempt sees its snapshot. The worker plans the mounts ([`crate::folders`]).
 //!
-//! A keeper that is not root needs a user namespace, which no thread can make. So a short-lived copy of the keeper mounts, and the keeper
-//! opens that copy's namespaces. The copy must not allocate or lock, so [`Plan::carry_out`] prepares every string beforehand.
+//! A keeper that is not root needs a user namespace, which a multi-threaded process cannot create. So a short-lived forked child mounts,
+//! and the keeper opens the child's namespaces. The child must not allocate or lock, so [`Plan::carry_out`] prepares every string
+//! beforehand.
 
 #![allow(unsafe_code)]
 
@@ -18,23 +19,23 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-/// A path may be on a file server that is away.
+/// The timeout for mounting, because a path may be on an unreachable file server.
 const MOUNT_WITHIN: Duration = Duration::from_secs(30);
 const HARMLESS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Relative paths begin here.
+    /// The directory against which the plan's relative paths are resolved.
     pub stage: CString,
     /// The options and the target of each overlay. These mounts have the keeper's rights.
     pub overlays: Vec<(CString, CString)>,
-    /// Their paths are resolved with the rights of the attempt's user.
+    /// The remaining mounts, whose paths are resolved with the permissions of the attempt's user.
     pub steps: Vec<Step>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
-    /// `is_optional`: the source may have gone since the plan was made.
+    /// A bind mount. With `is_optional` a missing source is ignored, as it may have been deleted since the plan was made.
     Bind { source: CString, target: CString, is_optional: bool },
     /// Makes a folder read-only, but not the mounts below it.
     ReadOnly(CString),
@@ -65,7 +66,7 @@ fn check(result: libc::c_long) -> Result<()> {
 }
 
 impl Plan {
-    /// `within`: the namespace to start from. `user`: the attempt's, with further groups.
+    /// Performs the mounts in a new namespace, derived from `within`. `user` is the attempt's user with its supplementary groups.
     pub fn carry_out(
         &self,
         within: Option<&Namespaces>,
@@ -115,7 +116,7 @@ impl Plan {
             errno => Err(io::Error::from_raw_os_error(errno)),
         };
         ours.shutdown(std::net::Shutdown::Both)?;
-        // The keeper's reaper may be faster.
+        // Ignore errors: the keeper's reaper thread may reap the child first.
         let _ = rustix::process::waitpid(Some(child), WaitOptions::empty());
         made
     }
@@ -127,7 +128,7 @@ impl Plan {
     ) -> Result<()> {
         let kinds = libc::CLONE_NEWNS | if maps.is_some() { libc::CLONE_NEWUSER } else { 0 };
         if maps.is_some() {
-            // Otherwise the files in `/proc/self` belong to root.
+            // Make the process dumpable, or the files in `/proc/self` would belong to root.
             rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
         }
         // SAFETY: a plain system call on a number.
@@ -153,7 +154,7 @@ impl Plan {
                 .or_else(|error| if *is_optional { Ok(()) } else { Err(error) }),
             Step::ReadOnly(folder) => {
                 mount::mount_bind_recursive(folder, folder)?;
-                // A user namespace may not drop a flag of the mount.
+                // Keep the mount's existing flags, because a user namespace may not clear them.
                 let mut flags = MountFlags::BIND | MountFlags::RDONLY | HARMLESS;
                 flags.set(
                     MountFlags::NOEXEC,

@@ -1,6 +1,6 @@
 //! Gives an attempt its own `/tmp` and `/dev/shm`, in a mount namespace.
 //!
-//! `/tmp` is a folder on the worker's disk, and `/dev/shm` a new file system in memory, which goes with the attempt's last process.
+//! `/tmp` is a folder on the worker's disk. `/dev/shm` is a new tmpfs, which disappears when the attempt's last process exits.
 
 use super::{say, sys};
 use crate::removal::remove_tree;
@@ -28,7 +28,7 @@ pub fn make(keeper: &Path, key: &str, needed: &[PathBuf]) -> io::Result<File> {
     fs::create_dir_all(all_in(keeper))?;
     fs::create_dir(&own)?;
     fs::set_permissions(&own, Permissions::from_mode(0o1777))?;
-    // A thread cannot leave the namespace again, so a new one makes it.
+    // Create the namespace on a temporary thread, because a thread cannot leave it again.
     thread::scope(|scope| {
         let making = thread::Builder::new().spawn_scoped(scope, || mount_all(&own, needed))?;
         making.join().unwrap_or_else(|_| Err(io::Error::other("its thread has panicked")))
@@ -37,7 +37,7 @@ pub fn make(keeper: &Path, key: &str, needed: &[PathBuf]) -> io::Result<File> {
 
 fn mount_all(own: &Path, needed: &[PathBuf]) -> io::Result<File> {
     sys::unshare_mounts()?;
-    // The machine's later mounts, such as automounted homes, still arrive.
+    // Let later mounts on the machine, such as automounted homes, propagate into the namespace.
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
     for below in needed.iter().filter_map(|path| path.strip_prefix(TMP).ok()) {
         let Some(Component::Normal(name)) = below.components().next() else {
@@ -50,7 +50,7 @@ fn mount_all(own: &Path, needed: &[PathBuf]) -> io::Result<File> {
     File::open("/proc/thread-self/ns/mnt")
 }
 
-/// Follows no link: its target may be in a folder that the task's user cannot enter.
+/// Bind-mounts `path` at `target`. Skips a symlink, which may point into a folder that the task's user cannot enter.
 fn keep(path: &Path, target: &Path) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let Ok(found) = rustix::fs::open(path, flags, Mode::empty()).map(File::from) else { return Ok(()) };
@@ -75,7 +75,7 @@ pub fn clear(keeper: &Path) {
     }
 }
 
-/// A folder may hold millions of files. Without a thread it stays until the next keeper starts.
+/// Removes folders on a new thread, as they may hold millions of files. If the thread cannot start, the next keeper removes them.
 fn remove_later(folders: Vec<PathBuf>) {
     let _ = thread::Builder::new().name("remover".into()).spawn(move || {
         for folder in folders {

@@ -1,7 +1,7 @@
 //! Gets the keeper a control group of its own from systemd.
 //!
-//! A control group can limit its subgroups only while no process is in the group itself. The group of the worker's service will not do:
-//! before version 254, systemd starts the next worker right there, and fails if the keeper has switched the controllers on.
+//! A control group can limit its subgroups only while no process is in the group itself. The keeper cannot use the group of the worker's
+//! service: before version 254, systemd starts the next worker in that group, and fails if the keeper has enabled the controllers.
 
 use super::cores;
 use crate::machine::allowed_mib;

@@ -1,8 +1,8 @@
-//! Carries out a [`Setup`] in the new process, after it has become its user and before it becomes the program.
+//! Carries out a [`Setup`] in the new process, after the switch to the task's user and before `exec`.
 //!
-//! The steps touch paths of the user, and an unreachable file server can block them for ever. So the keeper does not wait for them: the
-//! process is a copy of the keeper, or it blocks only a thread of its own ([`super::starters`]). It must not allocate or lock, so
-//! [`Steps::new`] prepares every string beforehand.
+//! The steps access the user's paths, and an unreachable file server can block them for ever. So the keeper does not wait for them: the
+//! process is forked, or it blocks only a dedicated thread ([`super::starters`]). The process must not allocate or lock, so [`Steps::new`]
+//! prepares every string beforehand.
 
 #![allow(unsafe_code)]
 
@@ -50,7 +50,7 @@ impl SetupStep {
     }
 }
 
-/// A path, and the message for its failure.
+/// A path, and the error message to print if using the path fails.
 struct Place {
     path: CString,
     failure: String,
@@ -82,12 +82,13 @@ pub struct Steps {
     programs: Vec<CString>,
     program_failure: String,
     or_sh: bool,
-    /// [`SHELL`], then the program's name and arguments, then null. The first place is for a script without a `#!` line.
+    /// [`SHELL`], then the program's name and arguments, then null. The shell is used only for a script without a `#!` line.
     arguments: Vec<Cell<*const libc::c_char>>,
     environment: Vec<*const libc::c_char>,
     /// The environment to use if `TMPDIR` is not an existing folder.
     without_tmpdir: Vec<*const libc::c_char>,
-    /// Two variables that those lists point to. The first ends in [`ID_BYTES`] zeros, which the process replaces by its id.
+    /// This field and the next own variables that the environment lists point to. This variable ends in [`ID_BYTES`] zeros, which the
+    /// process overwrites with its id.
     own_id: Option<Box<[Cell<u8>]>>,
     _other_tmpdir: Option<CString>,
     mark: Option<CString>,
@@ -116,7 +117,7 @@ fn capped(limit: Limit, wanted: Option<u64>) -> (Resource, Rlimit) {
 }
 
 impl Steps {
-    /// `arguments` and `environment` are those of `request`, and have to outlive the steps.
+    /// Prepares the steps. `arguments` and `environment` must come from `request`, and must outlive the steps.
     pub(super) fn new(
         setup: &Setup,
         request: &Spawn,
@@ -147,7 +148,7 @@ impl Steps {
         let name = request.arguments.first().map_or("", String::as_str);
         let programs: Vec<String> = match name.is_empty() || name.contains('/') {
             true => vec![name.to_owned()],
-            // An empty entry is the current folder.
+            // An empty `PATH` entry means the current folder.
             false => (variable("PATH").unwrap_or_default().split(':'))
                 .map(|folder| format!("{}/{name}", if folder.is_empty() { "." } else { folder }))
                 .collect(),
@@ -189,7 +190,7 @@ impl Steps {
             programs: programs.into_iter().map(CString::new).collect::<Result<_, _>>()?,
             program_failure: failure("run", &format!("`{name}`")),
             or_sh: setup.or_sh,
-            // Two nulls, so that the name has a place even if there are no arguments.
+            // Append two nulls, so that the list has an element for the program's name even without arguments.
             arguments: arguments.chain([ptr::null(); 2]).map(Cell::new).collect(),
             environment,
             without_tmpdir,
@@ -207,7 +208,7 @@ impl Steps {
     pub(super) unsafe fn run(&self) -> ! {
         // SAFETY: plain system calls on strings, buffers and lists that were prepared before the fork.
         unsafe {
-            // This ends the keeper's wait, and keeps a process that hangs from holding the keeper's lock and sockets.
+            // Close inherited descriptors: this ends the keeper's wait, and a hanging process cannot hold the keeper's lock and sockets.
             if libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) == -1 {
                 (3..DESCRIPTORS_MAX).for_each(|descriptor| _ = libc::close(descriptor));
             }
@@ -242,7 +243,7 @@ impl Steps {
                     libc::open(file.path.as_ptr(), self.output_flags | libc::O_NOCTTY, 0o666);
                 if descriptor == -1 {
                     for folder in folders {
-                        // Another task may create the folder at the same time.
+                        // Tolerate an existing folder: another task may create it at the same time.
                         if !is_folder(folder)
                             && libc::mkdir(folder.as_ptr(), 0o777) == -1
                             && errno() != libc::EEXIST
@@ -269,7 +270,7 @@ impl Steps {
         }
     }
 
-    /// Looks for the program as a shell does.
+    /// Executes the program, searching `PATH` as a shell does.
     unsafe fn execute(&self, environment: *const *const libc::c_char) -> ! {
         let with_shell = self.arguments.as_ptr().cast::<*const libc::c_char>();
         let mut reason = libc::ENOENT;
@@ -339,7 +340,7 @@ fn is_folder(path: &CStr) -> bool {
     stat(path).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Directory)
 }
 
-/// Neither a link nor a device such as `/dev/null`.
+/// Whether the path is a regular file, and not a symlink or a device such as `/dev/null`.
 fn is_plain_file(path: &CStr) -> bool {
     use rustix::fs::{FileType, lstat};
     lstat(path).is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::RegularFile)

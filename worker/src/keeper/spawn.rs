@@ -1,4 +1,4 @@
-//! From a [`Spawn`] request to a process: program look-up, streams, environment, failure kinds.
+//! Starts the process for a [`Spawn`] request: finds the program, opens the streams, builds the environment and classifies failures.
 
 use super::cores::on_cores;
 use super::mounts::Namespaces;
@@ -35,9 +35,9 @@ pub struct Conditions {
     pub is_bound: bool,
     /// The terminal that replaces the files of the standard streams.
     pub terminal: Option<Ends>,
-    /// With a setup, the process looks for its program itself.
+    /// The steps to run before `exec`. If set, the new process looks up its program itself.
     pub setup: Option<Box<Setup>>,
-    /// These are as in [`Options`](super::start::Options).
+    /// This field and the next five are documented in [`Options`](super::start::Options).
     pub wrapped: Option<String>,
     pub spared_until_ms: Option<u64>,
     pub confinement: Confinement,
@@ -50,8 +50,7 @@ pub struct Conditions {
     pub born: Option<Arc<AtomicU32>>,
 }
 
-/// Starts the process and returns its id. `marker` is the value of [`MARKER`], `group` the control group that it is born into if
-/// it has credentials.
+/// Starts the process and returns its id. `marker` is the value of [`MARKER`]. A process with credentials starts in control group `group`.
 pub fn spawn(
     request: &Spawn,
     conditions: &Conditions,
@@ -64,7 +63,7 @@ pub fn spawn(
     let launch = |what: &str, error: io::Error| (SpawnError::Launch, format!("{what}: {error}"));
     let create = |path: &str| {
         let file = create(path)?;
-        // Otherwise the process could not open `/dev/stdout`.
+        // Give the file to the task's user, or the process could not open `/dev/stdout`.
         if let Some(owner) = credentials.filter(|_| path != NOWHERE) {
             fchown(&file, Some(owner.user), Some(owner.group))?;
         }
@@ -73,11 +72,11 @@ pub fn spawn(
     let stdout = create(&request.stdout).map_err(|e| launch("stdout.txt cannot be created", e))?;
     let stderr = create(&request.stderr).map_err(|e| launch("stderr.txt cannot be created", e))?;
     if let (Some(terminal), Some(owner)) = (terminal, credentials) {
-        // Otherwise programs like `tmux` could not open the terminal by its path.
+        // Give the terminal to the task's user, or programs like `tmux` could not open it by its path.
         fchown(terminal, Some(owner.user), None)
             .map_err(|e| launch("the terminal cannot be given to its user", e))?;
     }
-    // The look-up comes last, so that the output files exist even if it fails. A file server may grant the user what it denies to root.
+    // Look up the program last, so that the output files exist even if it is missing. Search as the user: a file server may refuse root.
     let find = |name: Option<&String>| match credentials {
         None => find_program(request, name),
         Some(credentials) => acting_in(*credentials, &terms.groups, || find_program(request, name))

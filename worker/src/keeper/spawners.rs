@@ -15,7 +15,7 @@ use std::thread;
 const STUCK_AFTER_MS: u64 = 500;
 const SPAWNERS_MAX: usize = 1_024;
 
-/// None of the threads ever ends, because its children would then look like orphans.
+/// The pool of spawner threads. A thread never exits, because its children would then look like orphans.
 #[derive(Debug, Default)]
 pub(super) struct Spawners {
     count: usize,
@@ -58,11 +58,11 @@ impl Keeper {
             *mounts =
                 Some(Arc::new(made.map_err(|error| failed("the task's folder cannot be mounted", error))?));
         }
-        // A process of the keeper's own user could leave its group, and starts faster without one.
+        // Use no control group for the keeper's own user: the process could leave the group, and starts faster without it.
         let Some(groups) = self.groups.as_ref().filter(|_| credentials.is_some()) else { return Ok(None) };
         let group = groups.take(key, terms, &confinement.denied_devices);
         if confinement.shares_cores && groups.support.has_controllers {
-            // The kernel remembers an affinity, and would not widen it with the group's cores.
+            // Set no affinity: the kernel would keep it even when the control group gets more cores.
             terms.cores.clear();
         }
         group.map_err(|error| failed("the task's control group cannot be set up", error))

@@ -1,4 +1,4 @@
-//! The one spawn request that can grow: [`Request::Start`](super::wire::Request::Start) with its [`Options`] as JSON text.
+//! The extensible spawn request: [`Request::Start`](super::wire::Request::Start) with its [`Options`] as JSON text.
 //!
 //! To add an option, add a field with a default and raise [`LEVEL`]. A worker sends the field only to a keeper of that level. A keeper
 //! refuses a field that it does not know, so it never starts a process in another way than asked.
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Says which options this keeper knows.
+/// The version of the options that this keeper supports.
 pub const LEVEL: u32 = 1;
 
 /// Everything about a new process that [`Spawn`] has no field for.
@@ -24,21 +24,22 @@ pub struct Options {
     pub terms: Terms,
     /// Sets `no_new_privs`, so that set-user-ID programs grant no privileges.
     pub is_bound: bool,
-    /// The user is a person, whatever the id. The processes of pools' users are always bound.
+    /// Whether the user is a real person, whatever the user id. Processes of a pool's users always get `no_new_privs`.
     pub is_person: bool,
     /// The process reads from a terminal of this size and writes to it.
     pub terminal: Option<TerminalSize>,
     pub setup: Option<Box<Setup>>,
-    /// The program that the command, a shell, starts. The keeper looks for it first, as the shell would report its absence less clearly.
+    /// The real program, if the command is a wrapper shell. The keeper checks that it exists, to give a clearer error than the shell would.
     pub wrapped: Option<String>,
-    /// The attempt outlives the lease. After this time of the boot clock, its time limit, it does so only while a worker is connected.
+    /// If set, the attempt survives an expired lease until this time (its time limit, on the boot clock). After that it survives only while
+    /// a worker is connected.
     pub spared_until_ms: Option<u64>,
     pub confinement: Confinement,
     /// Over the memory limit, the largest process is killed, and the others get this long to report that. 0: all are killed at once.
     pub memory_grace_ms: u64,
-    /// The file that informs the remaining processes: an [`OverMemory`](lote_shared::spec::slurm::steps::OverMemory).
+    /// The file that tells the surviving processes of a memory kill, as an [`OverMemory`](lote_shared::spec::slurm::steps::OverMemory).
     pub memory_mark: Option<PathBuf>,
-    /// The command of the attempt's [guests](super::guests), if it takes any.
+    /// The command for extra processes ([guests](super::guests)) in the attempt; `None` if they are not allowed.
     pub guest_command: Option<Vec<String>>,
 }
 
@@ -46,11 +47,11 @@ pub struct Options {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Confinement {
-    /// The cores of the attempt's terms are those that no task has reserved, and change with [`Request::ShareCores`].
+    /// Whether the attempt runs on the unreserved cores, which change with [`Request::ShareCores`].
     pub shares_cores: bool,
     /// The major and minor numbers of the character devices that the attempt may not open.
     pub denied_devices: Vec<(u32, u32)>,
-    /// The attempt gets its own `/tmp` and `/dev/shm`, and still needs these paths.
+    /// If set, the attempt gets its own `/tmp` and `/dev/shm`, and the listed paths stay visible.
     pub private_tmp: Option<Vec<PathBuf>>,
     /// The mounts of an attempt that runs in a snapshot of its folder.
     pub snapshot: Option<Box<super::mounts::Plan>>,
@@ -74,13 +75,13 @@ pub struct Setup {
     pub input: Option<String>,
     /// The output files; missing folders are created.
     pub output: Option<OutputTo>,
-    /// Output files that exist and would be emptied are first renamed, by appending this.
+    /// If set, an existing output file is renamed with this suffix instead of being truncated.
     pub earlier_output_suffix: Option<String>,
     /// The path of a file to which a process that fails writes the letter of its [`SetupStep`](super::setup::SetupStep).
     pub mark: Option<String>,
     /// Unsets `TMPDIR` unless it names a folder.
     pub checks_tmpdir: bool,
-    /// The value for `TMPDIR` if that check fails, instead of unsetting it.
+    /// The fallback for a `TMPDIR` that names no folder; without a fallback the variable is unset.
     pub other_tmpdir: Option<String>,
     /// The name of a variable to set to the id of the process.
     pub id_variable: Option<String>,
@@ -97,7 +98,7 @@ pub(super) struct Asked {
 }
 
 impl Asked {
-    /// Returns `None` for other requests. The older forms come from workers of older releases.
+    /// Normalises any form of spawn request, including the forms that older workers send; `None` for other requests.
     pub fn of(request: Request) -> Option<Asked> {
         let with = |more, terms: Box<Terms>| Options { more, terms: *terms, ..Options::default() };
         let (spawn, options) = match request {

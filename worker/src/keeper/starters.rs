@@ -1,4 +1,4 @@
-//! Threads that start processes with a setup in the keeper's memory, because a copy of that memory takes as long as a short task.
+//! Threads that start processes with setup steps in the keeper's address space, because a fork takes as long as a short task.
 //!
 //! Such a thread blocks until the process calls `exec`, and a setup can block for ever. So a spawner hands the start to one of these
 //! threads, and waits only a moment for it. Only processes of the keeper's own user start this way: another user would share the keeper's
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_millis(20);
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// The idle threads. None ever ends, because its children would then look like orphans.
+/// The idle starter threads. A thread never exits, because its children would then look like orphans.
 #[derive(Default)]
 pub(crate) struct Starters(Arc<Mutex<Vec<SyncSender<Work>>>>);
 
@@ -59,7 +59,7 @@ impl Starters {
         }
     }
 
-    /// A new thread inherits the niceness of the spawner.
+    /// Takes an idle thread or starts a new thread, which inherits the calling spawner's niceness.
     fn idle_thread(&self) -> Option<SyncSender<Work>> {
         let idle = self.0.lock().pop();
         idle.or_else(|| {

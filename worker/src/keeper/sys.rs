@@ -1,5 +1,5 @@
-//! The system calls of the keeper that neither `std` nor rustix offers: `posix_spawn` into a new session, the same as another
-//! user, waiting for signals, and the clock that counts on through sleep.
+//! The keeper's system calls that neither `std` nor rustix offers: spawning into a new session, spawning as another user, waiting for
+//! signals, and reading the clock that keeps counting during suspend.
 //!
 //! Why not `std::process::Command`: a new session needs `pre_exec`, which makes `std` fork (measured in
 //! `docs/development/dependencies.md`: 26 launches a second from a large parent), and `process_group(0)`, which stays on the fast
@@ -23,7 +23,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use tokio::io::unix::AsyncFd;
 
-/// Milliseconds of `CLOCK_BOOTTIME`: never set, the same in all processes of the machine, runs while it sleeps.
+/// Reads `CLOCK_BOOTTIME` in milliseconds. That clock is monotonic, is the same in all processes, and keeps counting during suspend.
 pub fn boottime_ms() -> u64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `now` is a valid timespec for the call to fill in.
@@ -101,10 +101,10 @@ impl Ended {
     }
 }
 
-/// Saves reading the peak again after each short task.
+/// Caches the keeper's own peak memory, to avoid reading it after each short task.
 static KNOWN_PEAK_KIB: AtomicI64 = AtomicI64::new(0);
 
-/// `getrusage` would give the peak of the worker that started this keeper.
+/// Returns the keeper's peak memory. Avoids `getrusage`, which would give the peak of the worker that started this keeper.
 fn own_peak_kib() -> i64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let peak = status.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
@@ -164,7 +164,7 @@ pub fn watch(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 pub struct Image<'a> {
     pub program: &'a CStr,
     pub arguments: &'a [CString],
-    /// `NAME=value` each.
+    /// The environment variables, each as `NAME=value`.
     pub environment: &'a [CString],
     pub directory: &'a CStr,
     pub stdin: BorrowedFd<'a>,
@@ -174,8 +174,8 @@ pub struct Image<'a> {
     pub has_terminal: bool,
     /// The setup steps, which also look up the program. The process is forked, and the keeper does not wait for the steps.
     pub steps: Option<&'a Steps>,
-    /// Lets a process with steps start in the keeper's memory instead. The process first writes its id here, and the call waits for the
-    /// steps.
+    /// If set, a process with setup steps shares the keeper's memory instead of being forked. The process first writes its id here, and the
+    /// spawn call blocks until the steps finish.
     pub born: Option<&'a AtomicU32>,
     /// The namespaces that the process enters.
     pub mounts: Option<&'a Namespaces>,
@@ -359,7 +359,7 @@ fn start(image: &Image<'_>, rights: Option<Rights>, group: Option<BorrowedFd<'_>
 /// user's other processes cannot read it. `None`: the kernel or a security policy refuses the call.
 #[cfg(target_arch = "x86_64")]
 fn in_our_memory(birth: &mut Birth<'_>, group: Option<BorrowedFd<'_>>) -> Option<libc::pid_t> {
-    /// In units of 16 bytes, the stack's alignment.
+    /// The size of the child's stack, in units of 16 bytes (the stack's alignment).
     const STACK: usize = 4_096;
 
     extern "C" fn begin(birth: *mut Birth<'_>) -> ! {
@@ -417,7 +417,7 @@ fn in_our_memory(_: &mut Birth<'_>, _: Option<BorrowedFd<'_>>) -> Option<libc::p
 /// As after `fork`, but glibc does not know of it: in the child only plain system calls are safe.
 unsafe fn fork_into(group: BorrowedFd<'_>) -> libc::pid_t {
     let arguments = CloneArguments::new(Some(group));
-    // SAFETY: a valid structure of that size; without a stack the child goes on with its copy of ours.
+    // SAFETY: the structure is valid and has that size; without a new stack the child continues on its copy of the parent's stack.
     let child = unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<CloneArguments>()) };
     libc::pid_t::try_from(child).unwrap_or(-1)
 }
@@ -538,7 +538,7 @@ fn termination_signals() -> libc::sigset_t {
 /// Blocks SIGTERM, SIGINT and SIGHUP in this thread and those it starts later, for [`wait_for_termination`].
 pub fn block_termination() -> io::Result<()> {
     let signals = termination_signals();
-    // SAFETY: a valid set, no old set wanted.
+    // SAFETY: the signal set is valid, and the pointer for the old set may be null.
     check(unsafe { libc::pthread_sigmask(libc::SIG_BLOCK, &raw const signals, ptr::null_mut()) })
 }
 
@@ -546,7 +546,7 @@ pub fn block_termination() -> io::Result<()> {
 pub fn wait_for_termination() -> io::Result<i32> {
     let signals = termination_signals();
     let mut signal = 0;
-    // SAFETY: a valid set and a place for the answer.
+    // SAFETY: the signal set is valid, and `signal` is writable.
     check(unsafe { libc::sigwait(&raw const signals, &raw mut signal) })?;
     Ok(signal)
 }

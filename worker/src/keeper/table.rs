@@ -1,4 +1,4 @@
-//! The keeper's memory: every attempt it holds, as a plain structure behind one lock.
+//! The keeper's table of all attempts that it tracks: a plain structure behind one lock.
 //!
 //! An entry goes `Spawning → Running → Ending → Exited` and is forgotten when its exit is acknowledged. `Ending` means the main process has
 //! ended, or is being ended, and the rest of the tree is on its way out; only when nothing of it is left does the entry become `Exited` and
@@ -28,7 +28,7 @@ impl Ending {
 #[derive(Debug, Default)]
 pub struct Entry {
     pub context: Vec<u8>,
-    /// `None` while the process is being started.
+    /// The id of the main process; `None` while the process is being started.
     pub main: Option<u32>,
     pub started_ms: u64,
     /// Exit code and time of the main process, once it was reaped.
@@ -38,11 +38,11 @@ pub struct Entry {
     pub after: Option<Box<Spawn>>,
     /// Set while the clean-up command runs, which is not interrupted. Holds the cause of the attempt's end.
     pub closing: Option<Cause>,
-    /// Processes that outlive the main one stay.
+    /// Whether background processes may keep running after the main process exits.
     pub leave_children: bool,
     /// The attempt's memory limit.
     pub memory_mib: Option<u64>,
-    /// The exit was reported; only background processes that may stay are left.
+    /// Whether the exit was reported, and only permitted background processes remain.
     pub lingering: bool,
     /// See [`Options::spared_until_ms`](super::start::Options::spared_until_ms).
     pub spared_until_ms: Option<u64>,
@@ -66,16 +66,16 @@ pub struct MainEnd {
     pub peak_mib: u32,
     /// See [`Event::Result`].
     pub members: String,
-    /// Whether re-parented processes were alive then.
+    /// Whether re-parented processes were alive when the child was reaped.
     pub orphans: bool,
 }
 
 /// The result of [`Table::reaped`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reaped {
-    /// The main process of this attempt; its tree has still to be looked at.
+    /// The main process of the attempt with this key. The caller must still check for leftover processes.
     Main(String),
-    /// A re-parented process, or one that is being registered right now.
+    /// A re-parented process, or a main process that is not registered yet.
     Other,
 }
 
@@ -91,8 +91,8 @@ pub struct Table {
     pub tells_peaks: bool,
     pub tells_results: bool,
     by_main: BTreeMap<u32, String>,
-    /// Spawns between `posix_spawn` and [`Table::spawned`], and the processes reaped in that time: the exit of a very short process can be
-    /// seen before its start.
+    /// The number of spawns between `posix_spawn` and [`Table::spawned`]. `early` keeps the processes reaped in that time, because a very
+    /// short process can exit before its start is registered.
     starting: usize,
     early: BTreeMap<u32, MainEnd>,
     /// Counts started processes, so that the reaper knows whether waiting again can succeed.
@@ -103,7 +103,7 @@ pub struct Table {
     pub lease_ms: u64,
     /// The grace period, if a shutdown was requested.
     pub shutdown: Option<u64>,
-    /// Number of the connection that is served; events go to this one only.
+    /// The number of the current connection, which alone receives events.
     pub connection: u64,
     pub connected: bool,
     /// When the last connection ended (or the keeper started).
@@ -111,7 +111,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// Takes a new attempt; refused if the key is held already.
+    /// Registers a new attempt. Returns false if the key is already in use.
     pub fn reserve(&mut self, key: &str, context: Vec<u8>, leave_children: bool, now_ms: u64) -> bool {
         if self.shutdown.is_some() || self.entries.contains_key(key) || self.exited.contains_key(key) {
             return false;
@@ -142,14 +142,14 @@ impl Table {
         Some(orphans)
     }
 
-    /// The process could not be started.
+    /// Records that the attempt's process could not be started.
     pub fn not_spawned(&mut self, key: &str, error: SpawnError, message: String) {
         self.start_failed();
         self.entries.remove(key);
         self.outbox.push_back(Event::NotSpawned { key: key.to_owned(), error, message });
     }
 
-    /// A child of the keeper was reaped.
+    /// Records that a child of the keeper was reaped.
     pub fn reaped(&mut self, process: u32, end: MainEnd, now_ms: u64) -> Reaped {
         let Some(key) = self.by_main.remove(&process) else {
             if self.starting > 0 {
@@ -244,7 +244,7 @@ impl Table {
         let started_ms = self.entries.get(key)?.started_ms;
         let exit = self.finish(key, 0, now_ms);
         let entry = Entry {
-            // The id may be used again by another process.
+            // Forget the main process's id, because another process may reuse it.
             main: Some(0),
             started_ms,
             main_exit: Some((0, now_ms)),
@@ -278,7 +278,7 @@ impl Table {
         self.outbox.push_back(listing);
     }
 
-    /// Whether nothing runs but processes that were left on purpose.
+    /// Whether nothing runs except permitted background processes.
     pub fn is_idle(&self) -> bool {
         self.entries.values().all(|entry| entry.lingering)
     }

@@ -27,7 +27,7 @@ const REQUEST_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Ends {
     pub ours: Arc<OwnedFd>,
-    /// The program's end.
+    /// The slave end, which the task's program uses.
     pub theirs: OwnedFd,
 }
 
@@ -52,7 +52,7 @@ pub fn resize(terminal: impl AsFd, rows: u16, columns: u16) -> io::Result<()> {
     Ok(tcsetwinsize(terminal, size)?)
 }
 
-/// Gives workers the terminals that they name, one after the other.
+/// Serves workers' requests for terminal descriptors, one request at a time.
 pub(super) fn serve(keeper: &Keeper, listener: &UnixListener) {
     for stream in listener.incoming().flatten() {
         // Ignore errors: the worker is either gone or will ask again.
@@ -73,7 +73,7 @@ fn answer(keeper: &Keeper, mut stream: UnixStream) -> Result<(), wire::Error> {
     Ok(())
 }
 
-/// The terminal of an attempt, from the keeper in this directory. `None`: it has none of that key, or not yet. Blocking.
+/// Gets an attempt's terminal from the keeper in `directory`. `None` if the keeper has no terminal for `key` yet. Blocking.
 pub fn find(directory: &Path, key: &str) -> io::Result<Option<OwnedFd>> {
     let (path, _open) = socket_path(directory, SOCKET)?;
     let mut stream = UnixStream::connect(path)?;

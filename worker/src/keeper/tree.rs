@@ -1,8 +1,8 @@
 //! Finding the processes of an attempt in `/proc`.
 //!
-//! Because the keeper is a subreaper, every process that comes from an attempt stays its descendant, whatever it
-//! does: `setsid` and a double fork only move it to the keeper's own child list. So the search is confined to the
-//! keeper's descendants, and the question is only *whose* a re-parented one is. Signs, the strongest first:
+//! The keeper is a subreaper, so every process of an attempt stays its descendant: `setsid` and a double fork only make the process the
+//! keeper's own child. The search therefore covers only the keeper's descendants, and must decide which attempt owns a re-parented process.
+//! The evidence, strongest first:
 //!
 //! 1. it descends from the attempt's main process;
 //! 2. its control group (`groups`), if it has one, or else the marker variable in its environment (or that of a process
@@ -29,7 +29,7 @@ pub struct Process {
     pub parent: u32,
     pub group: u32,
     pub session: u32,
-    /// Start time in clock ticks (10 ms) since boot. With the id it names a process once and for all.
+    /// The start time in clock ticks (10 ms) since boot. Together with the id it identifies a process uniquely.
     pub start_ticks: u64,
 }
 
@@ -64,7 +64,7 @@ fn read_process(id: u32) -> Option<Process> {
     parse_stat(&String::from_utf8_lossy(&stat))
 }
 
-/// The fields after the name, which may itself contain blanks and parentheses.
+/// Parses the fields of `/proc/ID/stat` after the process name, which may itself contain spaces and parentheses.
 fn parse_stat(stat: &str) -> Option<Process> {
     let mut fields = stat.get(stat.rfind(')')? + 1..)?.split_ascii_whitespace();
     let state = fields.next()?;
@@ -81,7 +81,7 @@ fn parse_stat(stat: &str) -> Option<Process> {
 /// The processor time of a process, with that of the children that it has waited for.
 pub fn cpu_ms(id: u32) -> Option<u64> {
     let stat = String::from_utf8_lossy(&fs::read(format!("/proc/{id}/stat")).ok()?).into_owned();
-    // Fields 14 to 17; the name is the second.
+    // The CPU times are fields 14 to 17; the process name, which ends at `)`, is field 2.
     let times = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11).take(4);
     times.map(|ticks| ticks.parse::<u64>().ok().map(|ticks| ticks * TICK_MS)).sum()
 }
@@ -98,8 +98,8 @@ pub fn is_of_a_task(id: u32) -> Option<bool> {
     read_process(id).map(|_| is_ours)
 }
 
-/// A file in `/proc/ID` that is closed to other users. Root may read it with `CAP_SYS_PTRACE`, which root in a container lacks; then it is
-/// read as the process's own user.
+/// Reads a file in `/proc/ID` that only the process's user may read. Root needs `CAP_SYS_PTRACE` for that, which root in a container lacks;
+/// the file is then read as the process's user.
 pub fn read_closed(id: u32, name: &str) -> io::Result<Vec<u8>> {
     let directory = format!("/proc/{id}");
     let path = format!("{directory}/{name}");
@@ -191,8 +191,8 @@ fn subtree(root: u32, children: &BTreeMap<u32, Vec<u32>>) -> Vec<u32> {
     found
 }
 
-/// Sends a signal to exactly this process: the descriptor pins the id, the start time proves it is still the one
-/// that was looked at. Returns whether the process was there.
+/// Signals a process, safe against id reuse: a pidfd pins the id, and the start time proves that the process is the same. Returns whether
+/// the process existed.
 pub fn signal(id: u32, process: &Process, signal: Signal) -> bool {
     let Some(pid) = i32::try_from(id).ok().and_then(Pid::from_raw) else { return false };
     let descriptor = match pidfd_open(pid, PidfdFlags::empty()) {
@@ -209,15 +209,15 @@ pub fn signal(id: u32, process: &Process, signal: Signal) -> bool {
     }
 }
 
-/// Kills what an earlier keeper of this directory left behind: the main processes that it wrote down, and processes whose marker starts
-/// with `prefix`. They are not our descendants.
+/// Kills the processes that an earlier keeper of this directory left: its recorded main processes, and processes whose marker starts with
+/// `prefix`. They do not descend from this keeper.
 pub fn kill_left(prefix: &str, mains: &[Main]) -> usize {
     let (mut killed, mut sessions) = (0, BTreeSet::new());
-    // A process may fork while we look; a few rounds catch up with it.
+    // Repeat the search, because a process may fork during a round.
     for _ in 0..50 {
         let processes = processes();
         let is_main = |(id, process): &(&u32, &Process)| mains.iter().any(|main| main.is(**id, process));
-        // An id is not used again as long as its session has processes.
+        // Session ids stay valid across rounds: the kernel does not reuse an id while its session has processes.
         sessions.extend(processes.iter().filter(is_main).map(|(id, _)| *id));
         let is_marked = |id| marker(id).is_some_and(|value| value.starts_with(prefix));
         let left = left_behind(std::process::id(), &processes, &sessions, is_marked);
@@ -317,9 +317,9 @@ mod tests {
             &[
                 (10, KEEPER, 10, 500, "A"),
                 (20, KEEPER, 20, 500, "B"),
-                // Own session, marker kept.
+                // This process has its own session, but still has the marker.
                 (30, KEEPER, 30, 700, "B"),
-                // Marker lost, session kept; main process of C is gone.
+                // This process has lost the marker, but is still in the session of C, whose main process is gone.
                 (31, KEEPER, 40, 700, ""),
                 // Only a descendant has the marker.
                 (32, KEEPER, 32, 700, ""),
@@ -336,7 +336,7 @@ mod tests {
         let process = |parent, session| Process { parent, group: session, session, start_ticks: 5 };
         let processes = BTreeMap::from([
             (1, process(0, 1)),
-            // A main process, its child in a session of its own, and one of its session whose parent is gone.
+            // A main process, its child in a separate session, and an orphan in the main process's session.
             (10, process(1, 10)),
             (11, process(10, 11)),
             (12, process(1, 10)),
@@ -365,7 +365,7 @@ mod tests {
         let two = [("A", 10, 500), ("B", 20, 500)];
         check(&[stray], &two, &[], &[]);
         check(&[stray], &two[..1], &[("A", &[30])], &[]);
-        // B started after the stray, so it is A's.
+        // B started after the stray process, so the process belongs to A.
         check(&[stray], &[("A", 10, 500), ("B", 20, 900)], &[("A", &[30])], &[]);
         check(&[stray], &[("B", 20, 900)], &[], &[30]);
         check(&[stray], &[], &[], &[30]);

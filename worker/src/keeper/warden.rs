@@ -1,8 +1,8 @@
-//! The warden thread: deadlines, endings, and the keeper's own end.
+//! The warden thread: enforces deadlines, ends attempts, and shuts the keeper down.
 //!
-//! Ending an attempt: SIGTERM (and SIGCONT, so that a stopped process handles it) to every process of the tree once, then a wait for the
-//! grace period, then SIGKILL to whatever is found, again and again until two searches in a row find nothing. Two, because a search reads
-//! one process after the other, and a process that forks and exits at the right moments can slip through one of them.
+//! To end an attempt, the warden sends SIGTERM (and SIGCONT, for stopped processes) to all its processes and waits for the grace period. It
+//! then sends SIGKILL until two searches in a row find no process. One search is not enough: it reads the processes one by one, and can
+//! miss a process that forks and exits during the search.
 
 use super::table::Table;
 use super::wire::{Cause, Event};
@@ -17,7 +17,7 @@ use std::time::Duration;
 const ROUND_MAX_MS: u64 = 1_000;
 /// The grace period at the lease's deadline is short, because the leader waits only a tenth of a lease plus a second.
 const DEADLINE_GRACE_MS: u64 = 200;
-/// A process that survives SIGKILL this long is stuck in the kernel; the attempt is reported with it.
+/// A process that survives SIGKILL this long is stuck in the kernel; the attempt's exit is then reported with a count of survivors.
 const UNKILLABLE_AFTER_MS: u64 = 10_000;
 
 /// The attempts that processes may belong to.
@@ -57,7 +57,7 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
                 return farewell(keeper, state);
             }
             let until_deadline = state.table.deadline_ms.map_or(ROUND_MAX_MS, |d| d.saturating_sub(now_ms));
-            // A deadline long past has been dealt with.
+            // A past deadline has already been handled, so wait a full round instead of spinning.
             let wait_ms = if until_deadline == 0 { ROUND_MAX_MS } else { until_deadline.min(ROUND_MAX_MS) };
             keeper.warden.wait_for(&mut state, Duration::from_millis(wait_ms));
             continue;
@@ -89,10 +89,10 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
     }
 }
 
-/// Marks every attempt for its end at the deadline or at shutdown.
+/// Starts ending the attempts when the lease's deadline has passed or the keeper shuts down.
 fn begin_endings(state: &mut State, now_ms: u64) {
     let end_all = |table: &mut Table, cause, grace_ms| {
-        // The deadline fences only attempts, not the background processes of a start task.
+        // The lease's deadline ends only attempts, not the background processes of a start task.
         let is_spared = |entry: &super::table::Entry| {
             entry.lingering
                 || entry.spared_until_ms.is_some_and(|until_ms| table.connected || now_ms < until_ms)
@@ -115,7 +115,7 @@ fn begin_endings(state: &mut State, now_ms: u64) {
     }
 }
 
-/// Nothing runs and no worker has come back for the length of a lease.
+/// Whether the keeper is idle and no worker has been connected for the length of a lease.
 fn abandoned(table: &Table, now_ms: u64) -> bool {
     table.is_idle() && !table.connected && now_ms > table.alone_since_ms.saturating_add(table.lease_ms)
 }
@@ -132,7 +132,7 @@ fn step(keeper: &Keeper, state: &mut State, key: &str, found: &[(u32, tree::Proc
     };
     match ending.asked_ms {
         None => {
-            // An interactive shell ignores SIGTERM.
+            // Send SIGHUP too, because an interactive shell ignores SIGTERM.
             if state.terminals.contains_key(key) {
                 send(Signal::HUP);
             }

@@ -1,9 +1,8 @@
 //! The protocol between a worker and its keeper, over a Unix socket.
 //!
-//! **Frozen.** A worker of a newer build talks to the keeper an older build started, so this protocol has a version
-//! of its own and only grows at the end of its enums; a keeper that reads an unknown request drops the connection
-//! and goes on holding its processes. Nothing of Lote's model appears here: an attempt is a `key` (a short text)
-//! and a `context` (bytes only the worker understands, handed back after a restart).
+//! **Frozen.** A newer worker talks to the keeper that an older build started, so this protocol has its own version and only grows at the
+//! end of its enums. A keeper that reads an unknown request drops the connection and keeps its processes. Nothing of Lote's model appears
+//! here: an attempt is a `key` (a short text) and a `context` (bytes that only the worker understands, handed back after a restart).
 //!
 //! A frame is a 32-bit little-endian length and that many bytes, the codec's encoding of a *batch* of messages.
 //! Times are milliseconds of `CLOCK_BOOTTIME`, which both sides read and which counts on while a machine sleeps.
@@ -15,10 +14,10 @@ use std::io::{self, Read, Write};
 /// Version of this protocol.
 pub const VERSION: u8 = 1;
 
-/// Largest frame; one spawn request with its context is far below.
+/// The maximum size of a frame, far more than one spawn request with its context needs.
 pub const FRAME_LIMIT_BYTES: u32 = 16 * 1024 * 1024;
 
-/// Largest key; keys stand in the environment of every process of an attempt.
+/// The maximum length of a key, which goes into the environment of every process of an attempt.
 pub const KEY_LENGTH_MAX: usize = 120;
 /// The message of [`SpawnError::Refused`] after the deadline, in every release.
 pub const LEASE_OVER: &str = "the lease has run out";
@@ -33,12 +32,12 @@ pub struct Spawn {
     /// The whole environment as names and values; the keeper adds its marker.
     pub environment: Vec<(String, String)>,
     pub directory: String,
-    /// Created or truncated before the process starts.
+    /// The path of the stdout file, which is created or truncated before the process starts.
     pub stdout: String,
     pub stderr: String,
-    /// Handed back by [`Event::Listing`].
+    /// Opaque data of the worker, which the keeper returns in [`Event::Listing`].
     pub context: Vec<u8>,
-    /// Processes that outlive the main one stay (services of a start task) until the key is ended.
+    /// Whether background processes (a start task's services) keep running after the main process exits, until an `End` request.
     pub leave_children: bool,
 }
 
@@ -69,22 +68,22 @@ pub struct Terms {
     pub memory_mib: Option<u64>,
     /// The processor cores that it runs on; empty = all.
     pub cores: Vec<u32>,
-    /// Groups beside those of its [`Credentials`].
+    /// Supplementary groups, in addition to the groups in the attempt's [`Credentials`].
     pub groups: Vec<u32>,
 }
 
-/// The terminal that an attempt has in place of its files.
+/// The terminal that replaces an attempt's output files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terminal {
     pub rows: u16,
     pub columns: u16,
-    /// As with [`Request::SpawnBound`].
+    /// Whether to set `no_new_privs`, as [`Request::SpawnBound`] does.
     pub is_bound: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// First on a connection. A newer connection replaces an older one.
+    /// The first request on a connection. The new connection replaces any older connection.
     Hello,
     Spawn(Box<Spawn>),
     /// Send one signal to every process of an attempt. A negated number targets only the main process; older keepers ignore it.
@@ -97,7 +96,7 @@ pub enum Request {
         key: String,
         grace_ms: u64,
     },
-    /// Answered by [`Event::Listing`].
+    /// List all tracked attempts; answered by [`Event::Listing`].
     List,
     /// Every attempt is killed when `CLOCK_BOOTTIME` reaches `at_ms`; a later request replaces an earlier one.
     /// `lease_ms` is also how long the keeper outlives its last connection while nothing runs.
@@ -109,13 +108,13 @@ pub enum Request {
     Acknowledge {
         key: String,
     },
-    /// End everything with this grace and exit.
+    /// End all attempts with this grace period, then exit.
     Shutdown {
         grace_ms: u64,
     },
-    /// Only for keepers that have said [`Event::KnowsMore`].
+    /// Like `Spawn`, with credentials and a clean-up command. Only for keepers that have sent [`Event::KnowsMore`].
     SpawnWith(Box<Spawn>, More),
-    /// Only for keepers that have said [`Event::KnowsTerms`].
+    /// Like `SpawnWith`, with a memory limit, cores and groups. Only for keepers that have sent [`Event::KnowsTerms`].
     SpawnOn(Box<Spawn>, More, Box<Terms>),
     /// Like `SpawnOn`, and sets `no_new_privs`. Only for keepers that have said [`Event::KnowsBounds`].
     SpawnBound(Box<Spawn>, More, Box<Terms>),
@@ -140,12 +139,12 @@ pub const TERMINALS: &str = "terminals";
 /// The feature probe for [`Event::KnowsStart`].
 pub const START: &str = "start";
 
-/// Who ended an attempt.
+/// Why an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
-    /// Its main process ended by itself.
+    /// The attempt's main process exited on its own.
     Itself,
-    /// [`Request::End`] or [`Request::Shutdown`].
+    /// The attempt was ended by [`Request::End`] or [`Request::Shutdown`].
     Asked,
     /// The deadline passed.
     Deadline,
@@ -174,7 +173,7 @@ pub enum SpawnError {
     NotFound,
     /// The program exists but could not be executed, or its streams could not be opened.
     Launch,
-    /// The keeper is ending or has too much to do.
+    /// The keeper is shutting down or overloaded, or the lease has expired.
     Refused,
 }
 
@@ -198,8 +197,7 @@ pub enum Event {
         message: String,
     },
     Exited(Exit),
-    /// Everything held now: running attempts and exits not yet acknowledged, these with their context if this
-    /// keeper started them.
+    /// All running attempts and unacknowledged exits. An exit comes with its context if this keeper started the attempt.
     Listing {
         running: Vec<Running>,
         exited: Vec<(Exit, Vec<u8>)>,
@@ -235,7 +233,7 @@ pub enum Event {
     },
     /// This keeper knows [`Request::Start`], with the options of this [`super::start::LEVEL`].
     KnowsStart(u32),
-    /// Follows [`Event::KnowsStart`].
+    /// The control group features that this keeper can use; sent after [`Event::KnowsStart`].
     KnowsGroups(GroupSupport),
 }
 
@@ -247,10 +245,10 @@ pub struct GroupSupport {
     pub filters_devices: bool,
 }
 
-/// Acknowledged by workers that know [`Event::UsedAtMost`].
+/// A worker acknowledges this key to opt in to [`Event::UsedAtMost`].
 pub const PEAKS: &str = "peaks";
 
-/// Acknowledged by workers that know [`Event::Result`].
+/// A worker acknowledges this key to opt in to [`Event::Result`].
 pub const RESULTS: &str = "results";
 
 /// A key that no attempt has.
@@ -279,7 +277,7 @@ pub enum Error {
     Codec(#[from] codec::Error),
 }
 
-/// A frame with its length in front.
+/// Encodes a batch of messages as a length-prefixed frame.
 pub fn encode<T: Serialize>(batch: &[T]) -> Result<Vec<u8>, Error> {
     let body = codec::encode(VERSION, &batch)?;
     let length = u32::try_from(body.len())
@@ -292,12 +290,12 @@ pub fn encode<T: Serialize>(batch: &[T]) -> Result<Vec<u8>, Error> {
     Ok(frame)
 }
 
-/// The batch in a frame's body.
+/// Decodes a frame's body into a batch of messages.
 pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<Vec<T>, Error> {
     Ok(codec::decode(VERSION, body, u64::from(FRAME_LIMIT_BYTES))?)
 }
 
-/// The length a frame announces, checked.
+/// Parses a frame's length prefix, and checks it against the size limit.
 pub fn frame_length(prefix: [u8; 4]) -> Result<usize, Error> {
     let length = u32::from_le_bytes(prefix);
     if length > FRAME_LIMIT_BYTES {

@@ -11,7 +11,7 @@ type Place = (i64, i64);
 
 #[derive(Debug, Default)]
 pub(super) struct Cores {
-    /// The place of each core, and how many tasks have reserved it.
+    /// For each core: its socket and physical core, and how many tasks have reserved it.
     all: BTreeMap<u32, (Place, u32)>,
 }
 

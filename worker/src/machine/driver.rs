@@ -17,9 +17,9 @@ const NVIDIA_CARDS: &str = "/proc/driver/nvidia/gpus";
 #[derive(Debug)]
 pub(super) enum Driver {
     Nvml(Box<Nvml>),
-    /// With the path of `/sys/class`.
+    /// AMD's driver; holds the path of `/sys/class`.
     Amd(PathBuf),
-    /// NVIDIA's GPUs are still found by their files, but cannot be read.
+    /// NVML is unavailable: NVIDIA's GPUs are found by their device files, but their state cannot be read.
     Files,
 }
 
@@ -88,7 +88,7 @@ impl Driver {
 fn read_nvidia(nvml: &Nvml, index: u32) -> Reading {
     let gpu = match nvml.device_by_index(index) {
         Ok(gpu) => gpu,
-        // Some drivers call a GPU that has fallen off the bus an unknown error.
+        // Some drivers report a GPU that has fallen off the bus as an unknown error.
         Err(error) => {
             return Reading {
                 is_lost: matches!(error, NvmlError::GpuLost | NvmlError::Unknown),
@@ -121,14 +121,15 @@ fn nvidia_devices(stated: u32) -> Vec<(u32, u32)> {
     if numbers.is_empty() {
         return (0..stated).map_while(nvidia_file).collect();
     }
-    // A container sees all of its host's cards there, and has files only for its own. A host may have no files before a program uses one.
+    // Prefer the cards that have device files: a container sees all of its host's cards listed, but has files only for its own. Without any
+    // files use the whole list, because a host may create them only on first use.
     let files: Vec<_> = numbers.iter().copied().filter_map(nvidia_file).collect();
     if files.is_empty() { numbers.into_iter().map(|number| (NVIDIA_MAJOR, number)).collect() } else { files }
 }
 
 fn amd_devices(classes: &Path) -> Vec<(u32, u32)> {
     let nodes = texts_below(&classes.join("kfd/kfd/topology/nodes"), "properties");
-    // The other nodes are processors.
+    // Skip topology nodes without SIMD units, which are CPUs.
     let gpus = nodes.iter().filter(|text| field(text, "simd_count ") > Some(0));
     gpus.filter_map(|text| Some((RENDER_MAJOR, field(text, "drm_render_minor ")?))).collect()
 }

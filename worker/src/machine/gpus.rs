@@ -1,5 +1,4 @@
-//! Decides which GPUs a task gets, what they are called inside the task, and what is wrong with them. The driver's readings come in as
-//! arguments.
+//! Allocates GPUs to tasks, names them inside each task, and detects their faults. The caller passes in the driver's readings.
 
 use super::Holder;
 use lote_shared::model::{GpuTrouble, GpuUse, NodeKey};
@@ -7,7 +6,7 @@ use lote_shared::model::{GpuTrouble, GpuUse, NodeKey};
 /// The variables that tell programs which GPUs they may use.
 pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 pub(super) const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
-/// By default CUDA's GPU 0 is the fastest. For the worker and for `nvidia-smi` it is the first on the bus.
+/// The variable that makes CUDA number GPUs in bus order, as the worker and `nvidia-smi` do. By default CUDA puts the fastest first.
 const ORDER_OF_GPUS: &str = "CUDA_DEVICE_ORDER";
 const BY_PLACE: &str = "PCI_BUS_ID";
 const IDLE_AFTER_MS: u64 = 3_600_000;
@@ -35,15 +34,15 @@ pub(super) struct Reading {
 #[derive(Debug, Default)]
 struct Gpu {
     name: String,
-    /// `None` for a part of a divided GPU, and for one that only `--gpus` names.
+    /// The physical card; `None` for a partition of a GPU, and for a GPU that is known only from `--gpus`.
     card: Option<Card>,
     /// The tasks that hold the GPU: briefly two, if a task starts while its predecessor ends.
     holders: Vec<Holder>,
     reading: Reading,
-    /// When the GPU was last taken or seen at work, and when it was last read.
+    /// When the GPU was last reserved or seen busy, and when it was last sampled.
     busy_ms: u64,
     read_ms: u64,
-    /// The sum and the number of the loads that were read since it was taken.
+    /// The sum and count of the load samples since the GPU was reserved.
     loads: (u64, u64),
 }
 
@@ -100,7 +99,7 @@ impl Gpus {
         self.working().filter(|gpu| gpu.holders.is_empty()).map(|gpu| gpu.name.clone()).collect()
     }
 
-    /// `None` if the loss of a GPU has left too few.
+    /// Chooses `count` GPUs for a task; `None` if too few remain after a GPU has failed.
     pub(super) fn choose(&self, count: u32) -> Option<Vec<String>> {
         let mut gpus: Vec<(usize, &Gpu)> = self.working().enumerate().collect();
         if gpus.len() < self.offered.len() && self.free().len() < count as usize {
@@ -129,7 +128,7 @@ impl Gpus {
         }
     }
 
-    /// The variables for a task that may use these GPUs. `is_renumbered`: it reaches no others, so the driver counts them from 0.
+    /// Returns the variables that select these GPUs. `is_renumbered`: the task can open no other GPUs, so the driver numbers them from 0.
     pub fn variables(&self, names: &[String], is_renumbered: bool) -> Vec<(&'static str, String)> {
         if self.offered.is_empty() && self.cards.is_empty() {
             return Vec::new();
@@ -137,7 +136,7 @@ impl Gpus {
         let from_zero = numbers(names.len()).join(",");
         let list = if is_renumbered { from_zero.clone() } else { names.join(",") };
         if self.is_amd {
-            // HIP reads CUDA's variable too, and applies it to the GPUs that AMD's variable has left.
+            // Number CUDA's variable from 0: HIP reads it too, as indices into the GPUs that AMD's variable selects.
             return vec![(AMD_GPUS, list), (VISIBLE_GPUS, from_zero)];
         }
         let order = std::env::var(ORDER_OF_GPUS).unwrap_or_else(|_| BY_PLACE.to_owned());
@@ -172,7 +171,7 @@ impl Gpus {
     pub(super) fn note(&mut self, name: &str, reading: Reading, now_ms: u64) {
         let Some(gpu) = self.offered.iter_mut().find(|gpu| gpu.name == name) else { return };
         gpu.read_ms = gpu.read_ms.max(now_ms);
-        // A GPU whose load is unknown is not called idle.
+        // Treat an unknown load as busy.
         if reading.load_percent != Some(0) {
             gpu.busy_ms = gpu.read_ms;
         }
@@ -196,7 +195,7 @@ impl Gpus {
         sum.checked_div(count)
     }
 
-    /// Several workers can share a machine, and each reports the idle GPUs of its own nodes.
+    /// Returns the GPUs' problems. Reports idle GPUs only for this worker's nodes, because several workers can share a machine.
     pub fn troubles(&self, is_own: impl Fn(NodeKey) -> bool) -> Vec<(String, GpuTrouble)> {
         let trouble = |gpu: &Gpu| match gpu.holders.last() {
             _ if gpu.reading.is_lost => Some(GpuTrouble::Lost),

@@ -44,7 +44,7 @@ pub struct SavedNode {
 pub struct NodeJournal {
     journal: Journal<Record>,
     directory: PathBuf,
-    /// The boot id stored in the file: that of the boot during which the latest grant arrived.
+    /// The boot id stored in the file, which identifies the boot during which the latest grant arrived.
     boot: BootId,
     this_boot: BootId,
     grant: NodeGrant,

@@ -49,7 +49,7 @@ const FLUSH_AT_COUNT: usize = 256;
 /// The shortest interval between sweeps for expired directories; one sweep removes at most `SWEEP_MAX`.
 const SWEEP_EVERY_MS: u64 = 10_000;
 const SWEEP_MAX: usize = 256;
-/// The interval for recomputing the prefetch level while nothing else happens.
+/// The interval for recomputing how many tasks to prefetch while nothing else happens.
 const ASK_AGAIN_MS: u64 = 120;
 /// The maximum number of queued tasks. A node never requests this many, so exceeding it indicates a bug in the leader.
 const QUEUE_MAX: usize = 8_192;
@@ -78,7 +78,7 @@ struct Running {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Leaving {
     No,
-    /// Waits for everything to end.
+    /// The node waits for all its processes to end.
     Ending,
     Wiping,
     Gone,
@@ -399,7 +399,7 @@ impl NodeMachine {
             container: None,
             is_chore: work.is_chore(),
         };
-        // An earlier attempt may have set an expiry for this directory.
+        // Cancel any expiry that an earlier attempt set for this directory.
         self.retention.forget(&running.place);
         self.slots_held += u32::from(running.slots);
         self.running.insert(work.launch.attempt, running);

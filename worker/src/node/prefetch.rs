@@ -1,17 +1,17 @@
-//! How much work a node wants to hold (`ARCHITECTURE.md`, pull): its slots, plus a prefetch that follows how long tasks have lately taken.
-//! Very short tasks are prefetched for about 50 ms, which hides the round trip to the leader. Long tasks are not prefetched, so that no
-//! task waits here while another node is free.
+//! Computes how many tasks a node requests (`ARCHITECTURE.md`, pull): enough for its slots, plus a prefetch based on recent task durations.
+//! About 50 ms of very short tasks are prefetched, which hides the round trip to the leader. Long tasks are not prefetched, so that no task
+//! waits here while another node is free.
 
-/// The prefetch lasts about this long.
+/// A node prefetches enough tasks to stay busy for about this long.
 const AHEAD_MS: u64 = 50;
 /// The upper limit of the prefetch, in slots.
 const PREFETCH_MAX: u64 = 1_024;
-/// Weight of the newest task: 1/8.
+/// The newest task has a weight of 1/8 in the moving average.
 const SMOOTHING: u64 = 8;
 
 #[derive(Debug, Default)]
 pub struct Prefetch {
-    /// Smoothed length of a task in microseconds; `None` before the first has ended.
+    /// The moving average of task durations in microseconds; `None` until a task has ended.
     average_us: Option<u64>,
 }
 
@@ -38,7 +38,7 @@ impl Prefetch {
         for age_us in ages_ms.map(|age_ms| age_ms.saturating_mul(1_000)) {
             youngest_us = Some(youngest_us.map_or(age_us, |youngest: u64| youngest.min(age_us)));
             if age_us <= average_us {
-                break; // Nor do those that are younger change anything.
+                break; // The average now decides, so younger tasks cannot change the result.
             }
         }
         let length_us = average_us.max(youngest_us.unwrap_or(0)).max(1);

@@ -95,7 +95,7 @@ impl Retention {
         found
     }
 
-    /// Takes out at most `max` directories of kept jobs that are older than the default retention, the oldest first.
+    /// Removes and returns at most `max` directories with extended retention that have outlived the default retention, oldest first.
     pub fn give_up_kept(&mut self, now: Timestamp, max: usize) -> Vec<DirectoryName> {
         let [kept_ms, default_ms] = [TaskConstraints::KEPT_RETENTION, TaskConstraints::DEFAULT_RETENTION]
             .map(|span| span.as_limit_ms().unwrap_or(0));

@@ -76,7 +76,7 @@ impl StartTaskProgress {
             AttemptOutcome::NotStarted(failure) => (None, Some(*failure)),
             // Not the task's fault: run it again without counting a retry.
             AttemptOutcome::Lost { .. } => return Some(Verdict::Again { delay_ms: BACK_OFF_FIRST_MS }),
-            // A start task has no setup.
+            // `SetupFailed` cannot occur here, because a start task has no setup steps.
             AttemptOutcome::SetupFailed(_)
             | AttemptOutcome::Killed { .. }
             | AttemptOutcome::Interrupted { .. }

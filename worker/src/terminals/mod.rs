@@ -1,7 +1,7 @@
 //! The terminals of this host's tasks, and their viewers: the connections that show them to people.
 //!
-//! The keeper has the descriptors, so tasks do not notice a restart of the worker. Without a viewer the program in a terminal continues,
-//! and its last output is kept ([`screen`]). With viewers it waits for the slowest.
+//! The keeper holds the descriptors, so tasks do not notice a restart of the worker. Without a viewer the program in a terminal keeps
+//! running, and its last output is kept ([`screen`]). With viewers, the slowest viewer throttles the output.
 
 mod screen;
 
@@ -38,7 +38,7 @@ const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
-    /// The program need not wait for a viewer any more.
+    /// Stop holding back the program's output for an absent viewer.
     Release,
     Signal(i32),
 }
@@ -46,7 +46,7 @@ enum Step {
 /// Sends a signal to all processes of an attempt.
 type Signal = Box<dyn Fn(i32) + Send>;
 
-/// Shared by the actors of attempts and by the tunnel handlers.
+/// The terminals of this host's tasks, shared by the attempts' actors and the tunnel handlers.
 #[derive(Clone)]
 pub struct Terminals {
     keeper: PathBuf,
@@ -60,7 +60,7 @@ impl Terminals {
         Terminals { keeper, runtime: Handle::current(), open: Arc::default() }
     }
 
-    /// Reads the terminal of an attempt that is being started, or was found again, until the attempt ends.
+    /// Reads the terminal of a new or adopted attempt until the attempt ends.
     pub fn look_after(&self, key: String, signal: impl Fn(i32) + Send + 'static) {
         let signal: Signal = Box::new(signal);
         let terminal = match self.open.lock().entry(key.clone()) {
@@ -113,7 +113,7 @@ impl Terminals {
         let found = timeout(FOUND_WITHIN, terminal.descriptor.wait()).await;
         let descriptor = found.map_err(|_| "the task's terminal is not open")?;
         if after.is_none() {
-            // A change of size makes a full-screen program redraw.
+            // Change the size briefly, to make a full-screen program redraw.
             let _ = resize(descriptor.get_ref(), size.rows, size.columns.saturating_add(1));
         }
         let _ = resize(descriptor.get_ref(), size.rows, size.columns);
@@ -149,7 +149,7 @@ struct Terminal {
     state: Mutex<State>,
     /// Wakes viewers.
     news: watch::Sender<()>,
-    /// A viewer has come, seen something, or left.
+    /// Notified when a viewer joins, acknowledges output, or leaves.
     moved: Notify,
     signal: Mutex<Signal>,
 }
@@ -165,7 +165,7 @@ impl Terminal {
         }
     }
 
-    /// Reads until no program has the terminal any more.
+    /// Reads the terminal's output until the last program closes the terminal.
     async fn run(&self, descriptor: AsyncFd<OwnedFd>) {
         if self.descriptor.set(descriptor).is_err() {
             return;
@@ -193,7 +193,7 @@ impl Terminal {
                         self.news.send_replace(());
                     }
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    // At the end of the last program, the kernel returns an error.
+                    // Stop reading: the kernel returns an error once the last program has closed the terminal.
                     _ => break,
                 },
                 () = self.moved.notified() => {}

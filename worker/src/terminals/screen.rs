@@ -1,4 +1,4 @@
-//! The last output of a terminal, and how much of it each viewer has.
+//! Buffers a terminal's recent output, and tracks each viewer's position in it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ struct Viewer {
 #[derive(Debug)]
 pub struct Screen {
     kept: VecDeque<u8>,
-    /// Bytes that were written in all.
+    /// The total number of bytes written.
     written: u64,
     viewers: BTreeMap<u64, Viewer>,
     last_viewer: u64,
@@ -42,7 +42,7 @@ impl Screen {
         self.written - self.kept.len() as u64
     }
 
-    /// How much can be written before a viewer loses something.
+    /// How many bytes can be written without overwriting output that a viewer still needs.
     pub fn room(&self) -> usize {
         let unseen = self.viewers.values().map(|viewer| viewer.seen).chain(self.expected).min();
         let unseen = unseen.map_or(0, |seen| self.written - seen.min(self.written));
@@ -67,7 +67,7 @@ impl Screen {
         (self.last_viewer, from)
     }
 
-    /// The length of the last whole lines: an escape sequence that is cut in half would show as letters.
+    /// Returns the length of the last whole lines. Starting mid-line could cut an escape sequence, which would then show as text.
     fn last_lines(&self) -> usize {
         if self.written <= SHOWN_MAX as u64 {
             return self.kept.len();
@@ -85,7 +85,7 @@ impl Screen {
         }
     }
 
-    /// No viewer is expected any more: new output replaces the oldest.
+    /// Stops keeping output for an absent viewer, so that new output may overwrite the oldest.
     pub fn release(&mut self) {
         self.expected = None;
     }
@@ -112,7 +112,7 @@ impl Screen {
         }
     }
 
-    /// Nothing will be written any more.
+    /// Marks the end of the terminal's output.
     pub fn end(&mut self) {
         self.is_over = true;
     }

@@ -118,7 +118,7 @@ fn meant(
     let group = match by_id {
         _ if is_of_people(&person.group) => person.group,
         Some(known) => known.group,
-        // Distributions give a user's private group the user's id.
+        // Fall back to the user id, which Linux distributions also use for a user's private group.
         None => *user,
     };
     Ok(Person { group, groups: of_people.chain(of_system).collect(), ..person.clone() })

@@ -1,14 +1,13 @@
 //! The users that tasks run as (`pools-and-nodes.md` §12).
 //!
-//! A worker that is root gives each identity of a pool a user id of its own. They are numbers, the same on every node of the
-//! pool, out of a range that systems leave free (systemd's *Users, Groups, UIDs and GIDs*): nothing is written into the machine's
-//! list of users, and programs that ask there for their name find none. All users of a pool have one group in common, which
-//! others of the machine have not, and which opens the node's root to them.
+//! A root worker gives each identity of a pool its own user id. The ids are the same on every node of the pool, and come from a range that
+//! systems leave free (systemd's *Users, Groups, UIDs and GIDs*). They are not added to the passwd database, so name look-ups fail. All
+//! users of a pool share one exclusive group, which gives them access to the node's root.
 //!
 //! A person's job never uses the pool's users. Its tasks run as that person if a trusted machine has vouched for them, and otherwise under
 //! an id of that person's own from the same range.
 //!
-//! A worker that is not root cannot do that: its tasks run as itself, whatever their identity.
+//! A worker that is not root cannot switch users, so all its tasks run as the worker's user.
 
 pub mod here;
 pub mod people;
@@ -45,7 +44,7 @@ pub enum TaskUsers {
 }
 
 impl TaskUsers {
-    /// As written in settings, and in the host's label.
+    /// The name of each mode in the settings and in the host's label.
     pub const NAMES: [(&'static str, TaskUsers); 4] = [
         ("worker", TaskUsers::Worker),
         ("own", TaskUsers::Own),
@@ -72,7 +71,7 @@ impl TaskUsers {
         }
     }
 
-    /// The group that opens the directories of a job's containers, preparation and packages to the job's tasks, and to no other person's.
+    /// Returns the group that gives a job's tasks, but no other person's, access to the job's container, preparation and package folders.
     pub fn group_of_job(self, owner: Option<&Owner>, node: &NodeGrant) -> u32 {
         match owner {
             Some(owner) => id_of(owner),
@@ -186,17 +185,17 @@ impl FromStr for TaskUsers {
 /// A user that a process can run as.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
-    /// `USER` and `LOGNAME`.
+    /// The value of `USER` and `LOGNAME`.
     pub name: String,
     pub credentials: Credentials,
     /// Supplementary groups.
     pub groups: Vec<u32>,
-    /// Whether a worker has vouched for this user of the machines.
+    /// Whether this is a real person's account, whose identity a worker has verified.
     pub is_person: bool,
 }
 
 impl User {
-    /// A person also joins the pool's group, which gives access to the node's root.
+    /// Returns the user for a person, with the pool's group added for access to the node's root.
     fn person(person: &Person, of_pool: u32) -> User {
         let credentials = Credentials { user: person.user, group: person.group, also: of_pool };
         User { name: person.name.clone(), credentials, groups: person.groups.clone(), is_person: true }

@@ -1,7 +1,7 @@
 //! Local sockets at which this machine's users get proof of their identity. The kernel identifies the caller; its own claims are ignored.
 //!
-//! One kind of socket takes the hash of a request and answers with a voucher (`lote_shared::voucher`). The other takes a wish, and answers
-//! with a pass from a coordinator (`lote_shared::pass`).
+//! One kind of socket takes the hash of a request and answers with a proof of the caller's identity (`lote_shared::voucher`). The other
+//! kind requests an access token for the caller from a coordinator (`lote_shared::pass`).
 
 use crate::clock::Clock;
 use crate::coordinators::Coordinators;
@@ -25,12 +25,12 @@ use tokio::time::timeout;
 /// The maximum number of concurrent clients, and the time limit for each.
 const AT_ONCE: usize = 64;
 const TALK_MAX: Duration = Duration::from_secs(5);
-/// A directory service may be slow.
+/// The time limit for verifying a user; long because a directory service may be slow.
 const VOUCH_WITHIN: Duration = Duration::from_secs(25);
-/// `UID_MAX` of `useradd`. Higher ids are those of a directory service, or of systemd.
+/// `UID_MAX` of `useradd`. Higher ids belong to a directory service or to systemd.
 const LAST_LOCAL_USER: u32 = 60_000;
 const GROUPS_MAX: usize = 65_536;
-/// The coordinator may have to wait for other coordinators.
+/// The time limit for a coordinator's answer; long because it may have to wait for other coordinators.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// The service that a socket offers.
@@ -132,8 +132,8 @@ async fn vouch(mut stream: UnixStream, identity: &Identity) -> io::Result<()> {
     stream.shutdown().await
 }
 
-/// A user without a name may submit, unless the name is probably missing because the directory service is unreachable: the job would then
-/// fail on a machine that knows it.
+/// Returns why this user may not submit, if so. A nameless user is refused only if the directory service seems unreachable, because the job
+/// would then fail on a machine that knows the name.
 async fn refusal(person: &Person) -> Option<String> {
     let why = Person::check(person.user, &person.name).err().filter(|_| person.user >= Person::FIRST_USER)?;
     let sources = tokio::fs::read_to_string("/etc/nsswitch.conf").await.unwrap_or_default();

@@ -42,13 +42,13 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// The members of the group `readers` may read the directory too.
+    /// Returns the ownership for a process's directory. Members of the group `readers` may read the directory too.
     pub fn of_process(credentials: Credentials, readers: Option<u32>) -> Owner {
         let (user, group) = (credentials.user, readers.unwrap_or(credentials.group));
         Owner { user, group, mode: if readers.is_some() { OPEN } else { CLOSED }, below: BELOW }
     }
 
-    /// The image's user, as a member of the job's group.
+    /// Returns the ownership for a container's directory, which the image's user accesses through the job's group.
     pub fn of_container(group: u32) -> Owner {
         Owner { user: 0, group, mode: SHARED, below: SHARED }
     }
@@ -149,7 +149,7 @@ pub fn is_nosuid(folder: &Path) -> bool {
         .is_ok_and(|mount| mount.f_flag.contains(rustix::fs::StatVfsMountFlags::NOSUID))
 }
 
-/// Makes the thread root again.
+/// A guard that makes the thread root again when dropped.
 struct Back {
     group: Gid,
     groups: Vec<Gid>,
@@ -173,7 +173,7 @@ impl Drop for Back {
             .and_then(|()| set_thread_res_gid(None, self.group, None))
             .and_then(|()| set_thread_groups(&self.groups));
         if let Err(error) = restored {
-            // This thread would run later work with the wrong permissions. The tasks keep running under the keeper.
+            // Abort, or this thread would run later work with the wrong permissions. The tasks keep running under the keeper.
             tracing::error!(%error, "a thread could not become root again; the worker stops, and its tasks keep running");
             std::process::abort();
         }

@@ -22,7 +22,7 @@ pub enum Answer {
         headers: Vec<(String, String)>,
         body: Vec<u8>,
     },
-    /// Announces more than it sends, then closes.
+    /// Announces a longer body than it sends, then closes the connection.
     Short {
         announced: usize,
         body: Vec<u8>,

@@ -1,4 +1,4 @@
-//! Ends an attempt: removes its traces on the machine, runs the epilog, and reports the outcome to the node.
+//! Ends an attempt: cleans up after it on the machine, runs the epilog, and reports the outcome to the node.
 
 use super::{AttemptActor, AttemptSubject, Done};
 use crate::attempt::traces::SetupStep;

@@ -37,8 +37,8 @@ impl AttemptActor {
         user.map_or(self.host.user.as_str(), |user| &user.name)
     }
 
-    /// The task spec to send to the keeper. A shell line replaces its `Process` for a keeper of an older release, and for a task that
-    /// compares its files with their hashes, which `sha256sum` does as the task's user.
+    /// The task spec to send to the keeper. Its `Process` becomes a shell line if the keeper is from an older release, or if the task
+    /// verifies file hashes (the shell line runs `sha256sum` as the task's user).
     fn spec_to_start(&self) -> Option<Cow<'_, TaskSpec>> {
         let AttemptSubject::Task(work) = &self.subject else { return None };
         let mut spec = Cow::Borrowed(&work.launch.spec);
@@ -76,7 +76,7 @@ impl AttemptActor {
         }
         if let Some(mounted) = self.mounted() {
             all.insert(SNAPSHOT_VARIABLE.to_owned(), mounted.snapshot.folder.id.clone());
-            // `uv run` would build editable packages again, which fails offline.
+            // Stop `uv run` from rebuilding editable packages, which fails offline.
             all.entry("UV_NO_SYNC".to_owned()).or_insert_with(|| "1".to_owned());
         }
         self.tell_seat(&mut all);
@@ -92,7 +92,7 @@ impl AttemptActor {
         all
     }
 
-    /// Fails if the attempt's container may not or cannot run here. Also called before files are fetched, so that none are fetched in vain.
+    /// Fails if the attempt's container is forbidden or unsupported here. Also called before the downloads, to fail early.
     pub(super) fn check_container(&self) -> Result<(), FailureInfo> {
         if !self.is_in_container() {
             return Ok(());
@@ -102,7 +102,7 @@ impl AttemptActor {
             Some(Assignment { forbids_containers: true, .. }) => refuse(
                 "People run containers only in pools that have a containerConfiguration; ask an operator for one.",
             ),
-            // Root in a container could leave a set-user-ID program in the node's folders.
+            // Require a `nosuid` mount: root in a container could leave a set-user-ID program in the node's folders.
             Some(Assignment { owner: Some(_), .. })
                 if rustix::process::geteuid().is_root() && !is_nosuid(&self.host.data_dir) =>
             {
@@ -148,7 +148,7 @@ impl AttemptActor {
                 launch.spec.environment.extend(seat.map(setting));
                 if let Some(mounted) = launch.spec.assignment.as_mut().and_then(|task| task.mounted.as_mut())
                 {
-                    // The list may be long, and the trees are laid out already.
+                    // Do not save the snapshot's content list: it may be long, and the snapshot is already unpacked.
                     mounted.contents = Ok(Default::default());
                 }
                 let launch = Box::new(launch.into());
@@ -249,15 +249,16 @@ impl AttemptActor {
             wrapped = Some(program);
             spawn.arguments = output::wrap(&to, spawn.arguments);
         }
-        // People are in their pool's group, and root in a container may leave set-user-ID programs in the pool's directories. Those
-        // have no effect on a `nosuid` mount. There a person's job may use the machine's own, as rootless podman and Apptainer do.
+        // A person's task normally gets `no_new_privs`: it is in the pool's group, and root in a container may leave set-user-ID programs
+        // in the pool's directories. A `nosuid` mount disables those programs, so the task may then use the machine's own set-user-ID
+        // programs, which rootless podman and Apptainer need.
         let person =
             if let UserIdentity::Person(person) = self.subject.identity() { Some(person) } else { None };
         let is_in_own_folder =
             self.process().is_some_and(|process| process.folder.is_some() && process.sums.is_none());
         let is_free = person
             .is_some_and(|person| person.is_root() || (is_in_own_folder && is_nosuid(&self.host.data_dir)));
-        // In a snapshot a set-user-ID program would see the user's files at a path of the user's choice.
+        // Always set `no_new_privs` in a snapshot, where a set-user-ID program would see user files at paths that the user chose.
         let is_bound = (self.host.task_users == TaskUsers::People && !is_free) || self.mounted().is_some();
         let is_person = person.is_some();
         let terminal = self.terminal().map(|terminal| terminal.size);
@@ -280,7 +281,7 @@ impl AttemptActor {
         ))
     }
 
-    /// See [`Options::spared_until_ms`].
+    /// The time limit of an attempt that keeps running after the lease expires; see [`Options::spared_until_ms`].
     fn spared_until_ms(&self) -> Option<u64> {
         let AttemptSubject::Task(work) = &self.subject else { return None };
         let limit_ms = work.launch.wall_clock_ms.unwrap_or(u64::MAX);

@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl AttemptActor {
-    /// The attempt's cores, memory limit and groups. For a container only the cores: the runtime enforces the memory limit.
+    /// Returns the attempt's cores, memory limit and groups. A container gets only the cores, because its runtime limits the memory.
     pub(super) fn terms(&self) -> Terms {
         match self.is_in_container() {
             true => Terms { cores: self.cores(), ..Terms::default() },
             false => Terms {
                 memory_mib: Some(self.memory_mib()).filter(|mib| *mib > 0),
-                // A keeper of an older release would not give the task more cores when they become free.
+                // Pin to the shared cores only with a current keeper: an older keeper would not add cores as they become free.
                 cores: match self.shares_cores() && self.host.keeper_knows.start > 0 {
                     true => self.host.machine.shared_cores().borrow().clone(),
                     false => self.cores(),
@@ -35,7 +35,7 @@ impl AttemptActor {
         }
     }
 
-    /// Gives a task its cores and GPUs, which `find` chooses. A multi-node task's own command shares those of its subtask.
+    /// Reserves the cores and GPUs that `find` chooses. The main command of a multi-node task shares its subtask's reservation.
     pub(super) fn take_seat(&mut self, find: impl FnOnce(&Machine, Holder, &TaskLaunch) -> Option<Seat>) {
         let AttemptSubject::Task(work) = &self.subject else { return };
         let (machine, node, launch) = (&self.host.machine, self.node.grant.node, &work.launch);
@@ -68,7 +68,7 @@ impl AttemptActor {
         self.seat.as_ref().is_some_and(|seat| seat.cores.is_empty()) && !self.is_in_container()
     }
 
-    /// The GPUs' devices that the kernel is to refuse; `None` if the attempt gets no filter.
+    /// The GPU devices that the attempt may not open; `None` if the attempt gets no device filter.
     fn denied_devices(&self) -> Option<Vec<(u32, u32)>> {
         let is_filtered = self.visible_gpus() == VisibleGpus::Nothing
             && self.host.keeper_knows.groups.filters_devices
@@ -112,7 +112,7 @@ impl AttemptActor {
     }
 
     pub(super) fn confinement(&self) -> Result<Confinement, String> {
-        // A container has such folders anyway.
+        // Skip containers, which already have private temporary folders.
         let wants_tmp =
             self.subject.assignment().is_some_and(|task| task.private_tmp) && !self.is_in_container();
         if wants_tmp && (self.host.keeper_knows.start == 0 || !rustix::process::geteuid().is_root()) {

@@ -1,4 +1,4 @@
-//! The extra work for a job from Slurm's commands: its mails, the last line of its output, and the report of its steps.
+//! The extra work for a job submitted with Slurm's commands: sends its mails, writes its last output line, and reports its steps.
 
 use super::{AttemptActor, AttemptSubject, TRACES_WITHIN};
 use crate::attempt::notices::RunEnd;
@@ -12,13 +12,13 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 impl AttemptActor {
-    /// The job's options, and the id of the task.
+    /// Returns the job's Slurm options and the task's id.
     fn order(&self) -> Option<(&Order, &str)> {
         let AttemptSubject::Task(work) = &self.subject else { return None };
         Some((self.process()?.slurm.as_deref()?, work.launch.spec.id.as_str()))
     }
 
-    /// The process that starts a step for `srun --jobid`.
+    /// The command that starts a job step inside this attempt for `srun --jobid`.
     pub(super) fn guest_command(&self) -> Option<Vec<String>> {
         let lote = self.host.program.as_str();
         self.order().map(|_| [lote, "slurm", "inside", lote, "slurm", "part"].map(str::to_owned).into())
@@ -28,7 +28,7 @@ impl AttemptActor {
         self.subject.is_of_slurm().then(|| self.directories.directory.join(OverMemory::FILE))
     }
 
-    /// The outcome of a job whose script has exited after a step exceeded the memory on another machine.
+    /// Returns an out-of-memory outcome if the job's script exited after a step exceeded its memory limit on another machine.
     pub(super) fn over_memory_elsewhere(&self, outcome: &AttemptOutcome) -> Option<AttemptOutcome> {
         let AttemptOutcome::Exited { exit_code, .. } = *outcome else { return None };
         self.order().filter(|(order, _)| order.nodes > 1)?;
@@ -54,7 +54,7 @@ impl AttemptActor {
             Some(array) if events == [Event::Begin] && order.index(task) == Some(array.min) => {
                 order.number.to_string()
             }
-            // A separate job sends the mail for the end of a whole array.
+            // Send nothing here: a separate job sends the mail when the whole array ends.
             Some(_) => return,
         };
         self.send_mail(order, format!("Slurm Job_id={id} {state}"), &format!("Machine: {}", self.host.name));
@@ -67,7 +67,7 @@ impl AttemptActor {
         }
     }
 
-    /// Sends the mail. Returns the work that must precede the report of the end, which gives the rest of the attempt's result.
+    /// Sends the end-of-job mail. The returned future yields the remaining result properties; await it before reporting the end.
     pub(super) fn close_slurm_job(
         &self,
         outcome: &AttemptOutcome,

@@ -1,4 +1,4 @@
-//! The extra work for an attempt that runs in a snapshot: its mounts, the new lines of its output, and its result.
+//! The extra work for an attempt that runs in a folder snapshot: prepares its mounts, streams its output, and stores its changes.
 
 use super::AttemptActor;
 use crate::attempt::fetch::local_failure;
@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const OUTPUT_EVERY: Duration = Duration::from_secs(2);
-/// In the task's directory: the files of a result that could not be stored.
+/// The subfolder of the task's directory that keeps the result files if they could not be stored.
 const UNSAVED: &str = "unsaved";
 
-/// Why the snapshot's environments would not run on this machine.
+/// Returns the reason why the snapshot's software environments cannot run on this machine, if any.
 fn lack(snapshot: &Snapshot) -> Option<String> {
     if let Some(missing) = snapshot.interpreters.iter().find(|path| !Path::new(path).exists()) {
         return Some(format!(
@@ -45,7 +45,7 @@ impl AttemptActor {
         self.host.folders.stage(&self.key())
     }
 
-    /// A path relative to the snapshot's folder, if it is inside.
+    /// Makes `path` relative to the snapshot's folder; `None` if the path is outside that folder.
     fn in_snapshot(&self, path: &str) -> Option<PathBuf> {
         let below = Path::new(path).strip_prefix(&self.mounted()?.snapshot.folder.path).ok()?;
         below
@@ -54,7 +54,7 @@ impl AttemptActor {
             .then(|| below.components().collect())
     }
 
-    /// The path at which the worker finds what the task has written to `path`.
+    /// Maps a path that the task wrote to the path at which the worker can read the file.
     pub(super) fn as_written(&self, path: String) -> String {
         self.in_snapshot(&path).map_or(path, |below| self.stage().upper(0).join(below).display().to_string())
     }
@@ -68,7 +68,7 @@ impl AttemptActor {
         to.paths().filter_map(|path| Some(self.in_snapshot(path)?.into_os_string().into_vec())).collect()
     }
 
-    /// Fetches and lays out the snapshot, as the last part of fetching the attempt's files.
+    /// Downloads and unpacks the snapshot, as the last part of fetching the attempt's files.
     pub(super) fn prepare_mounts(
         &mut self,
         Mounted { snapshot, contents }: Mounted,
@@ -109,12 +109,12 @@ impl AttemptActor {
         let mut sent: BTreeMap<_, _> = self.logs().into_iter().map(|path| (path, None)).collect();
         let work = async move {
             let once = Retries { count: 0, patience: Duration::ZERO, ..Retries::default() };
-            // The file appears soon, for `tail -f`.
+            // Start with a short pause, so that the user can soon run `tail -f` on the file.
             let mut pause = OUTPUT_EVERY / 8;
             loop {
                 tokio::time::sleep(std::mem::replace(&mut pause, OUTPUT_EVERY)).await;
                 let (stage, mut next) = (stage.clone(), sent.clone());
-                // After a failure the next piece has these lines too.
+                // Ignore a failure: the next round sends these lines again.
                 if let Ok((Some(tree), next)) =
                     blocking(move || Ok((changes::new_output(&stage, &mut next)?, next))).await
                     && store.store_result(tree, (producer, true), once).await.is_ok()
@@ -126,7 +126,7 @@ impl AttemptActor {
         self.following = Some(ctx.spawn(work.into_actor(self)));
     }
 
-    /// Stores the attempt's changes and removes its stage. The work gives the failure, if there is one.
+    /// Returns a future that stores the attempt's changed files, removes its staging folder, and yields any failure.
     pub(super) fn save_result(
         &self,
         outcome: &AttemptOutcome,

@@ -46,7 +46,7 @@ impl AttemptActor {
         if self.terminal().is_some() {
             let (keeper, key) = (self.host.keeper.clone(), self.key());
             let signal = move |signal| {
-                // If the connection to the keeper is lost, the worker's actors restart and install a new callback.
+                // Ignore a lost keeper connection: the worker's actors then restart and install a new callback.
                 let _ = keeper.send(Request::Signal { key: key.clone(), signal });
             };
             self.host.terminals.look_after(self.key(), signal);
@@ -81,7 +81,7 @@ impl AttemptActor {
             Input::Process(ProcessEnd::Exited { exit_code, cause: Cause::Itself, .. })
                 if self.is_in_container() =>
             {
-                // The container may have ended before a poll saw its id.
+                // Check for the id once more: the container may have ended between two polls.
                 self.tell_container();
                 let failure = container::failure(exit_code, said, &self.container_id());
                 failure.map_or(input, |failure| Input::Process(ProcessEnd::NoContainer(failure)))

@@ -1,4 +1,4 @@
-//! Gives a container the GPUs that its task holds, whatever its options name. Pure.
+//! Gives a container exactly the GPUs reserved for its task, overriding the user's options. Does no I/O.
 
 use super::options::{GPU, take};
 
@@ -7,9 +7,9 @@ const OF_RUNTIME: &str = "NVIDIA_VISIBLE_DEVICES";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GpuAccess {
-    /// The machine's names of the task's GPUs.
+    /// The names of the task's GPUs on the host.
     pub names: Vec<String>,
-    /// The worker has found these GPUs itself. Others may be of any maker, so they are added only if the options ask for GPUs.
+    /// Whether the worker detected these GPUs itself. If not, their vendor is unknown, so they are added only if the options ask for GPUs.
     pub are_found: bool,
     /// The device files, if the GPUs are AMD's.
     pub amd_files: Vec<String>,

@@ -20,7 +20,7 @@ impl Here {
         Here {
             is_podman,
             has_selinux: Path::new("/sys/fs/selinux").exists(),
-            // Docker's daemon is root.
+            // Docker can always pin cores, because its daemon runs as root.
             has_cores: !is_podman || geteuid().is_root() || controllers().is_none_or(|all| has_cores(&all)),
         }
     }
@@ -113,7 +113,7 @@ pub fn take(options: &mut Vec<String>, names: &[&str], is_wanted: impl Fn(&str) 
     taken
 }
 
-/// A read-only mount of certificates, as its source and target.
+/// Returns the source and target of `mount` if it is a read-only mount of CA certificates.
 fn of_certificates(mount: &str) -> Option<(&str, &str)> {
     let (source, target) = mount.strip_suffix(":ro")?.split_once(':')?;
     CERTIFICATES.iter().any(|(known, _)| *known == source).then_some((source, target))
@@ -158,7 +158,7 @@ fn cards(asked: &str) -> Option<Vec<String>> {
         match setting {
             "count" => names = some(value)?,
             "device" => names.push(value.to_owned()),
-            // Podman always enables all capabilities of a GPU.
+            // Ignore these settings: podman always enables all capabilities of a GPU.
             "capabilities" | "driver" | "options" => {}
             _ => return None,
         }
@@ -184,11 +184,11 @@ pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec
             given.extend(gpus(&asked)?);
         }
     }
-    // Disabling SELinux labels gives a container no more rights than any other process has.
+    // Allow SELinux label options: disabling labels gives a container no more rights than any other process has.
     let labels = take(&mut options, &["--security-opt"], |label| label.starts_with("label"));
     given.extend(labels.iter().map(|label| format!("--security-opt={label}")));
     if here.has_selinux && labels.is_empty() {
-        // Mounted files carry the host's SELinux labels, so the container could not read them otherwise.
+        // Disable SELinux labelling, or the container could not read mounted files, which carry the host's labels.
         given.push("--security-opt=label=disable".to_owned());
     }
     if let Trust::OnlyMember(_) = trust {
@@ -209,7 +209,7 @@ pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec
     let mut all: Vec<String> = networks.iter().map(|network| format!("--network={network}")).collect();
     all.extend(certificates(&mounts, trust, |path| Path::new(path).exists()));
     if let Trust::OnlyMember(_) = trust {
-        // With `NET_RAW`, a container on the host's network could sniff its traffic.
+        // Drop `NET_RAW` too, or a container on the host's network could sniff the host's traffic.
         let taken = ["--cap-drop=MKNOD", "--cap-drop=NET_RAW", "--security-opt=no-new-privileges"];
         all.extend(taken.map(str::to_owned));
     }

@@ -1,4 +1,4 @@
-//! Rows of inputs and the effects they must have.
+//! Table-driven tests of the attempt's state machine: each row has an input and the expected effects.
 
 use super::*;
 
@@ -50,7 +50,7 @@ fn exit(exit_code: i32) -> AttemptOutcome {
     AttemptOutcome::Exited { exit_code, upload: None }
 }
 
-/// Runs the rows from the start of an attempt at 100 ms.
+/// Starts an attempt at 100 ms, then feeds each row's input and checks its effects.
 fn check(plan: Plan, rows: &[(u64, Input, Vec<Effect>)]) {
     let (mut machine, effects) = AttemptMachine::start(plan, 100);
     assert_eq!(*effects, [Effect::Prepare]);

@@ -73,7 +73,7 @@ fn task(line: &str, process: Process) -> TaskSpec {
     TaskSpec { process: Some(Box::new(process)), ..TaskSpec::new(TaskId::new("7").unwrap(), line.to_owned()) }
 }
 
-/// `process` gets the path of a folder of the user. `check` gets the exit code, what the task wrote, and that folder.
+/// Runs a case in both ways. `process` gets the path of a user's folder; `check` gets the exit code, the task's output, and that folder.
 fn both(line: &str, process: impl Fn(&str) -> Process, check: impl Fn(i32, &str, &Path)) {
     for is_released in [false, true] {
         let root = folders();

@@ -1,4 +1,4 @@
-//! Packed tasks are served as the directories that they were.
+//! Tests that packed tasks are served exactly like their original directories.
 
 use super::*;
 use std::fs;

@@ -1,4 +1,4 @@
-//! A node whose disk is nearly full.
+//! Handles a nearly full disk on a node.
 
 use super::{Effect, Leaving, NodeMachine, Note, Now, SWEEP_EVERY_MS, SWEEP_MAX};
 use lote_shared::model::{AttemptOutcome, NodeError};
@@ -17,7 +17,7 @@ impl NodeMachine {
                     message: "the node's disk has less room, or room for fewer files, than is kept for the node itself".into(),
                     details: Vec::new(),
                 });
-                // Keep chores queued, because job release tasks may free disk space.
+                // Keep job preparation and release tasks queued, because a release task may free disk space.
                 let (chores, queued): (Vec<_>, Vec<_>) =
                     self.queue.drain(..).partition(|work| work.is_chore());
                 self.queue = chores.into();
@@ -35,7 +35,7 @@ impl NodeMachine {
                     self.phase = NodePhase::Ready;
                 }
             }
-            // While tasks run, they may be what fills the disk.
+            // Delete old directories only while no task runs, because a running task may be the cause of the full disk.
             Some(_) if self.running.is_empty() && now.ms >= self.swept_ms + SWEEP_EVERY_MS => {
                 self.swept_ms = now.ms;
                 let mut old = self.retention.expired(now.time, SWEEP_MAX);

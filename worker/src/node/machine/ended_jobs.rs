@@ -1,6 +1,6 @@
-//! When the node asks which of its jobs have ended, so that their small directories are packed (`files-and-storage.md` §6).
+//! Decides when to ask the leader which jobs have ended, so that the node can pack their small directories (`files-and-storage.md` §6).
 //!
-//! The leader does not know on which nodes a job had tasks, so nodes ask. A question or an answer that is lost costs only time.
+//! Nodes must ask, because the leader does not know on which nodes a job had tasks. A lost query or reply only delays the packing.
 
 use super::{Effect, NodeMachine, Now};
 use lote_shared::protocol::host::HostMessage;
@@ -11,15 +11,15 @@ use std::collections::BTreeMap;
 const QUIET_MS: u64 = 30_000;
 /// On a busy node, packing waits until no task of that job has ended for this long.
 const BUSY_MS: u64 = 600_000;
-/// The interval between questions about an active job doubles each time, up to this limit.
+/// The interval between queries about an active job doubles each time, up to this limit.
 const AGAIN_MS_MAX: u64 = 3_600_000;
-/// The maximum number of jobs in one question.
+/// The maximum number of jobs in one query to the leader.
 const ASKED_MAX: usize = 1_000;
 
 #[derive(Debug)]
 struct Job {
     last_end_ms: u64,
-    /// `None`: the leader was not asked since its last task ended here.
+    /// When to ask the leader about this job again; `None` if the node has not asked since the job's last task ended here.
     ask_again_ms: Option<u64>,
 }
 
@@ -28,7 +28,7 @@ struct Job {
 pub(super) struct Unpacked {
     jobs: BTreeMap<SmolStr, Job>,
     last_end_ms: u64,
-    /// The earliest time at which a question can be due.
+    /// The earliest time at which a query to the leader can be due.
     pub due_ms: Option<u64>,
 }
 
@@ -64,7 +64,8 @@ impl NodeMachine {
         }
     }
 
-    /// The leader's answer. A new job of the same name may have sent tasks since the question.
+    /// Packs the jobs that the leader reports as ended. Skips a job that has run tasks since the query: it may be a new job of the same
+    /// name.
     pub fn on_jobs_ended(&mut self, now: Now, mut jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr>) -> Vec<Effect> {
         jobs.retain(|id| {
             let was_asked = self.unpacked.jobs.get(id).is_some_and(|job| job.ask_again_ms.is_some());

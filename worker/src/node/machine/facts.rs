@@ -45,7 +45,7 @@ impl NodeMachine {
             let facts = self.gathered.of(now, attempt);
             facts.usage.get_or_insert_default().add(&usage);
             facts.peak_mib = facts.peak_mib.max(Some(peak_mib).filter(|peak_mib| *peak_mib > 0));
-            // A command may be waiting to print the figures.
+            // Report a long run's usage promptly, because a CLI command may be waiting to print it.
             if self.running.get(&attempt).is_some_and(|running| now.ms >= running.started.ms + NOTABLE_RUN_MS)
             {
                 self.gathered.due_ms = self.gathered.due_ms.min(now.ms + PROMPT_MS);
@@ -60,7 +60,7 @@ impl NodeMachine {
         self.out(now, Vec::new())
     }
 
-    /// Like `on_result`, but reports them at once, so that a user who sees the attempt's end finds them.
+    /// Like `on_result`, but reports the properties at once, so that they are available when a user sees the attempt end.
     pub fn on_last_result(&mut self, now: Now, attempt: AttemptRef, members: &Others) -> Vec<Effect> {
         self.add_result(now, attempt, members);
         self.gathered.due_ms = now.ms;

@@ -61,7 +61,7 @@ impl NodeMachine {
             self.report_unstarted(now, work.launch.attempt, AttemptOutcome::Killed { exit_code: None });
         }
         self.start_again_ms = None;
-        // The reboot may fix the earlier errors. Errors from here on are kept.
+        // Clear the earlier errors, which the reboot may fix. Later errors are kept.
         self.errors.clear();
         let kill = |attempt| Effect::Kill { attempt, reason: KillReason::Requeued };
         let mut effects: Vec<Effect> = self.running.keys().copied().map(kill).collect();

@@ -16,7 +16,7 @@ pub(super) struct Missing {
 }
 
 impl NodeMachine {
-    /// Makes a node from before the host's restart wait for a new grant.
+    /// Makes a node that predates the host's restart wait until the leader resends its configuration (grant).
     pub fn await_grant(&mut self) {
         self.missing.grant = true;
     }
@@ -42,8 +42,8 @@ impl NodeMachine {
         }
     }
 
-    /// The node's slots, addresses or start task as the leader now has them. Directories and tasks stay; a new
-    /// start task counts from the next restart of the node.
+    /// Applies the leader's update of the node's slots, addresses or start task. Directories and tasks stay; a new start task takes effect
+    /// at the node's next restart.
     pub fn on_grant(&mut self, now: Now, grant: NodeGrant) -> Vec<Effect> {
         if std::mem::take(&mut self.missing.grant) {
             self.start = grant.start_task.clone().map(|task| StartTaskProgress::new(task, now.time));

@@ -122,7 +122,7 @@ fn a_full_disk_gives_up_only_kept_output_that_is_older_than_the_default_retentio
     let kept_ms = lote_shared::model::TaskConstraints::KEPT_RETENTION.as_limit_ms().unwrap();
     let mut retention = Retention::default();
     let now = Timestamp(EPOCH);
-    // Kept for 30 days and for 1 day so far; then an ordinary directory, and one without a limit.
+    // Four directories: two of kept jobs (30 days and 1 day old), one with an ordinary expiry, and one that never expires.
     let ends = [Some(kept_ms - 30 * DAY_MS), Some(kept_ms - DAY_MS), Some(DAY_MS), None];
     for (n, ms) in (1..).zip(ends) {
         retention
