@@ -11,7 +11,9 @@ import statistics
 import subprocess
 import time
 from collections import defaultdict
-from pathlib import Path
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from unittest.mock import patch
 
 from lote_cluster import Cluster
 
@@ -40,47 +42,57 @@ def took_ms(command: list[str], environment: dict) -> float:
     return (time.perf_counter() - begun) * 1000
 
 
-def measure(lote: list[str], links: Path, environment: dict, rounds: int) -> dict[str, float]:
-    """The medians by name."""
-    commands = {name: command for name, command in BASELINES.items() if shutil.which(command[0])}
-    commands |= {f"lote {name}": [*lote, *words] for name, (words, _, _) in COMMANDS.items()}
-    commands |= {name: [str(links / name), *words] for name, *words in SLURM}
-    took = defaultdict(list)
-    for _ in range(rounds):
-        for name, command in commands.items():
-            took[name].append(took_ms(command, environment))
-    return {name: statistics.median(times) for name, times in took.items()}
+@contextmanager
+def prepared(lote: str, jobs: int):
+    """Runs a cluster of this program with so many jobs, and yields a timer for each command."""
+    cluster = Cluster("commands", workers=1)
+    # Tasks are users of their own, as where a service runs Lote.
+    cluster.home.chmod(0o755)
+    try:
+        with patch.dict(os.environ, LOTE_BIN=lote):
+            cluster.start()
+        links, environment = cluster.home / "bin", {**os.environ, "LOTE_DATA_DIR": str(cluster.data_dir)}
+        took_ms([lote, "pool", "create", "bench", "--nodes", "1", "--slots", "4", "--wait"], environment)
+        for _ in range(jobs):
+            took_ms([lote, *COMMANDS["job submit"][0]], environment)
+        took_ms([lote, "slurm", "install", str(links)], environment)
+        commands = {name: command for name, command in BASELINES.items() if shutil.which(command[0])}
+        commands |= {f"lote {name}": [lote, *words] for name, (words, _, _) in COMMANDS.items()}
+        commands |= {name: [str(links / name), *words] for name, *words in SLURM}
+        yield {name: partial(took_ms, command, environment) for name, command in commands.items()}
+    finally:
+        cluster.stop()
+        cluster.remove()
+
+
+def measure(programs: list[str], jobs: int, rounds: int) -> list[dict[str, float]]:
+    """The medians of each program, by the name of the command."""
+    with ExitStack() as stack:
+        sides = [(stack.enter_context(prepared(program, jobs)), defaultdict(list)) for program in programs]
+        for _ in range(rounds):
+            for timers, took in sides:
+                for name, timer in timers.items():
+                    took[name].append(timer())
+    return [{name: statistics.median(times) for name, times in took.items()} for _, took in sides]
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--jobs", type=int, default=1000, help="how many there are before")
     parser.add_argument("--rounds", type=int, default=30)
+    parser.add_argument("--before", metavar="PROGRAM", help="an earlier `lote`, to compare with")
     arguments = parser.parse_args()
-    cluster = Cluster("commands", workers=1)
-    # Tasks are users of their own, as where a service runs Lote.
-    cluster.home.chmod(0o755)
-    try:
-        cluster.start()
-        lote = [os.environ["LOTE_BIN"]]
-        environment = {**os.environ, "LOTE_DATA_DIR": str(cluster.data_dir)}
-        took_ms([*lote, "pool", "create", "bench", "--nodes", "1", "--slots", "4", "--wait"], environment)
-        for _ in range(arguments.jobs):
-            took_ms([*lote, *COMMANDS["job submit"][0]], environment)
-        took_ms([*lote, "slurm", "install", str(cluster.home / "bin")], environment)
-        medians = measure(lote, cluster.home / "bin", environment, arguments.rounds)
-    finally:
-        cluster.stop()
-        cluster.remove()
+    programs = [program for program in (os.environ["LOTE_BIN"], arguments.before) if program]
+    medians, *earlier = measure(programs, arguments.jobs, arguments.rounds)
     print(f"{arguments.jobs} jobs in the list, medians of {arguments.rounds} rounds, {os.cpu_count()} cores")
-    print(f"{'':24}{'ms':>8}{'goal':>20}")
+    print(f"{'':24}{'ms':>8}{'goal':>20}", *(f"{'before':>8}" for _ in earlier))
     goals = {f"lote {name}": (most, is_added) for name, (_, most, is_added) in COMMANDS.items()}
     goals |= {name: (SLURM_MS, False) for name, *_ in SLURM}
     for name, median in medians.items():
         most, is_added = goals.get(name, (None, False))
         most = most and most + is_added * medians["true"]
         goal = "baseline" if most is None else f"{most:.0f}{'' if median <= most else ', missed'}"
-        print(f"{name:24}{median:8.1f}{goal:>20}")
+        print(f"{name:24}{median:8.1f}{goal:>20}", *(f"{before[name]:8.1f}" for before in earlier))
 
 
 if __name__ == "__main__":
