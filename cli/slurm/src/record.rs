@@ -80,10 +80,10 @@ impl Queue {
 impl Job {
     fn new(mut view: JobView) -> Job {
         let resources = Resources { cores: view.cores, memory_mib: view.memory_mib, gpus: view.gpus };
-        let order = view
-            .slurm
-            .take()
-            .unwrap_or_else(|| Order { array: view.array.take(), ..Order::of_other_job(resources) });
+        let order = view.slurm.take().unwrap_or_else(|| Order {
+            array: view.array.take().map(Box::new),
+            ..Order::of_other_job(resources)
+        });
         Job { view, order }
     }
 

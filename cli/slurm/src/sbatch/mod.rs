@@ -360,13 +360,15 @@ fn complete(order: &mut Order, lines: &mut Lines, submit: &mut Submit) -> Result
     order.mem_per_cpu_mib = memory.filter(|_| for_each_core).map(|mib| mib / u64::from(cores));
     order.mem_per_node_mib = memory.filter(|_| !for_each_core && order.rare().mem_per_gpu_mib.is_none());
     order.time_limit_s = submit.time_limit.map(|limit| limit.0);
-    order.array = submit.array.as_ref().map(|numbers| Array {
-        min: numbers.ranges().first().map_or(0, |range| range.first),
-        max: numbers.last(),
-        step: numbers.ranges().first().map_or(1, |range| range.step),
-        count: numbers.count(),
-        most: submit.max_parallel,
-        first_number: 0,
+    order.array = submit.array.as_ref().map(|numbers| {
+        Box::new(Array {
+            min: numbers.ranges().first().map_or(0, |range| range.first),
+            max: numbers.last(),
+            step: numbers.ranges().first().map_or(1, |range| range.step),
+            count: numbers.count(),
+            most: submit.max_parallel,
+            first_number: 0,
+        })
     });
     if order.stdout.is_empty() {
         let usual = if order.array.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" };

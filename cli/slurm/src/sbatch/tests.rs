@@ -71,7 +71,7 @@ fn output_goes_where_the_user_wants_it() {
     let limits = ["", "--propagate=NONE", "--propagate=stack,NOFILE"].map(|line| wishes(line).limits.len());
     assert_eq!(limits, [10, 0, 2]);
     assert_eq!(
-        order.array,
+        order.array.as_deref().cloned(),
         Some(Array { first_number: 0, min: 0, max: 3, step: 1, count: 4, most: Some(2) })
     );
 }

@@ -474,7 +474,7 @@ impl Cluster {
         let has_moved = (before.shown, before.held.is_some()) != (after.shown, after.held.is_some());
         let followed = (has_moved && !self.followers.is_empty()).then(|| task.id.clone());
         step.put(keys::task(account, key), &*task);
-        if let Some(first) = self.jobs.get_mut(&job).and_then(|job| job.arrays.set_apart(key)) {
+        if let Some(first) = self.jobs.get_mut(&job).and_then(|job| job.arrays.allocated()?.set_apart(key)) {
             step.stretches.insert((account, job, first));
         }
         if matches!(after.shown, ShownState::Succeeded | ShownState::Failed) {

@@ -4,8 +4,11 @@
 //! before and after are compared and those that differ are updated. So no index is stored, and [`super::Cluster::load`] rebuilds the
 //! indexes by adding every record once.
 
+mod lazy_box;
 mod standing;
 
+pub(super) use self::lazy_box::Empty;
+use self::lazy_box::LazyBox;
 pub(super) use self::standing::{Hold, ShownState, TaskIndexEntry};
 use super::accounts::access::AccessToken;
 use super::accounts::certificates::Certificate;
@@ -306,28 +309,28 @@ pub(super) struct Job {
     pub manager: Option<ManagerTaskStatus>,
     /// Ready single-node tasks, grouped by the slots they need, oldest first. Multi-node tasks are in `ready_gangs`.
     pub ready: BTreeMap<u16, TaskSet>,
-    pub ready_gangs: TaskSet,
+    pub ready_gangs: LazyBox<TaskSet>,
     /// The job's multi-node tasks.
-    pub gangs: BTreeSet<TaskKey>,
+    pub gangs: LazyBox<BTreeSet<TaskKey>>,
     /// Subtasks that still occupy their nodes.
-    pub open_subtasks: BTreeSet<TaskKey>,
+    pub open_subtasks: LazyBox<BTreeSet<TaskKey>>,
     /// Tasks with an attempt on some node: assigned, running, or ended without the node's confirmation yet.
     pub held: TaskSet,
     /// Failed tasks, ordered by their end time.
-    pub failed: BTreeSet<(Timestamp, TaskKey)>,
+    pub failed: LazyBox<BTreeSet<(Timestamp, TaskKey)>>,
     /// Tasks that wait for other tasks, or for a per-task start condition (gate).
-    pub dependent: TaskSet,
-    pub superseded: Superseded,
-    pub dependencies: Dependencies,
-    pub arrays: Arrays,
+    pub dependent: LazyBox<TaskSet>,
+    pub superseded: LazyBox<Superseded>,
+    pub dependencies: LazyBox<Dependencies>,
+    pub arrays: LazyBox<Arrays>,
     /// The job's preparation and release tasks, by kind and node.
-    pub chores: BTreeMap<(ChoreKind, NodeKey), TaskKey>,
-    pub open_chores: BTreeSet<TaskKey>,
+    pub chores: LazyBox<BTreeMap<(ChoreKind, NodeKey), TaskKey>>,
+    pub open_chores: LazyBox<BTreeSet<TaskKey>>,
     /// Nodes on which the job's release task has to run.
-    pub owed_releases: BTreeSet<NodeKey>,
+    pub owed_releases: LazyBox<BTreeSet<NodeKey>>,
     /// The job's total run and wait times. `past_times` holds the duration of each task's earlier attempts.
     pub times: Times,
-    pub past_times: BTreeMap<TaskKey, u64>,
+    pub past_times: LazyBox<BTreeMap<TaskKey, u64>>,
     /// Usage by all tasks that the job has ever had.
     pub used: Usage,
     /// Tasks assigned or running, and their slots.
@@ -336,7 +339,7 @@ pub(super) struct Job {
     /// Round-robin number of the job's last assignment. Only a hint for fairness among equal jobs: not stored, zero after a load.
     pub turn: u64,
     /// The job's entry in its pool's queue.
-    pub queued: Option<QueueEntry>,
+    pub queued: Option<Box<QueueEntry>>,
     /// When the job last entered its pool's queue; set only if it did so after its last state change.
     pub ready_since: Option<Timestamp>,
     /// The longest run time among the job's ended tasks, in milliseconds. Only a hint for estimates; not stored.
@@ -353,20 +356,20 @@ impl Job {
             tasks: Names::default(),
             manager: None,
             ready: BTreeMap::new(),
-            ready_gangs: TaskSet::default(),
-            gangs: BTreeSet::new(),
-            open_subtasks: BTreeSet::new(),
+            ready_gangs: LazyBox::default(),
+            gangs: LazyBox::default(),
+            open_subtasks: LazyBox::default(),
             held: TaskSet::default(),
-            failed: BTreeSet::new(),
-            dependent: TaskSet::default(),
-            superseded: Superseded::default(),
-            dependencies: Dependencies::default(),
-            arrays: Arrays::default(),
-            chores: BTreeMap::new(),
-            open_chores: BTreeSet::new(),
-            owed_releases: BTreeSet::new(),
+            failed: LazyBox::default(),
+            dependent: LazyBox::default(),
+            superseded: LazyBox::default(),
+            dependencies: LazyBox::default(),
+            arrays: LazyBox::default(),
+            chores: LazyBox::default(),
+            open_chores: LazyBox::default(),
+            owed_releases: LazyBox::default(),
             times: Times::default(),
-            past_times: BTreeMap::new(),
+            past_times: LazyBox::default(),
             used: Usage::default(),
             live: 0,
             used_slots: 0,

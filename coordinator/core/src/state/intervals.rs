@@ -16,6 +16,8 @@ pub(super) struct Grown {
 }
 
 impl Intervals {
+    pub const NONE: Intervals = Intervals(BTreeMap::new());
+
     fn run_of(&self, number: i32) -> Option<(i32, i32)> {
         let (start, end) = self.0.range(..=number).next_back()?;
         (number <= *end).then_some((*start, *end))

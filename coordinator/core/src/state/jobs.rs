@@ -587,7 +587,7 @@ impl Cluster {
                 jobs.remove(&key);
             }
             account.groups.note((record, &job.owner), Some(search::end_of(record)), None);
-            account.leave_queue(key, &job.owner, job.queued.clone());
+            account.leave_queue(key, &job.owner, job.queued.as_deref().cloned());
         }
         if let Some(schedule) = self.schedule_of(record.account, &record.id) {
             if let Some(schedule) = self.schedules.get_mut(&schedule) {

@@ -174,8 +174,8 @@ impl super::Cluster {
             return;
         }
         let entry = job.queue_entry();
-        let old = std::mem::replace(&mut job.queued, entry.clone());
-        account.leave_queue(key, &job.owner, old);
+        let old = std::mem::replace(&mut job.queued, entry.clone().map(Box::new));
+        account.leave_queue(key, &job.owner, old.map(|old| *old));
         if let Some(entry) = entry {
             account.queues.entry(entry.pool.clone()).or_default().enter(&job.owner, key, &entry);
         }

@@ -150,7 +150,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
         hosts: job.spec.others.get("hosts"),
         after: cluster.awaited_jobs(job).iter().map(|other| other.key.0.into()).collect(),
         metadata: metadata.map(|item| (item.name.clone(), item.value.clone())).collect(),
-        array: order.as_ref().and_then(|order| order.array.clone()),
+        array: order.as_ref().and_then(|order| order.array.as_deref().cloned()),
         slurm: order.map(|order| if may_read { order.into_owned() } else { order.outline() }),
         active: counts.active,
         running: counts.running,

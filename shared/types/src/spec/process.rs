@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn slurms_patterns_are_filled_for_each_task() {
-        let order = Order { number: 12, array: Some(slurm::Array::default()), ..Order::default() };
+        let order = Order { number: 12, array: Some(Box::default()), ..Order::default() };
         let stdout = |pattern: &str| {
             let process = Process { slurm: Some(Box::new(order.clone())), ..writing_to(pattern) };
             process.output_of("7").unwrap().stdout.unwrap()

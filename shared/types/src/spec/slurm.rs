@@ -36,7 +36,7 @@ pub struct Order {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stderr: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub array: Option<Array>,
+    pub array: Option<Box<Array>>,
     pub nodes: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ntasks: Option<u32>,
@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn tasks_of_arrays_have_numbers_of_their_own() {
         let array = Array { min: 3, max: 9, first_number: ELEMENT_NUMBERS.start, ..Array::default() };
-        let order = Order { array: Some(array.clone()), ..Order::default() };
+        let order = Order { array: Some(array.clone().into()), ..Order::default() };
         for index in [3, 9] {
             let number = order.element_number(12, index);
             assert!(ELEMENT_NUMBERS.contains(&number));

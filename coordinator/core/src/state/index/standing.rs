@@ -107,7 +107,9 @@ impl Job {
     /// Adds a task to its job's indexes, or removes it. If the task `stays` on its node, `held` is left unchanged.
     fn shift(&mut self, key: TaskKey, standing: &TaskIndexEntry, enter: bool, stays: bool) {
         self.record.counts.shift(standing.shown, standing.slots, enter);
-        self.superseded.shift(key, standing, enter);
+        if let Some(superseded) = self.superseded.allocated() {
+            superseded.shift(key, standing, enter);
+        }
         if standing.dependent {
             note(&mut self.dependent, key, enter);
         }

@@ -97,14 +97,16 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             counts: job.record.counts,
             tasks,
             ready: job.ready.iter().map(|(slots, tasks)| (*slots, in_order(tasks))).collect(),
-            ready_gangs: job.ready_gangs.clone(),
-            open_subtasks: job.open_subtasks.clone(),
+            ready_gangs: (*job.ready_gangs).clone(),
+            open_subtasks: (*job.open_subtasks).clone(),
             held: in_order(&job.held),
             live: job.live,
             used_slots: job.used_slots,
         };
         ensure(found == expected, || format!("job {key} has {found:?}, its tasks give {expected:?}"))?;
-        ensure(job.queued == job.queue_entry(), || format!("job {key} is queued as {:?}", job.queued))?;
+        ensure(job.queued.as_deref() == job.queue_entry().as_ref(), || {
+            format!("job {key} is queued as {:?}", job.queued)
+        })?;
     }
     ensure(jobs.is_empty(), || format!("tasks of jobs that do not exist: {jobs:?}"))?;
     for node in cluster.nodes.values() {
@@ -146,8 +148,8 @@ fn check_chores(cluster: &Cluster) -> Result<(), String> {
         }
     }
     for (key, job) in &cluster.jobs {
-        let (chores, open) = (job.chores.clone(), job.open_chores.clone());
-        let found = JobChoreIndexes { chores, open, owed: job.owed_releases.clone() };
+        let (chores, open) = ((*job.chores).clone(), (*job.open_chores).clone());
+        let found = JobChoreIndexes { chores, open, owed: (*job.owed_releases).clone() };
         let expected = of_jobs.remove(key).unwrap_or_default();
         ensure(found == expected, || format!("job {key} has {found:?}, its chores give {expected:?}"))?;
     }

@@ -12,7 +12,7 @@
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::CursorKey;
 use crate::state::cursors::{CursorRecord, Work};
-use crate::state::index::Job;
+use crate::state::index::{Empty, Job};
 use crate::state::intervals::Intervals;
 use crate::state::keys::{self, RowKey};
 use crate::state::records::TaskPlace;
@@ -121,6 +121,17 @@ pub(in crate::state) struct Dependencies {
     watched: BTreeMap<TaskKey, WatchedDependency>,
     watchers: BTreeMap<Dependency, BTreeSet<TaskKey>>,
     deliveries: BTreeMap<Dependency, Delivery>,
+}
+
+impl Empty for Dependencies {
+    const EMPTY: &'static Self = &Dependencies {
+        ties: BTreeMap::new(),
+        shared: BTreeSet::new(),
+        satisfied: Satisfied { numbers: Intervals::NONE, canonical: Intervals::NONE, ids: BTreeSet::new() },
+        watched: BTreeMap::new(),
+        watchers: BTreeMap::new(),
+        deliveries: BTreeMap::new(),
+    };
 }
 
 impl Dependencies {
@@ -306,7 +317,7 @@ impl Cluster {
         let Some(job) = self.jobs.get_mut(&job) else { return TaskPlace::Ready };
         let has_gate = job.record.spec.start.as_ref().is_some_and(|start| start.blocks_tasks());
         step.gates.extend(has_gate.then_some(task));
-        if job.dependencies.watch(task, usize::MAX) || has_gate {
+        if job.dependencies.allocated().is_some_and(|all| all.watch(task, usize::MAX)) || has_gate {
             TaskPlace::Dependent
         } else {
             TaskPlace::Ready
@@ -315,8 +326,8 @@ impl Cluster {
 
     /// Unregisters a task from the dependency that it was waiting on.
     pub(in crate::state) fn unwatch(&mut self, job: JobKey, task: TaskKey) {
-        if let Some(job) = self.jobs.get_mut(&job) {
-            job.dependencies.unwatch(task);
+        if let Some(all) = self.jobs.get_mut(&job).and_then(|job| job.dependencies.allocated()) {
+            all.unwatch(task);
         }
     }
 

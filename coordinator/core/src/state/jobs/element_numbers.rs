@@ -126,7 +126,7 @@ mod tests {
     /// Submits an array with the indexes from 1 to `max`; returns its range of numbers as offsets.
     fn submit(w: &mut World, id: &str, max: u64) -> Option<Range<u64>> {
         let order = Order {
-            array: Some(Array { min: 1, max, first_number: 7, ..Array::default() }),
+            array: Some(Array { min: 1, max, first_number: 7, ..Array::default() }.into()),
             ..Order::default()
         };
         w.ok(Action::JobAdd {

@@ -6,7 +6,7 @@
 
 use super::following::REASON_SKIPPED;
 use crate::state::cluster::Cluster;
-use crate::state::index::{Job, TaskIndexEntry};
+use crate::state::index::{Empty, Job, TaskIndexEntry};
 use crate::state::records::{JobRecord, TaskCounts, TaskRecord};
 use crate::state::reply::{Refusal, RefusalCode};
 use crate::state::step::Step;
@@ -23,6 +23,22 @@ pub const RETRIES_MAX: usize = 100;
 pub(in crate::state) struct Superseded {
     pub tasks: TaskSet,
     pub counts: TaskCounts,
+}
+
+impl Empty for Superseded {
+    const EMPTY: &'static Self = &Superseded {
+        tasks: TaskSet::new(),
+        counts: TaskCounts {
+            active: 0,
+            running: 0,
+            succeeded: 0,
+            failed: 0,
+            active_slots: 0,
+            running_slots: 0,
+            succeeded_slots: 0,
+            failed_slots: 0,
+        },
+    };
 }
 
 impl Superseded {

@@ -84,7 +84,7 @@ impl Cluster {
         let Some(started) = task.started.filter(|_| ran) else { return };
         let (took_ms, account) = (task.state_changed.since_ms(started), task.account);
         let Some(job) = self.jobs.get_mut(&task.job) else { return };
-        let Some(past) = job.past_times.get_mut(&key) else { return };
+        let Some(past) = job.past_times.allocated().and_then(|times| times.get_mut(&key)) else { return };
         let took_ms = took_ms.min(*past);
         *past -= took_ms;
         step.put(keys::past_time(account, key), past);

@@ -342,7 +342,7 @@ impl Cluster {
 
     /// Ends the preparation tasks of a job that is ending. Returns false if the step's work budget ran out.
     pub(in crate::state) fn end_preparations(&mut self, step: &mut Step, job: JobKey) -> bool {
-        let Some(open) = self.jobs.get(&job).map(|job| job.open_chores.clone()) else { return true };
+        let Some(open) = self.jobs.get(&job).map(|job| (*job.open_chores).clone()) else { return true };
         for key in open {
             let Some(chore) = self.chores.get(&key) else { continue };
             if chore.kind != ChoreKind::Preparation {

@@ -8,7 +8,7 @@ use super::check_ties;
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::{CursorKey, SteppedRange, TaskArray};
 use crate::state::cursors::{CursorRecord, Work};
-use crate::state::index::{Job, TaskIndexEntry};
+use crate::state::index::{Empty, Job, TaskIndexEntry};
 use crate::state::jobs::dependencies::canonical;
 use crate::state::keys;
 use crate::state::records::{TaskPlace, TaskRecord};
@@ -189,6 +189,10 @@ pub(in crate::state) enum StoredTaskRows {
     /// Only a record row; the array's row holds the rest.
     Record,
     None,
+}
+
+impl Empty for Arrays {
+    const EMPTY: &'static Self = &Arrays { arrays: BTreeMap::new(), stretches: BTreeMap::new() };
 }
 
 impl Arrays {

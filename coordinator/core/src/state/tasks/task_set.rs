@@ -1,6 +1,7 @@
 //! A sparse bit set of tasks, used for a job's ready tasks and a node's tasks. Keys are sequential, so neighbours share a 64-bit word. New
 //! tasks are added at the back, and assigned from the front.
 
+use crate::state::index::Empty;
 use lote_types::model::TaskKey;
 use std::collections::{VecDeque, vec_deque};
 use std::fmt;
@@ -19,7 +20,15 @@ fn split(task: TaskKey) -> (u64, u64) {
     (task.0 / BITS, 1 << (task.0 % BITS))
 }
 
+impl Empty for TaskSet {
+    const EMPTY: &'static Self = &TaskSet::new();
+}
+
 impl TaskSet {
+    pub const fn new() -> TaskSet {
+        TaskSet { words: VecDeque::new(), len: 0 }
+    }
+
     /// Returns a word's index, or its insertion point.
     fn find(&self, word: u64) -> Result<usize, usize> {
         match (self.words.front(), self.words.back()) {

@@ -219,7 +219,9 @@ mod tests {
     fn what_was_asked_for_is_as_it_was_asked_for() {
         let order = Order {
             number: 12,
-            array: Some(Array { min: 0, max: 8, step: 4, count: 3, most: None, first_number: 1 << 30 }),
+            array: Some(
+                Array { min: 0, max: 8, step: 4, count: 3, most: None, first_number: 1 << 30 }.into(),
+            ),
             ntasks_per_node: Some(2),
             cpus_per_task: Some(3),
             cpus: 6,
