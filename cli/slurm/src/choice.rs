@@ -1,8 +1,7 @@
 //! `--constraint`, `--nodelist` and `--exclude`: hosts that a job may use. Pure.
 
 use crate::hostlist;
-use crate::machines::Host;
-use lote_shared::model::{HostCapacity, HostChoice};
+use lote_shared::model::HostChoice;
 
 /// Converts `a&b`, `a|b` or `(a|b)&c` into label conditions, all of which a host must meet.
 fn labels(text: &str) -> Result<Vec<String>, String> {
@@ -56,18 +55,10 @@ pub fn read(
     Ok(Some(choice).filter(|choice| *choice != HostChoice::default()))
 }
 
-impl Host {
-    pub fn is_among(&self, choice: &HostChoice) -> bool {
-        let mut capacity = HostCapacity { cores: 0, memory_mib: 0, disk_mib: 0, labels: Vec::new() };
-        // The labels came from a host's capacity, so they are valid.
-        self.labels.iter().for_each(|label| drop(capacity.say(label)));
-        choice.admits(&self.host, &capacity)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lote_api::partitions::Host;
 
     #[test]
     fn constraints_are_labels_that_hosts_have() {

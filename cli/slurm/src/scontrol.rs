@@ -5,7 +5,7 @@ use crate::call::{self, Call, Command, End};
 use crate::dependency;
 use crate::elements;
 use crate::hostlist;
-use crate::machines::Partitions;
+use crate::machines::{self, SlurmNode};
 use crate::record::{Part, Row};
 use crate::selection::{Selection, split};
 use crate::squeue::{JOB_AGE_MS, Style, ask, covers, features, number, tres, uid, value};
@@ -109,7 +109,7 @@ fn run(call: &Call) -> Result<String, End> {
         ["show", what, ..] => Err(failed(format!("invalid entity:{what} for keyword:show"))),
         ["ping"] => call::talk(async {
             let client = call::client().map_err(|error| failed(call::said(&error)))?;
-            Ok(Partitions::ask(&client).await.map(|_| "Slurmctld(primary) is UP\n".to_owned())?)
+            Ok(machines::ask(&client).await.map(|_| "Slurmctld(primary) is UP\n".to_owned())?)
         }),
         [verb @ ("hold" | "uhold" | "release" | "requeue" | "requeuehold"), texts @ ..]
             if !texts.is_empty() =>
@@ -315,7 +315,7 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
 }
 
 async fn partitions(wanted: Option<String>, is_short: bool) -> Result<String, End> {
-    let all = Partitions::ask(&connect().await?).await?;
+    let all = machines::ask(&connect().await?).await?;
     let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
     let blocks = all.partitions.iter().filter(|partition| is_wanted(&partition.pool)).map(|partition| {
         let yes = |is_so| if is_so { "YES" } else { "NO" }.to_owned();
@@ -361,7 +361,7 @@ async fn partitions(wanted: Option<String>, is_short: bool) -> Result<String, En
 }
 
 async fn nodes(wanted: Option<String>, is_short: bool) -> Result<String, End> {
-    let all = Partitions::ask(&connect().await?).await?;
+    let all = machines::ask(&connect().await?).await?;
     let names = wanted.as_deref().and_then(hostlist::expand);
     let hosts = all.hosts();
     let hosts =

@@ -3,8 +3,9 @@
 use crate::call::{self, Call, Command, End};
 use crate::columns::{self, Piece};
 use crate::hostlist;
-use crate::machines::{Host, Partition, Partitions};
+use crate::machines::{self, SlurmNode};
 use crate::times::{self, Clock};
+use lote_api::partitions::{Host, Partition, Partitions};
 use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
 use std::collections::BTreeSet;
@@ -117,7 +118,7 @@ async fn list(call: Call) -> Result<String, End> {
     let failed = |why: String| End::Failed(format!("sinfo: error: {why}"));
     let pieces = pieces(&call)?;
     let client = call::client().map_err(|error| failed(call::said(&error)))?;
-    let partitions = Partitions::ask(&client).await.map_err(|error| failed(call::said(&error)))?;
+    let partitions = machines::ask(&client).await.map_err(|error| failed(call::said(&error)))?;
     table(&partitions, &call, &pieces).map_err(failed)
 }
 

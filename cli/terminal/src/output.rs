@@ -21,6 +21,11 @@ pub fn cell(value: &Value) -> String {
     }
 }
 
+/// Formats a table cell, with a dash for a missing value.
+pub fn or_dash(value: Option<impl std::fmt::Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| one_line(&value.to_string()))
+}
+
 /// As [`plain`], on one line.
 pub fn one_line(text: &str) -> String {
     if text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {

@@ -9,6 +9,7 @@ use super::https;
 use super::settings::{JoinSettings, UpSettings};
 use crate::client::Client;
 use anyhow::{Context, ensure};
+use lote_api::members::MadeToken;
 use lote_coordinator::join::Joinable;
 use lote_coordinator::state::Cluster;
 use lote_shared::model::MemberRole;
@@ -16,7 +17,7 @@ use lote_shared::network::PeerId;
 use lote_shared::voucher::{SOCKETS, socket_of_root};
 use lote_worker::users::TaskUsers;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -114,8 +115,9 @@ pub fn root_notice(users: TaskUsers) -> &'static str {
 /// Makes a token for one worker, and returns the command that uses it.
 pub async fn line(env: &BTreeMap<String, String>) -> anyhow::Result<String> {
     let wanted = json!({ "role": MemberRole::Worker, "uses": 1, "expiresSeconds": TOKEN_SECONDS, "note": "lote up --allow-join" });
-    let made: Value = serde_json::from_slice(&Client::from_env(env)?.post("/lote/tokens", &wanted).await?)?;
-    Ok(format!("lote worker --join {}", made["token"].as_str().context("the answer has no token")?))
+    let made: MadeToken =
+        serde_json::from_slice(&Client::from_env(env)?.post("/lote/tokens", &wanted).await?)?;
+    Ok(format!("lote worker --join {}", made.token))
 }
 
 /// The reason why other machines will get no work, if there is one.

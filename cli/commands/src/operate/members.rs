@@ -3,10 +3,16 @@
 use crate::client::Client;
 use crate::common::{Common, client, show};
 use crate::duration::Seconds;
-use crate::output::{self, Column, Output, cell};
+use crate::output::{self, Column, Output, one_line, or_dash};
 use crate::times;
 use anyhow::{Context, bail};
+use lote_api::members::{
+    ANY_SIZE, Clock, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members, Removal,
+    TokenView, Tokens,
+};
+use lote_api::status::shared_mark;
 use lote_shared::model::{MemberRole, TokenId};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -150,16 +156,23 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
                 match common.output {
                     Output::Json => show(&made)?,
                     // Print only the token, so that a script can capture it.
-                    Output::Text => println!("{}", made["token"].as_str().unwrap_or_default()),
+                    Output::Text => println!("{}", MadeToken::deserialize(&made)?.token),
                 }
             }
             Token::List { common } => {
                 let found = client(&common)?.get("/lote/tokens").await?;
-                let tokens = found["tokens"].as_array().cloned().unwrap_or_default();
-                let row = |token: &Value| {
-                    let [id, role, state, uses, note] =
-                        ["id", "role", "state", "usesLeft", "note"].map(|name| cell(&token[name]));
-                    vec![id, role, state, uses, times::when(&token["expires"]), note]
+                let Tokens { tokens } = Tokens::deserialize(&found)?;
+                let row = |token: TokenView| {
+                    let [id, role, state, note] =
+                        [token.id, token.role, token.state, token.note].map(|text| one_line(&text));
+                    vec![
+                        id,
+                        role,
+                        state,
+                        token.uses_left.to_string(),
+                        times::when(&Value::from(token.expires)),
+                        note,
+                    ]
                 };
                 let columns = [
                     Column::Whole("TOKEN"),
@@ -169,7 +182,10 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
                     Column::Number("EXPIRES"),
                     Column::Words("NOTE"),
                 ];
-                output::list(common.output, "tokens", &tokens, &columns, row)?;
+                let rows: Vec<_> = tokens.into_iter().map(row).collect();
+                let text =
+                    if rows.is_empty() { "no tokens".to_owned() } else { output::table(&columns, &rows) };
+                output::say(common.output, &found, &text)?;
             }
             Token::Revoke { id, common } => {
                 client(&common)?.delete(&format!("/lote/tokens/{id}")).await?;
@@ -194,28 +210,25 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                     Err(error) if crate::client::is_passing(&error) => return Err(error),
                     Err(error) => client.get("/lote/machines").await.map_err(|_| error)?,
                 };
-                let members = found["members"].as_array().cloned().unwrap_or_default();
-                let (columns, row) = table(&members);
-                output::list(common.output, "members", &members, &columns, row)?;
+                output::say(common.output, &found, &listing(&Members::deserialize(&found)?.members))?;
             }
             Host::Drain { host, at, reason, wait, common } => {
-                let mut body = json!({ "begins": true, "at": at.map(|at| at.0.0), "reason": reason });
-                // Drop null properties, because older coordinators refuse properties that they do not know.
-                body.as_object_mut().into_iter().for_each(|body| body.retain(|_, value| !value.is_null()));
+                let body = Maintenance { begins: true, at: at.map(|at| at.0.0), reason };
                 let (client, peer, answer) = maintain(&common, &host, &body).await?;
                 if wait {
-                    let is_drained = |member: &Value| member["state"] == "drained";
+                    let is_drained = |member: &Member| member.public.is_in("drained");
                     wait_until(&client, &peer, &host, |member| member.is_none_or(is_drained)).await?;
                 }
-                let text = match answer["busyNodes"].as_u64() {
-                    _ if let Some(at) = at.filter(|_| answer["inMaintenance"] == false && !wait) => {
+                let done = Maintained::deserialize(&answer)?;
+                let text = match done.busy_nodes {
+                    _ if let Some(at) = at.filter(|_| !done.in_maintenance && !wait) => {
                         format!(
                             "{host} is drained at {}; `{}` takes that back",
                             at.0,
                             common.command("resume", &host)
                         )
                     }
-                    Some(busy) if busy > 0 && !wait => format!(
+                    busy if busy > 0 && !wait => format!(
                         "{host} gets no more tasks; {busy} of its nodes still run some, and `lote host list` shows when it is drained"
                     ),
                     _ => format!(
@@ -226,7 +239,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                 output::say(common.output, &answer, &text)?;
             }
             Host::Resume { host, common } => {
-                let (.., answer) = maintain(&common, &host, &json!({ "begins": false })).await?;
+                let (.., answer) = maintain(&common, &host, &Maintenance::default()).await?;
                 output::say(common.output, &answer, &format!("{host} gets tasks again"))?;
             }
             Host::Clock { set, common } => clock(&common, set).await?,
@@ -237,40 +250,37 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
             Host::Distrust { host, common } => trust(&common, &host, false).await?,
             Host::Remove { host, force, common } => {
                 let client = client(&common)?;
-                let found = client.get("/lote/members").await?;
+                let found = members(&client).await?;
                 let peer = find(&found, &host, |peer| common.command("remove", peer))?;
                 let query = if force { "?force=true" } else { "" };
                 let answer = client.delete(&format!("/lote/members/{peer}{query}")).await?;
                 let mut answer: Value = serde_json::from_slice(&answer)?;
-                let revoked = answer.as_object_mut().and_then(|answer| answer.remove("revokedToken"));
-                let revoked = revoked.unwrap_or_default();
-                if let (Some(token), Output::Text) = (revoked.as_str(), common.output) {
+                let removal = Removal::deserialize(&answer)?;
+                if let (Some(token), Output::Text) = (&removal.revoked_token, common.output) {
                     eprintln!(
                         "lote: token {token}, with which it joined, was good for more machines and is revoked: it could have come \
                          back with it"
                     );
                 }
-                if answer["draining"].is_string() {
-                    wait_until_gone(&client, &peer, &host, &answer, common.output).await?;
-                    answer = json!({ "removed": peer });
-                }
-                if revoked.is_string() {
-                    answer["revokedToken"] = revoked;
+                if removal.draining.is_some() {
+                    wait_until_gone(&client, &peer, &host, removal.nodes, common.output).await?;
+                    let (removed, revoked_token) = (Some(peer.clone()), removal.revoked_token);
+                    answer = json!(Removal { removed, revoked_token, ..Removal::default() });
                 }
                 match common.output {
                     Output::Json => show(&answer)?,
-                    Output::Text if answer["leaving"].is_string() => {
+                    Output::Text if removal.leaving.is_some() => {
                         println!(
                             "{host} ({peer}) is leaving, and has to run until it is out, which `lote host list` of another \
                              coordinator shows: {} are copied to others first, and one that is to vote in its place has \
                              to have caught up",
-                            match answer["neededForChunks"].as_u64() {
+                            match removal.needed_for_chunks.flatten() {
                                 Some(chunks) => format!("{chunks} chunks that lie on too few others"),
                                 None => "chunks that lie on too few others".to_owned(),
                             }
                         );
                     }
-                    Output::Text if answer["nodesUntilLeaseEnds"].as_u64().unwrap_or(0) > 0 => {
+                    Output::Text if removal.nodes_until_lease_ends.unwrap_or(0) > 0 => {
                         println!(
                             "{host} ({peer}) is removed; what it ran starts elsewhere when its lease is over"
                         );
@@ -283,20 +293,26 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
     })?
 }
 
+async fn members(client: &Client) -> anyhow::Result<Vec<Member>> {
+    let found = client.get("/lote/members").await?;
+    Ok(Members::deserialize(&found).context("reading the coordinator's list of members")?.members)
+}
+
 async fn clock(common: &Common, sets: bool) -> anyhow::Result<()> {
     let client = client(common)?;
     let answer = match sets {
         true => serde_json::from_slice(&client.post("/lote/clock", &json!({})).await?)?,
         false => client.get("/lote/clock").await?,
     };
-    let how = match answer["aheadMs"].as_u64().filter(|ms| *ms >= 1_000) {
-        Some(ms) => format!("{} ahead of", lote_shared::words::age(ms)),
-        None => "not ahead of".to_owned(),
+    let Clock { clock, ahead_ms } = Clock::deserialize(&answer)?;
+    let how = match ahead_ms {
+        0..1_000 => "not ahead of".to_owned(),
+        ms => format!("{} ahead of", lote_shared::words::age(ms)),
     };
     output::say(
         common.output,
         &answer,
-        &format!("the cluster's time is {how} the coordinator's clock, {}", cell(&answer["clock"])),
+        &format!("the cluster's time is {how} the coordinator's clock, {}", one_line(&clock)),
     )
 }
 
@@ -308,8 +324,8 @@ async fn lease(common: &Common, lease_ms: Option<u64>) -> anyhow::Result<()> {
         }
         None => client.get("/lote/lease").await?,
     };
-    let [lease, longest] =
-        ["leaseMs", "longestMs"].map(|name| lote_shared::words::duration(answer[name].as_u64().unwrap_or(0)));
+    let Lease { lease_ms, longest_ms } = Lease::deserialize(&answer)?;
+    let [lease, longest] = [lease_ms, longest_ms].map(lote_shared::words::duration);
     let text = match lease == longest {
         true => format!("the lease is {lease}"),
         false => format!("the lease is {lease}; a worker may still hold one of {longest}"),
@@ -319,10 +335,8 @@ async fn lease(common: &Common, lease_ms: Option<u64>) -> anyhow::Result<()> {
 
 async fn trust(common: &Common, host: &str, is_trusted: bool) -> anyhow::Result<()> {
     let client = client(common)?;
-    let mut found = client.get("/lote/members").await?;
-    if let Some(members) = found["members"].as_array_mut() {
-        keep_workers(members, host);
-    }
+    let mut found = members(&client).await?;
+    keep_workers(&mut found, host);
     let verb = if is_trusted { "trust" } else { "distrust" };
     let peer = find(&found, host, |peer| common.command(verb, peer))?;
     let answer =
@@ -334,10 +348,9 @@ async fn trust(common: &Common, host: &str, is_trusted: bool) -> anyhow::Result<
         false => format!("users of {host} can no longer use the cluster without a key or a token"),
     };
     output::say(common.output, &serde_json::from_slice::<Value>(&answer)?, &text)?;
-    let status = client.get("/lote/status").await?;
-    let of_root = status["hosts"].as_array().into_iter().flatten();
-    let of_root = of_root.filter(|host| host["taskUser"].as_str().is_some_and(|user| user.starts_with("0 ")));
-    let of_root: Vec<String> = of_root.map(|host| cell(&host["name"])).collect();
+    let hosts = super::status::hosts(&client).await?;
+    let of_root = hosts.iter().filter(|host| matches!(host.user(), Some((0, _))));
+    let of_root: Vec<String> = of_root.map(|host| one_line(&host.name)).collect();
     if is_trusted && !of_root.is_empty() {
         eprintln!(
             "lote: tasks on {} run as root, so everyone who may use the cluster can do anything there; `lote worker --task-users people` \
@@ -350,29 +363,29 @@ async fn trust(common: &Common, host: &str, is_trusted: bool) -> anyhow::Result<
 
 /// Drains a host of the default cluster for this reason; `None` resumes it.
 pub async fn set_drain(host: &str, reason: Option<&str>) -> anyhow::Result<()> {
-    let body =
-        reason.map_or(json!({ "begins": false }), |reason| json!({ "begins": true, "reason": reason }));
+    let body = Maintenance { begins: reason.is_some(), at: None, reason: reason.map(str::to_owned) };
     maintain(&crate::submit::batch::usual(), host, &body).await.map(drop)
 }
 
-async fn maintain(common: &Common, host: &str, body: &Value) -> anyhow::Result<(Client, String, Value)> {
+async fn maintain(
+    common: &Common,
+    host: &str,
+    body: &Maintenance,
+) -> anyhow::Result<(Client, String, Value)> {
     let client = client(common)?;
-    let mut found = client.get("/lote/members").await?;
-    if let Some(members) = found["members"].as_array_mut() {
-        keep_workers(members, host);
-    }
-    let verb = if body["begins"] == true { "drain" } else { "resume" };
+    let mut found = members(&client).await?;
+    keep_workers(&mut found, host);
+    let verb = if body.begins { "drain" } else { "resume" };
     let peer = find(&found, host, |peer| common.command(verb, peer))?;
     for _ in 0..JOIN_LOOKS {
-        let members = found["members"].as_array().into_iter().flatten();
-        let is_new = |member: &Value| member["role"] == "worker" && member["state"].is_null();
-        if !members.filter(|member| member["peer"] == peer).any(is_new) {
+        let is_new = |member: &Member| member.public.is_worker() && member.public.state.is_none();
+        if !found.iter().filter(|member| member.peer == peer).any(is_new) {
             break;
         }
         tokio::time::sleep(DRAIN_LOOK).await;
-        found = client.get("/lote/members").await?;
+        found = members(&client).await?;
     }
-    let answer = client.post(&format!("/lote/members/{peer}/maintenance"), body).await?;
+    let answer = client.post(&format!("/lote/members/{peer}/maintenance"), &json!(body)).await?;
     Ok((client, peer, serde_json::from_slice(&answer)?))
 }
 
@@ -381,20 +394,21 @@ async fn wait_until_gone(
     client: &Client,
     peer: &str,
     host: &str,
-    begun: &Value,
+    nodes: Option<usize>,
     output: Output,
 ) -> anyhow::Result<()> {
     let mut shown = None;
-    let mut say = |nodes: &Value| {
-        if output == Output::Text && shown.as_ref() != Some(nodes) {
+    let mut say = |nodes: Option<usize>| {
+        let nodes = nodes.unwrap_or(0);
+        if output == Output::Text && shown != Some(nodes) {
             eprintln!("{host} is draining: {nodes} nodes to give up");
-            shown = Some(nodes.clone());
+            shown = Some(nodes);
         }
     };
-    say(&begun["nodes"]);
+    say(nodes);
     wait_until(client, peer, host, |member| {
         member.is_none_or(|member| {
-            say(&member["nodes"]);
+            say(member.public.nodes);
             false
         })
     })
@@ -406,12 +420,12 @@ async fn wait_until(
     client: &Client,
     peer: &str,
     host: &str,
-    mut is_done: impl FnMut(Option<&Value>) -> bool,
+    mut is_done: impl FnMut(Option<&Member>) -> bool,
 ) -> anyhow::Result<()> {
     let mut failed = 0;
     loop {
         tokio::time::sleep(DRAIN_LOOK).await;
-        let found = match client.get("/lote/members").await {
+        let members = match members(client).await {
             Ok(found) => found,
             // Retry, because a leader election may be under way.
             Err(_) if failed < DRAIN_FAILS_MAX => {
@@ -421,8 +435,7 @@ async fn wait_until(
             Err(error) => return Err(error.context(format!("{host} goes on draining"))),
         };
         failed = 0;
-        let members = found["members"].as_array().context("the coordinator's answer has no members")?;
-        if is_done(members.iter().find(|member| member["peer"] == peer)) {
+        if is_done(members.iter().find(|member| member.peer == peer)) {
             return Ok(());
         }
     }
@@ -430,31 +443,31 @@ async fn wait_until(
 
 /// Narrows down an ambiguous name for commands that apply only to workers. A machine's coordinator and worker usually share its name, and
 /// so do a lost worker and its replacement.
-fn keep_workers(members: &mut Vec<Value>, name: &str) {
-    let is_worker = |member: &Value| member["name"] == name && member["role"] == "worker";
-    let lives = |member: &Value| is_worker(member) && member["state"] != "lost";
-    for is_meant in [&is_worker as &dyn Fn(&Value) -> bool, &lives] {
+fn keep_workers(members: &mut Vec<Member>, name: &str) {
+    let is_worker = |member: &Member| member.public.name == name && member.public.is_worker();
+    let lives = |member: &Member| is_worker(member) && !member.public.is_in("lost");
+    for is_meant in [&is_worker as &dyn Fn(&Member) -> bool, &lives] {
         if members.iter().any(is_meant) {
-            members.retain(|member| member["name"] != name || is_meant(member));
+            members.retain(|member| member.public.name != name || is_meant(member));
         }
     }
 }
 
 /// The peer id of the member with this name or id. If the name is ambiguous, `again` builds the suggested command for a peer id.
-fn find(found: &Value, wanted: &str, again: impl Fn(&str) -> String) -> anyhow::Result<String> {
-    let members = found["members"].as_array().context("the coordinator's answer has no members")?;
-    let named = members.iter().filter(|member| member["peer"] == wanted || member["name"] == wanted);
-    let named: Vec<(&str, &Value)> =
-        named.filter_map(|member| Some((member["peer"].as_str()?, member))).collect();
+fn find(members: &[Member], wanted: &str, again: impl Fn(&str) -> String) -> anyhow::Result<String> {
+    let named = members.iter().filter(|member| member.peer == wanted || member.public.name == wanted);
+    let named: Vec<&Member> = named.collect();
     match named.as_slice() {
-        [(peer, _)] => Ok((*peer).to_owned()),
+        [member] => Ok(member.peer.clone()),
         [] => bail!("no member is called `{wanted}`; `lote host list` shows them"),
         _ => {
-            let line = |(peer, member): &(&str, &Value)| {
-                let state = member["state"].as_str().map_or(String::new(), |state| format!(", {state}"));
-                let what =
-                    format!("{}{state}, a member since {}", cell(&member["role"]), cell(&member["admitted"]));
-                format!("\n  {what}:\n    {}", again(peer))
+            let line = |member: &&Member| {
+                let what = format!(
+                    "{}, a member since {}",
+                    role_and_state(&member.public),
+                    one_line(&member.admitted)
+                );
+                format!("\n  {what}:\n    {}", again(&member.peer))
             };
             let lines: String = named.iter().map(line).collect();
             bail!("{} members are called `{wanted}`. Say which one:{lines}", named.len())
@@ -462,10 +475,31 @@ fn find(found: &Value, wanted: &str, again: impl Fn(&str) -> String) -> anyhow::
     }
 }
 
+fn role_and_state(member: &Machine) -> String {
+    match &member.state {
+        Some(state) => one_line(&format!("{}, {state}", member.role)),
+        None => one_line(&member.role),
+    }
+}
+
+/// The text of `lote host list`.
+fn listing(members: &[Member]) -> String {
+    if members.is_empty() {
+        return "no members".to_owned();
+    }
+    let (columns, row) = table(members);
+    let mut text = output::table(&columns, &members.iter().map(row).collect::<Vec<_>>());
+    let mut rooms = members.iter().filter_map(|member| member.public.room_for_nodes.as_ref());
+    if rooms.any(|room| room.starts_with(ANY_SIZE)) {
+        text += "\n\n`lote up` offers nodes more cores than the machine has, so that cloud sizes fit.";
+    }
+    text
+}
+
 /// The columns of the member table, and a function that formats a row. People need peer ids only for members that share a name.
-fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<String>) {
-    let mut names: Vec<String> =
-        members.iter().map(|member| format!("{} {}", member["role"], member["name"])).collect();
+fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<String>) {
+    let machines = || members.iter().map(|member| &member.public);
+    let mut names: Vec<_> = machines().map(|member| (&member.role, &member.name)).collect();
     names.sort_unstable();
     let have_namesakes = names.windows(2).any(|pair| pair[0] == pair[1]);
     let mut columns = vec![
@@ -476,64 +510,61 @@ fn table(members: &[Value]) -> (Vec<Column<'static>>, impl Fn(&Value) -> Vec<Str
         Column::Words("FREE FOR TASKS"),
     ];
     // Members of earlier builds do not report their load.
-    let have_loads = members.iter().any(|member| member["load"].is_object());
+    let have_loads = machines().any(|member| member.load.is_some());
     if have_loads {
         columns.extend(["CPU", "MEMORY", "DISK"].map(Column::Number));
     }
-    let notes = |member: &Value| {
-        let gpu_type = member["gpuType"].as_str().map(|name| format!("gpu={name}"));
-        let labels = member["labels"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(cell)
-            .filter(|label| Some(label) != gpu_type.as_ref());
-        let drain = member["drain"].is_object().then(|| {
-            format!("drain at {} {}", cell(&member["drain"]["at"]), cell(&member["drain"]["reason"]))
-        });
-        let mounts = member["noSnapshots"].as_str().map(|why| format!("no snapshots: {why}"));
+    let notes = |member: &Machine| {
+        let gpu_type = member.gpu_type.as_ref().map(|name| format!("gpu={name}"));
+        let labels = member.labels.iter().flatten().map(|label| one_line(label));
+        let labels = labels.filter(|label| Some(label) != gpu_type.as_ref());
+        let drain =
+            member.drain.as_ref().map(|drain| one_line(&format!("drain at {} {}", drain.at, drain.reason)));
+        let mounts = member.no_snapshots.as_ref().map(|why| format!("no snapshots: {why}"));
         gpu_type.clone().into_iter().chain(labels).chain(drain).chain(mounts).collect::<Vec<_>>().join(", ")
     };
     // To save width, omit the size column if every machine's size equals its free capacity.
-    let have_sizes =
-        members.iter().any(|member| member["machine"].is_string() && member["machine"] != member["free"]);
-    let have_notes = members.iter().any(|member| !notes(member).is_empty());
-    let limits = |member: &Value| {
-        let memory = if member["kernelLimits"].as_bool()? { "kernel" } else { "meter" };
-        Some(if member["gpuFilter"] == true { format!("{memory}, GPU filter") } else { memory.to_owned() })
+    let have_sizes = machines().any(|member| member.machine.is_some() && member.machine != member.free);
+    let have_notes = machines().any(|member| !notes(member).is_empty());
+    let limits = |member: &Machine| {
+        let memory = if member.kernel_limits? { "kernel" } else { "meter" };
+        Some(if member.gpu_filter == Some(true) {
+            format!("{memory}, GPU filter")
+        } else {
+            memory.to_owned()
+        })
     };
-    let have_limits = members.iter().any(|member| limits(member).is_some());
+    let have_limits = machines().any(|member| limits(member).is_some());
     columns.extend(have_limits.then_some(Column::Words("LIMITS")));
     columns.extend(have_sizes.then_some(Column::Words("MACHINE")));
     columns.extend(have_notes.then_some(Column::Words("LABELS")));
     columns.extend(have_namesakes.then_some(Column::Whole("PEER")));
-    let row = move |member: &Value| {
-        let state = match member["state"].as_str() {
-            Some(state) => format!("{}, {state}", cell(&member["role"])),
-            None => cell(&member["role"]),
-        };
+    let row = move |Member { public: member, peer, .. }: &Member| {
         // A terminal has room only for the numbers.
-        let short = |name: &str| cell(&member[name]).replace("any size, ", "").replace(" of memory", "");
-        let mut row =
-            vec![cell(&member["name"]), state, cell(&member["nodes"]), short("roomForNodes"), short("free")];
+        let short =
+            |text: &Option<String>| or_dash(text.as_ref()).replace(ANY_SIZE, "").replace(" of memory", "");
+        let mut row = vec![
+            one_line(&member.name),
+            role_and_state(member),
+            or_dash(member.nodes),
+            short(&member.room_for_nodes),
+            short(&member.free) + shared_mark(member.shares_machine),
+        ];
         if have_loads {
-            row.extend(in_use(&member["load"]));
+            row.extend(in_use(member.load.as_ref()));
         }
         row.extend(have_limits.then(|| limits(member).unwrap_or_else(|| "-".to_owned())));
-        row.extend(have_sizes.then(|| short("machine")));
+        row.extend(have_sizes.then(|| short(&member.machine)));
         row.extend(have_notes.then(|| output::plain(notes(member).trim_end())));
-        row.extend(have_namesakes.then(|| cell(&member["peer"])));
+        row.extend(have_namesakes.then(|| or_dash(Some(peer).filter(|peer| !peer.is_empty()))));
         row
     };
     (columns, row)
 }
 
 /// How much of a machine's processors, memory and disk is in use.
-fn in_use(load: &Value) -> [String; 3] {
-    let number = |name: &str| load[name].as_u64();
-    let percent = |used: &str, all: &str| number(used)?.saturating_mul(100).checked_div(number(all)?);
-    let parts =
-        [number("cpuPercent"), percent("memoryUsedMiB", "memoryMiB"), percent("diskUsedMiB", "diskMiB")];
+fn in_use(load: Option<&Load>) -> [String; 3] {
+    let parts = load.map(Load::percents).unwrap_or_default();
     parts.map(|part| part.map_or_else(|| "-".to_owned(), |percent| format!("{percent} %")))
 }
 
@@ -541,19 +572,38 @@ fn in_use(load: &Value) -> [String; 3] {
 mod tests {
     use super::*;
 
+    fn read(member: Value) -> Member {
+        Member::deserialize(member).unwrap()
+    }
+
+    #[test]
+    fn cores_that_are_shared_or_not_real_are_marked() {
+        let real = listing(&[read(json!({ "free": "2 cores", "roomForNodes": "2 cores" }))]);
+        assert!(!real.contains("shared") && !real.contains("lote up"), "{real}");
+        let worker =
+            json!({ "free": "2 cores", "sharesMachine": true, "roomForNodes": "any size, up to 32 cores" });
+        let of_up = listing(&[read(worker)]);
+        assert!(
+            of_up.contains("2 cores (shared)") && of_up.contains("more cores than the machine"),
+            "{of_up}"
+        );
+    }
+
     #[test]
     fn machines_say_how_much_of_them_is_in_use() {
         let load =
             json!({ "cpuPercent": 7, "memoryUsedMiB": 1, "memoryMiB": 4, "diskUsedMiB": 3, "diskMiB": 0 });
-        assert_eq!(in_use(&load), ["7 %", "25 %", "-"]);
-        let members = [json!({ "name": "a", "load": load }), json!({ "name": "b" })];
+        let members = [json!({ "name": "a", "load": load }), json!({ "name": "b" })].map(read);
+        assert_eq!(in_use(members[0].public.load.as_ref()), ["7 %", "25 %", "-"]);
         let (columns, row) = table(&members);
         assert_eq!((columns.len(), &row(&members[1])[5..]), (8, &["-", "-", "-"].map(str::to_owned)[..]));
     }
 
     #[test]
     fn only_namesakes_have_their_ids_beside_them() {
-        let member = |name: &str, role: &str, peer: &str| json!({ "name": name, "role": role, "peer": peer, "free": "2 cores, 4 GiB of memory" });
+        let member = |name: &str, role: &str, peer: &str| {
+            read(json!({ "name": name, "role": role, "peer": peer, "free": "2 cores, 4 GiB of memory" }))
+        };
         let alone = [member("m", "coordinator", "p1"), member("m", "worker", "p2")];
         let (columns, row) = table(&alone);
         assert_eq!(
@@ -571,6 +621,7 @@ mod tests {
             { "peer": "p2", "name": "b", "role": "coordinator", "state": null, "admitted": "Monday" },
             { "peer": "p3", "name": "b", "role": "worker", "state": "lost", "admitted": "Tuesday" },
         ] });
+        let found: Vec<Member> = Members::deserialize(found).unwrap().members;
         let find = |wanted| find(&found, wanted, |peer| format!("lote host remove {peer}"));
         assert_eq!(find("a").unwrap(), "p1");
         assert_eq!(find("p3").unwrap(), "p3");
@@ -584,7 +635,9 @@ mod tests {
 
     #[test]
     fn only_workers_are_drained_and_the_one_that_lives_is_meant() {
-        let member = |peer: &str, name: &str, role: &str, state: &str| json!({ "peer": peer, "name": name, "role": role, "state": state });
+        let member = |peer: &str, name: &str, role: &str, state: &str| {
+            read(json!({ "peer": peer, "name": name, "role": role, "state": state }))
+        };
         let all = [
             member("p1", "m", "coordinator", "-"),
             member("p2", "m", "worker", "lost"),
@@ -595,7 +648,7 @@ mod tests {
         for (name, expected) in [("m", "p3"), ("c", "p4"), ("w", "p5"), ("p1", "p1")] {
             let mut members = all.to_vec();
             keep_workers(&mut members, name);
-            assert_eq!(find(&json!({ "members": members }), name, str::to_owned).unwrap(), expected);
+            assert_eq!(find(&members, name, str::to_owned).unwrap(), expected);
         }
     }
 }

@@ -3,10 +3,12 @@
 use crate::client::Client;
 use crate::duration::Seconds;
 use crate::job;
-use crate::output::{Column, Output, cell, table};
+use crate::output::{Column, Output, one_line, or_dash, table};
 use anyhow::{Context, bail};
+use lote_api::status::{Coordinator, Host, Member, PATH, Pool, Status};
 use lote_coordinator::replication::CLOCK_OFF_MS;
 use lote_shared::words;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -37,7 +39,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let status = crate::block_on(async move {
         if wait { until_safe(&data_dir, time_limit).await } else { gather(&data_dir).await }
     })?;
-    let status = match status {
+    let Answer { client, mut json, status } = match status {
         Err(error) if check => {
             println!("DOWN: {error:#}");
             return Ok(ExitCode::from(2));
@@ -45,24 +47,27 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         status => status?,
     };
     match output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(&status)?),
+        Output::Json => {
+            json["endpoints"] = json!({ "batch": client.batch_endpoint, "blob": client.blob_endpoint });
+            json["account"] = json!(client.account);
+            crate::common::show(&json)?;
+        }
         Output::Text if check => println!("{}", health(&status)),
         Output::Text if wait => println!("the next coordinator can be stopped or replaced"),
-        Output::Text => print(&status),
+        Output::Text => print(&client, &status),
     }
-    let is_wrong = check && status["health"]["isGood"] == false;
+    let is_wrong = check && status.health.is_good == Some(false);
     Ok(if is_wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 /// Summarises the cluster's health in one line.
-fn health(status: &Value) -> String {
-    let problems = status["health"]["problems"].as_array().into_iter().flatten();
-    let problems: Vec<&str> = problems.filter_map(Value::as_str).collect();
+fn health(status: &Status) -> String {
+    let problems = &status.health.problems;
     if problems.is_empty() { "OK".to_owned() } else { format!("DEGRADED: {}", problems.join("; ")) }
 }
 
 /// Polls until maintenance is safe, and prints the reason for waiting whenever it changes.
-async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<Value> {
+async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<Answer> {
     // Fail early only if there is no data folder. A starting coordinator has a folder but has not yet written its addresses.
     if !data_dir.exists() || crate::member::folder::is_none(data_dir) {
         Client::of_one(data_dir)?;
@@ -71,8 +76,8 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<V
     let waiting = async {
         loop {
             let waits_for = match gather(data_dir).await {
-                Ok(status) => match waits_for(&status)? {
-                    None => return Ok(status),
+                Ok(answer) => match waits_for(&answer.status)? {
+                    None => return Ok(answer),
                     Some(what) => what,
                 },
                 // Keep waiting after an error, because this coordinator may be the one that is being replaced.
@@ -93,90 +98,96 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<V
 }
 
 /// Returns the reason why the next step of maintenance has to wait, if there is one.
-fn waits_for(status: &Value) -> anyhow::Result<Option<String>> {
-    let Some(waits_for) = status["health"]["waitsFor"].as_array() else {
+fn waits_for(status: &Status) -> anyhow::Result<Option<String>> {
+    let Some(waits_for) = &status.health.waits_for else {
         bail!(
             "the coordinator that answers is of an older build, which does not know whether files have their copies; \
              run this on a coordinator that is upgraded, or use `lote storage status`"
         );
     };
-    let all: Vec<&str> = waits_for.iter().filter_map(Value::as_str).collect();
-    Ok((!all.is_empty()).then(|| all.join("; ")))
+    Ok((!waits_for.is_empty()).then(|| waits_for.join("; ")))
 }
 
-/// Fetches the data for both the text and the JSON output.
-async fn gather(data_dir: &Path) -> anyhow::Result<Value> {
+struct Answer {
+    client: Client,
+    /// The answer as it came, so that `--output json` keeps the fields of other builds.
+    json: Value,
+    status: Status,
+}
+
+/// Fetches the workers of a cluster.
+pub(crate) async fn hosts(client: &Client) -> anyhow::Result<Vec<Host>> {
+    Ok(Status::deserialize(&client.get(PATH).await?)?.hosts)
+}
+
+async fn gather(data_dir: &Path) -> anyhow::Result<Answer> {
     let client = Client::of_one(data_dir)?;
-    let mut status = client.get("/lote/status").await.context("asking the coordinator")?;
-    status["endpoints"] = json!({ "batch": client.batch_endpoint, "blob": client.blob_endpoint });
-    status["account"] = json!(client.account);
-    Ok(status)
+    let json = client.get(PATH).await.context("asking the coordinator")?;
+    let status = Status::deserialize(&json).context("reading the coordinator's answer")?;
+    Ok(Answer { client, json, status })
 }
 
-fn items<'a>(status: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {
-    status[name].as_array().into_iter().flatten()
-}
-
-fn print(status: &Value) {
+fn print(client: &Client, status: &Status) {
     println!("{}\n", health(status));
-    println!("batch    {}", cell(&status["endpoints"]["batch"]));
-    println!("blob     {}", cell(&status["endpoints"]["blob"]));
-    println!("account  {}", cell(&status["account"]));
-    let replica = &status["replica"];
+    println!("batch    {}", one_line(&client.batch_endpoint));
+    println!("blob     {}", one_line(&client.blob_endpoint));
+    println!("account  {}", one_line(&client.account));
+    let replica = &status.replica;
     println!(
         "state    {}, {} of {} log entries applied",
-        cell(&replica["role"]),
-        cell(&replica["appliedIndex"]),
-        cell(&replica["lastLogIndex"]),
+        one_line(&replica.role),
+        or_dash(replica.applied_index),
+        or_dash(replica.last_log_index)
     );
     println!("version  {}", crate::operate::upgrade::sentence(status));
-    if !replica["snapshotTrouble"].is_null() {
-        println!("         no new snapshot, tried again: {}", cell(&replica["snapshotTrouble"]));
+    if let Some(trouble) = &replica.snapshot_trouble {
+        println!("         no new snapshot, tried again: {}", one_line(trouble));
     }
-    if let Some(trouble) = replica["diskTrouble"].as_str() {
+    if let Some(trouble) = &replica.disk_trouble {
         println!("         it writes nothing: {trouble}");
     }
     println!("\n{}", coordinators(status));
-    let clocks = status["clocks"]["offMs"].as_object().into_iter().flatten();
-    for line in clocks.filter_map(|(member, off_ms)| wrong_clock(member, off_ms.as_i64()?)) {
+    for line in status.clocks.off_ms.iter().filter_map(|(member, off_ms)| wrong_clock(member, *off_ms)) {
         println!("\n{line}");
     }
     println!("\n{}", workers(status));
-    for host in items(status, "hosts").filter(|host| host["drain"].is_object()) {
-        let drain = &host["drain"];
-        println!("drain of {} at {}: {}", cell(&host["name"]), cell(&drain["at"]), cell(&drain["reason"]));
+    for host in &status.hosts {
+        if let Some(drain) = &host.drain {
+            println!("{}", one_line(&format!("drain of {} at {}: {}", host.name, drain.at, drain.reason)));
+        }
     }
     println!("\n{}", pools(status));
-    let jobs: Vec<Value> = items(status, "jobs").cloned().collect();
-    println!("\n{}", if jobs.is_empty() { "no jobs".to_owned() } else { job::list::table(&jobs) });
-    for line in items(status, "heldUp").chain(items(status, "notes")) {
-        println!("\n{}", cell(line));
+    println!(
+        "\n{}",
+        if status.jobs.is_empty() { "no jobs".to_owned() } else { job::list::table(&status.jobs) }
+    );
+    for line in status.held_up.iter().chain(&status.notes) {
+        println!("\n{}", one_line(line));
     }
 }
 
-fn coordinators(status: &Value) -> String {
-    let row = |member: &Value| {
-        let role = match (member["member"] == status["replica"]["leader"], member["voter"] == true) {
+fn coordinators(status: &Status) -> String {
+    let row = |(member, raft): (&Member, &Coordinator)| {
+        let role = match (Some(raft.member) == status.replica.leader, raft.voter) {
             (true, _) => "leader",
             (false, true) => "voter",
             (false, false) => "learner",
         };
-        let role = match (member["leaving"] == true, member["software"].is_null()) {
+        let role = match (raft.leaving, raft.software.is_none()) {
             (_, true) => format!("{role}, silent"),
             (true, false) => format!("{role}, leaving"),
             (false, false) => role.to_owned(),
         };
         vec![
-            cell(&member["member"]),
-            cell(&member["name"]),
+            raft.member.to_string(),
+            one_line(&member.name),
             role,
-            cell(&member["matchedIndex"]),
-            cell(&member["software"]),
-            crate::operate::upgrade::range(&member["supports"]),
-            items(member, "addresses").map(cell).collect::<Vec<_>>().join(" "),
+            or_dash(raft.matched_index),
+            or_dash(raft.software.as_ref()),
+            or_dash(raft.supports.as_ref()),
+            one_line(&member.addresses.join(" ")),
         ]
     };
-    let members = items(status, "members").filter(|member| member["role"] == "coordinator");
     let columns = [
         Column::Whole("MEMBER"),
         Column::Name("COORDINATOR"),
@@ -186,25 +197,23 @@ fn coordinators(status: &Value) -> String {
         Column::Number("SUPPORTS"),
         Column::Words("ADDRESSES"),
     ];
-    table(&columns, &members.map(row).collect::<Vec<_>>())
+    table(&columns, &status.coordinators().map(row).collect::<Vec<_>>())
 }
 
-fn workers(status: &Value) -> String {
-    let row = |host: &Value| {
-        let state = match [&host["silentMs"], &host["lostInMs"]].map(Value::as_u64) {
-            [Some(silent), Some(0)] if host["state"] == "unknown" => {
+fn workers(status: &Status) -> String {
+    let row = |host: &Host| {
+        let state = match [host.silent_ms, host.lost_in_ms] {
+            [Some(silent), Some(0)] if host.state == "unknown" => {
                 format!("silent for {}", words::age(silent))
             }
-            [Some(silent), Some(left)] if host["state"] == "unknown" => {
+            [Some(silent), Some(left)] if host.state == "unknown" => {
                 format!("silent for {}, lost in {}", words::age(silent), words::age(left))
             }
-            _ => cell(&host["state"]),
+            _ => one_line(&host.state),
         };
-        let [name, cores, nodes, software] =
-            ["name", "cores", "nodes", "software"].map(|member| cell(&host[member]));
-        vec![name, state, cores, nodes, software]
+        vec![one_line(&host.name), state, host.cores_text(), host.nodes.to_string(), one_line(&host.software)]
     };
-    let rows: Vec<Vec<String>> = items(status, "hosts").map(row).collect();
+    let rows: Vec<Vec<String>> = status.hosts.iter().map(row).collect();
     let columns = [
         Column::Name("WORKER"),
         Column::Whole("STATE"),
@@ -216,21 +225,18 @@ fn workers(status: &Value) -> String {
 }
 
 /// Formats the table of pools. A column for a problem appears only if some pool has that problem.
-fn pools(status: &Value) -> String {
-    let have = |member: &str| items(status, "pools").any(|pool| !pool[member].is_null() && pool[member] != 0);
-    let (have_disabled, have_failed) = (have("disabled"), have("lastFailure"));
-    let row = |pool: &Value| {
-        let state = if pool["state"] == "active" { &pool["allocation"] } else { &pool["state"] };
-        let mut row = vec![
-            cell(&pool["pool"]),
-            cell(state),
-            format!("{} of {}", cell(&pool["nodes"]), cell(&pool["target"])),
-        ];
-        row.extend(have_disabled.then(|| cell(&pool["disabled"])));
-        row.extend(have_failed.then(|| cell(&pool["lastFailure"])));
+fn pools(status: &Status) -> String {
+    let have_disabled = status.pools.iter().any(|pool| pool.disabled > 0);
+    let have_failed = status.pools.iter().any(|pool| pool.last_failure.is_some());
+    let row = |pool: &Pool| {
+        let state = if pool.state == "active" { &pool.allocation } else { &pool.state };
+        let mut row =
+            vec![one_line(&pool.pool), one_line(state), format!("{} of {}", pool.nodes, pool.target)];
+        row.extend(have_disabled.then(|| pool.disabled.to_string()));
+        row.extend(have_failed.then(|| or_dash(pool.last_failure.as_ref())));
         row
     };
-    let rows: Vec<Vec<String>> = items(status, "pools").map(row).collect();
+    let rows: Vec<Vec<String>> = status.pools.iter().map(row).collect();
     let mut columns = vec![Column::Name("POOL"), Column::Whole("STATE"), Column::Number("NODES")];
     columns.extend(have_disabled.then_some(Column::Number("DISABLED")));
     columns.extend(have_failed.then_some(Column::Words("LAST FAILURE")));
@@ -253,22 +259,40 @@ fn wrong_clock(member: &str, off_ms: i64) -> Option<String> {
 mod tests {
     use super::*;
 
+    fn read(answer: Value) -> Status {
+        Status::deserialize(answer).unwrap()
+    }
+
+    #[test]
+    fn workers_of_one_machine_show_its_cores_as_shared() {
+        let host = json!({ "name": "w", "cores": 1, "machineCores": 2, "sharesMachine": true });
+        assert!(workers(&read(json!({ "hosts": [host] }))).contains(" 2 (shared) "));
+    }
+
+    #[test]
+    fn only_coordinators_have_the_fields_of_raft() {
+        let worker = json!({ "name": "w", "role": "worker", "peer": "p", "addresses": [] });
+        let status = read(json!({ "members": [worker, { "name": "c", "member": 3, "ofALaterBuild": 1 }] }));
+        assert_eq!(status.coordinators().map(|(_, raft)| raft.member).collect::<Vec<_>>(), [3]);
+        assert_eq!(json!(status.members[0]), worker);
+    }
+
     #[test]
     fn only_what_a_coordinator_has_said_to_be_safe_is_safe() {
-        let said = |health: Value| waits_for(&json!({ "health": health })).unwrap();
+        let said = |health: Value| waits_for(&read(json!({ "health": health }))).unwrap();
         assert_eq!(said(json!({ "isGood": false, "problems": ["a worker is lost"], "waitsFor": [] })), None);
         assert_eq!(
             said(json!({ "waitsFor": ["c3 is silent", "a disk is full"] })).unwrap(),
             "c3 is silent; a disk is full"
         );
-        let older = waits_for(&json!({ "health": { "isGood": true, "problems": [] } }));
+        let older = waits_for(&read(json!({ "health": { "isGood": true, "problems": [] } })));
         assert!(older.unwrap_err().to_string().contains("an older build"));
     }
 
     #[test]
     fn only_of_a_silent_worker_it_is_said_for_how_long() {
         let worker = |state| json!({ "name": "w", "state": state, "cores": 4, "nodes": 1, "software": "1", "silentMs": 40_000, "lostInMs": 14_000 });
-        let shown = workers(&json!({ "hosts": [worker("joined"), worker("unknown")] }));
+        let shown = workers(&read(json!({ "hosts": [worker("joined"), worker("unknown")] })));
         let lines: Vec<String> =
             shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         let expected =

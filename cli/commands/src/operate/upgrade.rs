@@ -2,7 +2,10 @@
 
 use crate::common::{Common, client, show};
 use crate::output::Output;
-use serde_json::{Value, json};
+use lote_api::status::{PATH, Status};
+use lote_api::upgrade::{Awaited, Version};
+use serde::Deserialize;
+use serde_json::json;
 use std::process::ExitCode;
 
 #[derive(Debug, clap::Subcommand)]
@@ -35,46 +38,44 @@ pub fn main(command: Upgrade) -> anyhow::Result<ExitCode> {
         if let Some(path) = order {
             client.post(path, &json!({})).await?;
         }
-        let status = client.get("/lote/status").await?;
+        let status = client.get(PATH).await?;
         match common.output {
             Output::Json => show(&status["version"])?,
-            Output::Text => println!("the cluster is at version {}", sentence(&status)),
+            Output::Text => {
+                println!("the cluster is at version {}", sentence(&Status::deserialize(&status)?))
+            }
         }
         Ok(ExitCode::SUCCESS)
     })?
 }
 
 /// Describes the cluster version in `status`: its number, whether it is held, and what the next version waits for.
-pub fn sentence(status: &Value) -> String {
-    let version = &status["version"];
-    if version.is_null() {
+pub fn sentence(status: &Status) -> String {
+    let Some(Version { current, next, waits_for }) = &status.version else {
         return "1 or unknown: the coordinator that answered is of a build without versions".to_owned();
-    }
-    let mut text = version["cluster"].to_string();
-    if let Some(since) = version["heldSince"].as_str() {
+    };
+    let mut text = current.cluster.to_string();
+    if let Some(since) = &current.held_since {
         text.push_str(&format!(", held since {since}"));
     }
-    let waits: Vec<String> = version["waitsFor"].as_array().into_iter().flatten().map(waits).collect();
-    match &version["next"] {
-        Value::Null => {}
-        next if !waits.is_empty() => text.push_str(&format!("; {next} waits for {}", waits.join(", "))),
-        next if version["heldSince"].is_string() => text.push_str(&format!("; {next} waits for the release")),
-        next => text.push_str(&format!("; {next} comes in a moment")),
+    let waits: Vec<String> = waits_for.iter().map(waits).collect();
+    match next {
+        None => {}
+        Some(next) if !waits.is_empty() => text.push_str(&format!("; {next} waits for {}", waits.join(", "))),
+        Some(next) if current.held_since.is_some() => {
+            text.push_str(&format!("; {next} waits for the release"))
+        }
+        Some(next) => text.push_str(&format!("; {next} comes in a moment")),
     }
     text
 }
 
-fn waits(coordinator: &Value) -> String {
-    let name = coordinator["name"].as_str().or(coordinator["peer"].as_str()).unwrap_or("-");
-    match &coordinator["supports"] {
-        Value::Null => format!("{name} (silent)"),
-        supports => format!("{name} (supports {})", range(supports)),
+fn waits(coordinator: &Awaited) -> String {
+    let name = coordinator.name_or_peer();
+    match &coordinator.supports {
+        None => format!("{name} (silent)"),
+        Some(supports) => format!("{name} (supports {supports})"),
     }
-}
-
-/// Formats the supported versions as `1-2`, or as a dash if the coordinator does not answer.
-pub fn range(supports: &Value) -> String {
-    if supports.is_null() { "-".to_owned() } else { format!("{}-{}", supports["oldest"], supports["newest"]) }
 }
 
 #[cfg(test)]
@@ -88,7 +89,7 @@ mod tests {
             { "name": null, "peer": "p3", "supports": null },
         ]);
         for (version, expected) in [
-            (Value::Null, "1 or unknown: the coordinator that answered is of a build without versions"),
+            (json!(null), "1 or unknown: the coordinator that answered is of a build without versions"),
             (json!({ "cluster": 2 }), "2"),
             (json!({ "cluster": 2, "heldSince": "noon" }), "2, held since noon"),
             (json!({ "cluster": 2, "next": 3 }), "2; 3 comes in a moment"),
@@ -101,7 +102,7 @@ mod tests {
                 "2; 3 waits for c2 (supports 1-2), p3 (silent)",
             ),
         ] {
-            assert_eq!(sentence(&json!({ "version": version })), expected);
+            assert_eq!(sentence(&Status::deserialize(json!({ "version": version })).unwrap()), expected);
         }
     }
 }

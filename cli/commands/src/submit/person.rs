@@ -2,7 +2,9 @@
 
 use crate::client::Client;
 use crate::client::pass::Source;
+use crate::operate::status;
 use anyhow::{Context, bail, ensure};
+use lote_api::status::Host;
 use lote_shared::model::Person as Known;
 use lote_shared::pass::SOCKET_END;
 use lote_shared::voucher::{SOCKETS, Voucher, socket_of_root};
@@ -24,7 +26,7 @@ pub struct Person {
 
 impl Person {
     /// Whether these hosts can run tasks as the current user.
-    pub fn is_among(hosts: &[Value]) -> bool {
+    pub fn is_among(hosts: &[Host]) -> bool {
         let found = Person::among(hosts, rustix::process::geteuid().as_raw(), Path::new(SOCKETS));
         found.is_ok_and(|person| person.is_some())
     }
@@ -41,28 +43,25 @@ impl Person {
     /// another user, or if no worker can vouch.
     pub async fn find(client: &Client) -> anyhow::Result<Option<Person>> {
         // A coordinator of an earlier build does not report this.
-        let Ok(status) = client.get("/lote/status").await else { return Ok(None) };
-        let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
+        let Ok(hosts) = status::hosts(client).await else { return Ok(None) };
         Person::among(&hosts, rustix::process::geteuid().as_raw(), Path::new(SOCKETS))
     }
 
     /// The user that tasks without a voucher run as, if that is not the current user.
     pub async fn others(client: &Client) -> Option<String> {
-        let status = client.get("/lote/status").await.ok()?;
+        let hosts = status::hosts(client).await.ok()?;
         let own = rustix::process::geteuid().as_raw();
-        let hosts = status["hosts"].as_array()?.iter().filter(|host| host["state"] != "lost");
+        let hosts = hosts.iter().filter(|host| host.state != "lost");
         hosts.filter_map(|host| user_of(host, own).err()).next()
     }
 
-    fn among(hosts: &[Value], own: u32, sockets: &Path) -> anyhow::Result<Option<Person>> {
-        let hosts = || hosts.iter().filter(|host| host["state"] != "lost");
+    fn among(hosts: &[Host], own: u32, sockets: &Path) -> anyhow::Result<Option<Person>> {
+        let hosts = || hosts.iter().filter(|host| host.state != "lost");
         let of_people: Vec<&str> = hosts()
-            .filter(|host| host["taskUsers"] == "people")
-            .filter_map(|host| host["peer"].as_str())
+            .filter(|host| host.task_users.as_deref() == Some("people"))
+            .map(|host| host.peer.as_str())
             .collect();
-        let of_root = || {
-            hosts().filter_map(|host| host["peer"].as_str()).map(|peer| sockets.join(socket_of_root(peer)))
-        };
+        let of_root = || hosts().map(|host| sockets.join(socket_of_root(&host.peer)));
         if own == 0
             && let Some(socket) = of_root().find(|socket| socket.exists())
         {
@@ -77,8 +76,8 @@ impl Person {
             return Ok(Some(Person { socket }));
         }
         let others = hosts().map(|host| {
-            let (id, name) = host["taskUser"].as_str()?.split_once(' ')?;
-            (id.parse() != Ok(own)).then(|| name.to_owned())
+            let (id, name) = host.user()?;
+            (id != own).then(|| name.to_owned())
         });
         // One host that runs tasks as this user, or as isolated users, is enough.
         if let Some(all) = others.collect::<Option<Vec<String>>>()
@@ -118,10 +117,9 @@ impl Person {
 }
 
 /// Checks that a host runs all tasks as the user `own`. The error names the user that it uses instead.
-fn user_of(host: &Value, own: u32) -> Result<(), String> {
-    let user = host["taskUser"].as_str().and_then(|user| user.split_once(' '));
-    match user {
-        Some((id, _)) if id.parse() == Ok(own) => Ok(()),
+fn user_of(host: &Host, own: u32) -> Result<(), String> {
+    match host.user() {
+        Some((id, _)) if id == own => Ok(()),
         Some((_, name)) => Err(name.to_owned()),
         None => Err("users of their pools".to_owned()),
     }
@@ -134,8 +132,13 @@ mod tests {
     #[test]
     fn who_tasks_run_as_is_looked_up_first() {
         let sockets = tempfile::tempdir().unwrap();
-        let host = |peer: &str, users: &str, user: Option<&str>| json!({ "peer": peer, "state": "joined", "taskUsers": users, "taskUser": user });
-        let find = |hosts: &[Value], own| {
+        let host = |peer: &str, users: &str, user: Option<&str>| Host {
+            peer: peer.to_owned(),
+            task_users: Some(users.to_owned()),
+            task_user: user.map(str::to_owned),
+            ..Host::default()
+        };
+        let find = |hosts: &[Host], own| {
             Person::among(hosts, own, sockets.path())
                 .map(|person| person.is_some())
                 .map_err(|error| error.to_string())

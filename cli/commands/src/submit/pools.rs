@@ -3,9 +3,11 @@
 use super::person::Person;
 use crate::client::{Client, code_of};
 use crate::member::{allow_join, folder};
+use crate::operate::status;
 use crate::pool;
 use anyhow::{Context, bail};
 use lote_api::pools::{PATH, PoolView};
+use lote_api::status::Host;
 use lote_coordinator::api::made;
 use lote_coordinator::state::machines::FIRST_POOL as FIRST;
 use serde_json::Value;
@@ -60,18 +62,14 @@ async fn first(client: &Client, may_grow: bool) -> anyhow::Result<Value> {
 
 /// Whether tasks run as the current user. Waits briefly for the workers of a cluster that has just started.
 async fn are_us(client: &Client) -> bool {
-    let own = rustix::process::geteuid().as_raw().to_string();
-    let is_us = |host: &Value| {
-        let user = host["taskUser"].as_str().and_then(|user| user.split_once(' '));
-        user.is_some_and(|(id, _)| id == own)
-    };
+    let own = rustix::process::geteuid().as_raw();
     for _ in 0..LOOKS {
-        let status = client.get("/lote/status").await.unwrap_or_default();
-        match status["hosts"].as_array() {
+        let hosts = status::hosts(client).await.unwrap_or_default();
+        if !hosts.is_empty() {
             // The same person may have another user id on a machine that has joined.
-            Some(hosts) if !hosts.is_empty() => return hosts.iter().any(is_us) || Person::is_among(hosts),
-            _ => tokio::time::sleep(LOOK_AGAIN).await,
+            return hosts.iter().filter_map(Host::user).any(|(id, _)| id == own) || Person::is_among(&hosts);
         }
+        tokio::time::sleep(LOOK_AGAIN).await;
     }
     false
 }

@@ -2,7 +2,7 @@
 
 use super::{HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
 use crate::call::{self, Call, Command};
-use crate::machines::Partitions;
+use crate::machines;
 use crate::selection::admits;
 use crate::step::environment::variable;
 use crate::table::{Columns, Table};
@@ -107,7 +107,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
     let mut table =
         Table::new(&call, COLUMNS, format.unwrap_or(if with_all { ASSOCIATIONS } else { usual }))?;
     let client = call::client()?;
-    let limits = Partitions::ask(&client).await?.each.tres();
+    let limits = machines::tres(&machines::ask(&client).await?.each);
     let all = if ["qos", "clusters"].contains(&entity) {
         [Default::default()].into()
     } else {

@@ -7,7 +7,7 @@ pub use script::Script;
 
 use crate::call::{self, Call, Command, End};
 use crate::dependency;
-use crate::machines::Partitions;
+use crate::machines;
 use crate::order::mail::Event;
 use crate::order::{Array, Order, RareOptions};
 use crate::squeue::ask;
@@ -441,7 +441,7 @@ pub async fn prepare(script: Script, lines: Lines, kind: Kind) -> Result<(Client
     let mut draft = Draft::read(script, lines, kind, &folder)?;
     let (mut order, mut submit) = draft.on(draft.order.nodes)?;
     let client = call::client().map_err(|error| refused(&error))?;
-    let partitions = Partitions::ask(&client).await.map_err(|error| refused(&error))?;
+    let partitions = machines::ask(&client).await.map_err(|error| refused(&error))?;
     crate::elements::resolve_dependencies(&client, &mut draft.wishes.start.after).await?;
     let named = partitions.named(&draft.wishes.partitions);
     let wanted = named.or_else(|| partitions.usual());
@@ -451,7 +451,8 @@ pub async fn prepare(script: Script, lines: Lines, kind: Kind) -> Result<(Client
         (named.or(found.map(|found| found.pool.as_str())), found.map(|found| found.slots_per_node));
     let of_machines = found.is_some_and(|found| found.of_machines);
     let lack = |order: &Order, submit: &Submit| {
-        partitions.lack(
+        machines::lack(
+            &partitions,
             pool,
             draft.wishes.hosts.as_ref(),
             &submit.wants.request().unwrap_or_default(),
@@ -477,9 +478,11 @@ pub async fn prepare(script: Script, lines: Lines, kind: Kind) -> Result<(Client
             ))
         })?;
     }
-    if let Some(why) =
-        partitions.each.exceeded_by(&submit.wants.request().unwrap_or_default().resources, order.nodes)
-    {
+    if let Some(why) = machines::exceeded_by(
+        &partitions.each,
+        &submit.wants.request().unwrap_or_default().resources,
+        order.nodes,
+    ) {
         return Err(failed(format!(
             "Batch job submission failed: Job violates accounting/QOS policy: {why}"
         )));

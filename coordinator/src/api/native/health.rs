@@ -11,8 +11,8 @@ use crate::replication::{CLOCK_OFF_MS, MemberId, MemberStatus};
 use crate::state::blobs::COPIES_DEFAULT;
 use crate::state::{Cluster, HostRecord, HostState, PoolRecord};
 use crate::versions::CoordinatorBuild;
+use lote_api::status::Health;
 use lote_shared::protocol::condition::{Condition, Copies};
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -439,18 +439,17 @@ impl CoordinatorReports {
     }
 }
 
-pub fn shown(problems: &[Problem]) -> Value {
-    let texts = |only_risky: bool| -> Vec<&str> {
+pub fn shown(problems: &[Problem]) -> Health {
+    let texts = |only_risky: bool| -> Vec<String> {
         let shown = problems.iter().filter(|problem| problem.is_risky || !only_risky);
-        shown.map(|problem| problem.text.as_str()).collect()
+        shown.map(|problem| problem.text.clone()).collect()
     };
-    json!({
-        "isGood": problems.is_empty(),
-        "problems": texts(false),
-        "kinds": problems.iter().map(|problem| problem.kind.label()).collect::<Vec<_>>(),
-        // The problems that block the next maintenance step.
-        "waitsFor": texts(true),
-    })
+    Health {
+        is_good: Some(problems.is_empty()),
+        problems: texts(false),
+        kinds: problems.iter().map(|problem| problem.kind.label().to_owned()).collect(),
+        waits_for: Some(texts(true)),
+    }
 }
 
 #[cfg(test)]
@@ -596,6 +595,6 @@ mod tests {
         assert_eq!(problems.len(), 3);
         assert!(problems.iter().all(|problem| !problem.is_risky));
         assert_eq!(problems[2].text, "2 node(s) of other accounts' pools cannot be used");
-        assert_eq!(shown(&problems)["waitsFor"], json!([]));
+        assert_eq!(shown(&problems).waits_for, Some(Vec::new()));
     }
 }

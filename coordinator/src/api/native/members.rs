@@ -1,7 +1,7 @@
 //! `/lote/tokens` and `/lote/members`: join tokens and cluster members, for the operator's commands. Signed like a Batch request; the
 //! caller must hold a key of the cluster's first account.
 
-use super::status::{busy_nodes, host_state, of_load};
+use super::status::{busy_nodes, drain, host_state, sharing_hosts};
 use crate::api::batch::{self, For, Pages};
 use crate::auth::rights::Right;
 use crate::clock;
@@ -15,9 +15,13 @@ use crate::state::{Action, Cluster, MembershipCode, Refusal, RefusalCode, keys};
 use actix_web::http::Method;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
+use lote_api::members::{
+    ANY_SIZE, Clock, Endpoints, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members,
+    Removal, TokenView, Tokens,
+};
 use lote_shared::model::{AccountId, MemberRole, Timestamp, TokenId};
 use rand::RngCore;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -81,16 +85,20 @@ fn unavailable(error: &Unavailable) -> HttpResponse {
 }
 
 /// Proposes a cluster-level action. Responds with `good()` on success, otherwise with the error.
-pub(super) async fn change(admin: &Admin, action: Action, good: impl FnOnce() -> Value) -> HttpResponse {
+pub(super) async fn change<T: Serialize>(
+    admin: &Admin,
+    action: Action,
+    good: impl FnOnce() -> T,
+) -> HttpResponse {
     change_of(admin, keys::CLUSTER, action, good).await
 }
 
 /// Like [`change`], for an action of one account.
-pub(super) async fn change_of(
+pub(super) async fn change_of<T: Serialize>(
     admin: &Admin,
     account: AccountId,
     action: Action,
-    good: impl FnOnce() -> Value,
+    good: impl FnOnce() -> T,
 ) -> HttpResponse {
     match admin.engine.propose(account, action).await {
         Ok(Ok(_)) => HttpResponse::Ok().json(good()),
@@ -160,62 +168,42 @@ pub(crate) async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse 
         uses: wanted.uses,
         note: wanted.note,
     };
-    let shown = json!({
-        "id": id.to_string(),
-        "token": text,
-        "role": wanted.role,
-        "uses": wanted.uses,
-        "expires": expires.to_string(),
-    });
+    let shown = MadeToken {
+        id: id.to_string(),
+        token: text,
+        role: wanted.role,
+        uses: wanted.uses,
+        expires: expires.to_string(),
+    };
     change(admin, action, || shown).await
 }
 
 async fn list_tokens(admin: web::Data<Admin>) -> HttpResponse {
-    list(&admin, |cluster| json!({ "tokens": tokens(cluster) })).await
+    list(&admin, |cluster| Tokens { tokens: tokens(cluster) }).await
 }
 
 async fn list_members(admin: web::Data<Admin>) -> HttpResponse {
-    list(&admin, |cluster| json!({ "members": members_of(cluster, &admin.farewells) })).await
+    list(&admin, |cluster| Members { members: members_of(cluster, &admin.farewells) }).await
 }
 
 /// Lists the members for any caller: their resources and load, without addresses, ids and tokens.
 async fn list_machines(admin: web::Data<Admin>) -> HttpResponse {
-    const PUBLIC: [&str; 15] = [
-        "noSnapshots",
-        "kernelLimits",
-        "gpuFilter",
-        "role",
-        "name",
-        "state",
-        "cores",
-        "machine",
-        "free",
-        "nodes",
-        "roomForNodes",
-        "load",
-        "gpuType",
-        "labels",
-        "drain",
-    ];
     list(&admin, |cluster| {
-        let mut members = members_of(cluster, &admin.farewells);
-        for member in members.iter_mut().filter_map(Value::as_object_mut) {
-            member.retain(|name, _| PUBLIC.contains(&name.as_str()));
-        }
-        json!({ "members": members })
+        let members = members_of(cluster, &admin.farewells);
+        Members { members: members.into_iter().map(|member| member.public).collect() }
     })
     .await
 }
 
 /// Responds with `look` applied to the state, after a linearizable read.
-async fn list(admin: &Admin, look: impl FnOnce(&Cluster) -> Value) -> HttpResponse {
+async fn list<T: Serialize>(admin: &Admin, look: impl FnOnce(&Cluster) -> T) -> HttpResponse {
     match admin.engine.linearize().await {
         Ok(()) => HttpResponse::Ok().json(admin.engine.read(look)),
         Err(error) => unavailable(&error),
     }
 }
 
-pub(crate) fn tokens(cluster: &Cluster) -> Vec<Value> {
+pub(crate) fn tokens(cluster: &Cluster) -> Vec<TokenView> {
     // Also use the wall clock: cluster time advances only with commands, so it lags in an idle cluster.
     let now = cluster.clock().max(clock::wall());
     let state = |token: &crate::state::TokenRecord| match token {
@@ -224,16 +212,14 @@ pub(crate) fn tokens(cluster: &Cluster) -> Vec<Value> {
         token if token.uses_left == 0 => "used",
         _ => "valid",
     };
-    let shown = cluster.tokens().map(|token| {
-        json!({
-            "id": token.id.to_string(),
-            "role": token.role,
-            "state": state(token),
-            "usesLeft": token.uses_left,
-            "made": token.made.to_string(),
-            "expires": token.expires.to_string(),
-            "note": token.note,
-        })
+    let shown = cluster.tokens().map(|token| TokenView {
+        id: token.id.to_string(),
+        role: token.role.to_string(),
+        state: state(token).to_owned(),
+        uses_left: token.uses_left,
+        made: token.made.to_string(),
+        expires: token.expires.to_string(),
+        note: token.note.clone(),
     });
     shown.collect()
 }
@@ -247,52 +233,52 @@ async fn revoke_token(path: web::Path<String>, admin: web::Data<Admin>) -> HttpR
     }
 }
 
-fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Value> {
-    let room = room(cluster);
+fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member> {
+    let (room, sharing) = (room(cluster), sharing_hosts(cluster));
     let shown = cluster.members().map(|member| {
         let host = cluster.host_by_peer(&member.peer);
         let machine = host.and_then(|host| cluster.machine_of(host.key));
-        let mut shown = json!({
-            "peer": member.peer,
-            "role": member.role,
-            "name": member.name,
-            "addresses": member.addresses,
-            "endpoints": member.endpoints,
-            "member": member.member,
-            "admitted": member.admitted.to_string(),
-            "token": member.token.map(|token| token.to_string()),
-            "state": match host {
-                _ if cluster.is_leaving(&member.peer) => Some("leaving"),
-                host => host.map(|host| host_state(cluster, host)),
-            },
-            "isTrusted": (member.role == MemberRole::Worker).then(|| cluster.is_trusted(&member.peer)),
-            "neededForChunks": cluster.is_leaving(&member.peer).then(|| needed(farewells, &member.peer)).flatten(),
-            "cores": host.map(|host| host.capacity.real_cores()),
-            // Resources for tasks that request more than slots.
-            "machine": machine.map(|(has, _)| has.to_string()),
-            "free": machine.map(|(_, free)| free.to_string()),
-            "gpuType": host.and_then(|host| host.capacity.gpu_type()),
-            "labels": host.map(|host| host.capacity.said().collect::<Vec<_>>()),
-            "drain": host.and_then(|host| cluster.planned_drain(host.key)).map(|drain| json!({ "at": drain.at.to_string(), "reason": drain.reason })),
-            "nodes": host.map(|host| cluster.nodes_on_host(host.key).count()),
-            "roomForNodes": host.and_then(|host| {
+        let condition = host.and_then(|host| cluster.host_condition(host.key));
+        let is_leaving = cluster.is_leaving(&member.peer);
+        let state = if is_leaving { Some("leaving") } else { host.map(|host| host_state(cluster, host)) };
+        let public = Machine {
+            role: member.role.to_string(),
+            name: member.name.clone(),
+            state: state.map(str::to_owned),
+            cores: host.map(|host| host.capacity.real_cores()),
+            machine: machine.map(|(has, _)| has.to_string()),
+            free: machine.map(|(_, free)| free.to_string()),
+            shares_machine: host.is_some_and(|host| sharing.contains(&host.key)),
+            gpu_type: host.and_then(|host| host.capacity.gpu_type()).map(str::to_owned),
+            labels: host.map(|host| host.capacity.said().collect::<Vec<_>>()),
+            drain: host.and_then(|host| drain(cluster, host)),
+            nodes: host.map(|host| cluster.nodes_on_host(host.key).count()),
+            room_for_nodes: host.and_then(|host| {
                 let room = room.get(&host.key)?;
                 let is_real = host.capacity.real_cores() == host.capacity.cores;
                 let says_it = is_real || room.is_nothing();
-                Some(if says_it { room.to_string() } else { format!("any size, up to {room}") })
+                Some(if says_it { room.to_string() } else { format!("{ANY_SIZE}up to {room}") })
             }),
-        });
-        if let Some(condition) = host.and_then(|host| cluster.host_condition(host.key)) {
-            shown["kernelLimits"] = condition.has_kernel_limits.into();
-            shown["gpuFilter"] = condition.has_gpu_filter.into();
+            kernel_limits: condition.map(|condition| condition.has_kernel_limits),
+            gpu_filter: condition.map(|condition| condition.has_gpu_filter),
+            no_snapshots: host.and_then(|host| host.capacity.mount_obstacle()).map(str::to_owned),
+            load: host.and_then(|host| cluster.machine_load(host.key)).map(Load::from),
+        };
+        Member {
+            public,
+            peer: member.peer.clone(),
+            addresses: member.addresses.clone(),
+            endpoints: member.endpoints.clone().map(|at| Endpoints {
+                batch: at.batch,
+                blob: at.blob,
+                join: at.join,
+            }),
+            member: member.member,
+            admitted: member.admitted.to_string(),
+            token: member.token.map(|token| token.to_string()),
+            is_trusted: (member.role == MemberRole::Worker).then(|| cluster.is_trusted(&member.peer)),
+            needed_for_chunks: is_leaving.then(|| needed(farewells, &member.peer)).flatten(),
         }
-        if let Some(why) = host.and_then(|host| host.capacity.mount_obstacle()) {
-            shown["noSnapshots"] = why.into();
-        }
-        if let Some(load) = host.and_then(|host| cluster.machine_load(host.key)) {
-            shown["load"] = of_load(load);
-        }
-        shown
     });
     shown.collect()
 }
@@ -340,15 +326,6 @@ pub(crate) async fn remove(admin: &Admin, peer: String, forced: bool) -> HttpRes
     }
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Maintenance {
-    begins: bool,
-    /// When the maintenance begins, in milliseconds since 1970; absent: now.
-    at: Option<u64>,
-    reason: Option<String>,
-}
-
 /// Begins or ends a worker's maintenance. A worker in maintenance gets no new tasks.
 async fn maintain(
     path: web::Path<String>,
@@ -366,7 +343,7 @@ async fn maintain(
             let host = cluster.host_by_peer(&peer);
             host.map_or(0, |host| busy_nodes(cluster, host.key))
         });
-        json!({ "peer": peer, "inMaintenance": wanted.begins && at <= clock::wall(), "busyNodes": nodes })
+        Maintained { peer, in_maintenance: wanted.begins && at <= clock::wall(), busy_nodes: nodes }
     })
     .await
 }
@@ -377,9 +354,9 @@ struct NewLease {
     lease_ms: u64,
 }
 
-fn shown_lease(admin: &Admin) -> Value {
+fn shown_lease(admin: &Admin) -> Lease {
     let terms = admin.engine.read(|cluster| cluster.lease_terms(admin.lease_ms));
-    json!({ "leaseMs": terms.lease_ms, "longestMs": terms.longest_ms })
+    Lease { lease_ms: terms.lease_ms, longest_ms: terms.longest_ms }
 }
 
 async fn lease(_: batch::Caller, admin: web::Data<Admin>) -> HttpResponse {
@@ -397,9 +374,9 @@ async fn set_lease(
     change(&admin, Action::LeaseSet { lease_ms }, || shown_lease(&admin)).await
 }
 
-fn shown_time(admin: &Admin) -> Value {
+fn shown_time(admin: &Admin) -> Clock {
     let (now, latest) = (clock::wall(), admin.engine.read(Cluster::clock));
-    json!({ "clock": now.to_string(), "aheadMs": latest.since_ms(now) })
+    Clock { clock: now.to_string(), ahead_ms: latest.since_ms(now) }
 }
 
 async fn time(_: batch::Caller, admin: web::Data<Admin>) -> HttpResponse {
@@ -441,12 +418,7 @@ async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpRespons
     {
         return unavailable(&error);
     }
-    let with_token = |mut answer: Value| {
-        if let Some(token) = token {
-            answer["revokedToken"] = token.to_string().into();
-        }
-        answer
-    };
+    let answer = Removal { revoked_token: token.map(|token| token.to_string()), ..Removal::default() };
     let drain = Action::HostDrain { peer: peer.clone(), forced };
     match admin.engine.propose(keys::CLUSTER, drain).await {
         Ok(Ok(_)) => {}
@@ -458,9 +430,9 @@ async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpRespons
         (cluster.member(&peer).is_some(), host.map_or(0, |host| cluster.nodes_on_host(host.key).count()))
     });
     if is_member {
-        return HttpResponse::Accepted().json(with_token(json!({ "draining": peer, "nodes": nodes })));
+        return HttpResponse::Accepted().json(Removal { draining: Some(peer), nodes: Some(nodes), ..answer });
     }
-    HttpResponse::Ok().json(with_token(json!({ "removed": peer, "nodesUntilLeaseEnds": nodes })))
+    HttpResponse::Ok().json(Removal { removed: Some(peer), nodes_until_lease_ends: Some(nodes), ..answer })
 }
 
 /// Marks a coordinator as leaving. The leader then removes it in a second step, even if no client waits for it.
@@ -476,8 +448,12 @@ async fn remove_coordinator(admin: &Admin, peer: String) -> HttpResponse {
     let is_gone = |cluster: &Cluster| cluster.member(&peer).is_none();
     let is_removed = !is_own && members::until(&admin.engine, GONE_WITHIN, is_gone).await;
     if is_removed {
-        return HttpResponse::Ok().json(json!({ "removed": peer }));
+        return HttpResponse::Ok().json(Removal { removed: Some(peer), ..Removal::default() });
     }
     let chunks = needed(&admin.farewells, &peer);
-    HttpResponse::Accepted().json(json!({ "leaving": peer, "neededForChunks": chunks }))
+    HttpResponse::Accepted().json(Removal {
+        leaving: Some(peer),
+        needed_for_chunks: Some(chunks),
+        ..Removal::default()
+    })
 }

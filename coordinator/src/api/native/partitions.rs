@@ -1,7 +1,7 @@
 //! `/lote/partitions`: the pools of an account with their machines and the machines' load, for the Slurm commands. Signed like a
 //! Batch request.
 
-use super::status::host_state;
+use super::status::{host_state, machine_cores};
 use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::engine::{Engine, Turn};
@@ -10,15 +10,15 @@ use crate::state::{Cluster, NodeRecord};
 use crate::state::{HostRecord, HostState};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::partitions::{Host, Outage, PATH, Partition, Partitions, PersonLimits};
 use lote_shared::model::Timestamp;
 use lote_shared::model::{HostKey, PoolKey};
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// Registers the route; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
-    config.page(For::May(Right::See), Method::GET, "/lote/partitions", partitions);
+    config.page(For::May(Right::See), Method::GET, PATH, partitions);
 }
 
 async fn partitions(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
@@ -29,10 +29,15 @@ async fn partitions(Caller { account, .. }: Caller, api: web::Data<BatchApi>) ->
         shown.extend(of_pool(&api.engine, pool).await);
     }
     let each = api.engine.read(|cluster| {
-        let each = |name: &str| cluster.shares().find(|(known, _)| *known == name).map(|(_, each)| each);
-        json!({ "cores": each(CORES), "gpus": each(GPUS), "memoryMiB": each(MEMORY).filter(|_| cluster.is_memory_limit(MEMORY)) })
+        let each =
+            |name: &str| cluster.shares().find(|(known, _)| *known == name).map(|(_, each)| u64::from(each));
+        PersonLimits {
+            cores: each(CORES),
+            gpus: each(GPUS),
+            memory_mib: each(MEMORY).filter(|_| cluster.is_memory_limit(MEMORY)),
+        }
     });
-    HttpResponse::Ok().json(json!({ "partitions": shown, "each": each }))
+    HttpResponse::Ok().json(Partitions { partitions: shown, each })
 }
 
 /// Totals of a pool's nodes on one machine.
@@ -57,23 +62,24 @@ impl HostTotals {
 }
 
 /// Describes a pool and its machines; `None` if the pool has been deleted.
-async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Value> {
-    let (mut shown, totals) = engine.read(|cluster| {
+async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
+    let (shown, totals) = engine.read(|cluster| {
         let pool = cluster.pool(pool)?;
         let mut totals: BTreeMap<HostKey, HostTotals> = BTreeMap::new();
         for node in cluster.nodes_of(pool.key, None) {
             totals.entry(node.host).or_default().add(cluster, node);
         }
-        let shown = json!({
-            "pool": pool.id.to_string(),
-            "state": pool.state.as_str(),
-            "slotsPerNode": pool.spec.task_slots_per_node,
-            "isDefault": cluster.default_pool(pool.account).is_some_and(|default| default.key == pool.key),
-            "defaultTimeS": pool.spec.rules.default_time_s,
-            "maxTimeS": pool.spec.rules.max_time_s,
-            "ofMachines": pool.spec.follows_machines,
-            "takesWide": pool.spec.takes_multi_node_tasks(),
-        });
+        let shown = Partition {
+            pool: pool.id.to_string(),
+            state: pool.state.as_str().to_owned(),
+            slots_per_node: pool.spec.task_slots_per_node.into(),
+            is_default: cluster.default_pool(pool.account).is_some_and(|default| default.key == pool.key),
+            default_time_s: pool.spec.rules.default_time_s.map(u64::from),
+            max_time_s: pool.spec.rules.max_time_s.map(u64::from),
+            of_machines: pool.spec.follows_machines,
+            takes_wide: pool.spec.takes_multi_node_tasks(),
+            hosts: Vec::new(),
+        };
         Some((shown, totals))
     })?;
     // A pool may have thousands of hosts, so read them in batches and release the lock between batches.
@@ -88,33 +94,37 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Value> {
         ControlFlow::Break(())
     };
     engine.by_turns(some).await;
-    shown["hosts"] = hosts.into();
-    Some(shown)
+    Some(Partition { hosts, ..shown })
 }
 
-fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Value> {
+fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Host> {
     let host = cluster.host(key)?;
     let (has, free) = cluster.machine_of(key).unwrap_or_default();
-    Some(json!({
-        "host": host.name,
-        "address": host.address,
-        "state": host_state(cluster, host),
-        "nodes": on.nodes,
-        "usable": on.usable,
-        "slots": on.slots,
-        "takenSlots": on.taken_slots,
-        "tasks": on.tasks,
-        "cores": if has.cores > 0 { has.cores } else { host.capacity.real_cores() },
-        "memoryMiB": has.memory_mib,
-        "gpus": has.gpus,
-        "gpuType": host.capacity.gpu_type().filter(|_| has.gpus > 0),
-        "freeCores": free.cores,
-        "freeMemoryMiB": free.memory_mib,
-        "freeGpus": free.gpus,
-        "sendsMail": host.capacity.labels.iter().any(|(name, _)| name == lote_shared::spec::slurm::mail::LABEL),
-        "labels": host.capacity.said().collect::<Vec<_>>(),
-        "outage": outage(cluster, host).map(|(since, reason)| json!({ "since": since.0, "reason": reason })),
-    }))
+    Some(Host {
+        host: host.name.clone(),
+        address: host.address.clone(),
+        state: host_state(cluster, host).to_owned(),
+        nodes: on.nodes,
+        usable: on.usable,
+        slots: on.slots,
+        taken_slots: on.taken_slots,
+        tasks: on.tasks,
+        cores: machine_cores(cluster, host),
+        memory_mib: has.memory_mib,
+        gpus: has.gpus,
+        gpu_type: host.capacity.gpu_type().filter(|_| has.gpus > 0).map(str::to_owned),
+        free_cores: free.cores,
+        free_memory_mib: free.memory_mib,
+        free_gpus: free.gpus,
+        sends_mail: host
+            .capacity
+            .labels
+            .iter()
+            .any(|(name, _)| name == lote_shared::spec::slurm::mail::LABEL),
+        labels: host.capacity.said().collect(),
+        outage: outage(cluster, host)
+            .map(|(since, reason)| Outage { since: since.0, reason: reason.to_owned() }),
+    })
 }
 
 /// Returns the time at which the host stopped accepting tasks, and the reason.

@@ -15,9 +15,10 @@ use crate::state::{Cluster, HostRecord, HostState, MemberRecord, version};
 use crate::versions::{CoordinatorBuild, Versions};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_shared::model::{AccountId, CONTAINERS_LABEL, HostKey, MachineLoad, USER_LABEL, USERS_LABEL};
-use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use lote_api::members::{Drain, Load};
+use lote_api::status::{self as view, PATH, Status};
+use lote_shared::model::{AccountId, CONTAINERS_LABEL, HostKey, USER_LABEL, USERS_LABEL};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -45,18 +46,18 @@ pub struct Viewer {
 
 /// Registers the route; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig, watch: StatusSources) {
-    config.app_data(web::Data::new(watch)).page(For::May(Right::See), Method::GET, "/lote/status", status);
+    config.app_data(web::Data::new(watch)).page(For::May(Right::See), Method::GET, PATH, status);
 }
 
 async fn status(caller: Caller, watch: web::Data<StatusSources>) -> HttpResponse {
     let is_operator = watch.engine.read(|cluster| caller.who(cluster)) == Who::Operator;
     let mut body = facts(&watch, caller.account, is_operator).await;
-    body["notes"] = watch.engine.read(|cluster| super::measured::notes(cluster, &caller)).into();
+    body.notes = watch.engine.read(|cluster| super::measured::notes(cluster, &caller));
     HttpResponse::Ok().json(body)
 }
 
-/// Builds the JSON body of the status page.
-pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool) -> Value {
+/// Builds the status, without the notes for one caller.
+pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool) -> Status {
     let problems = health::problems(watch, Viewer { account: Some(account), is_operator }).await;
     let groups = watch.tree.inspect().await;
     let replica = watch.replica.status();
@@ -66,49 +67,52 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
         true => format!("the disk is full, {}", full.details()),
         false => full.to_string(),
     });
-    let mut body = watch.engine.read(|cluster| of_cluster(cluster, account, &groups));
-    body["heldUp"] = watch.engine.read(|cluster| Forecast::held_up(cluster, account, replica.now)).into();
-    body["hosts"] = hosts(&watch.engine, &facts).await.into();
-    body["replica"] = json!({
-        "member": replica.member,
-        "leader": replica.leader,
-        "role": format!("{:?}", replica.role).to_lowercase(),
-        "term": replica.term,
-        "lastLogIndex": replica.last_log,
-        "appliedIndex": replica.applied,
-        "snapshotIndex": replica.snapshot,
-        "snapshotTrouble": replica.snapshot_trouble,
-        "diskFull": disk_trouble.is_some(),
-        "diskTrouble": disk_trouble,
-        "stateHash": replica.state_hash,
-        "clusterTime": replica.now.to_string(),
-        "logSyncs": replica.log.syncs,
-        "logBytes": replica.log.bytes,
+    let (pools, jobs) = watch.engine.read(|cluster| {
+        let newest = jobs::after(cluster, account, jobs::Order::Newest, None).take(JOBS_MAX);
+        (pools(cluster, account, &groups), newest.map(|job| jobs::shown(cluster, job)).collect())
     });
-    // Only the leader has sessions, leases and actor groups. Other members report those fields as null or omit them; `leadership` tells the
-    // caller which member leads.
-    body["leadership"] = json!({
-        "term": leadership.term,
-        "isOurs": leadership.is_ours,
-        "leader": leadership.leader.as_ref().map(|leader| json!({
-            "member": leader.member,
-            "peer": leader.peer,
-            "addresses": leader.addresses,
-        })),
-    });
-    let told = watch.versions.told();
-    body["members"] = watch.engine.read(|cluster| members(cluster, &watch.replica.members(), &told)).into();
-    body["software"] = json!(version::software());
-    body["version"] = upgrade::shown(&watch.engine, &watch.versions);
-    let clocks = watch.replica.clocks();
-    // `offMs` shows, for each voter with a known clock, at least how far that clock is from the median of the known clocks.
-    body["clocks"] = json!({
-        "offMs": clocks.off_ms.iter().map(|(member, off_ms)| (member.to_string(), json!(off_ms)))
-            .collect::<serde_json::Map<_, _>>(),
-        "isOff": clocks.is_off,
-    });
-    body["health"] = health::shown(&problems);
-    body
+    let hosts = hosts(&watch.engine, &facts).await;
+    let (told, clocks) = (watch.versions.told(), watch.replica.clocks());
+    Status {
+        health: health::shown(&problems),
+        software: version::software().to_owned(),
+        version: Some(upgrade::shown(&watch.engine, &watch.versions)),
+        held_up: watch.engine.read(|cluster| Forecast::held_up(cluster, account, replica.now)),
+        replica: view::Replica {
+            member: replica.member,
+            leader: replica.leader,
+            role: format!("{:?}", replica.role).to_lowercase(),
+            term: replica.term,
+            last_log_index: replica.last_log,
+            applied_index: replica.applied,
+            snapshot_index: replica.snapshot,
+            snapshot_trouble: replica.snapshot_trouble,
+            disk_full: disk_trouble.is_some(),
+            disk_trouble,
+            state_hash: replica.state_hash,
+            cluster_time: replica.now.to_string(),
+            log_syncs: replica.log.syncs,
+            log_bytes: replica.log.bytes,
+        },
+        leadership: view::Leadership {
+            term: leadership.term,
+            is_ours: leadership.is_ours,
+            leader: leadership.leader.map(|leader| view::Leader {
+                member: leader.member,
+                peer: leader.peer,
+                addresses: leader.addresses,
+            }),
+        },
+        clocks: view::Clocks {
+            off_ms: clocks.off_ms.iter().map(|(member, off_ms)| (member.to_string(), *off_ms)).collect(),
+            is_off: clocks.is_off,
+        },
+        members: watch.engine.read(|cluster| members(cluster, &watch.replica.members(), &told)),
+        hosts,
+        pools,
+        jobs,
+        notes: Vec::new(),
+    }
 }
 
 /// Lists the admitted members, with the Raft status of each coordinator. Only the leader knows their replication progress.
@@ -116,26 +120,23 @@ fn members(
     cluster: &Cluster,
     raft: &BTreeMap<MemberId, MemberStatus>,
     builds: &BTreeMap<String, CoordinatorBuild>,
-) -> Vec<Value> {
-    let member = |record: &MemberRecord| {
-        let mut told = json!({
-            "name": record.name,
-            "role": record.role.to_string(),
-            "peer": record.peer,
-            "addresses": record.addresses,
-        });
-        if let Some(number) = record.member {
-            let known = raft.get(&number);
-            told["member"] = json!(number);
-            told["leaving"] = json!(cluster.is_leaving(&record.peer));
-            told["voter"] = json!(known.is_some_and(|known| known.is_voter));
-            told["matchedIndex"] = json!(known.and_then(|known| known.matched));
-            // Null for a coordinator that does not answer.
-            let build = builds.get(&record.peer);
-            told["software"] = json!(build.map(|build| &build.software));
-            told["supports"] = json!(build.map(|build| upgrade::range(&build.supported)));
-        }
-        told
+) -> Vec<view::Member> {
+    let member = |record: &MemberRecord| view::Member {
+        name: record.name.clone(),
+        role: record.role.to_string(),
+        peer: record.peer.clone(),
+        addresses: record.addresses.clone(),
+        coordinator: record.member.map(|member| {
+            let (known, build) = (raft.get(&member), builds.get(&record.peer));
+            view::Coordinator {
+                member,
+                leaving: cluster.is_leaving(&record.peer),
+                voter: known.is_some_and(|known| known.is_voter),
+                matched_index: known.and_then(|known| known.matched),
+                software: build.map(|build| build.software.clone()),
+                supports: build.map(|build| upgrade::range(&build.supported)),
+            }
+        }),
     };
     cluster.members().map(member).collect()
 }
@@ -157,13 +158,14 @@ pub fn host_state(cluster: &Cluster, host: &HostRecord) -> &'static str {
     }
 }
 
-async fn hosts(engine: &Engine, facts: &[HostSessionStatus]) -> Vec<Value> {
+async fn hosts(engine: &Engine, facts: &[HostSessionStatus]) -> Vec<view::Host> {
     let facts: BTreeMap<u32, &HostSessionStatus> = facts.iter().map(|facts| (facts.host, facts)).collect();
     let (mut hosts, mut seen) = (Vec::new(), HostKey::default());
+    let sharing = engine.read(sharing_hosts);
     let looking = engine.by_turns(|cluster, turn| {
         for host in cluster.hosts_after(seen) {
             if cluster.is_present(host) {
-                hosts.push(of_host(cluster, host, facts.get(&host.key.0).copied()));
+                hosts.push(of_host(cluster, host, facts.get(&host.key.0).copied(), &sharing));
             }
             if turn.is_over() {
                 seen = host.key;
@@ -176,63 +178,71 @@ async fn hosts(engine: &Engine, facts: &[HostSessionStatus]) -> Vec<Value> {
     hosts
 }
 
-fn of_host(cluster: &Cluster, host: &HostRecord, facts: Option<&HostSessionStatus>) -> Value {
-    let label = |wanted| host.capacity.labels.iter().find(|(name, _)| name == wanted).map(|(_, value)| value);
-    let mut shown = json!({
-        "host": host.key.0,
-        "peer": host.peer,
-        "name": host.name,
-        "state": host_state(cluster, host),
-        "software": host.software,
-        "cores": host.capacity.real_cores(),
-        "containers": label(CONTAINERS_LABEL),
-        "taskUsers": label(USERS_LABEL),
-        "taskUser": label(USER_LABEL),
-        "nodes": cluster.nodes_on_host(host.key).count(),
-        "session": facts.and_then(|facts| facts.session),
-        "silentMs": facts.map(|facts| facts.silent_ms),
-        "lostInMs": facts.map(|facts| facts.lost_in_ms),
-    });
-    if let Some(load) = cluster.machine_load(host.key) {
-        shown["load"] = of_load(load);
+fn of_host(
+    cluster: &Cluster,
+    host: &HostRecord,
+    facts: Option<&HostSessionStatus>,
+    sharing: &BTreeSet<HostKey>,
+) -> view::Host {
+    let label =
+        |wanted| host.capacity.labels.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+    let cores = host.capacity.real_cores();
+    view::Host {
+        host: host.key.0,
+        peer: host.peer.clone(),
+        name: host.name.clone(),
+        state: host_state(cluster, host).to_owned(),
+        software: host.software.clone(),
+        cores,
+        machine_cores: Some(machine_cores(cluster, host)).filter(|all| *all != cores),
+        shares_machine: sharing.contains(&host.key),
+        containers: label(CONTAINERS_LABEL),
+        task_users: label(USERS_LABEL),
+        task_user: label(USER_LABEL),
+        nodes: cluster.nodes_on_host(host.key).count(),
+        session: facts.and_then(|facts| facts.session),
+        silent_ms: facts.map(|facts| facts.silent_ms),
+        lost_in_ms: facts.map(|facts| facts.lost_in_ms),
+        load: cluster.machine_load(host.key).map(Load::from),
+        drain: drain(cluster, host),
     }
-    if let Some(drain) = cluster.planned_drain(host.key) {
-        shown["drain"] = json!({ "at": drain.at.to_string(), "reason": drain.reason });
-    }
-    shown
 }
 
-/// Formats a machine's load as JSON.
-pub fn of_load(load: MachineLoad) -> Value {
-    json!({
-        "cpuPercent": load.cpu_percent.min(100),
-        "memoryUsedMiB": load.memory.used_mib,
-        "memoryMiB": load.memory.all_mib,
-        "diskUsedMiB": load.disk.used_mib,
-        "diskMiB": load.disk.all_mib,
-    })
+pub(super) fn drain(cluster: &Cluster, host: &HostRecord) -> Option<Drain> {
+    cluster
+        .planned_drain(host.key)
+        .map(|drain| Drain { at: drain.at.to_string(), reason: drain.reason.clone() })
 }
 
-fn of_cluster(cluster: &Cluster, account: AccountId, groups: &[GroupStatus]) -> Value {
+/// The cores that the host's tasks can claim. Older workers do not report their machine.
+pub(super) fn machine_cores(cluster: &Cluster, host: &HostRecord) -> u32 {
+    let reported = cluster.machine_of(host.key).map(|(has, _)| has.cores);
+    reported.filter(|cores| *cores > 0).unwrap_or_else(|| host.capacity.real_cores())
+}
+
+/// The workers whose machine has another worker, as in `lote up`.
+pub(super) fn sharing_hosts(cluster: &Cluster) -> BTreeSet<HostKey> {
+    let live = |hosts: Vec<&HostRecord>| -> Vec<HostKey> {
+        hosts.iter().filter(|host| host.state != HostState::Lost).map(|host| host.key).collect()
+    };
+    cluster.hosts_by_machine().map(live).filter(|hosts| hosts.len() > 1).flatten().collect()
+}
+
+fn pools(cluster: &Cluster, account: AccountId, groups: &[GroupStatus]) -> Vec<view::Pool> {
     let pools = cluster.pools(account, None).map(|pool| {
         let group = groups.iter().find(|group| group.pool == pool.key.0);
         let nodes = cluster.node_counts(pool.key);
-        json!({
-            "pool": pool.id.to_string(),
-            "state": pool.state.as_str(),
-            "allocation": pool.allocation.as_str(),
-            "nodes": nodes.total(true) + nodes.total(false),
-            "target": pool.spec.target_dedicated + pool.spec.target_low_priority,
-            "disabled": cluster.nodes_disabled(pool.key),
-            "generation": group.map(|group| group.generation),
-            "restarts": group.map(|group| group.restarts),
-            "lastFailure": group.and_then(|group| group.last_failure.clone()),
-        })
+        view::Pool {
+            pool: pool.id.to_string(),
+            state: pool.state.as_str().to_owned(),
+            allocation: pool.allocation.as_str().to_owned(),
+            nodes: nodes.total(true) + nodes.total(false),
+            target: pool.spec.target_dedicated + pool.spec.target_low_priority,
+            disabled: cluster.nodes_disabled(pool.key),
+            generation: group.map(|group| group.generation),
+            restarts: group.map(|group| group.restarts),
+            last_failure: group.and_then(|group| group.last_failure.clone()),
+        }
     });
-    let newest = jobs::after(cluster, account, jobs::Order::Newest, None).take(JOBS_MAX);
-    let jobs = newest.map(|job| jobs::shown(cluster, job));
-    json!({
-        "pools": pools.collect::<Vec<_>>(),
-        "jobs": jobs.collect::<Vec<_>>(),
-    })
+    pools.collect()
 }

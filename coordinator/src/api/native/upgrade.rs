@@ -1,4 +1,4 @@
-//! `/lote/upgrade/hold` and `/lote/upgrade/release`, and the JSON view of the cluster version. Signed like a Batch request.
+//! `/lote/upgrade/hold` and `/lote/upgrade/release`, and the view of the cluster version. Signed like a Batch request.
 
 use super::members::{Admin, change};
 use crate::api::batch::{For, Pages};
@@ -8,7 +8,7 @@ use crate::state::{Action, Cluster};
 use crate::versions::Versions;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use serde_json::{Value, json};
+use lote_api::upgrade::{Awaited, CurrentVersion, Supported, Version};
 
 /// Registers the pages. They use the [`Admin`] that the member pages register.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -29,32 +29,31 @@ async fn order(admin: &Admin, action: Action) -> HttpResponse {
 }
 
 /// The version facts that are in the replicated state.
-fn facts(cluster: &Cluster) -> Value {
-    json!({
-        "cluster": cluster.version().0,
-        "heldSince": cluster.version_held().map(|since| since.to_string()),
-        "rehearsed": cluster.rehearsed(),
-    })
+fn facts(cluster: &Cluster) -> CurrentVersion {
+    CurrentVersion {
+        cluster: cluster.version().0,
+        held_since: cluster.version_held().map(|since| since.to_string()),
+        rehearsed: cluster.rehearsed().map(str::to_owned),
+    }
 }
 
 /// The cluster version, whether it is held, the next version according to the coordinators' builds, and the coordinators it waits for.
-pub fn shown(engine: &Engine, versions: &Versions) -> Value {
-    let mut shown = engine.read(facts);
+pub fn shown(engine: &Engine, versions: &Versions) -> Version {
+    let current = engine.read(facts);
     let (next, waits) = match versions.prospect() {
         UpgradePlan::Newest => (None, Vec::new()),
         UpgradePlan::Held(to) | UpgradePlan::Raise { to, .. } => (Some(to), Vec::new()),
         UpgradePlan::Waits { to, until } => (Some(to), until),
     };
     let name = |peer: &str| engine.read(|cluster| cluster.member(peer).map(|member| member.name.clone()));
-    let waits = waits.iter().map(|(peer, supported)| {
-        json!({ "name": name(peer), "peer": peer, "supports": supported.as_ref().map(range) })
+    let waits = waits.iter().map(|(peer, supported)| Awaited {
+        name: name(peer),
+        peer: peer.clone(),
+        supports: supported.as_ref().map(range),
     });
-    shown["next"] = json!(next.map(|next| next.0));
-    shown["waitsFor"] = waits.collect();
-    shown
+    Version { current, next: next.map(|next| next.0), waits_for: waits.collect() }
 }
 
-/// A range of supported versions as JSON.
-pub fn range(supported: &SupportedVersions) -> Value {
-    json!({ "oldest": supported.oldest.0, "newest": supported.newest.0 })
+pub fn range(supported: &SupportedVersions) -> Supported {
+    Supported { oldest: supported.oldest.0, newest: supported.newest.0 }
 }

@@ -1,0 +1,222 @@
+//! The members of a cluster, their join tokens, and the answers to changes of both. Times are RFC 3339 text.
+//!
+//! Roles and states are text, so that a command can show the words of a later build.
+
+use lote_types::model::{MachineLoad, MemberRole};
+use serde::{Deserialize, Serialize};
+
+/// The answer of `/lote/members`; with [`Machine`], the answer of `/lote/machines`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Members<T = Member> {
+    pub members: Vec<T>,
+}
+
+/// A member as the operator sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Member {
+    #[serde(flatten)]
+    pub public: Machine,
+    pub peer: String,
+    pub addresses: Vec<String>,
+    pub endpoints: Option<Endpoints>,
+    /// A coordinator's number in Raft.
+    pub member: Option<u64>,
+    pub admitted: String,
+    /// The id of the token with which the member joined.
+    pub token: Option<String>,
+    pub is_trusted: Option<bool>,
+    /// The number of chunks for which a leaving coordinator is still needed.
+    pub needed_for_chunks: Option<u64>,
+}
+
+/// The facts about a member that every user may see. Addresses, ids and tokens belong in [`Member`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Machine {
+    pub role: String,
+    pub name: String,
+    /// `None` for a coordinator that stays, and for a worker that has not connected yet.
+    pub state: Option<String>,
+    /// The worker's share of the machine's cores.
+    pub cores: Option<u32>,
+    /// The machine's resources for tasks that request more than slots, in words.
+    pub machine: Option<String>,
+    pub free: Option<String>,
+    /// Whether another worker offers the same `machine` and `free`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shares_machine: bool,
+    pub gpu_type: Option<String>,
+    pub labels: Option<Vec<String>>,
+    pub drain: Option<Drain>,
+    pub nodes: Option<usize>,
+    /// Begins with [`ANY_SIZE`] if the worker offers more cores to nodes than it has.
+    pub room_for_nodes: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kernel_limits: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpu_filter: Option<bool>,
+    /// The reason why the worker cannot mount snapshots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_snapshots: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub load: Option<Load>,
+}
+
+pub const ANY_SIZE: &str = "any size, ";
+
+impl Machine {
+    pub fn is_worker(&self) -> bool {
+        self.role == MemberRole::Worker.as_str()
+    }
+
+    pub fn is_in(&self, state: &str) -> bool {
+        self.state.as_deref() == Some(state)
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Endpoints {
+    pub batch: String,
+    pub blob: String,
+    pub join: Option<String>,
+}
+
+/// A drain that is planned or has begun.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Drain {
+    pub at: String,
+    pub reason: String,
+}
+
+/// How much of a machine is in use, by tasks and by other programs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Load {
+    pub cpu_percent: u32,
+    #[serde(rename = "memoryUsedMiB")]
+    pub memory_used_mib: u64,
+    #[serde(rename = "memoryMiB")]
+    pub memory_mib: u64,
+    #[serde(rename = "diskUsedMiB")]
+    pub disk_used_mib: u64,
+    #[serde(rename = "diskMiB")]
+    pub disk_mib: u64,
+}
+
+impl Load {
+    /// The use of processors, memory and disk in percent; `None` where the total is unknown.
+    pub fn percents(&self) -> [Option<u64>; 3] {
+        let percent = |used: u64, all| used.saturating_mul(100).checked_div(all);
+        [
+            Some(self.cpu_percent.into()),
+            percent(self.memory_used_mib, self.memory_mib),
+            percent(self.disk_used_mib, self.disk_mib),
+        ]
+    }
+}
+
+impl From<MachineLoad> for Load {
+    fn from(load: MachineLoad) -> Load {
+        Load {
+            cpu_percent: load.cpu_percent.min(100),
+            memory_used_mib: load.memory.used_mib,
+            memory_mib: load.memory.all_mib,
+            disk_used_mib: load.disk.used_mib,
+            disk_mib: load.disk.all_mib,
+        }
+    }
+}
+
+/// The answer of `GET /lote/tokens`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Tokens {
+    pub tokens: Vec<TokenView>,
+}
+
+/// A join token without its secret.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TokenView {
+    pub id: String,
+    pub role: String,
+    pub state: String,
+    pub uses_left: u32,
+    pub made: String,
+    pub expires: String,
+    pub note: String,
+}
+
+/// The answer of `POST /lote/tokens`, the only one with the secret.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct MadeToken {
+    pub id: String,
+    pub token: String,
+    pub role: MemberRole,
+    pub uses: u32,
+    pub expires: String,
+}
+
+/// The request that begins or ends a worker's maintenance. It omits unset members, because older coordinators refuse them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Maintenance {
+    pub begins: bool,
+    /// When the maintenance begins, in milliseconds since 1970; absent: now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// The answer to [`Maintenance`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Maintained {
+    pub peer: String,
+    pub in_maintenance: bool,
+    pub busy_nodes: usize,
+}
+
+/// The answer of `DELETE /lote/members/{peer}`. One of `removed`, `draining` and `leaving` has the peer id.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Removal {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub removed: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nodes_until_lease_ends: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub draining: Option<String>,
+    /// The nodes that a draining worker still has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leaving: Option<String>,
+    /// Present for a leaving coordinator, and null until its chunks are counted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub needed_for_chunks: Option<Option<u64>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revoked_token: Option<String>,
+}
+
+/// The answer of `/lote/lease`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Lease {
+    pub lease_ms: u64,
+    /// The longest lease that a worker may still hold.
+    pub longest_ms: u64,
+}
+
+/// The answer of `/lote/clock`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Clock {
+    pub clock: String,
+    /// How far the cluster's time is ahead of the coordinator's clock.
+    pub ahead_ms: u64,
+}

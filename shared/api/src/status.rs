@@ -1,0 +1,180 @@
+//! The overview of a cluster: its health, members, pools and newest jobs.
+//!
+//! Roles and states are text, so that a command can show the words of a later build.
+
+use crate::jobs::JobSummary;
+use crate::members::{Drain, Load};
+use crate::upgrade::{Supported, Version};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+pub const PATH: &str = "/lote/status";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Status {
+    pub health: Health,
+    pub software: String,
+    /// `None` from a build without cluster versions.
+    pub version: Option<Version>,
+    pub replica: Replica,
+    pub leadership: Leadership,
+    pub clocks: Clocks,
+    pub members: Vec<Member>,
+    pub hosts: Vec<Host>,
+    pub pools: Vec<Pool>,
+    pub jobs: Vec<JobSummary>,
+    pub held_up: Vec<String>,
+    pub notes: Vec<String>,
+}
+
+impl Status {
+    pub fn coordinators(&self) -> impl Iterator<Item = (&Member, &Coordinator)> {
+        self.members.iter().filter_map(|member| Some((member, member.coordinator.as_ref()?)))
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Health {
+    /// `None` from a build that does not judge health.
+    pub is_good: Option<bool>,
+    pub problems: Vec<String>,
+    /// The label of each problem in `/metrics`.
+    pub kinds: Vec<String>,
+    /// The problems that block the next maintenance step; `None` from a build that does not know them.
+    pub waits_for: Option<Vec<String>>,
+}
+
+/// The log and state of the coordinator that answers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Replica {
+    pub member: u64,
+    pub leader: Option<u64>,
+    pub role: String,
+    pub term: u64,
+    pub last_log_index: Option<u64>,
+    pub applied_index: Option<u64>,
+    pub snapshot_index: Option<u64>,
+    pub snapshot_trouble: Option<String>,
+    pub disk_full: bool,
+    pub disk_trouble: Option<String>,
+    pub state_hash: String,
+    pub cluster_time: String,
+    pub log_syncs: u64,
+    pub log_bytes: u64,
+}
+
+/// Only the leader has sessions, leases and actor groups. Other coordinators report those fields as null.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Leadership {
+    pub term: u64,
+    pub is_ours: bool,
+    pub leader: Option<Leader>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Leader {
+    pub member: u64,
+    pub peer: String,
+    pub addresses: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Clocks {
+    /// For each voter with a known clock, at least how far that clock is from the median of the known clocks.
+    pub off_ms: BTreeMap<String, i64>,
+    pub is_off: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Member {
+    pub name: String,
+    pub role: String,
+    pub peer: String,
+    pub addresses: Vec<String>,
+    #[serde(flatten)]
+    pub coordinator: Option<Coordinator>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Coordinator {
+    /// The number in Raft. It has no default, because its absence marks a worker.
+    pub member: u64,
+    #[serde(default)]
+    pub leaving: bool,
+    #[serde(default)]
+    pub voter: bool,
+    pub matched_index: Option<u64>,
+    /// `None` if the coordinator does not answer.
+    pub software: Option<String>,
+    pub supports: Option<Supported>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Host {
+    pub host: u32,
+    pub peer: String,
+    pub name: String,
+    pub state: String,
+    pub software: String,
+    /// The worker's share of the machine's cores.
+    pub cores: u32,
+    /// The cores that the worker's tasks can claim, if that number differs from `cores`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machine_cores: Option<u32>,
+    /// Whether the tasks of another worker claim the same cores.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shares_machine: bool,
+    pub containers: Option<String>,
+    pub task_users: Option<String>,
+    /// The id and name of the user who runs all tasks, as in `1001 ann`.
+    pub task_user: Option<String>,
+    pub nodes: usize,
+    pub session: Option<u64>,
+    pub silent_ms: Option<u64>,
+    pub lost_in_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub load: Option<Load>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Drain>,
+}
+
+impl Host {
+    /// The id and name of the user who runs all tasks, if there is one.
+    pub fn user(&self) -> Option<(u32, &str)> {
+        let (id, name) = self.task_user.as_ref()?.split_once(' ')?;
+        Some((id.parse().ok()?, name))
+    }
+
+    /// The cores for tasks, as tables show them.
+    pub fn cores_text(&self) -> String {
+        format!("{}{}", self.machine_cores.unwrap_or(self.cores), shared_mark(self.shares_machine))
+    }
+}
+
+/// Marks resources that appear in the rows of several workers, so that a reader does not add them up.
+pub fn shared_mark(shares_machine: bool) -> &'static str {
+    if shares_machine { " (shared)" } else { "" }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Pool {
+    pub pool: String,
+    pub state: String,
+    pub allocation: String,
+    pub nodes: u32,
+    pub target: u32,
+    pub disabled: usize,
+    pub generation: Option<u64>,
+    pub restarts: Option<usize>,
+    pub last_failure: Option<String>,
+}

@@ -1,0 +1,52 @@
+//! The cluster version, and the coordinators that the next version waits for.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The answer of `/lote/upgrade/hold` and `/lote/upgrade/release`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CurrentVersion {
+    pub cluster: u32,
+    pub held_since: Option<String>,
+    pub rehearsed: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Version {
+    #[serde(flatten)]
+    pub current: CurrentVersion,
+    pub next: Option<u32>,
+    pub waits_for: Vec<Awaited>,
+}
+
+/// A coordinator that is not known to support the next version.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Awaited {
+    pub name: Option<String>,
+    pub peer: String,
+    /// `None` if the coordinator does not answer.
+    pub supports: Option<Supported>,
+}
+
+impl Awaited {
+    pub fn name_or_peer(&self) -> &str {
+        self.name.as_deref().unwrap_or(&self.peer)
+    }
+}
+
+/// The cluster versions that a build supports.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Supported {
+    pub oldest: u32,
+    pub newest: u32,
+}
+
+impl fmt::Display for Supported {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.oldest, self.newest)
+    }
+}
