@@ -1,7 +1,5 @@
 //! The requests and answers of Lote's own interface, which coordinators and commands share. Plain data, sent as JSON.
 
-pub mod accounts;
-pub mod events;
 pub mod filter;
 pub mod folder;
 pub mod inspect;
