@@ -42,7 +42,7 @@ pub async fn main(Pull { job, to, common }: &Pull) -> anyhow::Result<()> {
     if let Some(to) = to {
         std::fs::create_dir_all(to).with_context(|| format!("--to {}", to.display()))?;
     }
-    let sum = pull(&client, job, &first.runs, to.as_deref()).await?;
+    let sum = pull(&client, job, first, to.as_deref()).await?;
     let text = Some(told(&sum).join("\n")).filter(|text| !text.is_empty());
     output::say(
         common.output,
@@ -53,7 +53,7 @@ pub async fn main(Pull { job, to, common }: &Pull) -> anyhow::Result<()> {
 
 /// Brings back the results of a job that has ended, if it ran in a snapshot.
 pub async fn finish(client: &Client, job: &str, is_quiet: bool) -> anyhow::Result<()> {
-    let mut sum = pull(client, job, &first_page(client, job).await?.runs, None).await?;
+    let mut sum = pull(client, job, first_page(client, job).await?, None).await?;
     if is_quiet {
         (sum.written, sum.removed) = Default::default();
     }
@@ -89,11 +89,18 @@ async fn page(client: &Client, job: &str, after: &str) -> anyhow::Result<Results
 }
 
 /// Pulls the results of all runs. If `job` is a retry, the totals count only its own results and the results that this call writes.
-async fn pull(client: &Client, job: &str, runs: &[String], to: Option<&Path>) -> anyhow::Result<Delivery> {
+/// `first` is the first page of `job`.
+async fn pull(client: &Client, job: &str, first: Results, to: Option<&Path>) -> anyhow::Result<Delivery> {
     let mut sum = Delivery::default();
-    for run in runs {
+    let (runs, mut first) = (first.runs.clone(), Some(first));
+    for run in &runs {
+        // Only the first run reuses the page, because pulling an earlier run may make the page outdated.
+        let results = match first.take().filter(|_| run.eq_ignore_ascii_case(job)) {
+            Some(page) => page,
+            None => first_page(client, run).await?,
+        };
         let is_meant = [&runs[0], run].iter().any(|id| id.eq_ignore_ascii_case(job));
-        sum.add(&pull_run(client, run, to, is_meant).await?);
+        sum.add(&pull_run(client, run, results, to, is_meant).await?);
     }
     Ok(sum)
 }
@@ -101,10 +108,11 @@ async fn pull(client: &Client, job: &str, runs: &[String], to: Option<&Path>) ->
 async fn pull_run(
     client: &Client,
     job: &str,
+    mut results: Results,
     to: Option<&Path>,
     counts_earlier: bool,
 ) -> anyhow::Result<Delivery> {
-    let (mut sum, mut results) = (Delivery::default(), first_page(client, job).await?);
+    let mut sum = Delivery::default();
     while let Some(snapshot) = &results.snapshot {
         let own = &snapshot.folder.path;
         for result in &results.results {

@@ -41,7 +41,13 @@ pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
         }
         missing += 1;
         if missing <= EXPLAINED_MAX {
-            eprintln!("lote: task {}: {}", row.id, refused::text(&error));
+            let (task, why) = (format!("task {}", row.id), refused::text(&error));
+            // Some errors name the task themselves.
+            if why.starts_with(&format!("{task} ")) {
+                eprintln!("lote: {why}");
+            } else {
+                eprintln!("lote: {task}: {why}");
+            }
         }
     }
     ensure!(missing == 0, "the output of {missing} of {} tasks is missing or incomplete", rows.len());
