@@ -143,12 +143,12 @@ pub fn say(output: Output, told: &Value, text: &str) -> anyhow::Result<()> {
 }
 
 /// Prints a list as a table, or as JSON with the complete elements under the given name.
-pub fn list<'a, C: Copy + Into<Column<'a>>>(
+pub fn list<'a, T: serde::Serialize, C: Copy + Into<Column<'a>>>(
     output: Output,
     name: &str,
-    elements: &[Value],
+    elements: &[T],
     headings: &[C],
-    row: impl Fn(&Value) -> Vec<String>,
+    row: impl Fn(&T) -> Vec<String>,
 ) -> anyhow::Result<()> {
     let rows: Vec<Vec<String>> = elements.iter().map(row).collect();
     let text = if rows.is_empty() { format!("no {name}") } else { table(headings, &rows) };

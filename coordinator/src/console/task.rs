@@ -14,6 +14,7 @@ use crate::api::native::inspect::whole_task;
 use crate::api::native::measured;
 use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
+use lote_api::inspect::{AttemptDetails, TaskDetails};
 use lote_api::measured::MachineUse;
 use lote_shared::model::{JobId, OutputTo, TaskId};
 use lote_shared::words::size;
@@ -50,7 +51,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
     let facts = whole_task(&ask.console.watch, &ask.visitor.caller, job, task).await.ok()??;
     let spec = ask.perform(Operation::TaskGet, &[job, task], &Value::Null).await.ok()?;
     let files = files::list(ask, (job, task), "", FILES).await;
-    let is_running = facts["state"] == "running";
+    let is_running = facts.state == "running";
     let (key, kind, word) = ask.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
         let kind = Kind::of(cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?);
@@ -67,7 +68,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
     let mut sections = vec![
         ("head", head((ask, veil), (job, task), &facts, &state(kind.name(), word))),
         ("use", in_use(ask, (job, task)).await),
-        ("attempts", attempts(&facts)),
+        ("attempts", attempts(&facts.attempts)),
         ("log", html! { (elsewhere(&spec)) (files::log(job, task, &name, is_running)) }),
         ("files", listed(address, (job, task), &files)),
         ("made", made(veil, &spec)),
@@ -87,21 +88,23 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
 fn head(
     (ask, veil): (&PageRequest, SpecRedaction),
     (job, task): (&str, &str),
-    facts: &Value,
+    facts: &TaskDetails,
     standing: &Markup,
 ) -> Markup {
     let names = [("job", job), ("task", task)];
     let deed = |what, asks| FormAction { what, names: &names, asks };
-    let is_over = facts["state"] == "completed";
-    let failure = text(&facts["failure"]);
-    let last = facts["attempts"].as_array().and_then(|attempts| attempts.last());
-    let exit_code =
-        last.and_then(|last| last["exitCode"].as_i64()).filter(|_| failure.starts_with("FailureExitCode"));
-    let is_job_over = matches!(text(&facts["jobState"]), "terminating" | "completed" | "deleting");
+    let is_over = facts.state == "completed";
+    let failure = facts.failure.as_deref().unwrap_or_default();
+    let exit_code = facts
+        .attempts
+        .last()
+        .and_then(|last| last.exit_code)
+        .filter(|_| failure.starts_with("FailureExitCode"));
+    let is_job_over = matches!(facts.job_state.as_str(), "terminating" | "completed" | "deleting");
     html! {
         div.head {
             h1 { a href=(link(&["jobs", job])) { (job) } " › " (inputs::name_by_id(ask, job, task)) }
-            p.note { (standing) " · pool " a href=(link(&["pools", text(&facts["pool"])])) { (text(&facts["pool"])) } }
+            p.note { (standing) " · pool " a href=(link(&["pools", &facts.pool])) { (facts.pool) } }
             div.deeds {
                 @if is_over && !failure.is_empty() { (main_button(ask, words::RETRY, &deed("task-again", None))) }
                 @if !is_over && !is_job_over {
@@ -112,11 +115,11 @@ fn head(
         }
         @if let Some(code) = exit_code { p.warning { "The task ended with exit code " (code) "." } }
         @else if !failure.is_empty() { p.warning { (veil.text(failure)) } }
-        @if let Some(why) = facts["waitsBecause"].as_str() {
+        @if let Some(why) = &facts.waits_because {
             @if is_job_over { p.warning { "It never ran: " (why) "." } }
             @else { p.warning { "It waits: " (why) } }
         }
-        @if let Some(why) = facts["waitsForEver"].as_str() { p.warning { "It will never start: " (why) } }
+        @if let Some(why) = &facts.waits_for_ever { p.warning { "It will never start: " (why) } }
     }
 }
 
@@ -139,9 +142,9 @@ async fn in_use(ask: &PageRequest, task: (&str, &str)) -> Markup {
     }
 }
 
-fn attempts(facts: &Value) -> Markup {
-    let attempts = facts["attempts"].as_array().cloned().unwrap_or_default();
-    let moment = |at: &Value| at.as_str().and_then(lote_shared::model::Timestamp::parse).map(words::moment);
+fn attempts(attempts: &[AttemptDetails]) -> Markup {
+    let moment =
+        |at: &Option<String>| at.as_deref().and_then(lote_shared::model::Timestamp::parse).map(words::moment);
     html! {
         h2 { "Attempts" }
         @if attempts.is_empty() { p { "None yet." } }
@@ -151,13 +154,13 @@ fn attempts(facts: &Value) -> Markup {
                 tbody {
                     @for attempt in attempts.iter().rev() {
                         tr {
-                            td.number { (attempt["attempt"]) }
-                            td { (text(&attempt["node"])) }
-                            td { @if let Some(at) = moment(&attempt["started"]) { (at) } }
-                            td { @if let Some(at) = moment(&attempt["ended"]) { (at) } }
-                            td { (text(&attempt["outcome"])) }
-                            td.number { @if let Some(code) = attempt["exitCode"].as_i64() { (code) } }
-                            td.number { (text(&attempt["peakMemory"])) }
+                            td.number { (attempt.attempt) }
+                            td { (attempt.node) }
+                            td { @if let Some(at) = moment(&attempt.started) { (at) } }
+                            td { @if let Some(at) = moment(&attempt.ended) { (at) } }
+                            td { (attempt.outcome) }
+                            td.number { @if let Some(code) = attempt.exit_code { (code) } }
+                            td.number { (attempt.peak_memory.as_deref().unwrap_or_default()) }
                         }
                     }
                 }

@@ -101,7 +101,7 @@ async fn names(client: &Client, id: &str, known: &BTreeMap<String, String>) -> a
         "schedule" => ids(client.list("/jobschedules", SHOWN_MAX).await?),
         "job" | "after" | "attach" => {
             let (newest, _) = newest(client, &Filter::default(), SHOWN_MAX).await?;
-            newest.iter().filter_map(|job| job["job"].as_str().map(str::to_owned)).collect()
+            newest.into_iter().map(|job| job.job).collect()
         }
         "task" | "tasks" => ids(client.list(&format!("/jobs/{}/tasks", of("job")?), SHOWN_MAX).await?),
         "node" => ids(client.list(&format!("/pools/{}/nodes", of("pool")?), SHOWN_MAX).await?),

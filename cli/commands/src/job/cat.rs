@@ -5,6 +5,7 @@ mod all;
 use crate::client::{Client, code_of, is_passing, part};
 use crate::job::{runs, why_it_waits};
 use anyhow::{bail, ensure};
+use lote_api::inspect::TaskDetails;
 use lote_shared::model::OutputTo;
 use serde_json::Value;
 use std::io::Write;
@@ -142,7 +143,8 @@ async fn may_run(client: &Client, job: &str, task: &str) -> anyhow::Result<()> {
 /// Whether the process of a cancelled task may still be running. Coordinators of release 430dd06 do not report this.
 async fn may_write(client: &Client, job: &str, task: &str) -> bool {
     let path = format!("/lote/inspect/tasks/{}/{}", part(job), part(task));
-    client.get_patiently(&path).await.is_ok_and(|task| task["endConfirmed"] == false)
+    let found = client.get_patiently(&path).await.map(serde_json::from_value);
+    matches!(found, Ok(Ok(TaskDetails { end_confirmed: Some(false), .. })))
 }
 
 /// Waits until a task has started or ended, and prints why it waits. Returns the task.

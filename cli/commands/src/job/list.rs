@@ -2,13 +2,15 @@
 
 use crate::client::{Client, code_of, part};
 use crate::common::{Common, client};
-use crate::output::{self, Column, Output, cell};
+use crate::output::{self, Column, Output, cell, one_line, or_dash};
 use crate::times::{self, Since};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use futures::{StreamExt, stream};
+use lote_api::jobs::{JobSummary, NewestJobs, QueuePosition, TaskCounts};
 use lote_coordinator::api::native::jobs::{JobStatus, JobStatusInputs, SHOWN_MAX};
 use lote_shared::model::Timestamp;
 use lote_shared::words;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -77,12 +79,13 @@ impl Filter {
     }
 
     /// Applies the filter on the client, for answers from a coordinator of an earlier build.
-    fn passes(&self, job: &Value) -> bool {
+    fn passes(&self, job: &JobSummary) -> bool {
         let name = self.name.as_deref().unwrap_or_default().to_lowercase();
-        let created = job["created"].as_str().and_then(Timestamp::parse).unwrap_or_default();
-        (self.standing.is_empty() || self.standing.iter().any(|one| job["standing"] == one.as_str()))
+        let created = job.created.as_deref().and_then(Timestamp::parse).unwrap_or_default();
+        (self.standing.is_empty()
+            || self.standing.iter().any(|one| job.standing.as_deref() == Some(one.as_str())))
             && self.since.is_none_or(|Since(since)| created >= since)
-            && cell(&job["job"]).to_lowercase().contains(&name)
+            && job.job.to_lowercase().contains(&name)
     }
 }
 
@@ -117,7 +120,7 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
     }
     let listed = jobs.len() as u64;
     // Hide retries, because the row of the original job includes them.
-    jobs.retain(|job| job["isRetry"] != true);
+    jobs.retain(|job| !job.is_retry);
     println!("{}", if jobs.is_empty() { "no jobs".to_owned() } else { table(&jobs) });
     if more > 0 {
         let all = listed + more;
@@ -131,23 +134,23 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
 }
 
 /// The status of the newest jobs, in the format of `/lote/inspect/jobs`, and the number of jobs left out.
-pub async fn newest(client: &Client, only: &Filter, most: usize) -> anyhow::Result<(Vec<Value>, u64)> {
+pub async fn newest(client: &Client, only: &Filter, most: usize) -> anyhow::Result<(Vec<JobSummary>, u64)> {
     let path = format!("/lote/inspect/jobs?most={most}&{}", only.query());
-    let mut found = match client.get(&path).await {
+    let found = match client.get(&path).await {
         Err(error) if code_of(&error) == "InvalidUri" => return one_by_one(client, only, most).await,
         found => found.context("listing jobs")?,
     };
-    let Value::Array(mut jobs) = found["jobs"].take() else { bail!("the coordinator's answer has no jobs") };
+    let NewestJobs { mut jobs, more } = NewestJobs::deserialize(&found).context("reading the job list")?;
     // A coordinator of an earlier build filters by state only.
-    if jobs.iter().any(|job| job.get("owner").is_none()) {
+    if found["jobs"].get(0).is_some_and(|job| job.get("owner").is_none()) {
         ensure!(!only.needs_people(), NO_PEOPLE);
         jobs.retain(|job| only.passes(job));
     }
-    Ok((jobs, found["more"].as_u64().unwrap_or(0)))
+    Ok((jobs, more))
 }
 
 /// Fallback of [`newest`] for a coordinator of an earlier build, which needs one request per job for the task counts.
-async fn one_by_one(client: &Client, only: &Filter, most: usize) -> anyhow::Result<(Vec<Value>, u64)> {
+async fn one_by_one(client: &Client, only: &Filter, most: usize) -> anyhow::Result<(Vec<JobSummary>, u64)> {
     ensure!(!only.needs_people(), NO_PEOPLE);
     let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
     jobs.sort_by_cached_key(|job| Reverse(job["creationTime"].as_str().and_then(Timestamp::parse)));
@@ -163,7 +166,7 @@ async fn one_by_one(client: &Client, only: &Filter, most: usize) -> anyhow::Resu
         let details = if held { client.get(&format!("/lote/inspect/jobs/{id}")).await.ok() } else { None };
         stood(job, &counts["taskCounts"], &details.unwrap_or_default()["awaits"])
     });
-    let mut shown: Vec<Value> = asked.buffered(CALLS_AT_ONCE).collect().await;
+    let mut shown: Vec<JobSummary> = asked.buffered(CALLS_AT_ONCE).collect().await;
     shown.retain(|job| only.passes(job));
     let found = if only.is_something() { shown.len() } else { all };
     shown.truncate(most);
@@ -171,99 +174,100 @@ async fn one_by_one(client: &Client, only: &Filter, most: usize) -> anyhow::Resu
     Ok((shown, more as u64))
 }
 
-fn stood(job: &Value, counts: &Value, awaits: &Value) -> Value {
-    let (info, count) = (&job["executionInfo"], |name: &str| counts[name].as_u64().unwrap_or(0));
+fn stood(job: &Value, counts: &Value, awaits: &Value) -> JobSummary {
+    let (info, counts) = (&job["executionInfo"], TaskCounts::deserialize(counts).ok());
+    let TaskCounts { active, running, failed, .. } = counts.unwrap_or_default();
+    let text = |value: &Value| value.as_str().map(str::to_owned);
     let facts = JobStatusInputs {
         state: job["state"].as_str().unwrap_or_default(),
         terminate_reason: info["terminateReason"].as_str().unwrap_or_default(),
         waits_for_jobs: awaits[0].is_string(),
-        active: count("active"),
-        running: count("running"),
-        failed: count("failed"),
+        active,
+        running,
+        failed,
         ended: 0,
     };
-    json!({
-        "job": job["id"], "standing": facts.standing().as_str(), "waitsFor": awaits[0], "pool": info["poolId"],
-        "active": counts["active"], "running": counts["running"], "succeeded": counts["succeeded"],
-        "failed": counts["failed"], "created": job["creationTime"], "ended": info["endTime"],
-    })
+    JobSummary {
+        job: cell(&job["id"]),
+        standing: Some(facts.standing().as_str().to_owned()),
+        waits_for: text(&awaits[0]),
+        pool: cell(&info["poolId"]),
+        counts,
+        created: text(&job["creationTime"]),
+        ended: text(&info["endTime"]),
+        ..JobSummary::default()
+    }
+}
+
+/// Task counts in the format of the Batch API.
+pub fn batch_counts(counts: TaskCounts) -> Value {
+    let mut shown = json!(counts);
+    shown["completed"] = json!(counts.succeeded + counts.failed);
+    shown
 }
 
 /// The jobs in the format and order of the Batch API, with their task counts added.
-async fn whole(client: &Client, shown: &[Value], is_part: bool) -> anyhow::Result<Vec<Value>> {
+async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::Result<Vec<Value>> {
     let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
-    let shown: BTreeMap<&str, &Value> =
-        shown.iter().filter_map(|job| Some((job["job"].as_str()?, job))).collect();
+    let shown: BTreeMap<&str, &JobSummary> = shown.iter().map(|job| (job.job.as_str(), job)).collect();
     let find = |job: &Value| shown.get(job["id"].as_str()?).copied();
     jobs.retain(|job| !is_part || find(job).is_some());
     for job in &mut jobs {
-        let Some(found) = find(job).filter(|found| found["active"].is_u64()) else { continue };
-        let count = |name: &str| found[name].as_u64().unwrap_or(0);
-        for name in ["owner", "place", "startsInMs"].into_iter().filter(|name| !found[*name].is_null()) {
-            job[name] = found[name].clone();
+        let Some(JobSummary { counts: Some(counts), owner, queue, .. }) = find(job) else { continue };
+        let (place, in_ms) = (queue.map(|queue| queue.place), queue.and_then(|queue| queue.in_ms));
+        for (name, value) in [("owner", json!(owner)), ("place", json!(place)), ("startsInMs", json!(in_ms))]
+        {
+            if !value.is_null() {
+                job[name] = value;
+            }
         }
-        job["taskCounts"] = json!({
-            "active": count("active"), "running": count("running"), "succeeded": count("succeeded"),
-            "failed": count("failed"), "completed": count("succeeded") + count("failed"),
-        });
+        job["taskCounts"] = batch_counts(*counts);
     }
     Ok(jobs)
 }
 
 /// Formats the job table. The columns `OWNER` and `QUEUE` appear only if some job has a value for them.
-pub fn table(jobs: &[Value]) -> String {
+pub fn table(jobs: &[JobSummary]) -> String {
     let mut columns = COLUMNS.to_vec();
     let mut rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
-    type CellText = fn(&Value) -> String;
-    let (turns, owners): (CellText, CellText) = (turn, |job| cell(&job["owner"]));
-    for (at, member, heading, shown) in
-        [(columns.len(), "place", "QUEUE", turns), (1, "owner", "OWNER", owners)]
-    {
-        if jobs.iter().any(|job| !job[member].is_null()) {
+    let turns: Vec<_> = jobs.iter().map(|job| job.queue.map(turn)).collect();
+    let owners = jobs.iter().map(|job| job.owner.as_deref().map(one_line)).collect();
+    for (at, heading, cells) in [(columns.len(), "QUEUE", turns), (1, "OWNER", owners)] {
+        if cells.iter().any(Option::is_some) {
             columns.insert(at, Column::Words(heading));
-            rows.iter_mut().zip(jobs).for_each(|(row, job)| row.insert(at, shown(job)));
+            rows.iter_mut().zip(cells).for_each(|(row, text)| row.insert(at, or_dash(text)));
         }
     }
     output::table(&columns, &rows)
 }
 
 /// A waiting job's position in the queue, with the estimated wait for a slot if finished tasks allow an estimate.
-fn turn(job: &Value) -> String {
-    let Some(place) = job["place"].as_u64() else { return "-".to_owned() };
-    match job["startsInMs"].as_u64() {
+fn turn(QueuePosition { place, in_ms }: QueuePosition) -> String {
+    match in_ms {
         Some(ms) => format!("{place}, in ~{}", words::age(ms)),
         None => place.to_string(),
     }
 }
 
-/// Translates a job's `standing` from JSON into its name in text.
-pub fn state_word(standing: &Value) -> String {
-    let text = cell(standing);
-    text.parse().map_or(text, |status: JobStatus| status.word().to_owned())
-}
-
 /// A job as a row of [`COLUMNS`].
-fn row(job: &Value) -> Vec<String> {
-    let state = match job["waitsFor"].as_str() {
+fn row(job: &JobSummary) -> Vec<String> {
+    let state = match &job.waits_for {
         Some(other) => format!("waiting for {other}"),
-        // The status from an early build has no `standing`.
-        None if job["standing"].is_null() => cell(&job["state"]),
-        None => state_word(&job["standing"]),
+        None => one_line(job.word()),
     };
     // An ended job has no waiting tasks, although some of its tasks may never have run.
-    let is_over = !job["ended"].is_null();
-    let waiting = if is_over && job["active"] != 0 { "-".to_owned() } else { cell(&job["active"]) };
-    let took = if is_over { times::took(&job["created"], &job["ended"]) } else { "-".to_owned() };
+    let waiting = job.counts.map(|counts| counts.active).filter(|active| job.ended.is_none() || *active == 0);
+    let created = json!(job.created);
     vec![
-        cell(&job["job"]),
+        one_line(&job.job),
         state,
-        cell(&job["pool"]),
-        waiting,
-        cell(&job["running"]),
-        cell(&job["succeeded"]),
-        cell(&job["failed"]),
-        times::age(&job["created"]),
-        took,
+        one_line(&job.pool),
+        or_dash(waiting),
+        or_dash(job.counts.map(|counts| counts.running)),
+        or_dash(job.counts.map(|counts| counts.succeeded)),
+        or_dash(job.counts.map(|counts| counts.failed)),
+        times::age(&created),
+        or_dash(job.ended.as_ref().map(|ended| times::took(&created, &json!(ended)))),
     ]
 }
 
@@ -281,7 +285,7 @@ mod tests {
         assert_eq!(state(&job("disabled", ""), &Value::Null), "held");
         assert_eq!(state(&job("active", ""), &Value::Null), "waiting");
         let mut cancelled = stood(&job("completed", "UserTerminate"), &counts, &Value::Null);
-        cancelled["ended"] = json!("2026-12-22T18:46:35Z");
+        cancelled.ended = Some("2026-12-22T18:46:35Z".to_owned());
         assert_eq!(row(&cancelled)[1..7], ["cancelled", "p", "-", "0", "2", "0"]);
     }
 
@@ -290,7 +294,7 @@ mod tests {
         let job = |more: Value| {
             let mut job = json!({ "job": "j", "standing": "waiting", "pool": "p", "active": 1 });
             job.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-            job
+            JobSummary::deserialize(job).unwrap()
         };
         assert!(!table(&[job(json!({}))]).contains("OWNER"));
         let shared =
@@ -336,8 +340,8 @@ mod tests {
             }
         };
         let asked = async {
-            let names = |(jobs, more): (Vec<Value>, u64)| {
-                (jobs.iter().map(|job| cell(&job["job"])).collect::<Vec<_>>().join(" "), more)
+            let names = |(jobs, more): (Vec<JobSummary>, u64)| {
+                (jobs.iter().map(|job| job.job.as_str()).collect::<Vec<_>>().join(" "), more)
             };
             assert_eq!(names(newest(&client, &Filter::default(), 2).await.unwrap()), ("b c".to_owned(), 1));
             assert_eq!(

@@ -23,8 +23,9 @@ use crate::submit::{self, Submit, notify};
 use crate::times;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_api::inspect::JobDetails;
+use lote_api::jobs::{JobSummary, TaskCounts};
 use lote_api::retry::Runs;
-use lote_shared::spec::StartConditions;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use several::JobAction;
@@ -228,7 +229,7 @@ async fn last(client: &Client) -> anyhow::Result<String> {
         items.into_iter().any(|item| item["name"] == notify::METADATA)
     };
     let (newest, _) = list::newest(client, &list::Filter::default(), LAST_AMONG).await?;
-    for name in newest.iter().map(|job| cell(&job["job"])) {
+    for name in newest.into_iter().map(|job| job.job) {
         let job = client.get(&format!("/jobs/{}", part(&name))).await;
         if job.is_ok_and(|job| !notifies(&job)) {
             return Ok(name);
@@ -292,21 +293,21 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
             return Ok(Followed::Left);
         }
     };
-    let failed = counts["failed"].as_u64().unwrap_or(0);
+    let failed = counts.failed;
     let groups = if failed > 0 { why::groups(client, job).await? } else { Vec::new() };
     match output {
         Output::Json => {
             let failed = if failed > 0 { why::json(client, job, &groups).await? } else { json!([]) };
-            show(&json!({ "job": job, "taskCounts": counts, "failed": failed }))?
+            show(&json!({ "job": job, "taskCounts": list::batch_counts(counts), "failed": failed }))?
         }
         Output::Text => {
-            println!("job {job}: {} succeeded, {failed} failed", counts["succeeded"]);
+            println!("job {job}: {} succeeded, {failed} failed", counts.succeeded);
             used::tell(client, job).await;
             if !groups.is_empty() {
                 println!("{}", why::text(&groups));
                 let next = if groups
                     .iter()
-                    .all(|group| group["code"] == lote_shared::model::FailureInfo::SKIPPED)
+                    .all(|group| group.code == lote_shared::model::FailureInfo::SKIPPED)
                 {
                     "tasks of an earlier job failed; `lote job retry` of the first job that failed runs those tasks and then these".to_owned()
                 } else {
@@ -328,7 +329,7 @@ struct Progress {
     run: String,
     state: String,
     terminate_reason: Option<String>,
-    counts: Value,
+    counts: TaskCounts,
 }
 
 async fn progress(client: &Client, job: &str) -> anyhow::Result<Progress> {
@@ -338,33 +339,33 @@ async fn progress(client: &Client, job: &str) -> anyhow::Result<Progress> {
         answer => {
             let Runs { current, state, terminate_reason, active, running, succeeded, failed, .. } =
                 serde_json::from_value(answer?)?;
-            let completed = succeeded + failed;
-            let counts = json!({ "active": active, "running": running, "completed": completed, "succeeded": succeeded, "failed": failed });
+            let counts = TaskCounts { active, running, succeeded, failed };
             return Ok(Progress { run: current, state, terminate_reason, counts });
         }
     }
     // Read the job before its tasks, because the job may end with its last task at any moment.
     let found = client.get_patiently(&format!("/jobs/{}", part(job))).await?;
-    let counts = client.get_patiently(&format!("/jobs/{}/taskcounts", part(job))).await?["taskCounts"].take();
+    let counts = client.get_patiently(&format!("/jobs/{}/taskcounts", part(job))).await?;
+    let counts = TaskCounts::deserialize(&counts["taskCounts"])?;
     let terminate_reason = found["executionInfo"]["terminateReason"].as_str().map(str::to_owned);
     Ok(Progress { run: job.to_owned(), state: cell(&found["state"]), terminate_reason, counts })
 }
 
 /// Shows a job's progress until all of its tasks are completed, and returns their counts.
-async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result<Value> {
+async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result<TaskCounts> {
     let mut still = 0;
     let mut pause = LOOK_FIRST / 2;
     let mut said = String::new();
     loop {
         let Progress { run, state, terminate_reason, counts } =
             progress(client, job).await.context("looking how far it is")?;
-        let count = |name: &str| counts[name].as_u64().unwrap_or(0);
-        let (completed, all) = (count("completed"), count("active") + count("running") + count("completed"));
+        let completed = counts.succeeded + counts.failed;
+        let all = counts.active + counts.running + completed;
         ensure!(all > 0, "the job `{job}` has no tasks");
         bar.set_length(all);
-        bar.set_message(match count("failed") {
-            0 => format!(", {} running", count("running")),
-            failed => format!(", {} running, {failed} failed", count("running")),
+        bar.set_message(match counts.failed {
+            0 => format!(", {} running", counts.running),
+            failed => format!(", {} running, {failed} failed", counts.running),
         });
         if completed == all {
             bar.finish_and_clear();
@@ -396,7 +397,7 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             bail!("the job `{job}` {how}, {completed} of its {all} tasks are completed");
         }
         let has_moved = bar.position() != completed;
-        let stands_still = count("running") == 0 && !has_moved;
+        let stands_still = counts.running == 0 && !has_moved;
         still = if stands_still { still + 1 } else { 0 };
         bar.set_position(completed);
         if still > 0
@@ -415,12 +416,15 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
     }
 }
 
+pub async fn details(client: &Client, job: &str) -> anyhow::Result<JobDetails> {
+    Ok(serde_json::from_value(client.get(&format!("/lote/inspect/jobs/{}", part(job))).await?)?)
+}
+
 /// Names the ended jobs that a skipped job waited for, with their states.
 async fn why_skipped(client: &Client, job: &str) -> String {
-    let found = client.get(&format!("/lote/inspect/jobs/{}", part(job))).await.unwrap_or_default();
-    let named =
-        |other: &Value| format!("job `{}` ({})", cell(&other["job"]), list::state_word(&other["standing"]));
-    let ended: Vec<String> = found["skippedBy"].as_array().into_iter().flatten().map(named).collect();
+    let found = details(client, job).await.unwrap_or_default();
+    let named = |other: &JobSummary| format!("job `{}` ({})", other.job, other.word());
+    let ended: Vec<String> = found.skipped_by.iter().flatten().map(named).collect();
     let others = if ended.is_empty() { "a job".to_owned() } else { ended.join(" and ") };
     // Scripts written for earlier releases match the end of this sentence.
     format!("was skipped because {others} did not end as --after has it")
@@ -429,17 +433,14 @@ async fn why_skipped(client: &Client, job: &str) -> String {
 /// Whether a disabled job starts by itself: after other jobs, or at its begin time.
 async fn awaits(client: &Client, job: &str) -> bool {
     let found = client.get_patiently(&format!("/lote/inspect/jobs/{job}")).await;
-    found.is_ok_and(|found| match StartConditions::deserialize(&found["start"]) {
-        Ok(start) => !start.hold.is_whole(),
-        // Coordinators of earlier releases report only `awaits`.
-        Err(_) => found["awaits"].as_array().is_some_and(|jobs| !jobs.is_empty()),
-    })
+    let Ok(Ok(found)) = found.map(JobDetails::deserialize) else { return false };
+    // Coordinators of earlier releases report only `awaits`.
+    found.start.map_or(!found.awaits.is_empty(), |start| !start.hold.is_whole())
 }
 
 /// Returns the reason why the job's first waiting tasks wait, if it is known.
 pub async fn why_it_waits(client: &Client, job: &str) -> Option<String> {
-    let found = client.get(&format!("/lote/inspect/jobs/{job}")).await.ok()?;
-    found["waiting"][0]["because"].as_str().map(str::to_owned)
+    Some(details(client, job).await.ok()?.waiting.into_iter().next()?.because)
 }
 
 async fn files_of(common: &Common, job: &str, task: &str) -> anyhow::Result<()> {

@@ -2,10 +2,12 @@
 
 use crate::common::{Common, client};
 use crate::duration::Seconds;
-use crate::output::{self, cell};
-use anyhow::bail;
+use crate::output::{self, one_line};
+use anyhow::{Context, bail};
+use lote_api::jobs::JobRetention;
 use lote_shared::words;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 
 /// A retention period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +43,7 @@ pub async fn main(retention: &Retention) -> anyhow::Result<()> {
     let client = client(common)?;
     let Some(keep) = keep else {
         let found = client.get("/lote/retention").await?;
-        return output::say(common.output, &found, &said(&found["keepMs"]));
+        return output::say(common.output, &found, &said(JobRetention::deserialize(&found)?.keep_ms));
     };
     let keep_ms = match keep {
         Keep::Always => None,
@@ -49,22 +51,23 @@ pub async fn main(retention: &Retention) -> anyhow::Result<()> {
     };
     if let Some(ms) = keep_ms.filter(|_| !yes) {
         let found = client.get(&format!("/lote/retention?keepMs={ms}")).await?;
-        let gone = &found["wouldGo"];
-        if gone["jobs"] != 0 {
-            let oldest: Vec<String> = gone["oldest"].as_array().into_iter().flatten().map(cell).collect();
+        let gone = JobRetention::deserialize(found)?
+            .would_go
+            .context("the coordinator did not name the jobs that would be deleted")?;
+        if gone.jobs != 0 {
             bail!(
                 "{} job(s) ended more than {} ago and would be deleted now, with their tasks and files; the oldest: {}. \
                  `lote job set JOB --keep true` keeps one, `lote job retention {} --yes` deletes them",
-                gone["jobs"],
+                gone.jobs,
                 words::duration(ms),
-                oldest.join(", "),
+                one_line(&gone.oldest.join(", ")),
                 typed(ms),
             );
         }
     }
     let set = json!({ "keepMs": keep_ms });
     client.post("/lote/retention", &set).await?;
-    output::say(common.output, &set, &said(&set["keepMs"]))
+    output::say(common.output, &set, &said(keep_ms))
 }
 
 /// Formats a duration in the syntax of the command line.
@@ -75,8 +78,8 @@ fn typed(ms: u64) -> String {
     fitting.map_or_else(String::new, |(unit, name)| format!("{}{name}", seconds / unit))
 }
 
-fn said(keep_ms: &Value) -> String {
-    match keep_ms.as_u64() {
+fn said(keep_ms: Option<u64>) -> String {
+    match keep_ms {
         Some(ms) => {
             format!("jobs are deleted {} after their end, but for those with --keep", words::duration(ms))
         }

@@ -102,8 +102,7 @@ pub async fn cancel(cancel: &Cancel) -> anyhow::Result<ExitCode> {
     let Some(job) = &cancel.job else {
         let (open, more) =
             newest(&client, &Filter { mine: cancel.mine, ..Filter::of(&OPEN) }, SHOWN_MAX).await?;
-        let names: Vec<String> =
-            open.iter().filter_map(|job| job["job"].as_str().map(str::to_owned)).collect();
+        let names: Vec<String> = open.into_iter().map(|job| job.job).collect();
         if names.is_empty() && output == Output::Text {
             println!("no job is left to end");
         }

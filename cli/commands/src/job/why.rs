@@ -3,8 +3,9 @@
 use crate::client::{Client, code_of, part};
 use crate::common::{Common, client};
 use crate::job::runs::Latest;
-use crate::output::{self, cell, table};
-use serde_json::{Map, Value, json};
+use crate::output::{self, cell, one_line, table};
+use lote_api::jobs::{FailedTasks, FailureSummary, Failures};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 20;
 
 /// The failure groups of a job, largest first. Cancelled tasks belong to no group, and clusters of earlier builds have no groups.
-pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<Value>> {
+pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<FailureSummary>> {
     let path = format!("/lote/jobs/{}/failures", part(job));
     for look in 1.. {
         let found = match client.get(&path).await {
@@ -26,9 +27,9 @@ pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<Value>> {
             Err(_) => break,
             Ok(found) => found,
         };
-        let groups = found["groups"].as_array().cloned().unwrap_or_default();
-        let counted: u64 = groups.iter().filter_map(|group| group["count"].as_u64()).sum();
-        if look == LOOKS || found["failed"].as_u64().is_none_or(|failed| counted >= failed) {
+        let Failures { failed, groups } = serde_json::from_value(found)?;
+        let counted: u64 = groups.iter().map(|group| group.count).sum();
+        if look == LOOKS || counted >= failed {
             return named(client, job, groups).await;
         }
         tokio::time::sleep(LOOK_AGAIN).await;
@@ -37,19 +38,21 @@ pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 /// Adds the display names of the tasks that the groups list. A task from a list is named after its input.
-async fn named(client: &Client, job: &str, mut groups: Vec<Value>) -> anyhow::Result<Vec<Value>> {
+async fn named(
+    client: &Client,
+    job: &str,
+    mut groups: Vec<FailureSummary>,
+) -> anyhow::Result<Vec<FailureSummary>> {
     'groups: for group in groups.iter_mut().take(NAMED_MAX) {
-        let ids: Vec<String> = group["tasks"].as_array().into_iter().flatten().map(cell).collect();
-        let mut names = Map::new();
-        for id in ids {
-            let path = format!("/jobs/{}/tasks/{}?$select=displayName", part(job), part(&id));
+        let mut names = BTreeMap::new();
+        for id in &group.tasks {
+            let path = format!("/jobs/{}/tasks/{}?$select=displayName", part(job), part(id));
             // Stop at a task that is deleted or unnamed: if one task has no name, the job's other tasks have none either.
-            match client.get(&path).await {
-                Ok(task) if task["displayName"].is_string() => names.insert(id, task["displayName"].clone()),
-                _ => break 'groups,
-            };
+            let task = client.get(&path).await.unwrap_or_default();
+            let Some(name) = task["displayName"].as_str() else { break 'groups };
+            names.insert(id.clone(), name.to_owned());
         }
-        group["names"] = names.into();
+        group.names = Some(names);
     }
     Ok(groups)
 }
@@ -59,10 +62,9 @@ pub async fn tasks(client: &Client, job: &str, group: u32) -> anyhow::Result<Vec
     let (mut all, mut after) = (Vec::new(), 0);
     loop {
         let path = format!("/lote/jobs/{}/failures/{group}?after={after}", part(job));
-        let page = client.get(&path).await?;
-        let ids = page["tasks"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        all.extend(ids.map(str::to_owned));
-        match page["next"].as_u64() {
+        let page: FailedTasks = serde_json::from_value(client.get(&path).await?)?;
+        all.extend(page.tasks);
+        match page.next {
             Some(next) => after = next,
             None => return Ok(all),
         }
@@ -70,7 +72,7 @@ pub async fn tasks(client: &Client, job: &str, group: u32) -> anyhow::Result<Vec
 }
 
 /// Formats an exit code with the signal that it stands for. `why` is the failure's error code.
-fn ended(code: Option<i64>, why: &Value) -> String {
+fn ended(code: Option<i32>, why: &str) -> String {
     let signal = match code {
         None => return "-".to_owned(),
         // Do not name a signal that the cluster sent, because the failure already gives the reason.
@@ -86,35 +88,34 @@ fn ended(code: Option<i64>, why: &Value) -> String {
 
 const HEADINGS: [&str; 6] = ["FAILED", "GROUP", "TASKS", "EXIT CODE", "WHY", "LAST OUTPUT"];
 
-fn row(group: &Value) -> Vec<String> {
-    let name = |id: &Value| match &group["names"][cell(id)] {
-        Value::Null => cell(id),
-        name => format!("{} ({})", cell(id), cell(name)),
+fn row(group: &FailureSummary) -> Vec<String> {
+    let name = |id: &String| match group.names.as_ref().and_then(|names| names.get(id)) {
+        None => id.clone(),
+        Some(name) => format!("{id} ({name})"),
     };
-    let named: Vec<String> = group["tasks"].as_array().into_iter().flatten().map(name).collect();
-    let are_more = group["count"].as_u64().is_some_and(|count| count > named.len() as u64);
-    let tasks = named.join(",") + if are_more { ",…" } else { "" };
-    let code = ended(group["exitCode"].as_i64(), &group["code"]);
+    let named: Vec<String> = group.tasks.iter().map(name).collect();
+    let tasks = named.join(",") + if group.count > named.len() as u64 { ",…" } else { "" };
     vec![
-        cell(&group["count"]),
-        cell(&group["group"]),
-        tasks,
-        code,
-        cell(&group["code"]),
-        cell(&group["said"]),
+        group.count.to_string(),
+        group.group.to_string(),
+        one_line(&tasks),
+        ended(group.exit_code, &group.code),
+        one_line(&group.code),
+        one_line(&group.said),
     ]
 }
 
-pub fn text(groups: &[Value]) -> String {
+pub fn text(groups: &[FailureSummary]) -> String {
     table(&HEADINGS, &groups.iter().map(row).collect::<Vec<_>>())
 }
 
 /// The first failed tasks, each with its last output.
-pub async fn json(client: &Client, job: &str, groups: &[Value]) -> anyhow::Result<Value> {
-    let mut said: BTreeMap<String, &Value> = BTreeMap::new();
+pub async fn json(client: &Client, job: &str, groups: &[FailureSummary]) -> anyhow::Result<Value> {
+    let mut said: BTreeMap<String, &str> = BTreeMap::new();
     for group in groups {
-        let number = group["group"].as_u64().and_then(|number| u32::try_from(number).ok()).unwrap_or(0);
-        said.extend(tasks(client, job, number).await?.into_iter().map(|task| (task, &group["said"])));
+        said.extend(
+            tasks(client, job, group.group).await?.into_iter().map(|task| (task, group.said.as_str())),
+        );
     }
     let latest = Latest::of(client, job).await?;
     let failed = latest.tasks(client, "?$filter=executionInfo/result eq 'failure'", LISTED_MAX).await?;
@@ -123,7 +124,7 @@ pub async fn json(client: &Client, job: &str, groups: &[Value]) -> anyhow::Resul
         let said = said.get(&cell(&task["id"])).copied();
         json!({
             "task": task["id"], "exitCode": info["exitCode"], "why": info["failureInfo"]["code"],
-            "said": said.unwrap_or(&info["failureInfo"]["message"]),
+            "said": said.or(info["failureInfo"]["message"].as_str()),
         })
     });
     Ok(shown.collect())
@@ -145,13 +146,14 @@ mod tests {
 
     #[test]
     fn a_group_is_a_line() {
+        let read = |group| serde_json::from_value::<FailureSummary>(group).unwrap();
         let group = json!({ "group": 2, "count": 9, "exitCode": 137, "code": "FailureExitCode", "said": "", "tasks": ["3", "7"] });
-        assert!(text(&[group]).contains("3,7,…  137 (SIGKILL"));
+        assert!(text(&[read(group)]).contains("3,7,…  137 (SIGKILL"));
         let late = json!({ "exitCode": 137, "code": "TaskEnded", "said": "The maximum execution time" });
-        assert_eq!(row(&late)[3..5], ["137", "TaskEnded"]);
+        assert_eq!(row(&read(late))[3..5], ["137", "TaskEnded"]);
         let listed = json!({ "group": 1, "count": 1, "tasks": ["2"], "names": { "2": "broken.txt" } });
-        assert_eq!(row(&listed)[2], "2 (broken.txt)");
+        assert_eq!(row(&read(listed))[2], "2 (broken.txt)");
         let never = json!({ "group": 1, "count": 1, "code": "CommandProgramNotFound", "said": "there is no `x`", "tasks": ["1"] });
-        assert_eq!(row(&never)[2..4], ["1", "-"]);
+        assert_eq!(row(&read(never))[2..4], ["1", "-"]);
     }
 }

@@ -2,9 +2,10 @@
 
 use crate::client::{Client, part};
 use crate::common::Common;
-use crate::job::{list, runs};
-use crate::output::{Output, cell, plain, table};
+use crate::job::{details, runs};
+use crate::output::{Output, cell, one_line, or_dash, plain, table};
 use anyhow::Context;
+use lote_api::inspect::{JobDetails, TaskDetails};
 use lote_api::measured::{JobUse, MachineUse};
 use lote_api::tasks::TaskStatus;
 use serde::Deserialize;
@@ -96,13 +97,14 @@ async fn show(mut arguments: Arguments) -> anyhow::Result<()> {
         // Usage is optional: the caller may not be allowed to read it, and older coordinators lack it.
         found["use"] = client.get(&path).await.unwrap_or_default();
     }
-    if let (Output::Text, What::Job { job }) = (arguments.output, &arguments.what) {
-        add_retries(&client, job, &mut found).await?;
-    }
     let text = match (arguments.output, &arguments.what) {
         (Output::Json, _) => serde_json::to_string_pretty(&found)?,
-        (Output::Text, What::Job { .. }) => of_job(&found),
-        (Output::Text, What::Task { .. }) => of_task(&found),
+        (Output::Text, What::Job { job }) => {
+            let mut shown = JobDetails::deserialize(&found)?;
+            let active_in_run = add_retries(&client, job, &mut shown).await?;
+            of_job(&shown, active_in_run, JobUse::deserialize(&found["use"]).ok())
+        }
+        (Output::Text, What::Task { .. }) => of_task(&found)?,
         (Output::Text, What::Pool { .. }) => of_pool(&found),
         (Output::Text, What::Node { .. }) => of_node(&found),
     };
@@ -111,124 +113,123 @@ async fn show(mut arguments: Arguments) -> anyhow::Result<()> {
 }
 
 /// Gives a job the state and counts that `lote job list` shows, and the wait reasons of its current run.
-async fn add_retries(client: &Client, id: &str, job: &mut Value) -> anyhow::Result<()> {
-    let whole = job["withRetries"].take();
-    if whole.is_null() {
-        return Ok(());
-    }
-    job["state"] = list::state_word(&whole["standing"]).into();
-    for count in ["active", "running", "succeeded", "failed", "ended"] {
-        job[count] = whole[count].clone();
-    }
+/// Returns the number of active tasks in that run.
+async fn add_retries(client: &Client, id: &str, job: &mut JobDetails) -> anyhow::Result<u64> {
+    let Some(whole) = &job.with_retries else { return Ok(job.counts.active) };
+    (job.state, job.counts) = (whole.word().to_owned(), whole.counts.unwrap_or(job.counts));
     let runs = runs::of(client, id).await?;
-    if !runs.retries.is_empty() {
-        let mut current = client.get(&format!("/lote/inspect/jobs/{}", part(&runs.current))).await?;
-        job["activeInRun"] = current["active"].take();
-        (job["waiting"], job["turn"]) = (current["waiting"].take(), current["turn"].take());
+    if runs.retries.is_empty() {
+        return Ok(job.counts.active);
     }
-    Ok(())
+    let current = details(client, &runs.current).await?;
+    (job.waiting, job.turn) = (current.waiting, current.turn);
+    Ok(current.counts.active)
+}
+
+/// Formats names and their values, one pair per line.
+fn aligned(pairs: &[(&str, String)]) -> Vec<String> {
+    let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    pairs.iter().map(|(name, value)| format!("{name:<width$}  {value}")).collect()
 }
 
 /// Formats the named JSON fields, one per line.
 fn facts(of: &Value, members: &[(&str, &str)]) -> Vec<String> {
-    let width = members.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    members.iter().map(|(name, member)| format!("{name:<width$}  {}", cell(&of[*member]))).collect()
+    aligned(&members.iter().map(|(name, member)| (*name, cell(&of[*member]))).collect::<Vec<_>>())
 }
 
 fn rows(list: &Value, headings: &[&str], members: &[&str], none: &str) -> String {
     let list = list.as_array().into_iter().flatten();
-    let rows: Vec<Vec<String>> =
-        list.map(|row| members.iter().map(|member| cell(&row[*member])).collect()).collect();
+    table_or(none, headings, list.map(|row| members.iter().map(|member| cell(&row[*member])).collect()))
+}
+
+fn table_or(none: &str, headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    let rows: Vec<_> = rows.collect();
     if rows.is_empty() { none.to_owned() } else { table(headings, &rows) }
 }
 
-fn of_job(job: &Value) -> String {
-    let members = ["job", "state", "pool", "priority", "active", "running", "succeeded", "failed"];
-    let name = |member| match member {
-        "active" if job["ended"].is_null() => TaskStatus::Waiting.word(),
-        "active" => TaskStatus::NotRun.word(),
-        "succeeded" => TaskStatus::Done.word(),
-        other => other,
-    };
-    let mut lines = facts(job, &members.map(|member| (name(member), member)));
+fn of_job(job: &JobDetails, active_in_run: u64, used: Option<JobUse>) -> String {
+    let has_ended = job.with_retries.as_ref().is_some_and(|whole| whole.ended.is_some());
+    let active = if has_ended { TaskStatus::NotRun } else { TaskStatus::Waiting };
+    let mut lines = aligned(&[
+        ("job", one_line(&job.job)),
+        ("state", one_line(&job.state)),
+        ("pool", one_line(&job.pool)),
+        ("priority", job.priority.to_string()),
+        (active.word(), job.counts.active.to_string()),
+        ("running", job.counts.running.to_string()),
+        (TaskStatus::Done.word(), job.counts.succeeded.to_string()),
+        ("failed", job.counts.failed.to_string()),
+    ]);
     lines.push(String::new());
-    let waiting = job["waiting"].as_array().into_iter().flatten();
-    let explained: u64 = waiting.filter_map(|waiting| waiting["tasks"].as_u64()).sum();
-    let given = job["activeInRun"].as_u64().or(job["active"].as_u64()).unwrap_or(0).saturating_sub(explained);
-    lines.push(rows(
-        &job["waiting"],
-        &["TASKS", "FIRST", "WAITS BECAUSE"],
-        &["tasks", "example", "because"],
-        if given > 0 { "no other task waits" } else { "no task waits" },
-    ));
+    let given = active_in_run.saturating_sub(job.waiting.iter().map(|waiting| waiting.tasks).sum());
+    let rows = job
+        .waiting
+        .iter()
+        .map(|one| vec![one.tasks.to_string(), one_line(&one.example), one_line(&one.because)]);
+    let none = if given > 0 { "no other task waits" } else { "no task waits" };
+    lines.push(table_or(none, &["TASKS", "FIRST", "WAITS BECAUSE"], rows));
     if given > 0 {
         lines.push(format!("{given} more are with their nodes, which will start them"));
     }
-    lines.extend(
-        JobUse::deserialize(&job["use"]).ok().filter(|used| used.measured > 0).map(|used| used.to_string()),
-    );
-    if let Some(turn) = job["turn"].as_str() {
-        lines.push(turn.to_owned());
-    }
-    for waiting in job["waiting"].as_array().into_iter().flatten().filter(|one| !one["forEver"].is_null()) {
-        lines.push(format!("{} waits for ever: {}", cell(&waiting["example"]), cell(&waiting["forEver"])));
+    lines.extend(used.filter(|used| used.measured > 0).map(|used| used.to_string()));
+    lines.extend(job.turn.clone());
+    for waiting in &job.waiting {
+        if let Some(why) = &waiting.for_ever {
+            lines.push(one_line(&format!("{} waits for ever: {why}", waiting.example)));
+        }
     }
     lines.join("\n")
 }
 
-fn of_task(task: &Value) -> String {
-    let mut task = task.clone();
-    if let Ok(status) = TaskStatus::deserialize(&task["standing"]) {
-        task["state"] = status.word().into();
-    }
-    let mut lines = facts(
-        &task,
-        &[
-            ("task", "task"),
-            ("job", "job"),
-            ("pool", "pool"),
-            ("state", "state"),
-            ("since", "stateChanged"),
-            ("slots", "requiredSlots"),
-        ],
-    );
+fn of_task(found: &Value) -> anyhow::Result<String> {
+    let task = TaskDetails::deserialize(found)?;
+    let mut lines = aligned(&[
+        ("task", one_line(&task.task)),
+        ("job", one_line(&task.job)),
+        ("pool", one_line(&task.pool)),
+        ("state", one_line(task.standing.map_or(task.state.as_str(), |status| status.word()))),
+        ("since", one_line(&task.state_changed)),
+        ("slots", task.required_slots.to_string()),
+    ]);
     let optional = [
-        ("name", "name"),
-        ("command", "command"),
-        ("waitsBecause", "waits because"),
-        ("waitsForEver", "waits for ever"),
-        ("failure", "failed with"),
+        ("name", found["name"].as_str()),
+        ("command", found["command"].as_str()),
+        ("waits because", task.waits_because.as_deref()),
+        ("waits for ever", task.waits_for_ever.as_deref()),
+        ("failed with", task.failure.as_deref()),
     ];
-    for (member, name) in optional.into_iter().filter(|(member, _)| !task[*member].is_null()) {
-        lines.push(format!("{name}: {}", cell(&task[member])));
-    }
-    let machines = Vec::<MachineUse>::deserialize(&task["use"]).unwrap_or_default();
+    lines
+        .extend(optional.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}", one_line(text?)))));
+    let machines = Vec::<MachineUse>::deserialize(&found["use"]).unwrap_or_default();
     lines.extend(machines.iter().flat_map(MachineUse::lines).map(|line| format!("uses on {}", plain(&line))));
-    if !task["input"].is_null() {
-        let input = &task["input"];
-        lines.push(format!("takes {} large files, {} bytes", cell(&input["files"]), cell(&input["bytes"])));
+    if let Some(input) = &task.input {
+        lines.push(format!("takes {} large files, {} bytes", input.files, input.bytes));
         lines.push(String::new());
-        lines.push(rows(
-            &input["heldBy"],
-            &["NODE THAT HOLDS OF IT", "BYTES"],
-            &["node", "bytes"],
+        lines.push(table_or(
             "no node of the pool is known to hold any of it",
+            &["NODE THAT HOLDS OF IT", "BYTES"],
+            input.held_by.iter().map(|held| vec![one_line(&held.node), held.bytes.to_string()]),
         ));
     }
     lines.push(String::new());
-    lines.push(rows(
-        &task["attempts"],
-        &["ATTEMPT", "NODE", "STARTED", "ENDED", "EXIT CODE", "MEMORY", "OUTCOME"],
-        &["attempt", "node", "started", "ended", "exitCode", "peakMemory", "outcome"],
-        "no attempt has started",
-    ));
-    let shown = task["attempts"].as_array().map_or(0, Vec::len) as u64;
-    if let Some(more) =
-        task["attemptsGiven"].as_u64().and_then(|given| given.checked_sub(shown)).filter(|more| *more > 0)
-    {
+    let more = (task.attempts_given as usize).saturating_sub(task.attempts.len());
+    let attempts = task.attempts.into_iter().map(|one| {
+        vec![
+            one.attempt.to_string(),
+            one_line(&one.node),
+            or_dash(one.started),
+            or_dash(one.ended),
+            or_dash(one.exit_code),
+            or_dash(one.peak_memory),
+            one_line(&one.outcome),
+        ]
+    });
+    let headings = ["ATTEMPT", "NODE", "STARTED", "ENDED", "EXIT CODE", "MEMORY", "OUTCOME"];
+    lines.push(table_or("no attempt has started", &headings, attempts));
+    if more > 0 {
         lines.push(format!("{more} more: given back unstarted, or too long ago to be kept"));
     }
-    lines.join("\n")
+    Ok(lines.join("\n"))
 }
 
 /// Describes the failures of a pool's nodes, one on each line.
@@ -360,6 +361,6 @@ mod tests {
             ATTEMPT  NODE   STARTED  ENDED  EXIT CODE  MEMORY   OUTCOME
             2        tvm-1  s        e      3          199 MiB  ended by itself, retried
             2 more: given back unstarted, or too long ago to be kept"]]
-        .assert_eq(&of_task(&found));
+        .assert_eq(&of_task(&found).unwrap());
     }
 }

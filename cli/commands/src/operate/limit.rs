@@ -2,12 +2,13 @@
 
 use crate::client::part;
 use crate::common::{Common, client};
-use crate::output::{self, Column, cell};
+use crate::output::{self, Column, one_line, or_dash};
+use lote_api::usage::{LimitUse, Limits};
 use lote_coordinator::state::people::quotas::Quota;
 use lote_coordinator::state::people::shares::MEMORY;
 use lote_shared::model::Mib;
 use lote_shared::typed::Memory;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::process::ExitCode;
 
 #[derive(Debug, clap::Subcommand)]
@@ -111,13 +112,11 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
             }
             Limit::List { common } => {
                 let found = client(&common)?.get("/lote/limits").await?;
-                let limits = found["limits"].as_array().cloned().unwrap_or_default();
-                let row = |limit: &Value| {
-                    let memory = limit["each"]
-                        .as_u64()
-                        .filter(|_| counts_mib(&cell(&limit["name"])) && limit["most"].is_null());
-                    let each = memory.map_or_else(|| cell(&limit["each"]), |mib| Mib(mib).to_string());
-                    vec![cell(&limit["name"]), cell(&limit["most"]), cell(&limit["inUse"]), each]
+                let Limits { limits } = serde_json::from_value(found)?;
+                let row = |limit: &LimitUse| {
+                    let memory = limit.each.filter(|_| counts_mib(&limit.name) && limit.most.is_none());
+                    let each = memory.map_or_else(|| or_dash(limit.each), |mib| Mib(mib.into()).to_string());
+                    vec![one_line(&limit.name), or_dash(limit.most), or_dash(limit.in_use), each]
                 };
                 let columns = [
                     Column::Name("LIMIT"),

@@ -4,6 +4,7 @@ use crate::common::{Common, client};
 use crate::duration::Seconds;
 use crate::output::{self, Column, cell};
 use anyhow::ensure;
+use lote_api::usage::{FairShare, Share};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -30,10 +31,10 @@ pub enum Turn {
 }
 
 /// Formats a person's table row.
-fn of_person(person: &Value) -> Vec<String> {
-    let name = person["person"].as_str().unwrap_or("(the account)").to_owned();
-    let hours = person["coreSeconds"].as_u64().unwrap_or(0) as f64 / HOUR as f64;
-    vec![name, format!("{hours:.1}"), cell(&person["cores"]), cell(&person["gpus"])]
+fn of_person(share: &Share) -> Vec<String> {
+    let name = share.person.as_deref().unwrap_or("(the account)").to_owned();
+    let hours = share.core_seconds as f64 / HOUR as f64;
+    vec![name, format!("{hours:.1}"), format!("{:?}", share.cores), share.gpus.to_string()]
 }
 
 pub fn main(command: Turn) -> anyhow::Result<ExitCode> {
@@ -41,7 +42,7 @@ pub fn main(command: Turn) -> anyhow::Result<ExitCode> {
         match command {
             Turn::List { common } => {
                 let found = client(&common)?.get("/lote/turns").await?;
-                let people = found["people"].as_array().cloned().unwrap_or_default();
+                let FairShare { people, .. } = serde_json::from_value(found)?;
                 let columns = [
                     Column::Name("PERSON"),
                     Column::Number("CORE HOURS LATELY"),
@@ -82,8 +83,8 @@ mod tests {
 
     #[test]
     fn a_person_has_a_line() {
-        let anna = json!({ "person": "anna", "coreSeconds": 5_400, "cores": 2.0, "gpus": 1 });
+        let anna = Share { person: Some("anna".to_owned()), core_seconds: 5_400, cores: 2.0, gpus: 1 };
         assert_eq!(of_person(&anna), ["anna", "1.5", "2.0", "1"]);
-        assert_eq!(of_person(&json!({ "person": null }))[0], "(the account)");
+        assert_eq!(of_person(&Share::default())[0], "(the account)");
     }
 }

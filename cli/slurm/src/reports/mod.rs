@@ -6,10 +6,10 @@ pub mod sprio;
 pub mod sshare;
 pub mod sstat;
 
+use lote_api::usage::{FairShare, Share};
 use lote_cli::client::Client;
 use lote_cli::submit::getopt::Takes::{Nothing, Value};
 use lote_cli::submit::getopt::{OptionSpec, works};
-use serde::Deserialize;
 
 const FORMAT: OptionSpec = works("format", 'o', Value, "the columns");
 const HELP: OptionSpec = works("help", ' ', Nothing, "names the options that work");
@@ -20,22 +20,15 @@ const VERSION: OptionSpec =
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like");
 
 /// The recent usage that decides the fair-share order.
-#[derive(Debug, Deserialize)]
+#[derive(Debug)]
 struct Shares {
     people: Vec<Share>,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Share {
-    /// `None` for the jobs that were submitted with a key.
-    person: Option<String>,
-    core_seconds: u64,
-}
-
 impl Shares {
     async fn ask(client: &Client) -> anyhow::Result<Shares> {
-        Ok(serde_json::from_value(client.get("/lote/turns").await?)?)
+        let FairShare { people, .. } = serde_json::from_value(client.get("/lote/turns").await?)?;
+        Ok(Shares { people })
     }
 
     fn used_by(&self, person: Option<&str>) -> u64 {

@@ -7,9 +7,9 @@ use crate::auth::rights::Right;
 use crate::state::Cluster;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::jobs::{FailedTasks, FailureSummary, Failures};
 use lote_shared::model::{AccountId, JobId, JobKey, TaskKey};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 /// Maximum number of tasks on a page, and of example tasks named for each group.
 const PAGE: usize = 1_000;
@@ -21,19 +21,23 @@ pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::Read), Method::GET, "/lote/jobs/{job}/failures/{group}", tasks);
 }
 
-fn groups_of(cluster: &Cluster, job: JobKey) -> Value {
+fn groups_of(cluster: &Cluster, job: JobKey) -> Failures {
     let failed = cluster.job(job).map_or(0, |job| cluster.latest_counts(job).failed);
     let shown = cluster.failure_groups(job).map(|(number, group, count)| {
         let tasks = cluster.failed_alike(job, number, TaskKey::default()).take(NAMED);
-        let tasks: Vec<&str> = tasks.map(|task| task.id.as_str()).collect();
-        json!({
-            "group": number, "count": count, "exitCode": group.exit_code, "code": group.code, "said": group.line,
-            "tasks": tasks,
-        })
+        FailureSummary {
+            group: number,
+            count,
+            exit_code: group.exit_code,
+            code: group.code.clone(),
+            said: group.line.clone(),
+            tasks: tasks.map(|task| task.id.as_str().to_owned()).collect(),
+            names: None,
+        }
     });
-    let mut groups: Vec<Value> = shown.collect();
-    groups.sort_by_key(|group| std::cmp::Reverse(group["count"].as_u64()));
-    json!({ "failed": failed, "groups": groups })
+    let mut groups: Vec<FailureSummary> = shown.collect();
+    groups.sort_by_key(|group| std::cmp::Reverse(group.count));
+    Failures { failed, groups }
 }
 
 fn find(api: &BatchApi, account: AccountId, job: &str) -> Result<JobKey, Error> {
@@ -74,5 +78,5 @@ async fn tasks(
     });
     let next = found.last().filter(|_| found.len() == PAGE).map(|(key, _)| key.0);
     let ids: Vec<String> = found.into_iter().map(|(_, id)| id).collect();
-    HttpResponse::Ok().json(json!({ "tasks": ids, "next": next }))
+    HttpResponse::Ok().json(FailedTasks { tasks: ids, next })
 }

@@ -19,6 +19,8 @@ use crate::state::{
 use crate::store;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::inspect::{AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTasks};
+use lote_api::jobs::JobSummary;
 use lote_shared::model::{
     Attempt, JobId, JobState, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey, TaskResult,
 };
@@ -68,14 +70,14 @@ pub(crate) async fn whole_task(
     caller: &Caller,
     job: &str,
     task: &str,
-) -> Result<Option<Value>, store::Error> {
+) -> Result<Option<TaskDetails>, store::Error> {
     let (account, may_read) = (caller.account, watch.engine.read(|cluster| caller.may_read(cluster, job)));
     let found = watch.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
         let task = cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?;
-        Some((of_task(cluster, caller, task), latest(cluster, task), task.key, task.attempt))
+        Some((of_task(cluster, caller, job, task), latest(cluster, task), task.key, task.attempt))
     });
-    let Some((mut body, latest, key, attempt)) = found else { return Ok(None) };
+    let Some((body, latest, key, attempt)) = found else { return Ok(None) };
     let first = attempt.0.saturating_sub(PAST_ATTEMPTS_MAX).max(1);
     let mut attempts = Vec::new();
     for number in first..attempt.0 {
@@ -86,12 +88,11 @@ pub(crate) async fn whole_task(
     }
     attempts.extend(latest);
     for told in &mut attempts {
-        let number = told["attempt"].as_u64().and_then(|number| u32::try_from(number).ok()).unwrap_or(0);
+        let number = told.attempt;
         let row = watch.engine.cold(&keys::peak(account, key, Attempt(number)))?;
         let peak =
             row.and_then(|row| codec::decode::<(Attempt, u32)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok());
-        let peak = peak.filter(|(of, _)| of.0 == number).map(|(_, mib)| Mib(mib.into()).to_string());
-        told["peakMemory"] = json!(peak);
+        told.peak_memory = peak.filter(|(of, _)| of.0 == number).map(|(_, mib)| Mib(mib.into()).to_string());
         let row = watch.engine.cold(&keys::result(account, key, Attempt(number)))?;
         let result =
             row.and_then(|row| codec::decode::<(Attempt, Others)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok());
@@ -101,23 +102,18 @@ pub(crate) async fn whole_task(
             add_result(told, &others);
         }
     }
-    body["attempts"] = json!(attempts);
-    body["input"] = of_input(watch, key).await;
-    body["attemptsGiven"] = json!(attempt.0);
-    Ok(Some(body))
+    Ok(Some(TaskDetails { attempts, input: of_input(watch, key).await, ..body }))
 }
 
-/// Adds the additional properties of an attempt's result, such as `signal`, to the attempt's JSON.
-fn add_result(attempt: &mut Value, result: &Others) {
+/// Adds the additional properties of an attempt's result, such as `signal`.
+fn add_result(attempt: &mut AttemptDetails, result: &Others) {
     if let Some(signal) = result.get::<i32>("signal") {
-        let outcome = attempt["outcome"].as_str().unwrap_or_default();
-        attempt["outcome"] = format!("{outcome} (killed by signal {signal})").into();
+        attempt.outcome = format!("{} (killed by signal {signal})", attempt.outcome);
     }
-    for (name, value) in result.members() {
-        if attempt[&name].is_null() {
-            attempt[&name] = value;
-        }
-    }
+    // A worker chooses these names, and the answer must not have a name twice.
+    let own = json!(attempt);
+    attempt.result = result.members();
+    attempt.result.retain(|name, _| own.get(name).is_none());
 }
 
 /// The name of a node, even if the node is gone.
@@ -176,73 +172,66 @@ pub(crate) fn reason(
     }
 }
 
-fn of_task(cluster: &Cluster, caller: &Caller, task: &TaskRecord) -> Value {
-    let job = cluster.job(task.job);
-    let failure =
-        task.failure.as_ref().filter(|_| job.is_some_and(|job| caller.may_read(cluster, job.id.as_str())));
-    json!({
-        "job": job.map(|job| job.id.to_string()),
-        "jobState": job.map(|job| job.state.as_str()),
-        "pool": job.map(|job| job.spec.pool.to_string()),
-        "task": task.id.to_string(),
-        "state": task.state().as_str(),
-        "standing": super::task_table::status(cluster, task),
-        "waitsBecause": cluster.explain_task(task.key).map(|why| reason(cluster, caller, job, &why)),
-        "waitsForEver": cluster.never(task.key).map(|never| never.to_string()),
-        "requiredSlots": task.slots,
-        "created": task.created.to_string(),
-        "stateChanged": task.state_changed.to_string(),
+fn of_task(cluster: &Cluster, caller: &Caller, job: &JobRecord, task: &TaskRecord) -> TaskDetails {
+    let failure = task.failure.as_ref().filter(|_| caller.may_read(cluster, job.id.as_str()));
+    TaskDetails {
+        job: job.id.to_string(),
+        job_state: job.state.as_str().to_owned(),
+        pool: job.spec.pool.to_string(),
+        task: task.id.to_string(),
+        state: task.state().as_str().to_owned(),
+        standing: Some(super::task_table::status(cluster, task)),
+        waits_because: cluster.explain_task(task.key).map(|why| reason(cluster, caller, Some(job), &why)),
+        waits_for_ever: cluster.never(task.key).map(|never| never.to_string()),
+        required_slots: task.slots,
+        created: task.created.to_string(),
+        state_changed: task.state_changed.to_string(),
         // A task that a user terminated is marked completed at once, but its process may still be writing.
-        "endConfirmed": matches!(task.place, TaskPlace::Completed { .. }) && task.held_by().is_none(),
-        "retries": task.retry_count,
-        "requeues": task.requeue_count,
-        "restarts": cluster.restart_count(task),
-        "restartedBecause": cluster.restart_cause(task.key).map(|cause| cause.to_string()),
-        "failure": failure.map(|failure| format!("{}: {}", failure.code, failure.message)),
-    })
+        end_confirmed: Some(matches!(task.place, TaskPlace::Completed { .. }) && task.held_by().is_none()),
+        retries: task.retry_count,
+        requeues: task.requeue_count,
+        restarts: cluster.restart_count(task),
+        restarted_because: cluster.restart_cause(task.key).map(|cause| cause.to_string()),
+        failure: failure.map(|failure| format!("{}: {}", failure.code, failure.message)),
+        attempts_given: task.attempt.0,
+        attempts: Vec::new(),
+        input: None,
+    }
 }
 
 async fn job(caller: Caller, path: web::Path<String>, watch: web::Data<StatusSources>) -> HttpResponse {
     let found = watch.engine.read(|cluster| {
         let job = cluster.job_by_id(caller.account, &JobId::new(&path).ok()?)?;
-        let mut body = of_job(cluster, &caller, job);
-        let turn = cluster.turn(job.key, clock::wall()).map(|turn| turn.say(caller.person_name()));
-        body["turn"] = json!(turn);
-        Some(body)
+        Some(of_job(cluster, &caller, job))
     });
     found.map_or_else(|| not_found("job", &path), |body| HttpResponse::Ok().json(body))
 }
 
-fn of_job(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Value {
-    let waiting = cluster.waiting(job.key);
-    let waiting = waiting.map(|waiting| {
-        json!({
-            "tasks": waiting.tasks,
-            "example": waiting.example.to_string(),
-            "because": reason(cluster, caller, Some(job), &waiting.reason),
-            "forEver": waiting.never.as_ref().map(ToString::to_string),
-        })
+fn of_job(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobDetails {
+    let waiting = cluster.waiting(job.key).map(|waiting| WaitingTasks {
+        tasks: waiting.tasks as u64,
+        example: waiting.example.to_string(),
+        because: reason(cluster, caller, Some(job), &waiting.reason),
+        for_ever: waiting.never.as_ref().map(ToString::to_string),
     });
-    json!({
-        "job": job.id.to_string(),
-        "number": job.key.0,
-        "state": job.state.as_str(),
-        "pool": job.spec.pool.to_string(),
-        "priority": job.spec.priority,
-        "active": job.counts.active,
-        "running": job.counts.running,
-        "succeeded": job.counts.succeeded,
-        "failed": job.counts.failed,
-        "waiting": waiting.collect::<Vec<_>>(),
-        "awaits": cluster.awaited_jobs(job).iter().map(|other| other.id.to_string()).collect::<Vec<_>>(),
-        "start": cluster.start_conditions(job),
-        "skippedBy": job.is_skipped().then(|| skipped_by(cluster, job)),
-        "withRetries": super::jobs::shown(cluster, job),
-    })
+    JobDetails {
+        job: job.id.to_string(),
+        number: job.key.0,
+        state: job.state.as_str().to_owned(),
+        pool: job.spec.pool.to_string(),
+        priority: job.spec.priority,
+        counts: super::jobs::counts(job),
+        waiting: waiting.collect(),
+        awaits: cluster.awaited_jobs(job).iter().map(|other| other.id.to_string()).collect(),
+        start: Some(cluster.start_conditions(job).into_owned()),
+        skipped_by: job.is_skipped().then(|| skipped_by(cluster, job)),
+        with_retries: Some(super::jobs::shown(cluster, job)),
+        turn: cluster.turn(job.key, clock::wall()).map(|turn| turn.say(caller.person_name())),
+    }
 }
 
 /// The ended jobs among the unmet dependencies of a job.
-fn skipped_by(cluster: &Cluster, job: &JobRecord) -> Vec<Value> {
+fn skipped_by(cluster: &Cluster, job: &JobRecord) -> Vec<JobSummary> {
     let unmet = job.spec.start.iter().flat_map(|start| start.unmet());
     let others = unmet.filter_map(|dependency| cluster.job(dependency.found?));
     others
@@ -252,7 +241,7 @@ fn skipped_by(cluster: &Cluster, job: &JobRecord) -> Vec<Value> {
 }
 
 /// Summarises the task's large input files in Lote's own storage, and how many of their bytes each node holds.
-async fn of_input(watch: &StatusSources, task: TaskKey) -> Value {
+async fn of_input(watch: &StatusSources, task: TaskKey) -> Option<LargeInput> {
     let inputs = watch.inputs.clone();
     let pool = watch.engine.read(|cluster| {
         let job = cluster.job(cluster.task(task)?.job)?;
@@ -263,23 +252,16 @@ async fn of_input(watch: &StatusSources, task: TaskKey) -> Value {
         let held = pool.map(|pool| inputs.held(pool, &files)).unwrap_or_default();
         (files, held)
     });
-    let Ok((files, held)) = found.await else { return Value::Null };
-    if files.is_empty() {
-        return Value::Null;
-    }
-    let nodes = watch.engine.read(|cluster| {
-        let of_node = |held: &Held| json!({ "node": node_name(cluster, held.node), "bytes": held.bytes });
-        held.iter().take(NEAR_SHOWN_MAX).map(of_node).collect::<Vec<_>>()
+    let (files, held) = found.await.ok().filter(|(files, _)| !files.is_empty())?;
+    let held_by = watch.engine.read(|cluster| {
+        let of_node = |held: &Held| HeldInput { node: node_name(cluster, held.node), bytes: held.bytes };
+        held.iter().take(NEAR_SHOWN_MAX).map(of_node).collect()
     });
-    json!({
-        "files": files.len(),
-        "bytes": files.iter().map(|file| file.length).sum::<u64>(),
-        "heldBy": nodes,
-    })
+    Some(LargeInput { files: files.len(), bytes: files.iter().map(|file| file.length).sum(), held_by })
 }
 
 /// Describes the latest attempt, if it is unfinished or completed the task. Other attempts are read from their stored rows.
-fn latest(cluster: &Cluster, task: &TaskRecord) -> Option<Value> {
+fn latest(cluster: &Cluster, task: &TaskRecord) -> Option<AttemptDetails> {
     let outcome = match (task.place, task.ending) {
         (TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent, Some(Ending::Closed)) => {
             "its end is not confirmed"
@@ -297,17 +279,18 @@ fn latest(cluster: &Cluster, task: &TaskRecord) -> Option<Value> {
     };
     let node = task.last_node?;
     let started = !matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Preparing { .. });
-    Some(json!({
-        "attempt": task.attempt.0,
-        "node": node_name(cluster, node),
-        "started": task.started.filter(|_| started).map(|at| at.to_string()),
-        "ended": task.ended.filter(|_| started).map(|at| at.to_string()),
-        "outcome": outcome,
-        "exitCode": task.exit_code,
-    }))
+    Some(AttemptDetails {
+        attempt: task.attempt.0,
+        node: node_name(cluster, node),
+        started: task.started.filter(|_| started).map(|at| at.to_string()),
+        ended: task.ended.filter(|_| started).map(|at| at.to_string()),
+        outcome: outcome.to_owned(),
+        exit_code: task.exit_code,
+        ..AttemptDetails::default()
+    })
 }
 
-fn of_past(past: &PastAttempt, may_read: bool) -> Value {
+fn of_past(past: &PastAttempt, may_read: bool) -> AttemptDetails {
     let (outcome, exit_code) = match &past.outcome {
         PastOutcome::Exited { exit_code } => ("ended by itself, retried".to_owned(), Some(*exit_code)),
         PastOutcome::Killed => ("ended on request, given out again".to_owned(), None),
@@ -319,14 +302,15 @@ fn of_past(past: &PastAttempt, may_read: bool) -> Value {
         PastOutcome::CannotStart { reason } => (format!("could not start there: {reason}"), None),
         PastOutcome::HostLost => ("its host was lost or restarted".to_owned(), None),
     };
-    json!({
-        "attempt": past.attempt.0,
-        "node": past.node,
-        "started": past.started.map(|at| at.to_string()),
-        "ended": past.ended.to_string(),
-        "outcome": outcome,
-        "exitCode": exit_code,
-    })
+    AttemptDetails {
+        attempt: past.attempt.0,
+        node: past.node.clone(),
+        started: past.started.map(|at| at.to_string()),
+        ended: Some(past.ended.to_string()),
+        outcome,
+        exit_code,
+        ..AttemptDetails::default()
+    }
 }
 
 async fn pool(caller: Caller, path: web::Path<String>, watch: web::Data<StatusSources>) -> HttpResponse {

@@ -10,10 +10,10 @@ use crate::engine::Engine;
 use crate::state::{Cluster, JobRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::jobs::{JobSummary, NewestJobs, TaskCounts};
 pub use lote_api::views::JobStatus;
 use lote_shared::model::{AccountId, JobKey, JobState, Timestamp};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::iter;
 use std::ops::ControlFlow;
 
@@ -83,27 +83,34 @@ pub fn standing(cluster: &Cluster, job: &JobRecord) -> JobStatus {
     .standing()
 }
 
-/// Returns a job's JSON for job lists.
-pub fn shown(cluster: &Cluster, job: &JobRecord) -> Value {
+pub(super) fn counts(job: &JobRecord) -> TaskCounts {
+    let counts = job.counts;
+    TaskCounts {
+        active: counts.active,
+        running: counts.running,
+        succeeded: counts.succeeded,
+        failed: counts.failed,
+    }
+}
+
+/// Summarises a job for job lists.
+pub fn shown(cluster: &Cluster, job: &JobRecord) -> JobSummary {
     let is_retry = cluster.is_part_of_another(job);
     let job = &*cluster.with_retries(job);
-    let counts = job.counts;
-    json!({
-        "job": job.id.to_string(),
-        "number": job.key.0,
-        "isRetry": is_retry,
-        "owner": cluster.owner(job.key),
-        "state": job.state.as_str(),
-        "standing": standing(cluster, job).as_str(),
-        "waitsFor": awaited(cluster, job),
-        "pool": job.spec.pool.to_string(),
-        "active": counts.active,
-        "running": counts.running,
-        "succeeded": counts.succeeded,
-        "failed": counts.failed,
-        "created": job.created.to_string(),
-        "ended": job.ended.map(|ended| ended.to_string()),
-    })
+    JobSummary {
+        job: job.id.to_string(),
+        number: job.key.0,
+        is_retry,
+        owner: cluster.owner(job.key).map(str::to_owned),
+        state: job.state.as_str().to_owned(),
+        standing: Some(standing(cluster, job).as_str().to_owned()),
+        waits_for: awaited(cluster, job),
+        pool: job.spec.pool.to_string(),
+        counts: Some(counts(job)),
+        created: Some(job.created.to_string()),
+        ended: job.ended.map(|ended| ended.to_string()),
+        queue: None,
+    }
 }
 
 /// The order in which jobs are listed.
@@ -241,7 +248,7 @@ async fn list(caller: Caller, wanted: web::Query<JobsQuery>, api: web::Data<Batc
     HttpResponse::Ok().json(listed(&api.engine, caller.account, &filter, most).await)
 }
 
-async fn listed(engine: &Engine, account: AccountId, filter: &Filter, most: usize) -> Value {
+async fn listed(engine: &Engine, account: AccountId, filter: &Filter, most: usize) -> NewestJobs {
     let passes = |cluster: &Cluster, job: &JobRecord| filter.passes(cluster, job);
     let most = most.min(SHOWN_MAX);
     let (found, next) = find(engine, account, (Order::Newest, None), passes, most, usize::MAX).await;
@@ -254,12 +261,8 @@ async fn listed(engine: &Engine, account: AccountId, filter: &Filter, most: usiz
     let showing = engine.by_turns(|cluster, turn| {
         for key in rest.by_ref() {
             // Skip a job that was deleted in the meantime.
-            let Some(mut job) = cluster.job(key).map(|job| shown(cluster, job)) else { continue };
-            if let Some(turn) = turns.get(&key) {
-                job["place"] = turn.place.into();
-                job["startsInMs"] = turn.in_ms.into();
-            }
-            jobs.push(job);
+            let Some(job) = cluster.job(key) else { continue };
+            jobs.push(JobSummary { queue: turns.get(&key).copied(), ..shown(cluster, job) });
             if turn.is_over() {
                 return ControlFlow::Continue(());
             }
@@ -267,7 +270,7 @@ async fn listed(engine: &Engine, account: AccountId, filter: &Filter, most: usiz
         ControlFlow::Break(())
     });
     showing.await;
-    json!({ "jobs": jobs, "more": more })
+    NewestJobs { jobs, more: more as u64 }
 }
 
 #[cfg(test)]

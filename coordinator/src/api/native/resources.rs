@@ -8,6 +8,7 @@ use crate::auth::rights::Right;
 use crate::state::Action;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::usage::{LimitUse, Limits};
 use lote_shared::model::{AccountId, Demand, JobId, Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -120,22 +121,19 @@ async fn ask(
 async fn list(api: web::Data<BatchApi>) -> HttpResponse {
     let limits = api.engine.read(|cluster| {
         let each: BTreeMap<&str, u32> = cluster.shares().collect();
-        let of_all = cluster.limits().map(|(name, most, taken)| {
-            let mut limit = json!({ "name": name, "most": most, "inUse": taken });
-            if let Some(each) = each.get(name) {
-                limit["each"] = json!(each);
-            }
-            limit
-        });
+        let shown = |name: &str, most, in_use| LimitUse {
+            name: name.to_owned(),
+            most,
+            in_use,
+            each: each.get(name).copied(),
+        };
+        let of_all = cluster.limits().map(|(name, most, taken)| shown(name, Some(most), Some(taken)));
         // Limits on machine resources have only a per-person value, and no total.
         let is_alone = |(name, _): &(&&str, &u32)| cluster.limits().all(|(known, ..)| known != **name);
-        let of_machines = each
-            .iter()
-            .filter(is_alone)
-            .map(|(name, each)| json!({ "name": name, "most": null, "inUse": null, "each": each }));
-        of_all.chain(of_machines).collect::<Vec<Value>>()
+        let of_machines = each.iter().filter(is_alone).map(|(name, _)| shown(name, None, None));
+        of_all.chain(of_machines).collect()
     });
-    HttpResponse::Ok().json(json!({ "limits": limits }))
+    HttpResponse::Ok().json(Limits { limits })
 }
 
 async fn set(

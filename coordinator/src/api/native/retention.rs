@@ -6,6 +6,7 @@ use crate::pools::old_jobs::outdated;
 use crate::state::Action;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::jobs::{JobRetention, OutdatedJobs};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -43,12 +44,12 @@ async fn look(
 ) -> HttpResponse {
     let is_own = |(of, _): &(_, u64)| *of == account;
     let now = api.engine.read(|cluster| cluster.retentions().find(is_own)).map(|(_, keep_ms)| keep_ms);
-    let mut answer = json!({ "keepMs": now });
+    let mut answer = JobRetention { keep_ms: now, would_go: None };
     if let Some(keep_ms) = asked.keep_ms {
         let gone = outdated(&api.engine, account, keep_ms, usize::MAX).await;
         // The oldest jobs are at the end of the list.
-        let named: Vec<&str> = gone.iter().rev().take(NAMED_MAX).map(|id| id.as_str()).collect();
-        answer["wouldGo"] = json!({ "jobs": gone.len(), "oldest": named });
+        let oldest = gone.iter().rev().take(NAMED_MAX).map(|id| id.as_str().to_owned()).collect();
+        answer.would_go = Some(OutdatedJobs { jobs: gone.len(), oldest });
     }
     HttpResponse::Ok().json(answer)
 }

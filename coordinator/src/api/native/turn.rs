@@ -4,6 +4,7 @@ use crate::clock;
 use crate::engine::Engine;
 use crate::scheduling::Forecast;
 use crate::state::{Cluster, JobRecord};
+use lote_api::jobs::QueuePosition;
 use lote_shared::model::{AccountId, JobKey, JobOrder, PoolId, PoolKey, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,15 +12,6 @@ use std::ops::ControlFlow;
 
 /// Maximum number of jobs in a pool's queue for which a position is computed.
 const COUNTED_MAX: usize = 20_000;
-
-/// One job's queue position and estimated wait.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct QueuePosition {
-    /// Position in the queue; 1 means that this job gets the next free slot.
-    pub place: u64,
-    /// Estimated wait. Known for a job that claims resources only while it has a reservation, and for other jobs once a task has ended.
-    pub in_ms: Option<u64>,
-}
 
 /// The rate at which a pool's slots become free.
 #[derive(Debug, Clone, Copy, Default)]

@@ -13,6 +13,7 @@ use crate::state::people::turns::PersonUsage;
 use crate::state::{Action, keys};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::usage::{FairShare, Share};
 use lote_shared::model::{AccountId, JobKey, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -229,23 +230,23 @@ fn read_page(engine: &Engine, account: AccountId, number: u32) -> Result<Option<
     Err(format!("page {number} of the usage is not there"))
 }
 
-fn of_person(recently: &PersonUsage) -> Value {
-    json!({
-        "person": recently.person.as_deref(),
-        "coreSeconds": recently.used / 1_000_000,
-        "cores": recently.has.millicores as f64 / 1_000.0,
-        "gpus": recently.has.gpus,
-    })
+fn of_person(recently: &PersonUsage) -> Share {
+    Share {
+        person: recently.person.as_deref().map(str::to_owned),
+        core_seconds: recently.used / 1_000_000,
+        cores: recently.has.millicores as f64 / 1_000.0,
+        gpus: recently.has.gpus,
+    }
 }
 
 async fn turns(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let (rules, people) =
         api.engine.read(|cluster| (cluster.turn_rules(), cluster.people(account, clock::wall())));
-    HttpResponse::Ok().json(json!({
-        "halfLifeHours": rules.half_life_hours,
-        "gpuCores": rules.gpu_cores,
-        "people": people.iter().map(of_person).collect::<Vec<_>>(),
-    }))
+    HttpResponse::Ok().json(FairShare {
+        half_life_hours: rules.half_life_hours,
+        gpu_cores: rules.gpu_cores,
+        people: people.iter().map(of_person).collect(),
+    })
 }
 
 #[derive(Debug, Deserialize)]

@@ -1,0 +1,110 @@
+//! The answers of `/lote/inspect` for a job and a task. States are text, because later builds may add some. Times are in RFC 3339.
+
+use crate::jobs::{JobSummary, TaskCounts};
+use crate::tasks::TaskStatus;
+use lote_types::spec::StartConditions;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value};
+
+/// One run of a job, without its retries.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobDetails {
+    pub job: String,
+    pub number: u32,
+    pub state: String,
+    pub pool: String,
+    pub priority: i16,
+    #[serde(flatten)]
+    pub counts: TaskCounts,
+    pub waiting: Vec<WaitingTasks>,
+    /// The unfinished jobs that this job waits for.
+    pub awaits: Vec<String>,
+    /// `None` from earlier releases, and for conditions that this build does not know.
+    #[serde(deserialize_with = "if_known")]
+    pub start: Option<StartConditions>,
+    /// The ended jobs among the unmet dependencies of a skipped job.
+    pub skipped_by: Option<Vec<JobSummary>>,
+    pub with_retries: Option<JobSummary>,
+    /// A sentence about the job's place in the fair-share order.
+    pub turn: Option<String>,
+}
+
+/// Tasks that wait for the same reason.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct WaitingTasks {
+    pub tasks: u64,
+    /// The id of the first task.
+    pub example: String,
+    pub because: String,
+    /// The reason why the tasks will never start.
+    pub for_ever: Option<String>,
+}
+
+/// Why a task waits, and how its attempts ended.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TaskDetails {
+    pub job: String,
+    pub job_state: String,
+    pub pool: String,
+    pub task: String,
+    pub state: String,
+    #[serde(deserialize_with = "if_known")]
+    pub standing: Option<TaskStatus>,
+    pub waits_because: Option<String>,
+    pub waits_for_ever: Option<String>,
+    pub required_slots: u16,
+    pub created: String,
+    pub state_changed: String,
+    /// Whether the task's process has ended. Early releases do not report it.
+    pub end_confirmed: Option<bool>,
+    pub retries: u32,
+    pub requeues: u32,
+    pub restarts: u32,
+    pub restarted_because: Option<String>,
+    /// Hidden from callers who may not read the job.
+    pub failure: Option<String>,
+    pub attempts: Vec<AttemptDetails>,
+    /// The number of all attempts, including those that `attempts` lacks.
+    pub attempts_given: u32,
+    pub input: Option<LargeInput>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AttemptDetails {
+    pub attempt: u32,
+    pub node: String,
+    pub started: Option<String>,
+    pub ended: Option<String>,
+    pub outcome: String,
+    pub exit_code: Option<i32>,
+    pub peak_memory: Option<String>,
+    /// The further members of the worker's result, such as `signal`.
+    #[serde(flatten)]
+    pub result: Map<String, Value>,
+}
+
+/// A task's large input files in Lote's own storage.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LargeInput {
+    pub files: usize,
+    pub bytes: u64,
+    pub held_by: Vec<HeldInput>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HeldInput {
+    pub node: String,
+    pub bytes: u64,
+}
+
+/// Reads a value that only a later build knows as `None`.
+fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Option<T>, D::Error> {
+    Ok(T::deserialize(Value::deserialize(from)?).ok())
+}

@@ -1,0 +1,116 @@
+//! Job lists, failure groups and the retention of jobs. States are text, because later builds may add some. Times are in RFC 3339.
+
+use crate::views::JobStatus;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The answer of `/lote/inspect/jobs`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NewestJobs {
+    pub jobs: Vec<JobSummary>,
+    /// The number of matching jobs that are left out.
+    pub more: u64,
+}
+
+/// A job together with its retries.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobSummary {
+    pub job: String,
+    pub number: u32,
+    pub is_retry: bool,
+    pub owner: Option<String>,
+    /// The state in the Batch interface.
+    pub state: String,
+    /// The name of a [`JobStatus`]. Early releases do not send it.
+    pub standing: Option<String>,
+    pub waits_for: Option<String>,
+    pub pool: String,
+    /// `None` if a command could not fetch the counts from an early release.
+    #[serde(flatten)]
+    pub counts: Option<TaskCounts>,
+    pub created: Option<String>,
+    pub ended: Option<String>,
+    #[serde(flatten)]
+    pub queue: Option<QueuePosition>,
+}
+
+impl JobSummary {
+    /// The job's status as text output names it.
+    pub fn word(&self) -> &str {
+        let Some(standing) = self.standing.as_deref() else { return &self.state };
+        standing.parse().map_or(standing, |status: JobStatus| status.word())
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskCounts {
+    pub active: u64,
+    pub running: u64,
+    pub succeeded: u64,
+    pub failed: u64,
+}
+
+/// One job's queue position and estimated wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueuePosition {
+    /// Position in the queue; 1 means that this job gets the next free slot.
+    pub place: u64,
+    /// Estimated wait. Known for a job that claims resources only while it has a reservation, and for other jobs once a task has ended.
+    #[serde(rename = "startsInMs")]
+    pub in_ms: Option<u64>,
+}
+
+/// The answer of `/lote/jobs/{job}/failures`, with the largest group first.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Failures {
+    pub failed: u64,
+    pub groups: Vec<FailureSummary>,
+}
+
+/// Tasks that failed in the same way.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FailureSummary {
+    pub group: u32,
+    pub count: u64,
+    pub exit_code: Option<i32>,
+    pub code: String,
+    /// The tasks' last output.
+    pub said: String,
+    /// The ids of the first tasks.
+    pub tasks: Vec<String>,
+    /// The display names of `tasks`. Commands add them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub names: Option<BTreeMap<String, String>>,
+}
+
+/// One page of the answer of `/lote/jobs/{job}/failures/{group}`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FailedTasks {
+    pub tasks: Vec<String>,
+    /// The value of the parameter `after` for the next page.
+    pub next: Option<u64>,
+}
+
+/// The answer of `/lote/retention`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobRetention {
+    /// `None` keeps jobs forever.
+    pub keep_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub would_go: Option<OutdatedJobs>,
+}
+
+/// The jobs that a proposed retention time would delete.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OutdatedJobs {
+    pub jobs: usize,
+    pub oldest: Vec<String>,
+}
