@@ -201,3 +201,11 @@ def test_a_person_mends_a_file_that_the_task_checks(own, lote, tmp_path):
     (tmp_path / "answer").write_text("0")
     code, said, complaint = lote("job", "retry", "checked", "--wait")
     assert code == 0 and "sends again" in complaint and "lote-sums" not in complaint, said + complaint
+
+
+def test_a_held_submission_names_the_command_that_releases_it(lote):
+    code, said, notice = lote("job", "submit", "--id", "parked", "--hold", "--", "true")
+    assert code == 0 and "held" not in said
+    assert "the job is held; `lote job release parked` lets it start" in notice
+    assert lote("job", "release", "parked")[0] == 0
+    assert lote("job", "wait", "parked")[0] == 0

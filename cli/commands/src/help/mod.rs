@@ -62,7 +62,17 @@ const OPTIONS: [(&str, &[&str]); 9] = [
 ];
 
 /// Options that `lote schedule create` does not support.
-const NOT_OF_SCHEDULE: [&str; 26] = [
+const NOT_OF_SCHEDULE: [&str; 36] = [
+    "after_any",
+    "hold",
+    "begin",
+    "if_cut_off",
+    "no_requeue",
+    "exclusive",
+    "preemptible",
+    "host",
+    "not_host",
+    "label",
     "bring",
     "with",
     "resume",
@@ -264,6 +274,34 @@ mod tests {
         grouped.sort_unstable();
         assert_eq!(shown, grouped);
         assert!(help("").contains("Look:\n  status "), "{}", help(""));
+    }
+
+    #[test]
+    fn the_help_of_schedules_omits_refused_options() {
+        let lists = |path: &str, option: &str| {
+            help(path).lines().any(|line| line.split_whitespace().take(2).any(|word| word == option))
+        };
+        for option in [
+            "--after-any",
+            "--hold",
+            "--begin",
+            "--if-cut-off",
+            "--no-requeue",
+            "--exclusive",
+            "--preemptible",
+            "--host",
+            "--not-host",
+            "--label",
+        ] {
+            assert!(lists("job submit", option) && !lists("schedule create", option), "{option}");
+        }
+        assert!(lists("schedule create", "--time-limit"));
+    }
+
+    #[test]
+    fn the_help_of_cores_names_the_default_of_pools_of_machines() {
+        let text = help("job submit").split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(text.contains("[default: 1 in a pool of machines;"), "{text}");
     }
 
     #[test]

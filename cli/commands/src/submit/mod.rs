@@ -285,6 +285,8 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     }
     if let Some(batch) = &submit.batch {
         let _ = batch.number.set(receipt.number);
+    } else if submit.when.hold {
+        eprintln!("lote: the job is held; `lote job release {run}` lets it start");
     }
     if there.found.is_err_and(|error| code_of(&error) == "PoolNotFound") {
         eprintln!("lote: there is no pool `{}` yet; the job waits for it", there.pool);

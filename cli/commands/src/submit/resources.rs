@@ -39,7 +39,7 @@ impl FromStr for Gpus {
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Wants {
-    /// Cores reserved for each task [default: none, tasks share the cores]
+    /// Cores reserved for each task [default: 1 in a pool of machines; in a pool of slots, tasks share the cores]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub cores: Option<u32>,
     /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is ended [default: no limit]
@@ -48,7 +48,7 @@ pub struct Wants {
     /// GPUs for each task, e.g. 2, or a100:2 for a type; their numbers are in CUDA_VISIBLE_DEVICES
     #[arg(long, value_name = "[TYPE:]N")]
     pub gpus: Option<Gpus>,
-    /// Give each task a machine to itself, with all of its cores and GPUs; in a pool of sizes, a node
+    /// Give each task a machine to itself, with all of its cores and GPUs; in a pool of slots, a node
     #[arg(long)]
     pub exclusive: bool,
     /// Run on idle capacity; tasks are requeued when other jobs need it
