@@ -204,7 +204,7 @@ def test_a_person_mends_a_file_that_the_task_checks(own, lote, tmp_path):
 
 
 def test_a_held_submission_names_the_command_that_releases_it(lote):
-    code, said, notice = lote("job", "submit", "--id", "parked", "--hold", "--", "true")
+    code, said, notice = lote("job", "submit", "--pool", "all", "--id", "parked", "--hold", "--", "true")
     assert code == 0 and "held" not in said
     assert "the job is held; `lote job release parked` lets it start" in notice
     assert lote("job", "release", "parked")[0] == 0
