@@ -71,6 +71,11 @@ impl Lines {
         self.take(option).map(|line| line.parsed(&line.value)).transpose()
     }
 
+    /// Removes `--open-mode`, and returns whether the job appends to its output files.
+    pub fn take_appending(&mut self) -> bool {
+        self.take("open-mode").is_some_and(|line| line.value.starts_with(['a', 'A']))
+    }
+
     /// Moves the task numbers, the time limit, `--no-requeue` and the resource requests into `submit`, unless the command line has set
     /// them. The job has `nodes` machines.
     pub fn fill(&mut self, submit: &mut Submit, nodes: u32) -> anyhow::Result<ScriptRequest> {
@@ -177,7 +182,7 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
     }
     submit.when.hold |= lines.take("hold").is_some();
     let (stdout, stderr) = (lines.take("output"), lines.take("error"));
-    let append = lines.take("open-mode").is_some_and(|line| line.value.starts_with('a'));
+    let append = lines.take_appending();
     if let Some(line) = stdout.as_ref().or(stderr.as_ref()).filter(|_| !submit.streams.is_typed()) {
         let path = |line: &Option<Directive>| line.as_ref().map(|line| line.value.clone());
         submit.streams.follow(line.text(), path(&stdout), path(&stderr), append);
@@ -413,6 +418,7 @@ mod tests {
         assert_eq!((typed.time_limit, typed.wants.cores, typed.after.len()), (Some(Seconds(5)), Some(2), 1));
         assert_eq!(typed.wants.memory, "2G".parse().ok());
         assert!(followed("", "--hold").unwrap().when.hold);
+        assert!(Lines(directives("#SBATCH --open-mode=Append")).take_appending());
         let parallel = followed("", "-N1 -n 4|--mem=0").unwrap();
         assert_eq!((parallel.wants.cores, parallel.wants.memory), (Some(4), None));
     }

@@ -165,7 +165,7 @@ impl Wishes {
         Ok(Wishes {
             start,
             takes_node: lines.take("exclusive").is_some(),
-            is_appending: lines.take("open-mode").is_some_and(|line| line.value.starts_with(['a', 'A'])),
+            is_appending: lines.take_appending(),
             kind,
             warning,
             exports: exports(&lines.take("export").map_or_else(|| "ALL".to_owned(), |line| line.value)),
