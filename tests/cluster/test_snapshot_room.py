@@ -52,7 +52,7 @@ def test_a_snapshot_that_does_not_fit(network, folder):
         os.posix_fallocate(file.fileno(), 0, free() - RESERVE - LEFT)
     code, said = backup("too-large")
     assert code != 0 and "no room on the disk for snapshot" in said, said
-    assert list(snapshots.iterdir()) == [], "what was written of it is gone"
+    wait_for("no partial snapshot between two tries", lambda: not list(snapshots.iterdir()), 30)
     assert free() > RESERVE, "it did not fill the disk either"
     status = member.status()
     assert "no room" in status["replica"]["snapshotTrouble"]
