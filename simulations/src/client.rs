@@ -53,9 +53,11 @@ struct Caller {
 }
 
 pub struct Clients {
-    /// The workload request being sent; `at` is its index, and `steps` yields the later ones.
+    /// The workload request being sent.
     step: Option<Step>,
+    /// The index of `step` in the workload.
     at: usize,
+    /// The workload requests after `step`.
     steps: Box<dyn Iterator<Item = Step>>,
     requests: u64,
     adds: Caller,

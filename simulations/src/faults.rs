@@ -12,9 +12,9 @@ pub enum Kind {
     HostCrash,
     /// Like `HostCrash`, but the machine never comes back.
     HostDeath,
-    /// The worker process dies and restarts; the keeper and its tasks keep running.
+    /// The worker process dies and restarts; the keeper (task supervisor) and its tasks keep running.
     WorkerRestart,
-    /// The worker process is paused; the keeper and its tasks keep running.
+    /// The worker process is paused; the keeper (task supervisor) and its tasks keep running.
     WorkerPause,
     /// The whole machine freezes.
     HostPause,
@@ -26,13 +26,13 @@ pub enum Kind {
     Flapping,
     /// A host's connection breaks, but the network keeps working.
     Disconnect,
-    /// The leader dies and comes back from its disk.
+    /// The leader dies and restarts from its disk.
     CoordinatorCrash,
     /// A coordinator dies and restarts. The coordinators are chosen in rotation.
     CoordinatorRestart,
     /// The leader's process is paused.
     CoordinatorPause,
-    /// A coordinator is cut off from the others; hosts and clients reach them all.
+    /// A coordinator is cut off from the other coordinators; hosts and clients still reach every coordinator.
     CoordinatorPartition,
     /// The leader is cut off together with a third of the hosts.
     Island,

@@ -1,9 +1,8 @@
 //! The simulator: runs the production decision logic in a deterministic, simulated environment.
 //!
-//! One event queue in virtual milliseconds drives the real `Cluster`, `Dispatcher`, `Allocator`, `Reconciliation`,
-//! `Session`, `LeaseBook`, `LeaseClock`, `NodeMachine` and `AttemptMachine` through a virtual network, disk, keeper
-//! and processes. Everything random comes from one seed, every event goes into one hash; so a run can be repeated to
-//! the bit, and a bug has a seed.
+//! One event queue in virtual milliseconds drives the real `Cluster`, `Dispatcher`, `Allocator`, `Reconciliation`, `Session`, `LeaseBook`,
+//! `LeaseClock`, `NodeMachine` and `AttemptMachine` through a virtual network, disk, keeper (task supervisor) and processes. Everything
+//! random comes from one seed, every event goes into one hash; so a run can be repeated to the bit, and a bug has a seed.
 //!
 //! ```text
 //!  client ──► coordinator ── sessions over the network ──► host ── worker ──► keeper ──► processes
@@ -44,7 +43,7 @@ pub struct Options {
     pub sabotage: Option<Sabotage>,
     /// Number of most recent events to keep as text.
     pub lines: usize,
-    /// Stops the run early at this time, and skips the final checks.
+    /// The time at which the run stops early, without the final checks.
     pub until_ms: Option<u64>,
     /// A callback for every event.
     pub listener: Option<world::Listener>,

@@ -60,7 +60,7 @@ impl Links {
         }
     }
 
-    /// Pieces that a host has.
+    /// Returns how many pieces of the file a host holds.
     pub fn held(&self, host: u32) -> u32 {
         self.held.get(&host).copied().unwrap_or(0)
     }

@@ -33,8 +33,9 @@ counts! {
     /// Leaders that were replaced while they ran.
     depositions: "leaders deposed",
     letters: "letters between coordinators",
-    /// Commands that a coordinator sent to the leader, and those of them that were sent more than once.
+    /// Commands that a coordinator sent to the leader.
     forwarded: "commands forwarded",
+    /// Forwarded commands that were sent more than once.
     sent_again: "commands sent again",
     reads: "reads answered",
     states_installed: "states installed",
@@ -45,7 +46,7 @@ counts! {
     islands: "leader cut off with hosts",
     disk_faults: "disk faults",
     clock_jumps: "clock jumps",
-    /// Sessions that said hello, the first of each host included.
+    /// Sessions on which a host sent `Hello`, including each host's first session.
     sessions: "sessions",
     hosts_lost: "hosts lost",
     deadline_kills: "killed at the deadline",
@@ -63,9 +64,11 @@ counts! {
     chunks_sent_again: "chunks sent again",
     /// Attempts that a node was asked to give back unstarted.
     asked_back: "attempts asked back",
-    /// MiB of large files sent by coordinators and by hosts, and the number of download sources that hosts abandoned.
+    /// MiB of large files sent by coordinators.
     mib_from_coordinators: "MiB from coordinators",
+    /// MiB of large files sent by hosts.
     mib_from_hosts: "MiB from hosts",
+    /// Download sources that hosts abandoned.
     sources_left: "sources left",
     /// Running tasks that were preempted for tasks of higher priority.
     put_back: "tasks put back",
@@ -124,7 +127,7 @@ impl Report {
     }
 }
 
-/// See [`Report::bottleneck`].
+/// The reason why a run's work did not finish sooner ([`Report::bottleneck`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Bottleneck {

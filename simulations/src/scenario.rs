@@ -54,9 +54,10 @@ pub struct ClusterScenario {
     pub link_mbit: u64,
     /// The time without incoming data after which a connection counts as broken.
     pub silence_ms: u64,
-    /// How many messages between coordinators are lost, and how many are duplicated, per million.
+    /// How many messages between coordinators are lost, per million.
     #[serde(default)]
     pub letters_lost: u32,
+    /// How many messages between coordinators are duplicated, per million.
     #[serde(default)]
     pub letters_doubled: u32,
     /// Maximum clock drift in either direction, in parts per million.
@@ -103,7 +104,7 @@ pub struct PoolScenario {
     /// An autoscale formula, evaluated every five minutes. With a formula, `nodes` is the initial size.
     #[serde(default)]
     pub formula: Option<String>,
-    /// Whether it is a pool of machines, with a node on each host. `nodes` must then be the number of hosts.
+    /// Whether the pool has one node on each host. `nodes` must then be the number of hosts.
     #[serde(default)]
     pub machines: bool,
     /// How long a job waits until it is overdue; absent: a day.
@@ -141,29 +142,32 @@ pub struct JobScenario {
     /// Each task depends on a range of this many preceding tasks, plus one other earlier task.
     #[serde(default)]
     pub depends_on: u32,
-    /// Most slots that a task needs.
+    /// Maximum number of slots that a task needs.
     #[serde(default = "one_slot")]
     pub slots: u16,
-    /// Nodes on which each task runs at the same time; 0: ordinary tasks.
+    /// The number of nodes on which each task runs at the same time; 0: ordinary tasks.
     #[serde(default)]
     pub instances: u16,
     /// The size of an input file that each task needs. At most one job may have such a file.
     #[serde(default)]
     pub file_mib: u32,
-    /// The resources that each task requests on each of its machines.
+    /// The cores that each task requests on each of its machines.
     #[serde(default)]
     pub cores: u32,
+    /// The memory that each task requests on each of its machines.
     #[serde(default)]
     pub memory_mib: u64,
+    /// The GPUs that each task requests on each of its machines.
     #[serde(default)]
     pub gpus: u32,
     #[serde(default)]
     pub exclusive: bool,
     #[serde(default)]
     pub preemptible: bool,
-    /// This field and the next have the same meaning as in [`FaultRules`].
+    /// Whether the job's tasks keep running after their host's lease expires (see [`FaultRules`]).
     #[serde(default)]
     pub outlives_lease: bool,
+    /// Whether a task that may have started fails instead of starting again.
     #[serde(default)]
     pub runs_once: bool,
 }
@@ -194,8 +198,9 @@ impl JobScenario {
 #[serde(deny_unknown_fields, default)]
 #[derive(Default)]
 pub struct FaultsScenario {
-    /// Faults begin after this time and stop at `until_ms`.
+    /// The time after which faults begin.
     pub from_ms: u64,
+    /// The time at which faults stop.
     pub until_ms: u64,
     /// How long a host stays down, frozen or cut off.
     pub outage_ms: Between,
@@ -292,8 +297,8 @@ impl RunTime {
 }
 
 impl Scenario {
-    /// The shortest time without a new lease after which a task that outlives the lease may start again. The leader counts from the
-    /// last confirmation by a quorum, which may be a lease before the renewal.
+    /// Returns how long a host must go without a lease renewal before a task that may outlive the lease can be restarted. The leader counts
+    /// from the last confirmation by a quorum, which may be one lease length before the renewal.
     pub fn silence_ms(&self) -> u64 {
         let leases = self.cluster.new_leases.iter().map(|(_, lease_ms)| *lease_ms);
         let wait_ms = PoolRules { wait_s: self.pool.wait_s, ..PoolRules::default() }.wait_ms();
@@ -314,7 +319,7 @@ impl Scenario {
         HostCapacity { cores: has.cores, memory_mib: has.memory_mib, disk_mib: 100_000, labels }
     }
 
-    /// Tasks of all jobs.
+    /// Returns the total number of tasks in all jobs.
     pub fn tasks(&self) -> u64 {
         self.jobs().map(|job| u64::from(job.tasks)).sum()
     }
@@ -331,7 +336,7 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// 50 nodes finish 10 000 tasks while hosts, workers, connections and the coordinator fail.
+    /// Returns the scenario in which 50 nodes finish 10 000 tasks while hosts, workers, connections and the coordinator fail.
     pub fn first_light() -> Scenario {
         Scenario::named("first-light").expect("the scenario in the tree is read by a test")
     }

@@ -1,6 +1,6 @@
 //! The workload: the requests that create a pool, jobs and their tasks, in the order in which they are sent.
 //!
-//! Task ids are integers, so that tasks can depend on ranges of others. Those of job n (from 1) start at n × 10 000 000.
+//! Task ids are integers, so that tasks can depend on ranges of others. The ids of job n (from 1) start at n × 10 000 000.
 
 use crate::scenario::{JobScenario, Scenario};
 use crate::world::{Random, Stream};

@@ -188,7 +188,7 @@ fn a_change_of_leaders_costs_sessions_and_no_work() {
         assert_eq!(world.coordinator.inspect().await.len(), 0, "the tree is gone");
         let directions = host.redirects().pop().unwrap();
         assert_eq!((directions.term, directions.leader), (2, None));
-        // Meanwhile one task ends and another is added; the coordinator still serves clients.
+        // While the coordinator does not lead, one task ends and another is added. The coordinator still serves clients.
         host.end_gap_tasks();
         world.add_task("queued").await;
         let asked = host.redirects().len();

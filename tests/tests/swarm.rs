@@ -210,7 +210,8 @@ enum Answer {
     Truth,
     /// Sends wrong bytes.
     Wrong,
-    /// Sends the correct bytes. A seal over several units names `offset`, and a length that is `shorter` bytes too small.
+    /// Sends the correct bytes. The checksum record (seal) that covers several transfer units states `offset`, and a length that is
+    /// `shorter` bytes too small.
     Sealed {
         offset: u64,
         shorter: usize,

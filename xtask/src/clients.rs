@@ -1,4 +1,4 @@
-//! The end-to-end tests of `tests/clients`: real client packages against a real `lote up`.
+//! The end-to-end tests of `tests/clients`: real client packages against a real cluster started with `lote up`.
 //!
 //! Each generation of azure-batch has its own virtual environment in `target/clients/`, built from a file of pinned packages. An
 //! environment is reused until that file or the Python version changes.
@@ -15,7 +15,7 @@ use std::process::Command;
 /// The oldest generation of azure-batch. Its environment also serves all tests that do not depend on a generation.
 pub const OLDEST: &str = "py14";
 const NEWEST: &str = "py16";
-/// The middle generation. It hardly differs from the newest, so it runs only the documented workflow.
+/// The middle generation of azure-batch. It hardly differs from the newest, so only the documented workflow is tested with it.
 const BETWEEN: &str = "py15";
 
 const WORKFLOW: &str = "test_workflow.py";
@@ -33,7 +33,7 @@ pub fn run(steps: &mut Steps, others: &Others, more: &[String]) {
     }
 }
 
-/// Runs the tests that belong to the gate.
+/// Runs the tests that belong to the gate, the short suite that every change must pass.
 pub fn gate(steps: &mut Steps) {
     let others = Others::of_the_gate(steps);
     let long = gate::LONG_CLIENT_TESTS.iter().map(|test| format!("--deselect={test}"));

@@ -1,18 +1,19 @@
 //! Selects the tests of the gate, the short test suite. The long run has all tests.
 //!
-//! The gate keeps some tests of every kind, and every test that the conformance page names. It has to end within 15 minutes on two cores.
+//! The gate keeps some tests of every kind, and every test that the conformance page names. The gate has to end within
+//! 15 minutes on two cores.
 
-/// Substrings of the names of the unit tests and simulations that the gate skips.
+/// Substrings of the names of the unit tests and simulations that the short suite (the gate) skips.
 pub const LONG_UNIT_TESTS: &[&str] = &[
     "random_histories_reach_",
     "damage_is_harmless_or_refused_and_what_is_refused_can_be_recovered",
     "three_members_outlive_damage_and_older_copies",
-    // The simulator runs the other half of these seeds in the gate.
+    // The short suite still runs the even seeds.
     "odd_seeds_are_clean",
     "seeds_5_to_8_finish_10_000_tasks",
 ];
 
-/// Name prefixes of the files and tests in `tests/clients` that the gate skips.
+/// Name prefixes of the files and tests in `tests/clients` that the short suite (the gate) skips.
 pub const LONG_CLIENT_TESTS: &[&str] = &[
     // These tests transfer gigabytes.
     "test_blob_large.py",
@@ -46,7 +47,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_storage.py::test_content_without_a_file_goes_and_what_is_met_again_stays",
     "test_storage.py::test_the_space_of_deleted_files_is_freed_on_request",
     "test_strangers.py::test_who_has_no_key_is_refused_before_anything_is_read",
-    // A browser keeps a core busy. The console's other tests are in the gate.
+    // A browser keeps a core busy. The console's other tests are in the short suite.
     "test_console.py",
     "test_console_forms.py",
     "test_console_inputs.py",
@@ -60,10 +61,10 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_console_tasks.py::test_logs_go_on_after_the_coordinator_was_away",
 ];
 
-/// The tests that the gate runs a second time, with the newest azure-batch.
+/// The tests that the short suite (the gate) runs a second time, with the newest azure-batch.
 pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
-/// The tests of `tests/cluster` that the gate runs.
+/// The tests of `tests/cluster` that the short suite (the gate) runs.
 pub const CLUSTER_TESTS: [&str; 12] = [
     "test_apart.py",
     "test_disk.py::test_the_only_disk_is_full",

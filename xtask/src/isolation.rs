@@ -5,7 +5,7 @@ use std::process::Command;
 /// The rules for which variables tests inherit. The Python tests read the same file.
 const VARIABLES: &str = include_str!("../../tests/harness/variables.txt");
 
-/// The command without the variables that tests must not inherit. Variables that are set on it afterwards stay.
+/// Removes from the command's environment the variables that tests must not inherit. Variables that the caller sets later are kept.
 pub fn isolated(mut command: Command) -> Command {
     for (name, _) in std::env::vars_os() {
         if is_dropped(&name.to_string_lossy()) {

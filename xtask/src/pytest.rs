@@ -1,7 +1,7 @@
 //! Runs end-to-end tests, and retries each failed test once, on its own.
 //!
-//! Among 1 600 tests with real processes, one may lose a race on a busy machine. The summary names each second try, so that the race
-//! gets mended. `tests/harness/failures.py` decides which failures are final.
+//! Among 1 600 tests with real processes, one may lose a race on a busy machine. The summary names each retried test, so that the race gets
+//! fixed. `tests/harness/failures.py` decides which failures are final.
 
 use crate::isolation;
 use crate::steps::Steps;

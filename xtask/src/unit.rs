@@ -48,7 +48,8 @@ fn is_slow() -> bool {
     std::env::var_os("LOTE_SLOW").is_some_and(|value| value == "1")
 }
 
-/// nextest gets the whole workspace and a filter, because cargo builds other variants of the dependencies for each selection of crates.
+/// Runs nextest. Passes the whole workspace and a filter, because cargo builds other variants of the dependencies for
+/// each selection of crates.
 fn nextest(profile: &str, filter: &str, threads: usize, more: &[String]) -> Result<()> {
     let mut command = isolation::isolated(cargo());
     command

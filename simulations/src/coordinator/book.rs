@@ -1,4 +1,4 @@
-//! One cluster state that all coordinators share in most runs.
+//! A single copy of the cluster state that all simulated coordinators share, as they do for most seeds.
 //!
 //! All coordinators apply the same entries and get the same results. So the first coordinator to apply an entry does it for the others,
 //! which reuse its replies, events and counts. This module checks that all of them have the same entry. It does not check that applying the

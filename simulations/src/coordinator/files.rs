@@ -1,4 +1,5 @@
-//! Tells hosts where to download a large file from, as `data::swarm` does. Only the leader has the plan, so a new leader starts without it.
+//! Tells hosts where to download a large file from, as `data::swarm` does. Only the leader holds the distribution plan, so a new leader
+//! starts with an empty one.
 
 use super::Coordinator;
 use crate::links::FILE;

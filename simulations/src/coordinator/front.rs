@@ -108,7 +108,8 @@ impl Coordinator {
         IdempotencyKey(process | u128::from(number))
     }
 
-    /// Sends the current leader the requests that it has not received or has not answered in time. Fails requests past their deadline.
+    /// Sends the current leader the requests that the leader has not received or has not answered in time. Fails
+    /// requests past their deadline.
     pub(super) fn look_at_requests(&mut self, world: &mut World) {
         let now_ms = self.clock_ms(world);
         let (term, leader, me) = (self.raft.term(), self.raft.leader(), self.number);

@@ -28,7 +28,7 @@ use lote_shared::protocol::host::LeaderMessage;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Interval at which groups plan even without an event.
+/// Interval at which the pools' dispatchers plan even without an event.
 const CHECK_MS: u64 = 500;
 /// Longest delay until the actors receive an entry's events.
 const NEWS_MS: u64 = 5;
@@ -39,7 +39,7 @@ const READ_MS: u64 = 3;
 pub enum Timer {
     /// Check the leases.
     Tick,
-    /// Wake every group to plan.
+    /// Wake every pool's dispatcher to plan.
     Check,
     /// Deliver the next entry's events to the actors.
     News,
@@ -56,19 +56,19 @@ pub enum Timer {
     },
     /// A host has reconnected, and the probe of its old connection timed out.
     Unanswered(SessionId),
-    /// Make a welcomed session the host's active session.
+    /// Make a session whose handshake has succeeded the host's active session.
     Up(SessionId),
     /// The session learns that it has ended.
     End(SessionId),
     /// An acknowledgement to the host may be due.
     Acknowledge(SessionId),
-    /// A command may be due: a cursor, a retry or a deadline.
+    /// A command may be due: the next step of a long operation, a retry or a deadline.
     Due,
     /// A pool's autoscale formula may be due.
     Formulas,
 }
 
-/// The next step of a pool's group.
+/// The next step of a pool's dispatcher (`Group`).
 #[derive(Debug)]
 pub enum GroupWork {
     Plan,
@@ -90,13 +90,13 @@ pub enum Waiter {
     Report(SessionId, u64),
     /// The last command of a proposal of [`Hosts`].
     Hosts(Box<Proposal>),
-    /// A decision of a pool's group.
+    /// A decision of a pool's dispatcher (`Group`).
     Group {
         pool: PoolKey,
         generation: u64,
         decision: Decision,
     },
-    /// A command that was due: a cursor, a retry or a deadline.
+    /// A command that was due: the next step of a long operation, a retry or a deadline.
     Due,
 }
 
@@ -143,7 +143,7 @@ impl Leader {
 }
 
 impl Coordinator {
-    /// Builds the tree when this coordinator starts to lead a term, and drops the tree when it stops.
+    /// Builds the leader's actor tree when this coordinator starts to lead a term, and drops the tree when the leadership ends.
     pub(super) fn follow_leadership(&mut self, world: &mut World) {
         let term = self.raft.leads().then(|| self.raft.term());
         if let Some(reign) = self.reign()
@@ -213,7 +213,7 @@ impl Coordinator {
         if world.book.is_some() {
             process.cluster = None;
         }
-        // Client changes are resent to the next leader; the tree's own pending proposals are discarded.
+        // Client changes are resent to the next leader; the pending proposals of the leader's own actors are discarded.
         process.gathered.clear();
         process.front.deposed();
         world.counts.depositions += 1;
@@ -282,7 +282,7 @@ impl Coordinator {
         }
     }
 
-    /// Proposes a command of the tree. The command enters the log in this term or not at all.
+    /// Proposes a command for the leader's actors. The command enters the log in this term or not at all.
     pub(super) fn propose(&mut self, world: &mut World, account: AccountId, action: Action, waiter: Waiter) {
         let key = self.next_key();
         let Some(process) = &mut self.process else { return };
@@ -299,7 +299,7 @@ impl Coordinator {
             Waiter::Nobody => {}
             Waiter::Client(request) => front::answer_change(world, request, reply),
             Waiter::Handshake(session) => self.replied(world, session, reply),
-            // The leader acknowledges a report even if the state refused it: sending it again would change nothing.
+            // The leader acknowledges a report even if the state machine refused the report: a resend would change nothing.
             Waiter::Report(session, number) => self.durable(world, session, number),
             Waiter::Hosts(proposal) => {
                 self.decide(world, |core, now, cluster| core.on_answer(now, cluster, &proposal, true));
@@ -320,7 +320,7 @@ impl Coordinator {
         }
     }
 
-    // ---- news ----
+    // ---- state events ----
 
     /// Delivers an entry's events to the actors, at once or after a short delay. The state may have advanced by then.
     pub(super) fn news(&mut self, world: &mut World, came: &Arc<AppliedEntry>) {
@@ -434,7 +434,7 @@ impl Coordinator {
 
     // ---- pools ----
 
-    /// Drops every pool's group and rebuilds it from the state.
+    /// Drops every pool's actor group and rebuilds it from the state.
     pub fn restart_groups(&mut self, world: &mut World) {
         let pools: Vec<PoolKey> =
             self.led().map(|(_, leader)| leader.groups.keys().copied().collect()).unwrap_or_default();

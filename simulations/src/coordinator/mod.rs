@@ -115,15 +115,17 @@ pub struct Coordinator {
     /// Events held back while the process is paused; `None` if it is not paused.
     held: Option<Vec<Event>>,
     disk_is_full: bool,
-    /// Drift of the machine's monotonic clock in parts per million (positive: fast), and the offset of its wall clock.
+    /// Drift of the machine's monotonic clock in parts per million; positive if the clock runs fast.
     clock_error_ppm: i64,
+    /// Offset of the machine's wall clock from the true time.
     clock_off_ms: i64,
 }
 
 /// The volatile state, which a crash loses.
 #[derive(Debug)]
 struct Process {
-    /// This coordinator's replica of the state. If all coordinators share one ([`SharedClusterState`]), it is set only while this one needs it.
+    /// This coordinator's replica of the state. If all coordinators share one ([`SharedClusterState`]), this field is set only while this
+    /// coordinator needs to read the state.
     cluster: Option<Arc<Cluster>>,
     applied: LogPosition,
     seen: StateSummary,
@@ -483,7 +485,8 @@ impl Coordinator {
         self.say_words(world, words);
         self.keep_beating(world);
         self.write_log(world);
-        // Check leadership before applying, so that an old tree gets no more events, and after, so that a new tree sees all entries.
+        // Check leadership before applying entries, so that a former leader's actors get no more events. Check again afterwards, so that a
+        // new leader's actors see all entries.
         self.follow_leadership(world);
         self.apply(world);
         self.follow_leadership(world);
@@ -669,7 +672,7 @@ fn note_applied(world: &mut World, by: u32, entry: &Entry, came: &AppliedEntry, 
 }
 
 impl Process {
-    /// Removes and returns the waiter for a command, if it waits on this coordinator.
+    /// Removes and returns the waiter for a command, if the waiter is on this coordinator.
     fn waiter(&mut self, key: IdempotencyKey) -> Option<Waiter> {
         let of_tree = self.leader.as_mut().and_then(|leader| leader.waiter(key));
         of_tree.or_else(|| self.front.answered(key))

@@ -163,7 +163,7 @@ pub struct Raft {
     heard_ms: Option<u64>,
     /// Whether this member is a learner: it has lost its disk and must not vote.
     learns: bool,
-    /// A planted bug: this member acknowledges entries before they are synced.
+    /// Whether this member has the planted bug of acknowledging entries before they are synced.
     pub boasts: bool,
 }
 

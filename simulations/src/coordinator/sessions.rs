@@ -1,4 +1,4 @@
-//! The leader's end of the connections: hello, welcome, numbered messages, leases.
+//! The leader's end of the hosts' connections: the handshake, numbered messages and leases.
 //!
 //! Simulates `lote_coordinator::pools::host_session`. Both drive the same [`Handshake`].
 
@@ -18,9 +18,11 @@ use lote_shared::protocol::host::{
 };
 use lote_shared::protocol::session::{self, Accept, Acks, Limits, Resume, Session};
 
-/// The longest delay between the decision to end a session and its end. One session in twenty takes up to `SLOW_END_MS` instead.
+/// The longest usual delay between the decision to end a session and its end.
 const END_MS: u64 = 10;
+/// How many sessions per million are slow to end: one in twenty.
 const SLOW: u32 = 50_000;
+/// The longest delay for a session that is slow to end.
 const SLOW_END_MS: u64 = 3_000;
 /// The longest delay, in milliseconds, until the leader's actors learn of a new session.
 const UP_MS: u64 = 10;
@@ -32,20 +34,20 @@ pub struct Connection {
     /// The number of the host's machine, which also serves as its peer id.
     pub peer: u32,
     stage: Stage,
-    /// Only counts outgoing messages: a message that the host missed is not resent.
+    /// The session's protocol state. It only counts outgoing messages: a message that the host missed is not resent.
     session: Session<()>,
     acks: Acks,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// Waiting for the host's hello.
+    /// Waiting for the host's `Hello` message.
     Greeting,
-    /// Waiting whether the host's old session answers, which would show a second machine with its identity.
+    /// Waiting to see whether the host's old session answers, which would mean that two machines share the host's identity.
     Probing(Box<Handshake>),
     /// Waiting for the reply to a command of the handshake.
     Proposing(Box<Handshake>),
-    /// The host was welcomed, but not all of the leader's actors know of the session yet.
+    /// The `Welcome` message was sent, but not all of the leader's actors know of the session yet.
     Welcomed {
         host: HostKey,
         boot: BootId,
@@ -170,7 +172,8 @@ impl Coordinator {
         }
     }
 
-    /// Sends a host its welcome. Messages from the host are buffered until the tasks to resend are read and the actors know the session.
+    /// Sends a host the `Welcome` message. Messages from the host are buffered until the tasks to resend are read and
+    /// the actors know the session.
     fn welcome(
         &mut self,
         world: &mut World,
@@ -345,7 +348,7 @@ impl Coordinator {
         }
     }
 
-    /// Ends a session after a delay: the real session is a separate task, which accepts the host's messages until it learns of its end.
+    /// Ends a session after a delay: the real session is a separate task, which accepts the host's messages until that task is notified.
     pub(super) fn end_soon(&mut self, world: &mut World, id: SessionId) {
         let late_ms = if world.chance.chance(SLOW) { SLOW_END_MS } else { END_MS };
         let delay_ms = world.chance.between(0, late_ms);

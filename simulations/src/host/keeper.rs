@@ -11,8 +11,9 @@ use smallvec::{SmallVec, smallvec};
 
 /// The grace period for processes at the lease deadline, as in the real keeper.
 const DEADLINE_GRACE_MS: u64 = 200;
-/// Exit codes of processes that were ended by a signal.
+/// Exit code of a process that SIGTERM ended.
 const EXIT_TERM: i32 = 143;
+/// Exit code of a process that SIGKILL ended.
 const EXIT_KILL: i32 = 137;
 
 /// The keeper's timers. A timer for a process that has already ended is ignored.
@@ -73,7 +74,7 @@ pub struct Keeper<C> {
 }
 
 impl<C: Clone> Keeper<C> {
-    /// A keeper that starts with nothing running and finds these exits on the disk.
+    /// Creates a task supervisor with no running processes. `found` holds the exits that were saved on disk.
     pub fn new(found: Vec<Exit>) -> Keeper<C> {
         let exits = found.into_iter().map(|exit| (exit.attempt, (exit, None))).collect();
         Keeper { running: LiteMap::new(), exits, deadline_ms: None }
@@ -123,7 +124,7 @@ impl<C: Clone> Keeper<C> {
         effects
     }
 
-    /// Lets a process that has just started outlive the lease.
+    /// Lets a process that has just started keep running after the lease expires.
     pub fn spare(&mut self, attempt: AttemptRef) {
         if let Some(process) = self.running.get_mut(&attempt) {
             process.outlives_lease = true;

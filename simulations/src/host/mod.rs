@@ -325,7 +325,7 @@ impl Host {
         self.worker = Some(worker);
     }
 
-    // ---- the keeper ----
+    // ---- the keeper (task supervisor) ----
 
     fn tell_worker(&self, world: &mut World, timer: worker::Timer) {
         let timer = Timer::Worker { worker: self.workers, timer };

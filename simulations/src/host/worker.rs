@@ -1,7 +1,8 @@
 //! The simulated worker process: drives `NodeMachine` and `AttemptMachine`, and runs the host's end of the session.
 //!
-//! The worker searches for the leader as the real one does ([`Search`]), sends a hello with its inventory, and follows the leader's orders.
-//! After a crash the next worker recovers from the keeper (task supervisor: processes, exits, contexts) and the node journals.
+//! The worker searches for the leader as the real one does ([`Search`]), sends a `Hello` message with its inventory,
+//! and follows the leader's orders. After a crash the next worker recovers from the keeper (task supervisor: processes,
+//! exits, contexts) and the node journals.
 
 mod download;
 
@@ -105,8 +106,9 @@ fn ends_of(message: &HostMessage) -> EndedAttempts {
 #[derive(Debug)]
 pub struct Worker {
     search: Search<u32>,
-    /// The coordinator being dialled or connected to; `patience_ms` is the timeout for each handshake message.
+    /// The coordinator being dialled or connected to.
     coordinator: u32,
+    /// The timeout for each handshake message.
     patience_ms: u64,
     connection: Option<SessionId>,
     /// The number of handshake messages received.
@@ -116,7 +118,7 @@ pub struct Worker {
     acks: Acks,
     lease: LeaseClock,
     lease_ms: u64,
-    /// When the hello of this connection was sent, by the boot clock.
+    /// When the `Hello` message of this connection was sent, by the boot clock.
     hello_ms: u64,
     /// The cluster time last received from the leader, and the boot clock at that moment.
     heard: Option<(Timestamp, u64)>,
@@ -176,7 +178,7 @@ impl Worker {
         Now { ms, time }
     }
 
-    /// Restores nodes and attempts from the disk and the keeper, then searches for the leader.
+    /// Restores nodes and attempts from the disk and the keeper (task supervisor), then searches for the leader.
     pub fn start(&mut self, bench: &mut WorkerEnvironment) {
         let now = self.now(bench);
         for (node, memory) in bench.host.disk.nodes.clone() {
@@ -338,8 +340,8 @@ impl Worker {
     fn welcome(&mut self, bench: &mut WorkerEnvironment, session: SessionId, welcome: Welcome) {
         self.welcomed = true;
         self.lease_ms = welcome.lease_ms;
-        // Start the first lease at the time of the hello, as the leader does. Without this lease, a host that is cut off before its first
-        // ping is answered would run tasks for ever.
+        // Start the first lease at the time of the `Hello` message, as the leader does. Without this lease, a host that is cut off before
+        // its first ping is answered would run tasks for ever.
         self.lease.asked(self.hello_ms);
         self.renewed(bench, Lease { sent_ms: self.hello_ms, lease_ms: welcome.lease_ms, now: welcome.now });
         let now = self.now(bench);

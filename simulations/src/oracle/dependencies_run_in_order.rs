@@ -21,7 +21,7 @@ impl Dependencies {
         self.asked.insert(task, depends_on);
     }
 
-    /// A task's record was written.
+    /// Records a change of a task's record.
     pub fn changed(&mut self, task: &TaskRecord, is_completed: bool) {
         if self.asked.is_empty() {
             return;

@@ -127,7 +127,7 @@ impl Oracle {
         self.note(at_ms, "one_live_attempt_per_task", result);
     }
 
-    /// A host was told that its final report of this attempt is durable.
+    /// Records that a host's final report of this attempt was acknowledged as durable.
     pub fn acknowledged(&mut self, attempt: AttemptRef) {
         self.acknowledged.ended(attempt);
     }

@@ -1,5 +1,6 @@
 //! Checks the scheduler's guarantee: once a job is the oldest overdue job, it starts by the latest time limit of the tasks running then,
-//! plus the grace time and a minute. This applies only if all of them have limits. Also checks that claims never exceed a machine.
+//! plus the grace time and a minute. This applies only if all of those tasks have time limits. Also checks that claims never exceed a
+//! machine's resources.
 //!
 //! The deadline is reset when a job of higher priority waits, or a host is away or reconnects (all hosts do after a change of leader).
 

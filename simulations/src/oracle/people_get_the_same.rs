@@ -3,7 +3,7 @@
 use lote_coordinator::state::Cluster;
 use std::collections::BTreeMap;
 
-/// How much the shares of people may differ.
+/// Maximum difference between users' shares, in per cent.
 const PER_CENT_MAX: u64 = 5;
 /// How long a slot may be empty while a task waits.
 const EMPTY_MAX_MS: u64 = 300_000;

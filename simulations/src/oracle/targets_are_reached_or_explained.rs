@@ -1,4 +1,4 @@
-//! Once the cluster is quiet, each pool has its target number of nodes or a resize error (`pools-and-nodes.md`, resizing).
+//! Checks that, once the cluster is quiet, each pool has its target number of nodes or a resize error (`pools-and-nodes.md`, resizing).
 
 use lote_coordinator::state::Cluster;
 

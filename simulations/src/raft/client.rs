@@ -41,7 +41,7 @@ pub struct Clients {
     pub site: Arc<Site>,
     pub open: RunningMembers,
     registers: Mutex<BTreeMap<u64, AllowedReadRange>>,
-    /// Once set, no writer begins another write.
+    /// Whether the writers must stop beginning new writes.
     pub is_over: AtomicBool,
 }
 

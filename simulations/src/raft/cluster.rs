@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Initial number of members.
 const MEMBERS: u64 = 3;
-/// Time limit for electing a successor to an isolated leader.
+/// Time limit for electing a new leader after the old leader is isolated.
 const ELECTED_WITHIN: Duration = Duration::from_secs(8);
 
 pub struct Cluster {
@@ -67,7 +67,7 @@ impl Cluster {
         Cluster { site, hosts: BTreeMap::new(), open, next: 1 }
     }
 
-    /// Founds the cluster.
+    /// Creates the cluster with its initial members.
     pub fn begin(&mut self) {
         for _ in 0..MEMBERS {
             self.add();

@@ -1,8 +1,9 @@
-//! Leases. A leader grants them without a log entry, so they are the first guarantee to break when two members believe that they lead.
+//! Checks host leases. A leader grants leases without a log entry, so leases are the first guarantee to break when two
+//! members believe that they lead.
 //!
-//! The simulation has one host, with a process that never ends by itself. The host asks the current leader to renew its lease, and its
-//! keeper kills the process when the lease expires. Each leader keeps a [`LeaseBook`]. When the book shows the host as lost, the leader
-//! proposes `HostLost`; once that entry is applied, the task may run elsewhere.
+//! The simulation has one host, with a process that never ends by itself. The host asks the current leader to renew its lease, and the
+//! host's keeper (task supervisor) kills the process when the lease expires. Each leader keeps a [`LeaseBook`]. When the book shows the
+//! host as lost, the leader proposes `HostLost`; once that entry is applied, the task may run elsewhere.
 
 use super::bug::Bug;
 use super::client::RunningMembers;
@@ -102,7 +103,7 @@ impl Tenant {
         self.follow(effects);
     }
 
-    /// Schedules the timers that the keeper requests.
+    /// Schedules the timers that the keeper (task supervisor) requests.
     fn follow(self: &Arc<Self>, effects: keeper::Effects) {
         for effect in effects {
             let keeper::Effect::At(at_ms, timer) = effect else { continue };
@@ -140,7 +141,7 @@ impl Tenant {
 pub struct LeaseGranter(Mutex<Option<LeaderTerm>>);
 
 struct LeaderTerm {
-    /// Accepts proposals in this term only.
+    /// The handle for proposing commands. It accepts proposals in this term only.
     engine: Engine,
     world: Arc<World>,
     book: LeaseBook,

@@ -28,7 +28,7 @@ struct Inner {
     trace: Trace,
     counts: Counts,
     violations: Vec<Violation>,
-    /// Every entry that anybody applied.
+    /// Every entry that any member applied.
     applied: BTreeMap<u64, Applied>,
     /// The member that announced its leadership in each term.
     leaders: BTreeMap<u64, MemberId>,
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// A member announced that it leads.
+    /// Records that a member announced its leadership of `term`.
     pub fn leads(&self, member: MemberId, term: u64) {
         self.note(Source::Member(member), "leads", &term.to_le_bytes(), || format!("in term {term}"));
         self.count(|counts| counts.leaders += 1);
@@ -123,7 +123,7 @@ impl World {
         self.votes.subscribe()
     }
 
-    /// The last entry that anybody applied.
+    /// The index of the last entry that any member applied.
     pub fn last_applied(&self) -> u64 {
         self.inner.lock().applied.keys().next_back().copied().unwrap_or(0)
     }

@@ -52,13 +52,15 @@ impl Side {
 
 #[derive(Debug, Clone)]
 pub struct NetworkSettings {
-    /// Bounds of the one-way delay of a message.
+    /// Minimum one-way delay of a message.
     pub delay_min_ms: u64,
+    /// Maximum one-way delay of a message.
     pub delay_max_ms: u64,
     /// The time without incoming data after which a side treats the connection as broken.
     pub silence_ms: u64,
-    /// How many messages between coordinators are lost, and how many are duplicated, per million.
+    /// How many messages between coordinators are lost, per million.
     pub letters_lost: u32,
+    /// How many messages between coordinators are duplicated, per million.
     pub letters_doubled: u32,
 }
 
@@ -175,7 +177,7 @@ impl<M> Network<M> {
         Some(SessionId(self.sessions.len() as u64 - 1))
     }
 
-    /// Sends; `None` if this side's end is closed and nothing was sent.
+    /// Sends a message and returns its arrival event; `None` if this side's end is closed and nothing was sent.
     pub fn send(&mut self, now_ms: u64, id: SessionId, from: Side, message: M) -> Option<(u64, Arrival)> {
         let delay = self.delay();
         let to = from.other();

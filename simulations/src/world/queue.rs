@@ -18,7 +18,7 @@ const EMPTY: Line = Line { first: NONE, last: NONE };
 
 #[derive(Debug)]
 struct Slot<E> {
-    /// `None` while the slot is free.
+    /// The event in this slot; `None` while the slot is free.
     event: Option<E>,
     next: u32,
 }

@@ -8,7 +8,7 @@ use std::fmt;
 
 /// Events are buffered up to this size before hashing, because hashing long inputs is much faster.
 const PIECE_BYTES: usize = 64 * 1024;
-/// Longest text of a line.
+/// Maximum length of an event's description.
 const DETAIL_MAX: usize = 400;
 
 /// The component that produced an event.

@@ -1,7 +1,8 @@
 //! Runs the hosts of a large cluster in one process, for `leader.py`. They use the worker's real session and node logic over the real
 //! network, but start no processes. A task with the command `sleep SECONDS` takes about that long; any other task ends at once.
 //!
-//! The program prints `up` once all hosts are welcomed. It then answers each input line with the statistics since the previous line.
+//! The program prints `up` once the leader has accepted all hosts' sessions. The program then answers each input line with the statistics
+//! since the previous line.
 
 mod host;
 mod seen;
@@ -21,7 +22,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 /// Maximum number of concurrent joins. With many more, all handshakes time out on a busy machine.
 const JOINS_AT_ONCE: usize = 2;
-/// A coordinator turns away more handshakes than this from one address.
+/// Maximum number of concurrent session handshakes. A coordinator rejects any more from one address.
 const GREETINGS_AT_ONCE: usize = 64;
 /// The number of tries, because a request may time out on a busy machine.
 const TRIES: usize = 5;

@@ -23,7 +23,7 @@ impl Seen {
         self.welcomed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits until the leader has welcomed `count` hosts.
+    /// Waits until the leader has accepted the sessions of `count` hosts.
     pub async fn await_welcomed(&self, count: usize) {
         while self.welcomed.load(Ordering::Relaxed) < count {
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -1,4 +1,4 @@
-//! Requests of PMI-1: each answer is one short line for a rank that has asked.
+//! Fuzzes requests of PMI-1, the start-up protocol of MPI: each answer must be one short line, sent to a rank that made a request.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -64,7 +64,7 @@ impl FakeHost {
         FakeHost::with_boot(identity, 1, vec![(leader, addresses)]).await
     }
 
-    /// A different `boot` id represents another machine, or the same machine after a reboot.
+    /// Starts a host with this boot id. A different `boot` id represents another machine, or the same machine after a reboot.
     pub async fn with_boot(
         identity: Identity,
         boot: u64,

@@ -54,7 +54,8 @@ fn defined(line: &str) -> Option<&str> {
     name.chars().all(|c| c.is_alphanumeric() || c == '_').then_some(name)
 }
 
-/// Forbids sleeps: a task must block on a gate, and a test must wait for a condition. [`SLEEPS`] lists the exceptions.
+/// Forbids sleeps: a task must block on a `Gate` (a file lock that the test holds), and a test must wait for a
+/// condition. [`SLEEPS`] lists the exceptions.
 pub fn sleeps(files: &[File]) -> Vec<String> {
     let list = files.iter().find(|file| file.path == SLEEPS).map_or("", |file| file.text.as_str());
     let with_reason =

@@ -1,4 +1,4 @@
-//! Functions and constants of the language.
+//! Functions and constants of the autoscale formula language.
 
 use super::value::{TICKS_PER_MS, TICKS_PER_SECOND, Value};
 use lote_types::model::DeallocationOption;

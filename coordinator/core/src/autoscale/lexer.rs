@@ -16,8 +16,9 @@ pub(super) enum Token {
     End,
 }
 
-/// Skipped as whitespace: text copied from web pages contains no-break spaces, and some editors write a byte order mark.
+/// Skipped as whitespace, because text copied from web pages contains no-break spaces.
 const NO_BREAK_SPACE: char = '\u{a0}';
+/// Skipped as whitespace, because some editors write a byte order mark.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Operators and punctuation. Longer marks come first, so that the longest match wins.

@@ -136,7 +136,7 @@ pub(super) fn parse(tokens: Vec<(SourcePosition, Token)>) -> Result<Vec<Statemen
 }
 
 struct Parser {
-    /// Ends with [`Token::End`]; the parser never advances past that token.
+    /// The formula's tokens with their positions. The last is [`Token::End`]; the parser never advances past that token.
     tokens: Vec<(SourcePosition, Token)>,
     next: usize,
     depth: usize,

@@ -75,7 +75,7 @@ fn no_number(argument: &Expression, value: &Value) -> RunError {
     fault(argument.place, format!("{} is no number", value.kind()))
 }
 
-/// Converts a [`Lack`] to an error, worded as in Azure Batch.
+/// Converts a failure to read samples ([`Lack`]) to a run error, worded as in Azure Batch.
 fn lacking(place: SourcePosition, name: &str, lack: Lack) -> RunError {
     match lack {
         Lack::Samples { wanted, received } => RunError {

@@ -1,4 +1,4 @@
-//! Sampled variables, and their methods.
+//! The formula variables that hold a pool's sampled metrics, such as `$PendingTasks`, and their methods.
 
 use super::value::{TICKS_PER_MS, Value, ticks};
 use super::{Inputs, SAMPLE_EVERY_MS, Sampled};
@@ -108,7 +108,7 @@ struct Window {
 }
 
 impl Window {
-    /// The bounds may come in either order.
+    /// Creates the time range between two bounds, which may come in either order.
     fn new(inputs: &Inputs<'_>, from: &Value, to: Option<&Value>) -> Result<Window, Lack> {
         let now = ticks(inputs.now);
         let bound = |value: &Value| match value {

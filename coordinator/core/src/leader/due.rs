@@ -1,15 +1,15 @@
-//! Commands that the leader must propose on its own: for passed deadlines, due retries, and the next slices of long operations.
+//! Commands that the leader must propose on its own: for passed deadlines, due retries, and the next steps of long operations.
 
 use crate::state::command::Condition;
 use crate::state::keys::CLUSTER;
 use crate::state::{Action, Cluster, ClusterVersion, Deadline};
 use lote_types::model::{AccountId, JobKey, Timestamp};
 
-/// Most retries in one command, and most other commands from one check.
+/// Maximum number of retries in one command, and of other commands that one check returns.
 const TOGETHER_MAX: usize = 500;
 
-/// Returns the commands to propose now. Each [`Action::Continue`] runs one slice of a long operation. The next slice is due only after that
-/// one is applied, so that other commands get a turn.
+/// Returns the commands to propose now. Each [`Action::Continue`] runs one step of a long operation. The next step is due only after the
+/// previous step is applied, so that other commands can run in between.
 pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
     let mut commands: Vec<(AccountId, Action)> =
         cluster.cursors().map(|cursor| (CLUSTER, Action::Continue { cursor })).collect();
@@ -43,8 +43,8 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
     commands
 }
 
-/// Returns the deadlines that apply at this cluster version. Omits job start times before version 10: there a job keeps
-/// its start time after it has passed, so the deadline would release every later hold.
+/// Returns the deadlines that apply at this cluster version. Omits job start times before version 10: those versions do not clear a start
+/// time that has passed, so its deadline would enable the job again whenever a user puts the job on hold.
 fn deadlines(cluster: &Cluster) -> impl Iterator<Item = (Timestamp, Deadline)> {
     let starts_jobs = cluster.version() >= ClusterVersion::V10;
     cluster

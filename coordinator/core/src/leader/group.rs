@@ -11,7 +11,7 @@ use lote_types::model::{NodeKey, PoolKey, TaskKey};
 /// Maximum number of assignments in flight. Further assignments would only wait in a queue.
 const ASSIGNMENTS_MAX: usize = 8;
 
-/// Each plan reads every machine, so the next plan waits one millisecond per this many machines.
+/// Planning reads every machine, so the pause between plans grows with the pool: one millisecond per this many machines.
 const MACHINES_PER_PAUSE_MS: u64 = 50;
 
 /// The caller's next action.
@@ -81,7 +81,7 @@ impl Group {
         self.dispatcher.on_node_gone(node);
     }
 
-    /// Returns `None` if the plan must wait for a pending answer, which will trigger a new plan.
+    /// Plans the pool's next assignments. Returns `None` if the plan must wait for a pending answer, which will trigger a new plan.
     pub fn plan(&mut self, now: Now, cluster: &Cluster, holders: &impl Holders) -> Option<Plan> {
         self.is_plan_due = false;
         if self.assignments >= ASSIGNMENTS_MAX || self.is_looking_up {
@@ -119,7 +119,7 @@ impl Group {
         Plan::Do { decisions, is_to_look_again }
     }
 
-    /// The caller must wake the group after this call, as after each answer.
+    /// Notes that the timer for the next preemption check has fired. The caller must then call [`Group::wake`], as after each answer.
     pub fn on_look_again(&mut self) {
         self.is_to_look_again = false;
     }

@@ -1,8 +1,8 @@
-//! The steps from a host's `Hello` to its `Welcome`, in their order.
+//! The leader's side of the handshake with a connecting host, from the host's `Hello` message to the `Welcome` reply.
 //!
 //! 1. If the host is known, check that no other machine uses its identity.
 //! 2. Propose `HostJoined`. If the host has restarted, this requeues its old attempts, which may take further commands.
-//! 3. Resume the attempts that have outlived the wait for the host, and compare the host's inventory with the state ([`Reconciliation`]).
+//! 3. Resume the attempts that count as lost but still run, and compare the host's inventory with the state ([`Reconciliation`]).
 //! 4. End the attempts that the host no longer has.
 //!
 //! Before steps 2 and 4 the handshake checks that the host has not sent a newer `Hello`, which would make this inventory outdated.
@@ -23,7 +23,7 @@ pub enum Request {
     CheckNewest { host: HostKey },
     /// Propose this command, and answer with its [`Response::Reply`].
     Propose { account: AccountId, action: Action },
-    /// The handshake has succeeded: send the welcome, and open the session.
+    /// The handshake has succeeded: send the `Welcome` message, and open the session.
     Welcome { host: HostKey, boot: BootId, plan: Box<Reconciliation> },
     /// The handshake has failed: close the session.
     Reject(Rejection),
@@ -40,7 +40,7 @@ pub enum Response {
     Reply(Reply),
 }
 
-/// Why a host is not welcomed.
+/// Why the leader rejects a host's connection.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum Rejection {
     #[error("another machine uses the same identity and is connected")]
@@ -71,7 +71,7 @@ enum Stage {
     Over,
 }
 
-/// The state of one host's handshake, from its `Hello` to a welcome or a rejection.
+/// The state of one host's handshake, from its `Hello` to the `Welcome` reply or a rejection.
 #[derive(Debug)]
 pub struct Handshake {
     peer: String,
@@ -206,7 +206,7 @@ mod tests {
         Handshake::new(host.peer.clone(), hello)
     }
 
-    /// Runs a handshake to its end. `newest` has the answers to its checks.
+    /// Runs a handshake to its end. `newest` holds the answers to the two `CheckNewest` requests.
     fn finish(w: &mut World, mut handshake: Handshake, is_copied: bool, newest: [bool; 2]) -> Request {
         let (mut response, mut newest) = (Response::Begin, newest.into_iter());
         loop {

@@ -1,7 +1,7 @@
 //! The leader's view of joined hosts: their sessions, their leases, the messages sent to them, and the allocation of nodes.
 //!
-//! The leader sends all messages for a host on the newest session that it has accepted (welcomed). It drops messages while a host has no
-//! session. That is safe: on reconnect the host sends its inventory (the attempts that it holds), which shows what it missed.
+//! The leader sends all messages for a host on the newest accepted session, and drops messages while the host has no session. That is safe:
+//! on reconnect the host sends its inventory (the attempts that it holds), which shows the leader which messages were missed.
 
 use super::Now;
 use super::returning::unheard;
@@ -18,7 +18,8 @@ const LOOK_FOR_GONE_MS: u64 = 60_000;
 const LOOK_FOR_IDLE_MS: u64 = 1_000;
 /// Maximum time that one tick counts towards the wait for a silent host, in case the leader itself was frozen.
 const TICK_MAX_MS: u64 = 4 * super::TICK_MS;
-/// Most directories in one `Clean` message. With one message per directory, deleting a large job would overflow the session's queue.
+/// Maximum number of directories in one `Clean` message. With one message per directory, deleting a large job would
+/// overflow the session's queue.
 const CLEANED_MAX: usize = 256;
 
 /// An action for the caller to carry out, in the order returned. Sessions are identified by their number.
@@ -61,12 +62,12 @@ pub enum Effect {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Proposal {
-    /// The host's lease expired, so its tasks are requeued. `is_again`: the previous proposal was not accepted.
+    /// The host's lease expired, so its tasks are requeued. `is_again`: whether this repeats a proposal that was not accepted.
     HostLost {
         host: HostKey,
         is_again: bool,
     },
-    /// Like `HostLost`, but the leader still waits for the tasks that outlive the lease.
+    /// Like `HostLost`, but the leader still waits for the tasks that are allowed to keep running without a lease.
     LeaseExpired {
         host: HostKey,
         is_again: bool,
@@ -93,17 +94,17 @@ impl Proposal {
     }
 }
 
-/// A host whose connection the leader has accepted, with the nodes and attempts listed in the welcome message.
+/// A host whose connection the leader has accepted, with the nodes and attempts listed in the `Welcome` message.
 #[derive(Debug)]
 pub struct WelcomedHost {
     pub host: HostKey,
     /// The session number. It is greater than the numbers of the host's earlier, abandoned sessions.
     pub session: u64,
     pub boot: BootId,
-    /// The lease length that the welcome message told the host.
+    /// The lease length that was sent to the host in the `Welcome` message.
     pub lease_ms: u64,
     pub nodes: Vec<NodeKey>,
-    /// Attempts the host has or was just sent.
+    /// Attempts that the host holds or was just sent.
     pub attempts: BTreeSet<AttemptRef>,
 }
 
@@ -143,10 +144,10 @@ pub struct Hosts {
     unknown: BTreeSet<HostKey>,
     /// Lost hosts whose `HostLost` is not applied yet; the value is true while that proposal is in flight.
     losing: BTreeMap<HostKey, bool>,
-    /// Hosts whose `LeaseExpired` is applied, and how long this leader has waited for each since. That command proves that a quorum works.
+    /// How long this leader has waited for each host since the host's `LeaseExpired` was applied, which proved that a quorum works.
     waited_ms: BTreeMap<HostKey, u64>,
     ticked_ms: u64,
-    /// The lease in the coordinator's settings.
+    /// The lease length in the coordinator's settings.
     configured_ms: u64,
     /// The latest revision of the lease setting that this leader has seen.
     revision: u32,
@@ -187,7 +188,8 @@ impl Hosts {
             (terms.longest_ms > terms.lease_ms).then(|| now.ms + lost_after_ms(terms.longest_ms));
     }
 
-    /// Applies a changed lease setting. Closes all sessions, because a host learns the lease length from the welcome of a new session.
+    /// Applies a changed lease setting. Closes all sessions, because a host learns the lease length from the `Welcome`
+    /// message of a new session.
     fn follow_lease(&mut self, now: Now, cluster: &Cluster) -> Vec<Effect> {
         let terms = cluster.lease_terms(self.configured_ms);
         if terms.revision != self.revision {
@@ -221,7 +223,7 @@ impl Hosts {
         *newest == session
     }
 
-    /// Makes the welcomed session the host's current one, and sends the host everything that it has missed since its `Hello`.
+    /// Makes the newly accepted session the host's current one, and sends the host everything that it has missed since its `Hello`.
     pub fn on_welcomed(&mut self, now: Now, cluster: &Cluster, welcomed: WelcomedHost) -> Vec<Effect> {
         let WelcomedHost { host, session, boot, lease_ms, nodes, attempts: mut known } = welcomed;
         let mut effects = self.follow_lease(now, cluster);
@@ -259,7 +261,7 @@ impl Hosts {
             if nodes.contains(&node.key) || cluster.node_wants_revoke(node.key) {
                 effects.extend(self.order(cluster, node.key));
             } else if node.leaving.is_none() {
-                // The node was granted after the welcome. A duplicate grant is harmless, as the host knows its nodes.
+                // The node was granted after the `Welcome` message was built. A duplicate grant is harmless, as the host knows its nodes.
                 effects.push(Effect::Grant { session, node: node.key });
             }
         }
@@ -284,13 +286,14 @@ impl Hosts {
         self.leases.renew(host, now.ms, quorum_ms)
     }
 
-    /// Periodic check: proposes silent hosts as unknown and expired ones as lost, and runs the allocator when it is due.
+    /// Runs the periodic check: proposes to mark silent hosts as unknown and hosts with expired leases as lost, and
+    /// runs the allocator if due.
     pub fn on_tick(&mut self, now: Now, cluster: &Cluster) -> Vec<Effect> {
         let mut effects = self.follow_lease(now, cluster);
         // A frozen leader cannot hear hosts, so that time must not count as their silence.
         let passed_ms =
             now.ms.saturating_sub(std::mem::replace(&mut self.ticked_ms, now.ms)).min(TICK_MAX_MS);
-        // Mark hosts as unknown if they had a session with the previous leader and have not connected to this leader.
+        // Set the status of hosts to unknown if they had a session with the previous leader and have not connected to this leader.
         for host in self.leases.silent(now.ms) {
             if is_joined(cluster, host) && !self.sessions.contains_key(&host) && self.unknown.insert(host) {
                 effects.push(Effect::Propose(Proposal::HostUnknown { host }));

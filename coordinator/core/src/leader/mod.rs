@@ -5,7 +5,7 @@
 //! * [`returning`]: which attempts a reconnecting host keeps, gets again, or has lost.
 //! * [`reports`]: the commands that follow from a host's messages.
 //! * [`Group`]: dispatches a pool's tasks to its nodes.
-//! * [`due`]: deadlines, retries, and operations that run in slices.
+//! * [`due`]: deadlines, retries, and the steps of long operations.
 //! * [`scaling`]: when pools are sampled and their formulas evaluated.
 //!
 //! Nothing here is stored: the next leader rebuilds it from the replicated state. The actors of `lote_coordinator::pools` carry the effects
@@ -27,7 +27,7 @@ use lote_types::model::Timestamp;
 /// How often [`Hosts::on_tick`] is due.
 pub const TICK_MS: u64 = 250;
 
-/// A moment, by both clocks of the leader's machine.
+/// The current time, by both the wall clock and the monotonic clock of the leader's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     /// The wall clock, for comparisons with times in the state.

@@ -7,7 +7,7 @@ use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::slurm::steps;
 use lote_types::versions::host::FactList;
 
-/// Most attempts in one command. A command touches at most 1 000 records, and a report touches a few per attempt.
+/// Maximum number of attempts in one command. A command touches at most 1 000 records, and a report touches a few per attempt.
 pub(super) const ATTEMPTS_PER_COMMAND: usize = 300;
 
 /// Size limit in bytes for an attempt's raw JSON details (`others`), so that the details of all attempts fit into one command.
@@ -62,7 +62,8 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
                 actions: vec![Action::HostLoad { host, load }],
             };
         }
-        // Tasks missing from the state are deleted: the state is up to date, because the host's `HostJoined` was applied in this term.
+        // A task that is missing from the cluster state has been deleted. The state is up to date, because the host's `HostJoined` was
+        // applied in this term.
         HostMessage::Kept { node, tasks } => {
             let tasks = cluster.leftovers(host, node, &tasks);
             return if tasks.is_empty() {

@@ -1,7 +1,7 @@
 //! Compares the inventory of a reconnecting host with the replicated state.
 //!
-//! The host reports the attempts that it holds, and the state knows which it should hold. The differences cover all messages that were
-//! lost in either direction:
+//! The host reports the attempts that it holds, and the cluster state records which attempts the host should hold. The differences cover
+//! all messages that were lost in either direction:
 //!
 //! | the run in the state | is in the inventory | is missing there |
 //! | --- | --- | --- |
@@ -10,7 +10,7 @@
 //! | not started | nothing | send it again |
 //! | started | nothing | propose a report that it was lost |
 //!
-//! The host kills every attempt of its inventory that the state does not have.
+//! The host kills every attempt of its inventory that is not recorded in the cluster state.
 
 use super::reports::ATTEMPTS_PER_COMMAND;
 use crate::state::command::CursorKey;
@@ -27,7 +27,7 @@ pub(super) fn taken_back(cluster: &Cluster, host: HostKey) -> Option<Action> {
     Some(Action::Continue { cursor })
 }
 
-/// Returns the commands that resume attempts which the host still holds although the state had given them up.
+/// Returns the commands that resume attempts which the host still holds although the cluster state has recorded them as lost.
 pub(super) fn resumed(cluster: &Cluster, host: HostKey, hello: &Hello) -> Vec<(AccountId, Action)> {
     let mut commands = Vec::new();
     for node in cluster.nodes_on_host(host) {
@@ -66,7 +66,8 @@ pub struct Reconciliation {
     pub keep: Vec<AttemptRef>,
     /// Attempts assigned to the host that it never received. They are resent with the same attempt numbers.
     pub resend: Vec<(NodeKey, Vec<AttemptRef>)>,
-    /// Attempts that the state has and the host no longer has. The leader ends them before it sends the welcome.
+    /// Attempts that the cluster state assigns to the host, but that the host no longer holds. The leader records their end before it sends
+    /// the `Welcome` message.
     pub missing: Vec<(NodeKey, Vec<(AttemptRef, MissingEnd)>)>,
 }
 
@@ -108,7 +109,7 @@ impl Reconciliation {
         plan
     }
 
-    /// Returns the commands that end the attempts that the host no longer has. Wait for their replies before sending the welcome.
+    /// Returns the commands that end the attempts that the host no longer has. Wait for their replies before sending the `Welcome` message.
     pub(super) fn settle(&self, now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
         let mut commands = Vec::new();
         for (node, missing) in &self.missing {
@@ -141,15 +142,15 @@ impl Reconciliation {
         commands
     }
 
-    /// Attempts that the host has, or is sent again.
+    /// Returns the attempts that the host holds or that are resent to the host.
     pub fn attempts(&self) -> BTreeSet<AttemptRef> {
         let resent = self.resend.iter().flat_map(|(_, attempts)| attempts);
         self.keep.iter().chain(resent).copied().collect()
     }
 }
 
-/// Returns the kill, recall and limit messages that a reconnected host may have missed for the attempts in `has`. They may have been lost
-/// with the last session, or decided after the inventory was compared, so they are sent once the new session is current.
+/// Returns the kill, recall and limit messages that a reconnected host may have missed for the attempts in `has`. These messages may have
+/// been lost with the last session, or decided after the inventory was compared, so they are sent once the new session is current.
 pub(super) fn unheard(cluster: &Cluster, host: HostKey, has: &BTreeSet<AttemptRef>) -> Vec<LeaderMessage> {
     let mut unheard = Vec::new();
     for node in cluster.nodes_on_host(host) {
@@ -165,7 +166,7 @@ pub(super) fn unheard(cluster: &Cluster, host: HostKey, has: &BTreeSet<AttemptRe
 
 /// Returns messages with the task's current time and retry limits if the task was ever modified, as the host may have the old limits.
 fn limits_of(cluster: &Cluster, node: NodeKey, attempt: AttemptRef) -> Vec<LeaderMessage> {
-    // Skip multi-node tasks: their wall clock started before their main command.
+    // Skip multi-node tasks: their time limit started to count before their main command.
     let changed =
         |task: &&TaskRecord| task.version.modified > task.created && cluster.instances(task.key).is_none();
     let Some(task) = cluster.task(attempt.task).filter(changed) else {

@@ -64,7 +64,8 @@ impl Scaling {
 }
 
 impl Evaluation {
-    /// Evaluates the formula and returns the command to propose. `None` if it does not parse, although it was validated when it was set.
+    /// Evaluates the formula and returns the command to propose. `None` if the formula does not parse, although it was
+    /// validated when it was set.
     pub fn run(&self) -> Option<Action> {
         let run = self.situation.run(&Formula::parse(&self.formula).ok()?);
         let (targets, option) = (run.targets, run.option);

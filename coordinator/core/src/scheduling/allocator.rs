@@ -1,6 +1,6 @@
 //! The allocator: creates and removes nodes to meet pools' targets within hosts' capacity (`pools-and-nodes.md` §1, §5.2, §6.3, §6.4).
 //!
-//! Each run examines all pools, nodes and hosts. The allocator runs when one of them changed or a resize timed out, never per task. Its
+//! Each run examines all pools, nodes and hosts. The allocator runs when any of these changed or a resize timed out, never per task. Its
 //! only state is its unanswered proposals.
 
 mod giving_way;
@@ -16,7 +16,7 @@ use lote_types::model::{
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most allocations decided in one step.
+/// Maximum number of allocations decided in one step.
 const DECISIONS_MAX: usize = 1_000;
 /// How long a host must be lost before its nodes are replaced (`pools-and-nodes.md` §9.5).
 const GONE_AFTER_MS: u64 = 60 * 60 * 1_000;
@@ -229,7 +229,8 @@ impl Allocator {
         if replaced.is_empty() { self.resize(now, cluster) } else { replaced }
     }
 
-    /// Replaces nodes of permanently lost hosts, as far as other hosts have room. The other nodes stay unusable and still count.
+    /// Replaces nodes of permanently lost hosts, as far as other hosts have room. The other nodes stay unusable and
+    /// still count towards their pool's size.
     fn replace(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Allocation> {
         let is_gone =
             |host: &&HostRecord| host.state == HostState::Lost && host.changed.plus_ms(GONE_AFTER_MS) <= now;
@@ -268,7 +269,7 @@ impl Allocator {
         }
         pools.sort_by_key(|pool| (pool.allocation_changed, pool.key));
         let mut free = self.free_capacity(cluster);
-        // Dedicated before low priority, then by request time.
+        // Serve dedicated nodes before low-priority nodes; within each kind, serve the oldest request first.
         for dedicated in [true, false] {
             for pool in &pools {
                 if pool.allocation == AllocationState::Resizing {
@@ -408,7 +409,8 @@ impl Allocator {
         }
     }
 
-    /// Ends a resize that cannot continue: stopped, timed out, or impossible. The state itself ends a resize that reaches its target.
+    /// Ends a resize that cannot continue: stopped, timed out, or impossible. The state machine itself ends a resize
+    /// that reaches its target.
     fn settle(&mut self, now: Timestamp, cluster: &Cluster, pool: &PoolRecord, out: &mut Vec<Allocation>) {
         let busy = [true, false].into_iter().any(|dedicated| {
             let (staying, granting) = self.have(cluster, pool.key, dedicated);

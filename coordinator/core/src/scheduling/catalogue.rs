@@ -17,7 +17,7 @@ pub struct Size {
 pub const ANY: &str = "*";
 const DEFAULT: Size = Size { cores: 1, memory_mib: 1_024 };
 
-/// Name, cores, memory in MiB. Do not change the cores: the state computes each user's usage from them.
+/// The built-in sizes as (name, cores, memory in MiB). Do not change the cores: the state machine computes each user's usage from them.
 const COMMON: [(&str, u32, u64); 30] = [
     ("standard_a1_v2", 1, 2_048),
     ("standard_a2_v2", 2, 4_096),

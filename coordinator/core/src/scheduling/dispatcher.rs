@@ -1,10 +1,10 @@
 //! The dispatcher of one pool: which ready task goes to which node (`jobs-and-tasks.md` §7).
 //!
 //! The dispatcher reads ready queues and node loads from the replicated state. It remembers only the slots that each node requested, its
-//! unanswered proposals, and which nodes are near to tasks' input. Three rules keep the cost of a step proportional to the number of its
-//! decisions:
+//! unanswered proposals, and which nodes' hosts already hold tasks' input files. Three rules keep the cost of a step proportional to the
+//! number of its decisions:
 //!
-//! * A node is rechecked only after a hint (an ask, a lower load, an answer), and only nodes with room are kept,
+//! * A node is rechecked only after a hint (a request for tasks, a lower load, an answer), and only nodes with room are kept,
 //!   ordered by free slots. In case a hint was lost, some nodes are rechecked every second, in rotation.
 //! * The state returns jobs already sorted; jobs with proposals in flight are merged in as they come up.
 //! * A job's tasks are grouped into classes by the slots they need. A class that fits on no node is skipped as a whole, so
@@ -39,20 +39,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::Peekable;
 use std::ops::Bound;
 
-/// Most tasks in one `Assign`.
+/// Maximum number of tasks in one `Assign`.
 pub const CHUNK_MAX: usize = 256;
-/// Most tasks that may be proposed and not yet answered.
+/// Maximum number of tasks that may be proposed and not yet answered.
 pub const IN_FLIGHT_MAX: usize = 4_096;
-/// Most groups of unplaced tasks (same job, same slot count) that one dispatch step considers for preemption.
+/// Maximum number of groups of unplaced tasks (same job, same slot count) that one dispatch step considers for preemption.
 const WANTING_MAX: usize = 64;
-/// Most multi-node tasks of one job that one step considers.
+/// Maximum number of multi-node tasks of one job that one step considers.
 const GANGS_MAX: usize = 16;
-/// Most resource requests that one dispatch step remembers as unsatisfiable, to skip other jobs with the same request.
+/// Maximum number of resource requests that one dispatch step remembers as unsatisfiable, to skip other jobs with the same request.
 const LACKING_MAX: usize = 16;
-/// Most attempts recalled in one dispatch step; also caps the count of waiting tasks per job and slot count.
+/// Maximum number of attempts recalled in one dispatch step; also caps the count of waiting tasks per job and slot count.
 const RECALL_MAX: usize = 256;
-/// Every `RESYNC_MS` the dispatcher rechecks `RESYNC_NODES` nodes, in case it missed a notification about them.
+/// Interval between rechecks of a batch of nodes, in case the dispatcher missed a notification about them.
 const RESYNC_MS: u64 = 1_000;
+/// Number of nodes in each periodic recheck.
 const RESYNC_NODES: usize = 1_000;
 /// First round-robin sequence number that the dispatcher gives to jobs itself; greater than all such numbers in the state.
 const LOCAL_TURN: u64 = 1 << 63;
@@ -69,7 +70,7 @@ pub enum Decision {
     Recall { node: NodeKey, attempts: Vec<AttemptRef> },
     /// Propose `Preempt`: requeue these running attempts to make room for tasks of this priority.
     Preempt { node: NodeKey, priority: i16, attempts: Vec<AttemptRef> },
-    /// Propose `MakeRoom`: requeue these running attempts, whose claims the job needs.
+    /// Propose `MakeRoom`: requeue these running attempts, because the job needs their cores, memory or GPUs.
     MakeRoom { job: JobKey, attempts: Vec<AttemptRef> },
     /// Propose `Evict`: requeue the running `victim` to make room for a job manager that must restart.
     Evict { manager: TaskKey, victim: AttemptRef },
@@ -111,7 +112,7 @@ struct InFlightTask {
 struct SpareSlots {
     /// Slots used by neither a running nor a prefetched task; negative while the node prefetches.
     free: i64,
-    /// How many more slots of tasks the node asks for.
+    /// How many more task slots the node wants filled.
     wants: u32,
     slots: u16,
 }
@@ -126,7 +127,7 @@ impl SpareSlots {
 pub struct Dispatcher {
     pool: PoolKey,
     asks: BTreeMap<NodeKey, u32>,
-    /// Nodes whose room must be recomputed.
+    /// Nodes whose spare capacity must be recomputed.
     dirty: BTreeSet<NodeKey>,
     rooms: BTreeMap<NodeKey, SpareSlots>,
     /// The nodes in `self.rooms`, sorted by free slots (descending), then by node key.
@@ -138,13 +139,15 @@ pub struct Dispatcher {
     slots_to_node: BTreeMap<NodeKey, u32>,
     /// Number of tasks and slots in flight, per job.
     of_job: BTreeMap<JobKey, (u64, u64)>,
-    /// Time of the last periodic recheck of nodes, and the last node that it covered.
+    /// Time of the last periodic recheck of nodes.
     resynced: Option<Timestamp>,
+    /// The last node that the periodic recheck covered.
     resynced_to: NodeKey,
     /// Nodes that held more tasks than they have slots for at their last check.
     crowded: BTreeSet<NodeKey>,
-    /// In a pool of machines: `eager` lists the nodes that ask to prefetch tasks, and `successors` the nodes that hold prefetched tasks.
+    /// Nodes that ask to prefetch tasks. Used only in pools with one node per machine.
     eager: BTreeSet<NodeKey>,
+    /// The prefetched tasks of each node. Used only in pools with one node per machine.
     successors: BTreeMap<NodeKey, Successors>,
     turns: u64,
     /// Recalled attempts that were still on their nodes at the last check.
@@ -156,8 +159,9 @@ pub struct Dispatcher {
     wants_room: bool,
     /// Earliest time of the next check for running tasks whose resources are needed by waiting tasks.
     next_clearing: Option<Timestamp>,
-    /// Earliest time of the next search for room for job managers, and whether a manager was waiting at the last search.
+    /// Earliest time of the next search for room for job managers.
     next_eviction: Option<Timestamp>,
+    /// Whether a job manager was waiting for room at the last search.
     manager_waits: bool,
     /// When prefetched tasks were last recalled so that other nodes could start them.
     rebalanced: Option<Timestamp>,
@@ -167,7 +171,7 @@ pub struct Dispatcher {
     looked_at: u64,
 }
 
-/// Nodes to try first for one task, before the pool's fill type (pack or spread) picks a node.
+/// Nodes to try first for one task, before the pool's `FillType` setting (pack or spread) picks a node.
 #[derive(Debug, Clone, Copy)]
 struct PreferredNodes<'a> {
     /// The node that the task requests, or on which it ran before.
@@ -198,7 +202,7 @@ struct ReadyTaskCursor<'a> {
     gangs: BTreeSet<TaskKey>,
     /// The job's manager task, if it must be assigned before the other tasks.
     manager: Option<(TaskKey, Needs)>,
-    /// The starts that the planner gave the job, if its tasks claim resources.
+    /// The job's tasks that the planner chose to start, with their nodes; `None` unless the tasks claim resources.
     planned: Option<VecDeque<Start>>,
     /// Whether only some nodes suit the job's tasks, for example because of a preparation task.
     is_choosy: bool,
@@ -608,8 +612,8 @@ impl Dispatcher {
         of_class.filter(|wanting| wanting.count > 0).collect()
     }
 
-    /// Picks a node with free slots for a task: the node that it requests, else one near its input, else by fill type. If no node has free
-    /// slots and `queues` is true, picks a node on which the task queues (prefetch).
+    /// Picks a node with free slots for a task: the requested node, else one that holds the task's input, else by the pool's `FillType`
+    /// setting. If no node has free slots and `queues` is true, picks a node on which the task queues (prefetch).
     fn find_node(
         &self,
         fill: FillType,
@@ -681,7 +685,7 @@ impl ReadyTaskCursor<'_> {
             self.left = 0;
             return;
         }
-        // Do not advance for a planned job: the planner may have chosen a later task of the class instead of the first.
+        // Do not advance for a planned job: the planner may have chosen a later task with this slot count instead of the first.
         let class = self.classes.iter_mut().find(|(class, _)| *class == slots && self.planned.is_none());
         if let Some((_, tasks)) = class {
             tasks.next();

@@ -10,7 +10,7 @@ use lote_types::model::{NodeKey, PoolKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Most upcoming tasks whose inputs are looked up in advance.
+/// Maximum number of upcoming tasks whose inputs are looked up in advance.
 const UPCOMING_MAX: usize = 512;
 /// How long a ranking is cached. It soon goes stale, because hosts keep receiving files.
 const RANKED_FOR_MS: u64 = 500;

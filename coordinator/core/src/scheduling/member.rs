@@ -20,7 +20,7 @@ pub struct GangMember {
     addresses: Vec<String>,
     port: u32,
     vm_size: String,
-    /// The task's cores on each machine, in a pool of machines.
+    /// The task's cores on each machine, in a pool with one node per machine.
     cores: Option<u32>,
     /// The task's directory, relative to the node's root.
     directory: String,
@@ -34,7 +34,7 @@ impl GangMember {
         let hosts = nodes.filter_map(|node| cluster.host(node.host));
         let primary = cluster.node(task.last_node?)?;
         let pool = &cluster.pool(primary.pool)?.spec;
-        // In a pool of machines, derive the port from the task: several tasks may have the same primary node.
+        // In a pool with one node per machine, derive the port from the task: several tasks may have the same primary node.
         let offset =
             if pool.follows_machines { task.key.0 } else { primary.key.0.into() } % u64::from(PORTS.1);
         let cores = cluster.grant_of(task.key, task.last_node).resources.cores.max(1);

@@ -1,7 +1,8 @@
-//! Ranks nodes by data locality: a node is *near* a task if its host holds much of the task's input. Does no I/O.
+//! Ranks nodes by data locality: a node is *near* a task if the node's host already holds much of the task's input files. Does no I/O.
 //!
-//! `pools/inputs.rs` finds the tasks' inputs, and `data/plan.rs` the hosts that hold them. The dispatcher gets the ranking as
-//! [`NodesByLocality`]. It is only a hint: a task never waits for a near node, and the fill type places a task whose input is unknown.
+//! `pools/inputs.rs` finds the tasks' input files, and `data/plan.rs` finds the hosts that hold them. The dispatcher gets the ranking as
+//! [`NodesByLocality`]. The ranking is only a hint: a task never waits for a near node. If a task's input is unknown, the pool's `FillType`
+//! setting (pack or spread) picks the node.
 
 use crate::state::Cluster;
 use lote_types::content::ChunkId;
@@ -10,9 +11,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Most near nodes that are kept per task.
+/// Maximum number of nodes in one task's locality ranking.
 pub const NEAR_MAX: usize = 64;
-/// Most holders of one file that the ranking considers.
+/// Maximum number of hosts per input file that the ranking considers.
 pub const HOLDERS_MAX: usize = 256;
 
 /// A file that a task takes as input.
@@ -66,7 +67,7 @@ impl NodesOfHosts {
     }
 }
 
-/// The nodes near to tasks, nearest first.
+/// For each task, the nodes whose hosts hold part of the task's input, most bytes first.
 #[derive(Debug, Clone, Default)]
 pub struct NodesByLocality(BTreeMap<TaskKey, Arc<[NodeKey]>>);
 

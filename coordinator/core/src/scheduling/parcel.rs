@@ -157,7 +157,7 @@ fn part(cluster: &Cluster, job: JobKey, is_preparation: bool) -> Option<SharedJo
     Some(SharedJobData { job_id: id.as_str().into(), environment })
 }
 
-/// Returns `None` for an attempt that was taken back or has started since its launch was decided.
+/// Collects one attempt's launch data. Returns `None` for an attempt that was taken back or has started since its launch was decided.
 fn launch_of(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch> {
     match cluster.run(attempt).filter(Run::is_to_start)?.kind {
         RunKind::Task => task_launch(cluster, cluster.task(attempt.task)?, attempt),
@@ -168,7 +168,7 @@ fn launch_of(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch> {
 
 fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Option<AttemptLaunch> {
     let member = GangMember::of(cluster, task, None);
-    // Deduct the time already used: the wall clock of a multi-node task starts with its coordination command.
+    // Deduct the time already used: the time limit of a multi-node task counts from its coordination command.
     let used_ms = match (&member, task.started) {
         (Some(_), Some(started)) => cluster.clock().since_ms(started),
         _ => 0,
@@ -195,7 +195,7 @@ fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Opt
 
 /// Returns how often the task has started before. Below cluster version 11, restarts after a lost host count as one at most.
 fn restarts(cluster: &Cluster, task: &TaskRecord) -> u32 {
-    // Ignore `started` while a multi-node task is coordinating: the current attempt's coordination command has set it.
+    // Ignore `started` while a multi-node task is coordinating: the current attempt's coordination command has set that field.
     let has_run = task.started.is_some() && !matches!(task.place, TaskPlace::Coordinating { .. });
     cluster.restart_count(task).max((has_run && cluster.version() < ClusterVersion::V11).into())
 }

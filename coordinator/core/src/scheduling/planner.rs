@@ -4,9 +4,9 @@
 //! The first task that fits nowhere [reserves](reservations) the machines on which it can start soonest, and later tasks start there
 //! only if they do not delay it (backfilling).
 //!
-//! A plan is a function of the replicated state and the time, and nothing of it is kept. So the dispatchers of all pools, the next
-//! leader, and every coordinator that tells users when their jobs start come to the same reservations without sharing anything. A
-//! dispatcher carries out the part of the plan that is in its own pool.
+//! A plan is a function of the replicated state and the time, and is never stored. So the dispatchers of all pools, the next leader, and
+//! every coordinator that tells users when their jobs start come to the same reservations without sharing anything. A dispatcher carries
+//! out the part of the plan that is in its own pool.
 
 mod forecast;
 mod machines;
@@ -107,7 +107,7 @@ struct Planner<'a> {
     ready: ReadyTasks<'a>,
     machines: Machines<'a>,
     reservations: Reservations<'a>,
-    /// Units of named limits that this plan has allocated to starting tasks or reserved for overdue tasks.
+    /// Units of named concurrency limits that this plan has allocated to starting tasks or reserved for overdue tasks.
     limits: HeldResources,
     deferred: Vec<Deferred<'a>>,
     victims: make_room::Victims,
@@ -172,7 +172,7 @@ impl<'a> Planner<'a> {
         self
     }
 
-    /// Starts the job's next task, or notes why it waits.
+    /// Starts the job's next task, or notes why the task waits.
     fn serve(&mut self, turn: Turn) -> Verdict {
         let view = self.pools[turn.pool];
         let Some(task) = self.ready.next(self.cluster, &view, turn.job) else { return Verdict::Finished };
@@ -239,7 +239,7 @@ impl<'a> Planner<'a> {
         task.limits.iter().any(|name| self.cluster.limit_reached(name, given(name)).is_some())
     }
 
-    /// Counts a task against its named limits and its owner.
+    /// Adds a task to the usage of its named concurrency limits and of its owner.
     fn charge(&mut self, pool: usize, task: &WaitingTask<'a>, primary: Option<SiteIndex>) {
         let view = &self.pools[pool];
         let work =

@@ -15,7 +15,7 @@ type FreeByHost = BTreeMap<HostKey, FreeCapacity>;
 /// A node that could be preempted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Candidate {
-    /// The node with the smallest key is preempted first.
+    /// Sort key: the node with the smallest key is preempted first.
     order: LeaveOrder,
     node: NodeKey,
     size: Size,
@@ -57,7 +57,8 @@ fn enough(candidates: &[Candidate], mut room: FreeCapacity, size: Size) -> Optio
 }
 
 impl Allocator {
-    /// Preempts low-priority nodes for the dedicated nodes of `pools` that do not fit. Removes the capacity reserved for those from `free`.
+    /// Preempts low-priority nodes for the dedicated nodes of `pools` that do not fit. Removes the capacity reserved
+    /// for these dedicated nodes from `free`.
     pub(super) fn make_room(
         &mut self,
         now: Timestamp,

@@ -1,4 +1,5 @@
-//! Pools with one node per machine (`pools-and-nodes.md` §13). Their nodes use no host capacity, and go to machines that have none yet.
+//! Pools with one node per machine (`pools-and-nodes.md` §13). Their nodes use no host capacity, and are placed on the machines where the
+//! pool has no node yet.
 
 use super::{Allocation, Allocator, DECISIONS_MAX, node_name};
 use crate::scheduling::catalogue::{Catalogue, Size};

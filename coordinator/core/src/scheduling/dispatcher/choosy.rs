@@ -1,5 +1,5 @@
-//! Node selection for tasks that only some nodes suit: job managers, which may need a node to themselves, and tasks of jobs that have
-//! a preparation or choose their hosts.
+//! Node selection for tasks that only some nodes suit: job managers, which may need a node to themselves, and tasks of jobs that have a
+//! preparation task or choose their hosts.
 
 use super::{Dispatcher, PreferredNodes, SpareSlots};
 use crate::state::query::ReadyPool;
@@ -11,8 +11,8 @@ const LOOKED_AT: usize = 64;
 
 impl Dispatcher {
     /// Picks a node for a task: the node that it requests, else one where the job's preparation has run, else any other. In each group,
-    /// nodes near the task's input come first, then the fill type decides. Tasks queue only on prepared nodes, and job managers never
-    /// queue.
+    /// nodes that hold the task's input come first, then the pool's `FillType` setting decides. Tasks queue only on prepared nodes, and job
+    /// managers never queue.
     pub(super) fn find_node_for(
         &self,
         cluster: &Cluster,

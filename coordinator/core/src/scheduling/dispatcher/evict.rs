@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 
 /// Interval between searches for tasks to evict.
 const LOOK_MS: u64 = 1_000;
-/// Most managers handled in one search.
+/// Maximum number of managers handled in one search.
 const MANAGERS_MAX: usize = 16;
 
 /// The attempt to evict for a manager, and its node.

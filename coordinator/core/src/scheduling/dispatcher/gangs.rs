@@ -1,12 +1,12 @@
-//! Tasks that need several empty nodes at the same time (`task-execution.md` §13).
+//! Schedules multi-node tasks (gangs), which need several empty nodes at the same time (`task-execution.md` §13).
 //!
-//! A multi-node task takes its turn among its job's tasks, and gets its nodes if enough are empty then. In a busy pool that may never
-//! happen. So the task that has waited longest, and at least [`GATHER_AFTER_MS`], *gathers*: the nodes that are closest to empty get no
-//! other tasks until all of them are empty. Three rules prevent starvation:
+//! A multi-node task queues with its job's other tasks, and starts if enough nodes are empty when it is next. In a busy pool that may never
+//! happen. So the task that has waited longest, and at least [`GATHER_AFTER_MS`], *gathers* (reserves) nodes: the nodes that are closest to
+//! empty get no other tasks until all of them are empty. Three rules prevent starvation:
 //!
 //! * Only one task gathers at a time, so two tasks never wait for each other's nodes.
 //! * The task gathers no more nodes than it needs, only if the pool has enough, and not while tasks of a higher priority wait.
-//! * After [`GATHER_MS`] it releases the nodes for the same time, and next time gathers twice as long. So it eventually gets its
+//! * After [`GATHER_MS`] the task releases the nodes for the same time, and next time gathers twice as long. So it eventually gets its
 //!   nodes however long tasks run, and other tasks have them half of the time.
 
 use super::{Decision, Dispatcher, RECALL_MAX, ReadyTaskCursor};
@@ -20,7 +20,7 @@ pub(super) const GATHER_AFTER_MS: u64 = 10_000;
 /// How long a multi-node task keeps nodes reserved on its first try; the time doubles with each further try.
 pub(super) const GATHER_MS: u64 = 60_000;
 const GATHER_MOST_MS: u64 = 64 * GATHER_MS;
-/// Most waiting multi-node tasks that are tracked.
+/// Maximum number of waiting multi-node tasks that are tracked.
 const WAITING_MAX: usize = 64;
 
 /// The dispatcher's state for multi-node tasks.
@@ -31,8 +31,9 @@ pub(super) struct Gangs {
     /// Tasks that found too few empty nodes, and since when.
     waiting: BTreeMap<TaskKey, Timestamp>,
     gathering: Option<NodeReservation>,
-    /// No task reserves nodes before `rests_until`; the next reservation lasts `next_ms`.
+    /// The time before which no task may reserve nodes.
     rests_until: Option<Timestamp>,
+    /// How long the next reservation lasts.
     next_ms: Option<u64>,
 }
 
@@ -127,7 +128,8 @@ impl Dispatcher {
         decisions.push(Decision::AssignGang { task, nodes });
     }
 
-    /// Reserves nodes for the task that has waited longest, and assigns it once they are empty. Call it before assigning other tasks.
+    /// Reserves nodes for the task that has waited longest, and assigns the task once the nodes are empty. Call this
+    /// before assigning other tasks.
     pub(super) fn gather(
         &mut self,
         now: Timestamp,

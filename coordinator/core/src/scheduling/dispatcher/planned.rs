@@ -1,7 +1,7 @@
 //! Carries out the planner's decisions for one pool.
 //!
-//! In a pool of machines the dispatcher only follows the plan. In a pool of Azure's sizes the tasks that claim resources still take their
-//! turns for slots with the other tasks, and the plan says which of them may start, and where.
+//! In a pool with one node per machine, the dispatcher only follows the plan. In a pool with an Azure VM size, tasks that claim resources
+//! still queue for slots with the other tasks; the plan decides which of the claiming tasks may start, and where.
 
 use super::{CHUNK_MAX, Decision, Dispatcher, IN_FLIGHT_MAX};
 use crate::scheduling::planner::{self, LocalView, Plan, Start};
@@ -58,7 +58,7 @@ impl Dispatcher {
         plan
     }
 
-    /// How many machines of this pool a plan reads, if it is a pool of machines.
+    /// Returns how many of this pool's machines each plan examines, if the pool has one node per machine.
     pub fn machines_read(&self, cluster: &Cluster) -> u64 {
         cluster
             .pool(self.pool)
@@ -76,7 +76,7 @@ impl Dispatcher {
         start.nodes.first().copied().filter(has_slots)
     }
 
-    /// Assigns the tasks of a pool of machines.
+    /// Assigns the tasks of a pool with one node per machine.
     pub(super) fn plan_machines(
         &mut self,
         now: Timestamp,

@@ -1,8 +1,8 @@
 //! Preemption: requeues running tasks to make room for tasks of a higher priority (`jobs-and-tasks.md` §7.4).
 //!
-//! It runs only once prefetched tasks have been recalled and nothing is in flight, so that freed slots go to the first waiting task. For
-//! each waiting task it picks the smallest set of victims on one node: lowest priority first, then the youngest. Slots of attempts that are
-//! already ending count as free, so they are not freed twice.
+//! Preemption runs only once prefetched tasks have been recalled and nothing is in flight, so that freed slots go to the first waiting
+//! task. For each waiting task it picks the smallest set of victims on one node: lowest priority first, then the youngest. Slots of
+//! attempts that are already ending count as free, so they are not freed twice.
 
 use super::{Decision, Dispatcher};
 use crate::state::preemption::{PREEMPTED_AFTER_MS, Victim};
@@ -12,10 +12,11 @@ use lote_types::model::{JobKey, NodeKey, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Most tasks preempted in one check; also the most waiting tasks considered per job and slot count.
+/// Maximum number of tasks preempted in one check, and of waiting tasks considered per job and slot count.
 const VICTIMS_MAX: usize = 64;
-/// Interval between preemption checks, and the longer interval after a check that found no victim.
+/// Interval between preemption checks.
 const LOOK_MS: u64 = 1_000;
+/// The longer interval after a check that found no task to preempt.
 const LOOK_IN_VAIN_MS: u64 = 5_000;
 
 /// A group of one job's tasks that have the same needs and fit on no node.
@@ -39,7 +40,7 @@ struct PreemptionCandidate {
     dedicated: bool,
     /// Slots that are unused, or used by attempts that are already ending.
     free: i64,
-    /// Sorted so that the best victim is last.
+    /// The attempts that could be preempted, sorted so that the best choice is last.
     victims: Vec<Victim>,
 }
 

@@ -34,7 +34,8 @@ impl Free {
 }
 
 impl Dispatcher {
-    /// Call this only when the step assigned no task and no proposal is in flight.
+    /// Recalls prefetched tasks that other nodes could start now. Call this only when the step assigned no task and no
+    /// proposal is in flight.
     pub(super) fn rebalance(&mut self, now: Timestamp, cluster: &Cluster, decisions: &mut Vec<Decision>) {
         if self.crowded.is_empty() || self.rebalanced.is_some_and(|at| now.since_ms(at) < REBALANCE_MS) {
             return;

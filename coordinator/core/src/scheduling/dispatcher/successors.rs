@@ -1,5 +1,5 @@
-//! Queues short tasks in advance on the full nodes of a pool of machines, and recalls them. These prefetched tasks are
-//! called *successors* (`state/pools/successors.rs`).
+//! Queues short tasks in advance on the full nodes of a pool with one node per machine, and recalls them. These prefetched tasks are called
+//! *successors* (`state/pools/successors.rs`).
 //!
 //! Prefetching cannot violate the planner's order, because it happens only while no other job waits for a machine.
 

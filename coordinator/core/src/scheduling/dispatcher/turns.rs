@@ -27,7 +27,7 @@ pub(super) struct PersonQueue<'a, J: Iterator<Item = ReadyJob>> {
     /// The user's recent usage and the resources that they hold now, including tasks in flight. Set only if other users have jobs too, or
     /// there are per-user limits.
     person: Option<(u64, HeldResources)>,
-    /// Resource request and slots of tasks that found slots but lacked resources. Jobs whose tasks need at least as much are skipped.
+    /// The requests (resources, slots) of tasks that found free slots but too few resources. Jobs that need at least as much are skipped.
     lacking: Vec<(Option<&'a Demand>, u16)>,
 }
 
@@ -97,8 +97,9 @@ pub(super) struct Round<'a> {
     pub queues: bool,
     /// Whether the step is finished because no further task fits on any node.
     pub is_over: bool,
-    /// The planner's starts in this pool, and the jobs for which it lacked only slots.
+    /// The tasks that the planner chose to start in this pool, by job.
     pub starts: BTreeMap<JobKey, VecDeque<Start>>,
+    /// Jobs for which the planner found enough resources but too few free slots.
     pub short_of_slots: BTreeSet<JobKey>,
 }
 

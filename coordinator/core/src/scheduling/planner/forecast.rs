@@ -34,7 +34,7 @@ impl Forecast {
         self.reservations.iter().find(|reservation| reservation.job == job)
     }
 
-    /// Whether another job of the same pool has reserved machines, and this job has not.
+    /// Whether this job has no reservation while another job of the same pool has reserved machines.
     pub fn is_behind(&self, cluster: &Cluster, job: &JobRecord) -> bool {
         let mut others = self.reservations.iter().filter_map(|reservation| cluster.job(reservation.job));
         self.reservation(job.key).is_none()
@@ -148,7 +148,7 @@ impl Forecast {
 }
 
 impl Reservation {
-    /// Tells the reserving job's owner which machines are kept, and until when.
+    /// Tells the reserving job's owner which machines are reserved, and until when.
     pub fn describe(&self, cluster: &Cluster) -> String {
         let kept = format!("{} reserved for it", are(cluster, &self.hosts));
         let after = self.after.and_then(|task| cluster.task(task)).zip(cluster.job(self.job));

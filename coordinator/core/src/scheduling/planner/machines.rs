@@ -21,7 +21,7 @@ struct Site<'a> {
 }
 
 pub(super) struct Machine<'a> {
-    /// A host on the machine.
+    /// One of the hosts (workers) that run on the machine.
     pub host: HostKey,
     /// The resources in use: the claims in the state plus the claims that this plan has added.
     pub taken: Resources,
@@ -30,7 +30,7 @@ pub(super) struct Machine<'a> {
     pub reserved: Option<ReservedRoom>,
 }
 
-/// A machine's part in a reservation.
+/// The reservation that holds a machine, and the resources that it leaves spare there.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReservedRoom {
     /// The index of the reservation.
@@ -42,18 +42,19 @@ pub(super) struct ReservedRoom {
 /// Sort key for how well a site (a node) fits a task; lower is better. Fields are compared in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// The machine is reserved, or has a drain planned.
+    /// Whether the machine is reserved, or has a drain planned.
     is_restricted: bool,
-    /// The task prefers another node: it names that node, or ran there before.
+    /// Whether the task prefers another node, because the task names that node or ran there before.
     is_unwished: bool,
     is_unprepared: bool,
-    /// The task needs no GPU, and the machine has some.
+    /// Whether the task would occupy a machine with GPUs although the task needs none.
     wastes_gpu_machine: bool,
-    /// The task would leave free GPUs without a core or memory to use them with.
+    /// Whether the task would leave free GPUs without a core or memory to use them with.
     strands_gpus: bool,
     /// The node's position in the task's data locality ranking.
     distance: usize,
-    /// Best-fit key. In a pool of machines: total GPUs, then the remaining GPUs, cores and memory. In other pools it follows the fill type.
+    /// Best-fit key. In a pool with one node per machine: total GPUs, then the remaining GPUs, cores and memory. In other pools the key
+    /// follows the pool's `FillType` setting.
     fit: [u64; 4],
     site: SiteIndex,
 }
@@ -69,7 +70,7 @@ pub(super) struct Machines<'a> {
     sites: Vec<Site<'a>>,
     by_node: BTreeMap<NodeKey, SiteIndex>,
     machines: Vec<Machine<'a>>,
-    /// For each pool: all its sites, and the sites that had free resources when the plan began.
+    /// For each pool: all its sites (nodes), and the sites that had free resources when the plan began.
     pools: Vec<(std::ops::Range<SiteIndex>, Vec<SiteIndex>)>,
     has_sized_pool: bool,
     rankings: BTreeMap<(ShapeKey, u16, u16), Ranking>,
@@ -143,7 +144,7 @@ impl<'a> Machines<'a> {
         self.machine(site).reserved.is_some() || self.node(site).drains_at.is_some()
     }
 
-    /// Returns the pool's sites on which the task could run if they were idle.
+    /// Returns the pool's sites (nodes) on which the task could run if they were idle.
     pub fn suitable(
         &self,
         view: &ReadyPool,
@@ -153,7 +154,7 @@ impl<'a> Machines<'a> {
         self.pools[pool].0.clone().filter(move |site| view.suits(task, self.node(*site)))
     }
 
-    /// Whether the task could start on idle machines: they are large enough, and its owner's limits allow it.
+    /// Whether the task could start on idle machines: the machines are large enough, and the limits of the task's owner allow the start.
     pub fn could_start(
         &self,
         view: &ReadyPool,
@@ -252,7 +253,8 @@ impl<'a> Machines<'a> {
         result
     }
 
-    /// The sites on which the task fits best now, as many as it needs. `near` has the nodes that hold most of its input.
+    /// Returns the sites (nodes) on which the task fits best now, as many as the task needs. `near` lists the nodes
+    /// that hold most of the task's input.
     pub fn best(
         &mut self,
         view: &ReadyPool,
@@ -316,7 +318,7 @@ impl<'a> Machines<'a> {
         machine.booked.push((task.record, claim));
     }
 
-    /// Gives the task its claim and its slots on a site. Returns the number of slots.
+    /// Allocates the task's resources and slots on a site (a node). Returns the number of slots.
     pub fn book(&mut self, site: SiteIndex, task: &WaitingTask<'a>) -> u16 {
         self.book_claim(site, task);
         let Site { node, free_slots, .. } = &mut self.sites[site];

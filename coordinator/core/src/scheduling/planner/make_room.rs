@@ -11,7 +11,7 @@ use lote_types::model::{AttemptRef, HostKey, JobKey, Resources, TaskKey};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most waiting tasks for which one plan looks for victims. Each look reads all claims on the machines that suit the task.
+/// Maximum number of waiting tasks for which one plan seeks tasks to preempt. Each search reads all claims on the suitable machines.
 const LOOKS_MAX: usize = 16;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(super) struct Victims {
     looks: usize,
 }
 
-/// The preemptions that would make a task fit on one site.
+/// The preemptions that would make a task fit on one site (node).
 struct Clearing {
     site: SiteIndex,
     victims: Vec<Victim>,

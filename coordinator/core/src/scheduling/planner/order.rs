@@ -2,8 +2,8 @@
 //!
 //! Priorities and fair share are compared within an account. Between accounts, the job that has waited longest goes first.
 //!
-//! The state keeps each user's jobs sorted and grouped by what they ask for. The order merges these groups as it goes, and closes a
-//! group whose first job fits nowhere. So its cost follows the number of groups and decisions, not the number of waiting jobs.
+//! The state keeps each user's jobs sorted and grouped by what they ask for. The order merges these groups as it goes, and closes a group
+//! whose first job fits nowhere. So the cost grows with the number of groups and decisions, not the number of waiting jobs.
 
 use crate::state::Cluster;
 use crate::state::people::{HeldResources, Person, Work};
@@ -13,7 +13,7 @@ use lote_types::model::{AccountId, JobKey, JobOrder, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most tasks of one user that a plan tries without starting them.
+/// Maximum number of tasks of one user that a plan tries without starting them.
 const MISSES_MAX: usize = 1_000;
 /// First round-robin number that a plan gives to jobs; greater than all such numbers in the state.
 const LOCAL_TURN: u64 = 1 << 63;
@@ -38,7 +38,7 @@ struct Entry {
     pool: usize,
     /// The group that the job came from; `None` for the extra entry of an overdue job.
     group: Option<usize>,
-    /// Whether the job has not had a turn yet, so that the next job of its group is still to be fetched.
+    /// Whether this plan has not tried the job yet, so that the next job of its group is still to be fetched.
     is_new: bool,
 }
 
@@ -49,7 +49,7 @@ pub(super) enum ShapeKey {
     Job(JobKey),
 }
 
-/// A job's turn to start one task.
+/// The job that is next in the order and may try to start one task.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Turn {
     pub job: JobKey,
@@ -63,7 +63,7 @@ pub(super) struct Turn {
     entry: Entry,
 }
 
-/// The outcome of a job's turn.
+/// The outcome of a job's try to start one task.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Verdict {
     Started {
@@ -173,7 +173,7 @@ impl<'a> Order<'a> {
         self.fetch(user, pool, self.groups.len() - 1);
     }
 
-    /// Moves the next job of a group to its user's jobs.
+    /// Moves the next job of a group into the user's queue.
     fn fetch(&mut self, user: usize, pool: usize, group: usize) {
         let Group { view, jobs, .. } = &mut self.groups[group];
         let Some(ReadyJob { job, priority, used_slots, turn }) = jobs.next() else { return };
@@ -204,7 +204,7 @@ impl<'a> Order<'a> {
         }
     }
 
-    /// Takes the first job out of the order. The caller must [settle](Order::settle) its turn before it asks for the next.
+    /// Takes the first job out of the order. The caller must report the outcome with [`Order::settle`] before asking for the next job.
     pub fn next(&mut self) -> Option<Turn> {
         let firsts = self.accounts.values_mut().filter_map(|users| {
             let first = self.users[users.first()?.3].jobs.first()?;
@@ -271,7 +271,7 @@ impl<'a> Order<'a> {
         user.map_or(&self.nothing, |user| &self.users[*user].held)
     }
 
-    /// Adds a task to its owner's holdings.
+    /// Adds a task's resources to the total that its owner holds.
     pub fn charge(&mut self, now: Timestamp, view: &ReadyPool, task: &WaitingTask<'a>, work: Work) {
         let index = self.user(now, view, task.owner);
         let user = &mut self.users[index];

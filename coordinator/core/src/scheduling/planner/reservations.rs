@@ -14,15 +14,16 @@ use lote_types::model::{HostKey, JobKey, Resources, TaskKey, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Maximum number of simultaneous reservations: in total, and per user.
+/// Maximum number of simultaneous reservations in total.
 const RESERVATIONS_MAX: usize = 8;
+/// Maximum number of simultaneous reservations per user.
 const OF_USER_MAX: usize = 2;
-/// Most blocked tasks that a plan considers for a reservation.
+/// Maximum number of blocked tasks that a plan considers for a reservation.
 const BLOCKED_MAX: usize = 64;
-/// Maximum time limit of a backfilled task while an overdue job's reservation waits for a task without a time limit.
+/// While an overdue job's reservation waits for a task without a time limit, only tasks with at most this time limit are backfilled.
 const BEHIND_UNLIMITED_MS: u64 = 3_600_000;
 
-/// Machines that are kept for a waiting task.
+/// Machines that are reserved for a waiting task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reservation {
     pub job: JobKey,
@@ -66,7 +67,7 @@ impl<'a> Reservations<'a> {
     }
 }
 
-/// A site that a task could reserve.
+/// A site (a node) that a task could reserve.
 struct Candidate {
     site: SiteIndex,
     timeline: Timeline,
@@ -111,7 +112,8 @@ impl<'a> Planner<'a> {
             return;
         };
         candidates.retain(|candidate| (candidate.opening.at, candidate.missing) <= last);
-        // Among the machines that are free in time, reserve the latest and smallest. The others can run more tasks until then.
+        // Among the machines that are free in time, reserve the ones that become free last and are smallest. The others
+        // can run more tasks until then.
         candidates.sort_by_key(|candidate| {
             let has = self.machines.node(candidate.site).has;
             (Reverse((candidate.opening.at, candidate.missing)), has.gpus, has.cores, has.memory_mib)

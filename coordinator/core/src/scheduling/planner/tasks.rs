@@ -7,7 +7,7 @@ use lote_types::model::{JobKey, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
 
-/// Most tasks of one job that a plan skips one by one, because they need more than the job's other tasks.
+/// Maximum number of tasks of one job that a plan skips one by one, because they need more than the job's other tasks.
 const PASSED_MAX: usize = 64;
 
 /// Ready tasks of one job that need the same number of slots, or its multi-node tasks.
@@ -63,7 +63,7 @@ impl<'a> ReadyTasks<'a> {
         let tasks = self.jobs.entry(job).or_insert_with(|| {
             let mut lines: Vec<_> = view.tasks(job).map(|(_, tasks)| TaskLine::new(tasks.iter())).collect();
             lines.extend(view.manager(job).map(|(task, _)| TaskLine::new(std::iter::once(task))));
-            // Plan multi-node tasks only in pools of machines. In other pools the dispatcher reserves whole nodes for them.
+            // Plan multi-node tasks only in pools with one node per machine. In other pools the dispatcher reserves whole nodes for them.
             if view.pool.spec.follows_machines && view.gangs(job).next().is_some() {
                 lines.push(TaskLine::new(view.gangs(job)));
             }
@@ -73,7 +73,7 @@ impl<'a> ReadyTasks<'a> {
         view.waiting_task(oldest)
     }
 
-    /// Like [`ReadyTasks::next`], for a line that was [set aside](ReadyTasks::set_aside).
+    /// Like [`ReadyTasks::next`], for a task queue that was [set aside](ReadyTasks::set_aside).
     pub fn next_of(
         &self,
         cluster: &Cluster,

@@ -2,10 +2,10 @@
 
 use lote_types::model::{Resources, TaskKey, Timestamp};
 
-/// The end of one claim.
+/// The moment at which one task releases its resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Release {
-    /// `Timestamp::MAX` if the end is not known.
+    /// When the resources are released; `Timestamp::MAX` if that time is not known.
     pub at: Timestamp,
     /// Whether `at` is an estimate and not a limit.
     pub is_estimate: bool,
@@ -26,7 +26,7 @@ pub(super) struct Opening {
 #[derive(Debug)]
 pub(super) struct Timeline {
     has: Resources,
-    /// Sorted by time.
+    /// The expected releases of resources, sorted by time.
     releases: Vec<Release>,
 }
 
@@ -42,7 +42,7 @@ impl Timeline {
         held.fold(self.has, |free, release| free.minus(&release.resources))
     }
 
-    /// When the machine first has `needs` free, from `now` on. The machine must be large enough.
+    /// Returns the first moment from `now` on at which the resources `needs` are free. The machine must be large enough.
     pub fn opening(&self, now: Timestamp, needs: &Resources) -> Opening {
         // Walk the claims from the latest end backwards: a claim need not end first if enough stays free without it.
         let mut free = self.has;

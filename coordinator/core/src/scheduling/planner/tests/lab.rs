@@ -1,4 +1,5 @@
-//! A lab for the planner's tests: machines `m0`, `m1`, … in the pool `main`, on which tasks run for a given number of minutes.
+//! A simulated cluster for the planner's tests: machines `m0`, `m1`, … in the pool `main`, on which tasks run for a
+//! given number of minutes.
 
 use crate::leader::due;
 use crate::scheduling::{Decision, Dispatcher, Forecast};
@@ -99,7 +100,7 @@ impl Ask {
         task
     }
 
-    /// The command that makes the job with its first task.
+    /// The command that creates the job with its first task.
     pub fn action(&self, id: &str) -> Action {
         let spec =
             JobSpec { id: job_id(id), request: Some(Box::new(self.demand.clone())), ..self.spec.clone() };
