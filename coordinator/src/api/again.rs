@@ -1,8 +1,8 @@
 //! Runs tasks of a job again, for `lote job retry`, `scontrol requeue` and the console.
 //!
-//! Failed tasks of an open job are reactivated. Otherwise they run in a new job, made from the stored specs. From cluster version 11 on
-//! that job is a part of the first (`state::jobs::retries`), and the jobs that were skipped because of the failure wait again.
-//! A resumed job has several *parts*: its first run, and each run that `--resume` submitted. Each part is retried with its own specs.
+//! Failed tasks of an open job are reactivated. Otherwise they run in a new job, made from the stored specs. From cluster version 11 on the
+//! new job belongs to the original job (`state::jobs::retries`), and the jobs that were skipped because of the failure wait again. A
+//! resumed job has several *parts*: its first run, and each run that `--resume` submitted. Each part is retried with its own specs.
 
 mod choice;
 mod copy;
@@ -123,7 +123,7 @@ struct Retrier<'a> {
     who: &'a Who,
     request: &'a Retry,
     person: Option<&'a Person>,
-    /// The tasks run again as a part of their job, not in a job of their own.
+    /// Whether the tasks run again as a part of their original job, and not in a separate job.
     belongs: bool,
 }
 
@@ -271,7 +271,7 @@ impl Retrier<'_> {
         Ok(())
     }
 
-    /// Creates the job with its tasks: in one command if they fit, and otherwise step by step.
+    /// Creates the job with its tasks: in one command if they fit, and otherwise in several commands.
     async fn create(&self, old: &JobRecord, spec: JobSpec, copier: &Copier<'_>) -> Result<(), Error> {
         let steps = Steps::new(self.api, old.account, spec.id.clone(), uuid::Uuid::new_v4().to_string());
         if self.api.engine.version() >= ClusterVersion::V10

@@ -37,7 +37,7 @@ pub fn specification(job: &Value, task: &Value) -> Value {
 pub const FILES_PREFIX: &str = "lote-files-";
 /// Lifetime of the signature with which tasks store their results; tasks may wait for a long time.
 const STORE_MS: u64 = 400 * 24 * 60 * 60 * 1_000;
-/// Stands for each task's own number or input line.
+/// The placeholder that is replaced by each task's own number or input line.
 const PLACEHOLDER: &str = "{}";
 
 /// Builds a task's resource file from `CONTAINER` or `CONTAINER/PREFIX`. The files keep their names.
@@ -76,7 +76,7 @@ pub fn store_query(
     owner.map_or_else(|| sign_container(&sas), |owner| sign_under_policy(&sas, &policy_of(owner)))
 }
 
-/// Builds the output files that match `patterns`. When a task ends, they are stored at `url`, below the job's and task's ids.
+/// Builds the output files that match `patterns`. When a task ends, the files are stored at `url`, below the job's and task's ids.
 pub fn stores(url: &str, job: &str, patterns: &[String]) -> Value {
     let store = |pattern: &String| {
         json!({

@@ -15,7 +15,7 @@ use crate::passes::Passes;
 use actix_web::web::ServiceConfig;
 use std::sync::Arc;
 
-/// Shared data of the pages.
+/// Shared data of the routes.
 pub struct Pages {
     pub batch: BatchApi,
     pub console: Console,

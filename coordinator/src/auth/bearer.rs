@@ -110,7 +110,8 @@ impl Claim {
         (claim.text() == said).then_some((claim, mac))
     }
 
-    /// Returns the token's claims, account and rights if it is valid for `door`, is signed with an account key and has not expired.
+    /// Returns the token's claims, account and rights if it is valid at `door` (the APIs, the console or a sign-in link), is signed with an
+    /// account key and has not expired.
     fn check(
         text: &str,
         cluster: &Cluster,
@@ -176,7 +177,7 @@ pub struct Bearer {
 }
 
 impl Bearer {
-    /// Returns the caller if `text` is an access token that is valid for `door` at `now`.
+    /// Returns the caller if `text` is an access token that is valid at `now` for `door` (the APIs, the console or a sign-in link).
     pub fn at(door: Door, text: &str, cluster: &Cluster, now: Timestamp) -> Option<Bearer> {
         let (claim, account, rights) = Claim::check(text, cluster, now, door)?;
         let Claim { account: name, number, .. } = claim;

@@ -18,9 +18,11 @@ const LENGTH_MAX: usize = 4_096;
 struct Claims {
     /// Tenant id: identifies the cluster.
     tid: String,
-    /// Id of the caller. `appid` (the id of the program) and `sub` have the same value.
+    /// Id of the caller.
     oid: String,
+    /// Id of the program; equal to `oid`.
     appid: String,
+    /// The token's subject; equal to `oid`.
     sub: String,
     iat: u64,
     exp: u64,
@@ -45,7 +47,7 @@ pub fn wrap(
     expires: u64,
 ) -> String {
     let Some(record) = cluster.account(account) else { return token };
-    // A standalone `lote up` has no cluster id.
+    // A single-machine cluster started by `lote up` has no cluster id.
     let cluster_id = cluster.settings().map_or("lote", |settings| settings.cluster_id.as_str());
     let Some(key) = record.keys.first().filter(|_| cluster.version() >= ClusterVersion::V10) else {
         return token;

@@ -173,7 +173,7 @@ impl View<'_> {
         map::strip(&self.ask.console, self.job, sense(self.cluster, self.job))
     }
 
-    /// Renders the task grid, which the page's script draws; without JavaScript a strip is shown instead.
+    /// Renders the task grid, which the page's script draws; without JavaScript a one-line bar of the tasks is shown instead.
     fn map(&self) -> Markup {
         let counts = &self.job.counts;
         let total = runs::task_count(self.cluster, self.job.key);

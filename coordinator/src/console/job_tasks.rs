@@ -17,7 +17,7 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 const ROWS: usize = 100;
-/// Sorting reads the spec of every task, so larger jobs cannot be sorted.
+/// Maximum number of tasks in a job whose table can be sorted, because sorting reads the spec of every task.
 const SORTED_MAX: usize = 10_000;
 /// Time limit for a filtered search; the page then shows the tasks found so far.
 const WITHIN: Duration = Duration::from_millis(300);
@@ -45,13 +45,13 @@ pub fn wanted(address: &Address, counts: &TaskCounts) -> TaskFilter {
     }
 }
 
-/// Parses two numbers joined by a dot, the cursor format of most lists.
+/// Parses two numbers joined by a dot, the usual format of a position in a paginated list.
 fn pair<A: std::str::FromStr, B: std::str::FromStr>(text: &str) -> Option<(A, B)> {
     let (first, second) = text.split_once('.')?;
     Some((first.parse().ok()?, second.parse().ok()?))
 }
 
-/// Lists matching tasks after the cursor `after`, using the most selective index for the filter.
+/// Lists matching tasks after the list position `after`, using the most selective index for the filter.
 fn some(cluster: &Cluster, job: JobKey, wanted: TaskFilter, after: &str, most: usize) -> Slice<TaskKey> {
     let passes = |task: &&TaskRecord| match wanted {
         TaskFilter::Of(kind) => Kind::of(cluster.latest_of(job, task)).counted() == kind,
@@ -87,7 +87,7 @@ fn some(cluster: &Cluster, job: JobKey, wanted: TaskFilter, after: &str, most: u
     }
 }
 
-/// Lists tasks in creation order, starting at `from`. `before` is the number of the job's tasks that precede it.
+/// Lists tasks in creation order, starting at `from`. `before` is the number of the job's tasks that precede `from`.
 fn in_order(
     cluster: &Cluster,
     job: JobKey,
@@ -112,7 +112,7 @@ fn in_order(
     Slice { items, next: None }
 }
 
-/// Returns a page of tasks and the next page's cursor.
+/// Returns a page of tasks and the position at which the next page starts.
 async fn found(
     ask: &PageRequest,
     job: JobKey,

@@ -19,7 +19,7 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{mpsc, watch};
 
 const BETWEEN: Duration = Duration::from_millis(500);
-/// Update even without events: some data changes without an event, and proxies close idle connections.
+/// Maximum interval between updates, even without events: some data changes without an event, and proxies close idle connections.
 const AT_LEAST_EVERY: Duration = Duration::from_secs(5);
 /// Maximum number of rendered pages cached for other visitors.
 const PAGES_MAX: usize = 1_000;

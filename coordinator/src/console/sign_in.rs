@@ -78,7 +78,7 @@ pub async fn link(
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct SignInRequest {
-    /// Request a read-only session.
+    /// Whether the client requests a read-only session.
     #[serde(default)]
     read_only: bool,
 }
@@ -160,7 +160,8 @@ pub(super) async fn visitor(request: &HttpRequest, api: &BatchApi) -> Option<Vis
     Visitor::of(request, api)
 }
 
-/// The name includes the port: browsers send a host's cookies to all of its ports, and each port may belong to a different cluster.
+/// Returns the session cookie's name. The name includes the port: browsers send a host's cookies to all of its ports, and each port may
+/// belong to a different cluster.
 fn cookie_name(request: &HttpRequest) -> String {
     let base = batch::base(request);
     let port = base.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());

@@ -9,9 +9,9 @@ use std::borrow::Cow;
 /// Redaction rules for a page. Passwords in URLs are always hidden.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SpecRedaction {
-    /// The visitor is read-only, and sees neither environment values nor URL signatures.
+    /// Whether the visitor is read-only, and so may see neither environment values nor URL signatures.
     looks_only: bool,
-    /// Hide URL paths: anyone who has the URL given to `--notify` could post to a user's chat.
+    /// Whether to hide URL paths: anyone who has the URL given to `--notify` could post to a user's chat.
     notifies: bool,
 }
 

@@ -1,14 +1,16 @@
 //! Turns the task inputs of a parameter sweep into the columns of a table.
 //!
-//! A task stores its parameters joined by spaces. Its command shows which spaces belong to a value, and which option takes the value.
+//! A task stores its parameters joined by spaces. The task's command shows which spaces belong to a value, and which option takes the
+//! value.
 
 use super::words::natural_key;
 use lote_shared::typed::shell;
 
 /// An input of more words than this is shown as one value.
 const WORDS_MAX: usize = 12;
-/// Maximum length of an option that becomes a heading, and maximum number of options kept per value.
+/// Maximum length of an option that becomes a heading.
 const OPTION_BYTES_MAX: usize = 32;
+/// Maximum number of options kept per value.
 const OPTIONS_MAX: usize = 4;
 
 pub struct Input {

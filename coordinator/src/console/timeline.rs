@@ -18,8 +18,9 @@ use lote_shared::model::{AccountId, HostKey, JobId, JobKey, PoolId, Resources, T
 use maud::html;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A page ends after this many machines, or with the machine that reaches `BLOCKS_MAX` blocks of jobs.
+/// Maximum number of machines on a page.
 const ROWS_MAX: usize = 25;
+/// Number of drawn job blocks after which a page takes no further machine.
 const BLOCKS_MAX: usize = 400;
 
 struct Machine {

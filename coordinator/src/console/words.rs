@@ -5,8 +5,9 @@ use crate::state::{TaskCounts, TaskPlace, TaskRecord};
 use lote_shared::model::{FailureInfo, NodeState, TaskResult, TaskState, Timestamp};
 use maud::{Markup, html};
 
-/// Button labels that several pages share. Three dots mean that the button asks for confirmation.
+/// The label of the button that retries tasks without confirmation.
 pub const RETRY: &str = "Retry";
+/// The label of the button that retries a running task. Three dots mean that a button asks for confirmation.
 pub const RETRY_RUNNING: &str = "Retry …";
 pub const ASKS_RETRY: &str = "Cancel this attempt, and run the task again?";
 pub const CANCEL: &str = "Cancel …";
@@ -135,7 +136,7 @@ impl Kind {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sense {
     pub is_over: bool,
-    /// All tasks that are counted as failed were cancelled.
+    /// Whether all tasks that are counted as failed were cancelled.
     pub are_cancelled: bool,
 }
 

@@ -94,7 +94,7 @@ impl Section<'_> {
     }
 }
 
-/// Developers' notes use words such as "sweep" and "pipeline" in other senses, so the search leaves them out.
+/// Whether the search covers this page. Developers' notes are left out: they use words such as "sweep" and "pipeline" in other senses.
 fn is_for_users(path: &str) -> bool {
     !path.starts_with("docs/development/") && path != "ARCHITECTURE.md"
 }

@@ -184,7 +184,7 @@ async fn matching(engine: &Engine, job: &JobRecord, part: JobKey, wanted: Wanted
             Wanted::Asked(_) => has_failed(task) || never_ran,
             Wanted::Skipped(run) if never_ran => run.is_skipped() && task.job == run.key,
             Wanted::Skipped(run) => {
-                // Leave out a task whose matching task in a dependency is still failed: it would be skipped again at once.
+                // Leave out a task whose matching task in a dependency is still failed: the dependent task would be skipped again at once.
                 let mut each = run
                     .spec
                     .start

@@ -182,7 +182,7 @@ impl<'a> Copier<'a> {
         // Remove the terminal setting: no terminal is connected to a retry.
         task.spec.others.set(Terminal::MEMBER, Value::Null);
         if let UserIdentity::Person(stored) = &task.spec.user_identity {
-            // `check_authors` does not cover a task whose person is optional, so that task must not run as anyone but its author.
+            // `check_authors` skips tasks with `is_person_optional`, so such a task must not run as any user but its author.
             let person = person.filter(|person| !task.spec.is_person_optional || person.user == stored.user);
             task.spec.user_identity = UserIdentity::default();
             person.map_or(Ok(()), |person| people::run_as(&mut task, person, who))?;

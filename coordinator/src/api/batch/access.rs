@@ -15,7 +15,7 @@ use lote_shared::spec::JobSpec;
 /// The properties of a job or schedule that access checks use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AccessProperties {
-    /// `None` if the account itself is the owner.
+    /// The user who owns the job or schedule; `None` if the account itself is the owner.
     pub owner: Option<Owner>,
     pub is_shared: bool,
     pub priority: i16,
@@ -77,7 +77,7 @@ pub fn take(who: &Who, spec: &mut JobSpec) -> Result<(), Error> {
 }
 
 impl Caller {
-    /// Whether this caller may read a job. For pages that hide a job's details from other callers.
+    /// Whether this caller may read a job. For routes that hide a job's details from other callers.
     pub fn may_read(&self, cluster: &Cluster, id: &str) -> bool {
         let who = self.who(cluster);
         let subject = || AccessProperties::of_job(cluster, self.account, id).unwrap_or_default();

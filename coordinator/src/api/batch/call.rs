@@ -182,7 +182,7 @@ pub struct Call<'a> {
     pub subject: AccessProperties,
     /// Scheme, host and port as the client used them, and the prefix of the path, if any.
     pub base: String,
-    /// `base` and the raw path.
+    /// The request's URL without its query: `base` followed by the raw path.
     pub address: String,
     pub query: Query,
     pub version: &'static str,

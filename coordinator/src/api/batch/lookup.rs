@@ -1,7 +1,7 @@
 //! State lookups for responses. They run under the read lock and copy at most one page.
 //!
-//! Lists are read in slices. A slice ends when it has enough items or when its [`Turn`] is over, so a filter that matches few
-//! records never holds the lock for long.
+//! Lists are read in batches. A batch ends when it has enough items or when its time under the lock ([`Turn`]) is used up, so a filter that
+//! matches few records never holds the lock for long.
 
 use super::errors::{Code, Error};
 use super::views::{

@@ -74,7 +74,7 @@ pub struct BatchApi {
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     /// Whether this is a single-machine cluster (`lote up`), which no other machine can join.
     pub is_alone: bool,
-    /// The domain under which accounts have their own host names, as in [`Front`](crate::join::Front).
+    /// The domain under which accounts have their own host names, as configured in [`Front`](crate::join::Front).
     pub domain: Option<String>,
 }
 

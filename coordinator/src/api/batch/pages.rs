@@ -1,6 +1,7 @@
-//! Access control for the `/lote` endpoints ("pages"). Their requests are signed like Batch requests, but are not Batch operations.
+//! Access control for the `/lote` routes, which the code calls "pages". Their requests are signed like Batch requests, but are not Batch
+//! operations.
 //!
-//! A page is registered with its rule, and the middleware enforces the rule before the handler or any of its extractors runs. A handler
+//! A route is registered with its rule, and the middleware enforces the rule before the handler or any of its extractors runs. A handler
 //! that needs to know who calls takes a [`Caller`].
 
 use super::access::{self, AccessProperties};
@@ -20,21 +21,21 @@ use actix_web::{FromRequest, Handler, HttpMessage, HttpRequest, Responder, dev, 
 use futures::future::{LocalBoxFuture, Ready, ready};
 use lote_shared::model::Timestamp;
 
-/// Who may call a page.
+/// Who may call a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum For {
     /// Every authenticated caller, including a task with its job's token.
     Everyone,
     /// Callers with this right on the job named by `{job}` in the path, or on the cluster if the path names no job. Read-only access tokens
-    /// may call only the pages that read.
+    /// may call only the routes that read.
     May(Right),
-    /// Holders of an account key. Used for the pages that create tokens and keys.
+    /// Holders of an account key. Used for the routes that create tokens and keys.
     KeyHolders,
     /// Cluster operators: holders of a key of the cluster's first account.
     Operator,
 }
 
-/// Registers a page together with its access rule.
+/// Registers a route together with its access rule.
 pub(crate) trait Pages {
     fn page<F, Args>(&mut self, who: For, method: Method, path: &str, handler: F) -> &mut Self
     where
@@ -55,7 +56,7 @@ impl Pages for web::ServiceConfig {
     }
 }
 
-/// Middleware for every page: refuses a caller who breaks the page's rule, and attributes the page's changes to the caller in the audit log.
+/// Middleware for these routes. It refuses callers whom the access rule excludes, and names the caller in the audit log.
 async fn guard_page(
     rule: For,
     mut request: ServiceRequest,
@@ -84,7 +85,7 @@ async fn guard_page(
 }
 
 /// Authenticates and authorizes a request. If the job in the path is unknown here, first catches up with the leader: another coordinator
-/// may have just created the job, and the access check needs it.
+/// may have just created the job, and the access check needs the job.
 async fn admit(request: &HttpRequest, api: &BatchApi, rule: For) -> Result<Caller, Error> {
     let caller = super::caller(request, api).await?;
     let is_unknown = |id: String| {
@@ -97,7 +98,7 @@ async fn admit(request: &HttpRequest, api: &BatchApi, rule: For) -> Result<Calle
     Ok(caller)
 }
 
-/// Extracts the caller that the middleware admitted. Fails on a route that is not registered as a page, so its handler does not run.
+/// Extracts the caller that the middleware admitted. Fails on a route that has no access rule, so that the route's handler does not run.
 impl FromRequest for Caller {
     type Error = actix_web::Error;
     type Future = Ready<Result<Caller, actix_web::Error>>;

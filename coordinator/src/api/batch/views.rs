@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub struct Stats {
     pub since: Timestamp,
     pub times: Times,
-    /// Resource usage. For a task it is read only if the request asks for it.
+    /// Resource usage. A task's usage is read from disk only on request.
     pub used: Usage,
     /// The numbers of succeeded and failed tasks; `None` in the statistics of a single task.
     pub ends: Option<(u64, u64)>,
@@ -65,7 +65,7 @@ pub struct ScheduleView {
 pub struct LastNode {
     pub pool: PoolId,
     pub node: String,
-    /// `None` once the node is gone.
+    /// The node's key in the cluster state; `None` once the node is gone.
     pub key: Option<NodeKey>,
 }
 

@@ -1,7 +1,7 @@
 //! Append blobs, which are created empty and grow by appending blocks.
 //!
 //! A new block is joined to the existing content, like the blocks of a block list. Each coordinator serialises its appends to one blob. If
-//! another coordinator appends first, the state refuses this append, and the content is composed again.
+//! another coordinator appends first, the state machine refuses this append, and the content is composed again.
 
 use super::blobs::{check_target, version_of};
 use super::body::{Body, Stored};

@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 pub const BLOCK_MAX: u64 = 4_000 * 1024 * 1024;
 /// Maximum size of a Put Block List body, in bytes.
 const LIST_BODY_MAX: usize = 16 * 1024 * 1024;
-/// Longest stored list of committed blocks.
+/// Maximum size of a stored list of committed blocks, in bytes.
 const LIST_MAX: u64 = 16 * 1024 * 1024;
 /// The encoding version of stored block lists.
 const LIST_VERSION: u8 = 1;

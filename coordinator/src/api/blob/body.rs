@@ -18,15 +18,18 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum number of bytes read from a refused body, so that the client still receives the response.
 const DRAIN_MAX: u64 = 64 * 1024 * 1024;
-/// Idle timeout and total timeout for draining a refused body.
+/// Idle timeout for draining a refused body.
 const DRAIN_PAUSE: Duration = Duration::from_secs(2);
+/// Total timeout for draining a refused body.
 const DRAIN_TIME: Duration = Duration::from_secs(20);
 /// Idle timeout for receiving an accepted body.
 const PAUSE: Duration = Duration::from_secs(120);
 
-/// Idle timeout, and minimum bytes per second, while other uploads wait for the memory that this body holds.
+/// Idle timeout while other uploads wait for the memory that this body holds.
 const CROWDED_PAUSE: Duration = Duration::from_secs(5);
+/// Number of seconds before an upload can count as too slow.
 const SLOW_AFTER_S: u64 = 10;
+/// Minimum average bytes per second while other uploads wait for memory.
 const SLOW_BYTES: u64 = 16 * 1024;
 
 /// How long an upload waits for a share of the memory budget.
@@ -37,8 +40,9 @@ const CHUNKS_HELD: u64 = 3;
 pub struct Body {
     bytes: LocalBoxStream<'static, Result<Bytes, String>>,
     ended: bool,
-    /// The decoder of a structured body; `decoded` buffers its output.
+    /// The decoder, if the body is structured (sent in segments with checksums).
     decoder: Option<Decoder>,
+    /// The decoder's output that has not been read yet.
     decoded: VecDeque<Bytes>,
 }
 

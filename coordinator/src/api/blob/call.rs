@@ -28,7 +28,7 @@ use std::net::IpAddr;
 
 /// Maximum total length of metadata names and values.
 pub const METADATA_MAX: usize = 8 * 1024;
-/// Longest stored header.
+/// Maximum length of a header that is stored with a blob.
 pub const HEADER_MAX: usize = 1024;
 
 /// The request line and headers of a request, or of one part of a batch.
@@ -63,9 +63,9 @@ pub struct Call<'a> {
     pub api: &'a BlobApi,
     pub head: Head<'a>,
     pub account: AccountAccess,
-    /// Empty if the request addresses the service itself.
+    /// The container's name; empty if the request addresses the service itself.
     pub container: String,
-    /// Empty if the request addresses a container or the service.
+    /// The blob's name; empty if the request addresses a container or the service.
     pub blob: String,
     verdict: Verdict,
     access: Access,
@@ -334,7 +334,7 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Whether the request body, or the response body of a read, is structured.
+    /// Whether the request body, or the response body of a read, is structured (sent in segments with checksums).
     pub fn is_structured(&self, operation: Operation) -> Result<bool, Error> {
         let Some(value) = self.header(structured::HEADER) else { return Ok(false) };
         if !matches!(

@@ -34,7 +34,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 const SOURCE_TOKEN: &str = "x-ms-copy-source-authorization";
 /// The API version sent to the source, which accepts a token only if the request names a version that supports tokens.
 const VERSION: &str = "2020-10-02";
-/// Longest URL of a source.
+/// Maximum length of a copy source's URL.
 const URL_MAX: usize = 2_048;
 
 /// The copied content, durable on this coordinator and on a second one.

@@ -22,8 +22,9 @@ const TIER_CHANGED: &str = "TierChanged";
 const TAGS: &str = "Tags";
 const TIERS: [&str; 5] = ["Hot", "Cool", "Cold", "Archive", "Smart"];
 const TAGS_MAX: usize = 10;
-/// Maximum length of a tag's name, and of its value, in characters.
+/// Maximum length of a tag's name, in characters.
 const KEY_MAX: usize = 128;
+/// Maximum length of a tag's value, in characters.
 const VALUE_MAX: usize = 256;
 const BODY_MAX: usize = 64 * 1024;
 /// Maximum number of tries to update the metadata of a blob that keeps changing.
@@ -34,7 +35,7 @@ pub type Tags = Vec<(String, String)>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Labels {
-    /// `None` if no request has set a tier.
+    /// The blob's access tier; `None` if no request has set a tier.
     pub tier: Option<String>,
     /// When the tier was set; `None` if the blob was created with it.
     pub tier_changed: Option<Timestamp>,
@@ -42,7 +43,7 @@ pub struct Labels {
 }
 
 impl Labels {
-    /// Reads the labels that an upload or a copy sets. A tier that block blobs cannot have is ignored, as in earlier releases.
+    /// Reads the tier and the tags that an upload or a copy sets. A tier that block blobs cannot have is ignored, as in earlier releases.
     pub fn of(call: &Call) -> Result<Labels, Error> {
         let tags = match call.header("x-ms-tags") {
             None => Tags::new(),
@@ -52,7 +53,7 @@ impl Labels {
         Ok(Labels { tier, tier_changed: None, tags })
     }
 
-    /// Splits stored metadata into the user's metadata and the labels.
+    /// Splits stored metadata into the user's metadata and the labels (tier and tags).
     pub fn split(stored: &[(String, String)]) -> (Metadata, Labels) {
         let (mut metadata, mut labels) = (Metadata::new(), Labels::default());
         for (name, value) in stored {
@@ -71,7 +72,7 @@ impl Labels {
         stored.iter().find(|(name, _)| name == TAGS).map(|(_, value)| read(value)).unwrap_or_default()
     }
 
-    /// Merges the labels into the user's metadata for storage.
+    /// Merges the tier and the tags into the user's metadata for storage.
     pub fn join(&self, mut metadata: Metadata) -> Metadata {
         metadata.extend(self.tier.iter().map(|tier| (TIER.to_owned(), tier.clone())));
         metadata.extend(self.tier_changed.iter().map(|time| (TIER_CHANGED.to_owned(), time.to_string())));
@@ -150,7 +151,7 @@ pub async fn tags(call: &Call<'_>) -> Result<HttpResponse, Error> {
     Ok(xml_body(xml::tags(&facts.labels.tags)))
 }
 
-/// Reads a blob's current metadata and labels, changes them, and stores the result.
+/// Reads a blob's current metadata, tier and tags, changes them, and stores them with the blob.
 async fn change(
     call: &Call<'_>,
     keeps_etag: bool,

@@ -5,8 +5,9 @@ use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 
 /// Maximum number of parts in one request.
 const PARTS_MAX: usize = 256;
-/// A part has the same limits as the HTTP server sets on the headers of an ordinary request.
+/// Maximum size of a part, equal to the HTTP server's limit for the headers of an ordinary request.
 const PART_BYTES_MAX: usize = 128 * 1024;
+/// Maximum number of headers in a part, equal to the HTTP server's limit for an ordinary request.
 const HEADERS_MAX: usize = 96;
 
 /// One request of a batch.

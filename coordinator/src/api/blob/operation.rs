@@ -55,11 +55,11 @@ pub struct Shape<'a> {
     pub comp: Option<&'a str>,
     pub blob_type: Option<&'a str>,
     pub copy_source: bool,
-    /// `x-ms-requires-sync`, which distinguishes the two operations that copy a whole blob.
+    /// Whether `x-ms-requires-sync` is set. This header distinguishes the two operations that copy a whole blob.
     pub is_synchronous: bool,
     /// Whether the request names a snapshot or a version.
     pub past: bool,
-    /// The request has `action` or `resource`, which belong to the API for accounts with directories.
+    /// Whether the request has the parameter `action` or `resource`, which belong to the API for accounts with directories.
     pub has_directories: bool,
 }
 

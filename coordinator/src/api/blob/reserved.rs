@@ -37,7 +37,7 @@ pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
     ))
 }
 
-/// Refuses the account's use of one of its default containers if a person owns it, as earlier releases allowed.
+/// Refuses to let the account use a default container that a person owns. Earlier releases allowed such ownership.
 pub fn check_owner(name: &str, owner: Option<&str>) -> Result<(), String> {
     match owner.filter(|_| [RESULTS, APPLICATIONS, SNAPSHOTS].contains(&name)) {
         None => Ok(()),

@@ -1,4 +1,5 @@
-//! An account's service properties. They are stored and returned, but have no effect, so a request that enables a guarantee is refused.
+//! An account's service properties. They are stored and returned, but have no effect, so a request that enables a guarantee which Lote
+//! cannot give is refused.
 
 use super::body::Body;
 use super::call::Call;

@@ -11,10 +11,11 @@ use super::error::{Code, Error};
 use bytes::{Buf, Bytes};
 use crc64fast_nvme::Digest;
 
-/// The header with which a client sends or requests a structured body, and its only valid value.
+/// The header with which a client sends or requests a structured body.
 pub const HEADER: &str = "x-ms-structured-body";
+/// The only valid value of `HEADER`.
 pub const VALUE: &str = "XSM/1.0; properties=crc64";
-/// Length of the content in a structured body.
+/// The header that gives the length of the content in a structured body.
 pub const LENGTH_HEADER: &str = "x-ms-structured-content-length";
 
 const VERSION: u8 = 1;
@@ -42,8 +43,9 @@ pub struct Decoder {
     next: Next,
     /// The bytes of a header or checksum that has arrived only in part.
     held: Vec<u8>,
-    /// The message's length according to its header, and the number of bytes received.
+    /// The message's length according to its header.
     length: u64,
+    /// The number of bytes received.
     seen: u64,
     segments: u16,
     number: u16,
@@ -157,8 +159,9 @@ pub struct Encoder {
     segment_length: u64,
     segments: u16,
     number: u16,
-    /// The remaining content bytes: in this segment, and in total.
+    /// The remaining content bytes in this segment.
     left_of_segment: u64,
+    /// The remaining content bytes in all segments.
     left: u64,
     segment: Digest,
     message: Digest,

@@ -15,9 +15,9 @@ use std::net::IpAddr;
 pub struct Target {
     pub account: AccountId,
     pub container: String,
-    /// Empty for a container.
+    /// The blob's name; empty if the URL names a container.
     pub blob: String,
-    /// The write is allowed only if the blob is new.
+    /// Whether the write is allowed only if the blob is new.
     pub only_if_new: bool,
 }
 

@@ -27,7 +27,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 /// Maximum total length of metadata names and values, as over HTTP.
 const METADATA_MAX: usize = 8 * 1024;
-/// Longest stored header, as over HTTP.
+/// Maximum length of a header that is stored with a blob, as over HTTP.
 const HEADER_MAX: usize = 1024;
 
 /// The peer at the other end of the stream.
@@ -37,7 +37,8 @@ pub struct Caller {
     pub peer: Option<PeerId>,
     /// The peer's address, for signatures that are bound to an address.
     pub address: Option<IpAddr>,
-    /// Whether the peer is a coordinator. It may then ask us to keep chunks, and its requests for missing chunks are not forwarded.
+    /// Whether the peer is a coordinator. A coordinator may ask this server to keep chunks, and its requests for missing chunks are not
+    /// forwarded.
     pub is_coordinator: bool,
 }
 

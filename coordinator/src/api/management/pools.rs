@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 /// Maximum number of Batch pages that are combined into one list.
 const PAGES_MAX: usize = 100;
-/// The property that says what happens to tasks on removed nodes. Pools do not store it.
+/// The property that says what happens to tasks on removed nodes. Its value is not stored with the pool.
 const DEALLOCATION: &str = "nodeDeallocationOption";
 /// Properties that the Batch interface changes through separate resize and autoscale operations.
 const SCALE: [&str; 7] = [

@@ -32,7 +32,7 @@ pub fn blob_name(application: &ApplicationId, version: &PackageVersion) -> Strin
     format!("{}/{}.zip", application.folded(), version.folded())
 }
 
-/// Registers the pages. Call it before registering a catch-all route.
+/// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
         .page(For::May(Right::See), Method::GET, "/lote/applications", list)

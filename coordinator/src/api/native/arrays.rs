@@ -1,5 +1,5 @@
-//! `/lote/jobs/{job}/array`: adds one task for every number of a range, for `lote job submit --array`. Signed like a Batch request.
-//! The added tasks are ordinary tasks of the job; the state stores their shared settings once.
+//! `/lote/jobs/{job}/array`: adds one task for every number of a range, for `lote job submit --array`. Signed like a Batch request. The
+//! added tasks are ordinary tasks of the job; the cluster state stores their shared settings once.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};

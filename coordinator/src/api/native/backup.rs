@@ -34,7 +34,7 @@ pub struct Sources {
     pub upkeep: Upkeep,
 }
 
-/// Registers the pages. They also need the app data that [`super::status::service`] registers.
+/// Registers the routes. They also need the app data that [`super::status::service`] registers.
 pub fn service(config: &mut web::ServiceConfig, sources: Sources) {
     config
         .app_data(web::Data::new(sources))

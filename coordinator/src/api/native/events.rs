@@ -54,7 +54,7 @@ impl FromStr for EventId {
 #[derive(Debug, Default)]
 struct RecentEvents {
     events: VecDeque<(EventId, TaskEvent)>,
-    /// Events up to and including this id may be missing from the buffer.
+    /// The id of the last event that may be missing from the buffer.
     forgotten: EventId,
     /// Whether the next event directly follows the buffered ones. False after the start, and after events were skipped.
     is_gapless: bool,
@@ -131,7 +131,7 @@ impl TaskEvents {
     }
 }
 
-/// Registers the page. Call it before registering a catch-all route.
+/// Registers the route. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig, events: TaskEvents) {
     config.app_data(web::Data::new(events)).page(For::May(Right::See), Method::GET, "/lote/events", list);
 }
@@ -176,7 +176,7 @@ async fn list(
             _ => kept.events.back().map(|(place, _)| *place),
         };
         let is_missing = after.is_some_and(|after| after < kept.forgotten);
-        // Move the cursor past the gap, so that the client gets `missed` only once.
+        // Move the client's position past the gap, so that the client gets `missed` only once.
         let next = last.max(after).max(is_missing.then_some(kept.forgotten));
         (found, next, is_missing)
     };

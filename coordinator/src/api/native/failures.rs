@@ -11,8 +11,9 @@ use lote_api::jobs::{FailedTasks, FailureSummary, Failures};
 use lote_shared::model::{AccountId, JobId, JobKey, TaskKey};
 use serde::Deserialize;
 
-/// Maximum number of tasks on a page, and of example tasks named for each group.
+/// Maximum number of tasks on a page.
 const PAGE: usize = 1_000;
+/// Maximum number of example tasks named for each failure group.
 const NAMED: usize = 5;
 
 /// Registers the routes; call this before registering any catch-all route.

@@ -53,8 +53,8 @@ pub(crate) async fn accept(
     let mut snapshot = Snapshot { container: container(caller), person: person.cloned(), ..wanted.clone() };
     api.engine.linearize().await?;
     api.engine.read(|cluster| {
-        // Without a voucher, a worker writes files as its own Unix user. So a person may choose only a worker that has nodes of their
-        // account.
+        // The `courier` is the worker that writes results into the submitter's folder. Without proof of the submitter's identity, that
+        // worker writes as its own Unix user. So a person may choose only a worker that has nodes of their account.
         let runs_tasks =
             |host: &mut HostKey| cluster.nodes_on_host(*host).any(|node| node.account == caller.account);
         snapshot.courier.take_if(|host| person.is_none() && caller.person.is_some() && !runs_tasks(host));

@@ -82,9 +82,9 @@ impl Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub kind: Kind,
-    /// A sentence without the final full stop.
+    /// The problem's description, as a sentence without the final full stop.
     pub text: String,
-    /// Maintenance must not take down anything that the cluster needs until this problem is resolved.
+    /// Whether this problem must be resolved before maintenance takes down anything that the cluster needs.
     pub is_risky: bool,
 }
 
@@ -300,7 +300,7 @@ pub async fn problems(watch: &StatusSources, viewer: Viewer) -> Vec<Problem> {
     judge(&Facts { is_current, ..look(watch, viewer) })
 }
 
-/// Like [`problems`], but from cached reports only, for pages that are rendered repeatedly.
+/// Like [`problems`], but from cached reports only, for console pages that are rendered repeatedly.
 pub fn known(watch: &StatusSources, viewer: Viewer) -> Vec<Problem> {
     judge(&look(watch, viewer))
 }
@@ -411,7 +411,7 @@ impl CoordinatorReports {
         }
     }
 
-    /// The coordinators in the state that are not leaving, plus all voters: a replaced coordinator may keep its vote for a moment.
+    /// The coordinators in the cluster state that are not leaving, plus all voters: a replaced coordinator may keep its vote for a moment.
     fn coordinators(&self, cluster: &Cluster) -> Vec<Coordinator> {
         let condition = |number: MemberId, peer: &str| match number == self.number {
             true => Some(self.own.clone()),
@@ -428,7 +428,7 @@ impl CoordinatorReports {
                 all.push(Coordinator { name: record.name.clone(), votes, stays, condition });
             }
         }
-        // Add the voters that the state does not list yet, or no longer lists.
+        // Add the voters that the cluster state does not list yet, or no longer lists.
         all.extend(voters.into_iter().map(|number| Coordinator {
             name: format!("{number}, which is no member,"),
             votes: true,
@@ -509,7 +509,7 @@ mod tests {
         let mut facts = cluster("abcd");
         facts.coordinators[3].votes = false;
         assert_eq!(texts(&facts), "");
-        // A coordinator that is being replaced votes until its replacement does.
+        // A coordinator that is being replaced votes until its replacement becomes a voter.
         facts.coordinators[2] = Coordinator { name: "c".to_owned(), votes: true, ..Coordinator::default() };
         assert_eq!(texts(&facts), "coordinator c does not answer, and one more loss stops the cluster");
     }

@@ -117,8 +117,9 @@ struct TokenRequest {
     /// `all`, `read` or `job`. With `job`, the field `job` must hold the job's id.
     rights: String,
     job: Option<String>,
-    /// The token's lifetime. Exactly one of `days` and `seconds` must be set.
+    /// The token's lifetime in days. Exactly one of `days` and `seconds` must be set.
     days: Option<u64>,
+    /// The token's lifetime in seconds.
     seconds: Option<u64>,
 }
 

@@ -97,7 +97,7 @@ pub(crate) async fn whole_task(
         let result =
             row.and_then(|row| codec::decode::<(Attempt, Others)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok());
         if let Some((_, mut others)) = result.filter(|(of, _)| of.0 == number) {
-            // Hide the steps: everyone sees this page, and step names reveal the job's programs.
+            // Hide the Slurm steps: everyone may call this route, and step names reveal the job's programs.
             others.set(lote_shared::spec::slurm::steps::ReportedSteps::MEMBER, Value::Null);
             add_result(told, &others);
         }
@@ -110,7 +110,7 @@ fn add_result(attempt: &mut AttemptDetails, result: &Others) {
     if let Some(signal) = result.get::<i32>("signal") {
         attempt.outcome = format!("{} (killed by signal {signal})", attempt.outcome);
     }
-    // A worker chooses these names, and the answer must not have a name twice.
+    // A worker chooses the result's property names, so drop names that would duplicate the attempt's own JSON fields.
     let own = json!(attempt);
     attempt.result = result.members();
     attempt.result.retain(|name, _| own.get(name).is_none());

@@ -124,7 +124,7 @@ pub enum Order {
 /// A position in a job list: whether the preceding job is completed, and its key.
 pub type JobCursor = (bool, JobKey);
 
-/// The jobs of an account after the cursor `place`, the newest first.
+/// The jobs of an account after the list position `place`, the newest first.
 pub fn after(
     cluster: &Cluster,
     account: AccountId,
@@ -147,7 +147,7 @@ pub fn after(
     }
 }
 
-/// Returns up to `most` matching jobs after the cursor `place`, and the cursor of the last job examined if more may follow.
+/// Returns up to `most` matching jobs after the list position `place`. If more may follow, also returns the last position examined.
 pub async fn find(
     engine: &Engine,
     account: AccountId,
@@ -190,7 +190,7 @@ struct JobsQuery {
     standing: String,
     /// Only jobs that this user owns.
     owner: String,
-    /// Only the caller's own jobs.
+    /// Whether to list only the caller's own jobs.
     mine: bool,
     /// Only jobs created since this time, in milliseconds since 1970.
     since: u64,
@@ -202,7 +202,7 @@ struct JobsQuery {
 #[derive(Debug, Default)]
 struct Filter {
     standing: Vec<JobStatus>,
-    /// `Some(None)` selects the jobs that the account itself owns.
+    /// The owner whose jobs are selected. `Some(None)` selects the jobs that the account itself owns.
     owner: Option<Option<String>>,
     since: Timestamp,
     name: String,

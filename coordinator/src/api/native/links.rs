@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 /// Id of the access policy that links refer to.
 const POLICY: &str = "lote-links";
 
-/// Registers the pages. Call it before registering a catch-all route.
+/// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::Add), Method::POST, "/lote/storage/links", make).page(
         For::May(Right::Add),
@@ -87,7 +87,7 @@ async fn remove(caller: Caller, container: web::Path<String>, api: web::Data<Bat
 
 /// Returns a container's access policies, after checking that the caller may change its links.
 async fn policies(api: &BatchApi, caller: &Caller, name: &str) -> Result<Vec<AccessPolicy>, Error> {
-    // Refuse tokens that stand for neither a key holder nor a user: the link would outlive the token.
+    // Refuse tokens that belong to neither a key holder nor a user: the link would outlive the token.
     if !caller.holds_key && caller.person.is_none() {
         return Err(Code::InsufficientAccountPermissions.into());
     }

@@ -23,12 +23,12 @@ use std::time::Duration;
 
 /// Maximum number of tasks, counted from the first, that a job's usage figures cover.
 const TASKS_MAX: usize = 1_000;
-/// Usage that has not arrived this long after a task's end is lost.
+/// How long after a task's end its usage report may arrive. After this time the report counts as lost.
 const ARRIVES_WITHIN_MS: u64 = 3_000;
 const MACHINES_AT_ONCE: usize = 8;
 const MEASURE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Registers the pages. They need the app data that [`super::tunnels::service`] registers.
+/// Registers the routes. They need the app data that [`super::tunnels::service`] registers.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/use", job).page(
         For::May(Right::Read),
@@ -135,12 +135,12 @@ fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error
     Ok(used)
 }
 
-/// Whether the task's usage may still be on its way.
+/// Whether the task ended so recently that its usage report may still arrive.
 pub(super) fn has_just_ended(task: &TaskRecord) -> bool {
     task.ended.is_some_and(|ended| crate::clock::wall().since_ms(ended) < ARRIVES_WITHIN_MS)
 }
 
-/// The peak memory of an attempt's largest process. Reads the store.
+/// The peak memory of an attempt's largest process. Reads from disk.
 pub(super) fn peak_mib(engine: &Engine, account: AccountId, task: TaskKey, attempt: Attempt) -> Option<u64> {
     let (of, mib) = row::<(Attempt, u32)>(engine, &keys::peak(account, task, attempt))?;
     (of == attempt).then_some(mib.into())
@@ -150,7 +150,8 @@ pub(super) fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T>
     codec::decode(ROW_VERSION, &engine.cold(key).ok()??, codec::LIMIT_DEFAULT).ok()
 }
 
-/// The workers' notes about their GPUs and keepers. Operators get all notes; other users get only the idle GPUs of their own jobs.
+/// Returns notes for `lote status` about workers, their GPUs and their keepers (the processes that supervise tasks). Operators get all
+/// notes; other users learn only of the idle GPUs of their own jobs, and that the cluster has no worker.
 pub(crate) fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let (is_operator, mut notes) = (caller.who(cluster) == Who::Operator, Vec::new());
     if cluster.hosts_after(HostKey::default()).next().is_none() {

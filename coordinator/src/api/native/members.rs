@@ -32,20 +32,21 @@ const NOTE_MAX: usize = 200;
 /// How long a request waits for a coordinator's removal to finish. The removal continues after this timeout.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 
-/// Shared data of these pages. `doors` is `None` in a `lote up` that no machine can join.
+/// Shared data of these routes.
 #[derive(Debug, Clone)]
 pub struct Admin {
     pub engine: Engine,
+    /// The state of the port through which machines join; `None` in a single-machine cluster (`lote up`) that no machine can join.
     pub doors: Option<JoinPort>,
     /// This coordinator's peer id.
     pub peer: String,
     /// The number of chunks for which each leaving coordinator is still needed.
     pub farewells: Farewells,
-    /// The lease in this coordinator's settings.
+    /// The duration of a worker's lease, according to this coordinator's settings.
     pub lease_ms: u64,
 }
 
-/// Registers the pages. Call it before registering a catch-all route.
+/// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig, admin: Admin) {
     config
         .app_data(web::Data::new(admin))
@@ -405,7 +406,7 @@ async fn trust(
     change(&admin, action, || json!({ "peer": peer, "isTrusted": wanted.is_trusted })).await
 }
 
-/// Starts draining a worker. The host and the state machine finish the removal, even if no client waits for it.
+/// Starts draining a worker. The host and the state machine finish the removal, even if no client waits for the result.
 async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpResponse {
     // Revoke the worker's join token if it is still valid; otherwise the worker could rejoin with it.
     let token = admin.engine.read(|cluster| {
@@ -435,7 +436,7 @@ async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpRespons
     HttpResponse::Ok().json(Removal { removed: Some(peer), nodes_until_lease_ends: Some(nodes), ..answer })
 }
 
-/// Marks a coordinator as leaving. The leader then removes it in a second step, even if no client waits for it.
+/// Marks a coordinator as leaving. The leader then removes that coordinator in a second step, even if no client is waiting.
 async fn remove_coordinator(admin: &Admin, peer: String) -> HttpResponse {
     let leave = Action::CoordinatorLeave { peer: peer.clone() };
     match members::take_out(&admin.engine, leave).await {

@@ -259,7 +259,7 @@ impl Metrics {
     }
 }
 
-/// Shared data of these pages.
+/// Shared data of these routes.
 #[derive(Debug, Clone)]
 pub struct Ops {
     pub engine: Engine,
@@ -267,7 +267,7 @@ pub struct Ops {
     pub leadership: watch::Receiver<Leadership>,
 }
 
-/// Registers the pages. Call it before registering a catch-all route.
+/// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig, ops: Ops) {
     config
         .app_data(web::Data::new(ops))

@@ -1,8 +1,8 @@
-//! `/lote/jobs/{job}/vouched`: adds tasks that run as the submitting user, whose identity a worker attests
-//! (`lote_shared::voucher`). Signed like a Batch request.
+//! `/lote/jobs/{job}/vouched`: adds tasks that run as the submitting user, whose identity a worker attests (`lote_shared::voucher`). Signed
+//! like a Batch request.
 //!
-//! The request alone defines these tasks and includes the hashes of their files. With a key, packages are refused: other holders
-//! of the key could change them, and the changed code would still run as the submitting user.
+//! The request alone defines these tasks and includes the hashes of their files. A caller with an account key may not use application
+//! packages: other holders of the key could change the packages, and the changed code would still run as the submitting user.
 
 use super::arrays::Array;
 use super::refuse;
@@ -72,7 +72,7 @@ async fn whose(
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct VouchedRequest {
-    /// The text that the worker's voucher covers: the job's id, a newline, and the body of an `addtaskcollection` or array request.
+    /// The text for which the worker attests the sender: the job's id, a newline, and the body of an `addtaskcollection` or array request.
     pub request: String,
     voucher: Voucher,
 }
@@ -82,7 +82,8 @@ fn refused(why: String) -> Error {
 }
 
 impl VouchedRequest {
-    /// Reads a request that may come with a voucher, and returns the user whom the voucher names.
+    /// Reads a request that may come with a voucher (a worker's signed statement of who sent it), and returns the user whom the voucher
+    /// names.
     pub fn open<T: DeserializeOwned>(
         body: Value,
         api: &BatchApi,
@@ -97,7 +98,8 @@ impl VouchedRequest {
         Ok((serde_json::from_str(&vouched.request).map_err(invalid)?, Some(person)))
     }
 
-    /// Verifies that a worker of this cluster issued the voucher, and returns the user it names. A caller who is a named user must match.
+    /// Verifies that a worker of this cluster signed the statement of who sent the request, and returns that user. A caller who is a named
+    /// user must be the same user.
     pub fn person(&self, api: &BatchApi, who: &Who) -> Result<&Person, Error> {
         let VouchedRequest { request, voucher } = self;
         voucher
@@ -134,8 +136,8 @@ fn invalid(why: impl Into<String>) -> Error {
 
 /// Makes a task run as the operating-system user `person`.
 pub(crate) fn run_as(add: &mut TaskAdd, person: &Person, who: &Who) -> Result<(), Error> {
-    // A task token is allowed: it covers only the task's job, which belongs to this user. Files are allowed: the command that the
-    // voucher covers checks them against their hashes.
+    // A task token is allowed: it covers only the task's job, which belongs to this user. Files are allowed: the command in the attested
+    // request checks them against their hashes.
     let spec = &add.spec;
     if spec.container.is_some() {
         return Err(invalid(

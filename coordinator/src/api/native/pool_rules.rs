@@ -55,8 +55,8 @@ async fn set(
     changed.await.map_or_else(|error: Error| refuse(&error), |view| HttpResponse::Ok().json(view))
 }
 
-/// Says why only an operator may give a task the time limit `limit`: it would be above its pool's maximum, or the task would then delay a
-/// reservation or a drain. `None` if everyone may.
+/// Says why only an operator may give a task the time limit `limit`: the limit would exceed the pool's maximum, or the task would then
+/// delay a reservation or a drain. `None` if everyone may.
 pub fn needs_an_operator(cluster: &Cluster, task: &TaskRecord, limit: Span) -> Option<String> {
     let (old_ms, new_ms) =
         (task.constraints.max_wall_clock.as_limit_ms()?, limit.as_limit_ms().unwrap_or(u64::MAX));

@@ -163,7 +163,8 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
     }
 }
 
-/// Everyone sees the name of a Slurm job, because its id contains the name anyway. For other jobs, other users see only the id.
+/// Returns the job name that the caller may see. A caller without read access gets the id instead, except for a Slurm job, whose id
+/// contains the name anyway.
 fn name_for<'a>(cluster: &'a Cluster, caller: &Caller, job: &'a JobRecord) -> &'a str {
     let is_shown = job.spec.slurm_order().is_some() || caller.may_read(cluster, job.id.as_str());
     cluster.job_name(job.key).filter(|_| is_shown).unwrap_or(job.id.as_str())
@@ -274,7 +275,8 @@ impl Ranges {
     }
 }
 
-/// Workflow tools read a task's files as soon as it has ended, so a task counts as ending until its files are written back.
+/// Whether the task still counts as ending. It does so until its files are copied to the submitter's folder, because workflow tools read
+/// the files as soon as a task has ended.
 fn is_ending(cluster: &Cluster, task: &TaskRecord) -> bool {
     task.ending == Some(Ending::Closed)
         || (task.state() == TaskState::Completed && cluster.is_delivering(task.job, Some(task)))

@@ -16,7 +16,7 @@ use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::submission::{StoreGrant, StoreRequest};
 
-/// Registers the page. Call it before registering a catch-all route.
+/// Registers the route. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::Add), Method::POST, "/lote/storage/results", answer);
 }

@@ -22,7 +22,7 @@ const COMMANDS_AT_ONCE: usize = 64;
 const ROUNDS: usize = 20;
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 
-/// Registers the pages. Call it before registering a catch-all route.
+/// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
         .page(For::Operator, Method::GET, PATH, list)

@@ -21,7 +21,7 @@ fn not_now(why: impl Into<String>) -> Error {
     Error::new(Code::OperationInvalidForCurrentState).because(why.into())
 }
 
-/// Returns the node of a running task, if its worker supports signals and guest processes.
+/// Returns the node of a running task, if its worker supports signals and starting extra processes in a task.
 pub(super) fn reachable_node(cluster: &Cluster, task: &TaskRecord) -> Result<NodeKey, Error> {
     let node = match task.place {
         TaskPlace::Running { node } => node,

@@ -27,7 +27,7 @@ async fn post(
     }
 }
 
-/// Changes the conditions of a job, or of its retry if that has not ended. Returns the conditions before the change.
+/// Changes the conditions of a job, or of its retry if the retry has not ended. Returns the conditions before the change.
 pub(crate) async fn change(
     api: &BatchApi,
     account: AccountId,
@@ -63,7 +63,7 @@ pub(crate) async fn change(
     Ok(before)
 }
 
-/// Expresses a change in the commands below cluster version 11, where a job has one condition at a time; `None` if impossible.
+/// Expresses a change in the log commands of cluster versions below 11, where a job has one condition at a time; `None` if impossible.
 fn in_released_form(
     api: &BatchApi,
     account: AccountId,

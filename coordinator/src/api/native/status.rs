@@ -25,7 +25,7 @@ use std::sync::Arc;
 /// Maximum number of jobs shown, newest first; the status is only an overview.
 const JOBS_MAX: usize = 20;
 
-/// The sources from which the status page is built.
+/// The sources from which the status response is built.
 #[derive(Debug, Clone)]
 pub struct StatusSources {
     pub engine: Engine,
@@ -39,7 +39,7 @@ pub struct StatusSources {
 /// The caller who reads the status: only an account sees the names of its pools, and only the operator sees paths.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Viewer {
-    /// `None` for a request without a key, such as `/metrics`.
+    /// The caller's account; `None` for a request without a key, such as `/metrics`.
     pub account: Option<AccountId>,
     pub is_operator: bool,
 }
@@ -220,7 +220,7 @@ pub(super) fn machine_cores(cluster: &Cluster, host: &HostRecord) -> u32 {
     reported.filter(|cores| *cores > 0).unwrap_or_else(|| host.capacity.real_cores())
 }
 
-/// The workers whose machine has another worker, as in `lote up`.
+/// The workers that share their machine with another worker, as in a cluster started by `lote up`.
 pub(super) fn sharing_hosts(cluster: &Cluster) -> BTreeSet<HostKey> {
     let live = |hosts: Vec<&HostRecord>| -> Vec<HostKey> {
         hosts.iter().filter(|host| host.state != HostState::Lost).map(|host| host.key).collect()

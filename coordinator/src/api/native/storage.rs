@@ -1,5 +1,5 @@
-//! `/lote/storage` reports the state of the chunks on all coordinators. `/lote/storage/verify` and `/repair` start such a pass on every
-//! coordinator, and `/copies` sets how many coordinators store the account's content. Signed like a Batch request.
+//! `/lote/storage` reports the state of the chunks on all coordinators. `/lote/storage/verify` and `/repair` start a check or a repair of
+//! the chunks on every coordinator, and `/copies` sets how many coordinators store the account's content. Signed like a Batch request.
 
 use super::members::{Admin, change_of};
 use crate::api::batch::{self, Caller, For, Pages};
@@ -68,7 +68,7 @@ async fn copies(
     let action = Action::Blob(Box::new(BlobAction::Copies { copies }));
     let answer = change_of(&admin, account, action, || json!({ "copies": copies })).await;
     if answer.status().is_success() {
-        // Repair now, so that under-replicated content does not wait for the next scheduled pass.
+        // Repair now, so that under-replicated content does not wait for the next scheduled repair.
         begin_everywhere(&stores, Work::Repair).await;
     }
     answer
@@ -101,7 +101,7 @@ async fn begin(account: AccountId, stores: &Stores, work: Work) -> HttpResponse 
     HttpResponse::Accepted().json(before)
 }
 
-/// Returns the coordinators that started the work. An older build may not support it.
+/// Starts `work` on all coordinators, and returns the ones that started. An older build may not support the work.
 pub(crate) async fn begin_everywhere(stores: &Stores, work: Work) -> Vec<PeerId> {
     stores.upkeep.begin(work);
     let others = (stores.others)().all();
@@ -158,7 +158,7 @@ pub(crate) async fn shown(stores: &Stores, account: AccountId) -> Value {
         "bytes": sum(|status| status.bytes),
         "unreferencedChunks": sum(|status| status.unreferenced),
         "unreferencedBytes": sum(|status| status.unreferenced_bytes),
-        // Reflects current knowledge; true only if all chunks were checked.
+        // Whether all copies exist, as far as is known now; true only if all chunks were checked.
         "areWhole": found.are_whole,
         "underReplicated": found.missing,
         "lost": found.lost,

@@ -1,5 +1,5 @@
-//! `/lote/jobs`: creates jobs together with their first tasks, for the `lote job submit` of release 8974e15. Either all jobs are created or
-//! none. Signed like a Batch request.
+//! `/lote/jobs`: creates jobs together with their first tasks, for the command `lote job submit` in release 8974e15. Either all jobs are
+//! created or none. Signed like a Batch request.
 
 use super::arrays::Array;
 use super::following::Other;
@@ -52,7 +52,7 @@ enum Request {
     /// A request with a voucher: a worker's signed statement of which user sent it. The tasks run as that user. `request` is the text of a
     /// [`NewJobs`].
     Vouched(VouchedRequest),
-    /// A request without a voucher. The JSON is parsed later, so that errors can name the invalid field.
+    /// A request without a worker's statement of who sent it. The JSON is parsed later, so that errors can name the invalid field.
     Plain(Value),
 }
 

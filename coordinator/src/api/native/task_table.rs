@@ -14,8 +14,9 @@ use lote_api::tasks::{TaskPage, TaskRow, TaskStatus};
 use lote_shared::model::{TaskId, TaskResult, TaskState};
 use serde::Deserialize;
 
-/// Page limits: the number of tasks, and the bytes of commands and inputs.
+/// Maximum number of tasks on a page.
 const TASKS_MAX: usize = 1_000;
+/// Number of bytes of commands and inputs after which a page ends.
 const BYTES_MAX: usize = 1 << 20;
 
 /// Registers the route; call this before registering any catch-all route.

@@ -47,7 +47,7 @@ const WAITING_MAX: usize = 2;
 const SAY_EVERY: Duration = Duration::from_secs(15);
 /// A connection that is silent for this long counts as lost.
 const SILENT_MAX: Duration = Duration::from_secs(60);
-/// How long to wait for the client to close the connection; it may still have much output to display.
+/// How long to wait for the client to close the connection; the client may still have much output to display.
 const CLOSE_WITHIN: Duration = Duration::from_secs(60);
 /// How often an open connection checks that its key or token is not revoked.
 const CHECK_EVERY: Duration = Duration::from_secs(2);

@@ -10,7 +10,7 @@ use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::upgrade::{Awaited, CurrentVersion, Supported, Version};
 
-/// Registers the pages. They use the [`Admin`] that the member pages register.
+/// Registers the routes. They need the [`Admin`] that `members::service` registers.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::Operator, Method::POST, "/lote/upgrade/hold", hold);
     config.page(For::Operator, Method::POST, "/lote/upgrade/release", release);
@@ -37,7 +37,8 @@ fn facts(cluster: &Cluster) -> CurrentVersion {
     }
 }
 
-/// The cluster version, whether it is held, the next version according to the coordinators' builds, and the coordinators it waits for.
+/// The cluster version, whether it is held, the next version according to the coordinators' builds, and the coordinators that delay the
+/// upgrade.
 pub fn shown(engine: &Engine, versions: &Versions) -> Version {
     let current = engine.read(facts);
     let (next, waits) = match versions.prospect() {

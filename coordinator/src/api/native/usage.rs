@@ -23,11 +23,12 @@ use std::time::Duration;
 
 /// Maximum number of lines in one response.
 const SHOWN_MAX: usize = 10_000;
-/// Maximum number of attempts to read a ledger page. A new page reaches the store a moment after it appears in the state.
+/// Maximum number of attempts to read a page of stored usage entries. A new page reaches the disk a moment after the cluster state lists
+/// it.
 const PAGE_LOOKS: u32 = 200;
 const PAGE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Registers the pages. Call it before registering a catch-all route.
+/// Registers the routes. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config
         .page(For::May(Right::See), Method::GET, "/lote/usage", usage)

@@ -11,8 +11,9 @@ use lote_shared::model::JobState;
 use lote_shared::versions::slurm::metadata_item;
 use serde::{Deserialize, Serialize};
 
-/// `/lote/queue` is not paginated, so its response is truncated after the page that reaches one of these limits.
+/// Number of jobs after which the response is truncated, at the end of an internal page. `/lote/queue` itself is not paginated.
 const JOBS_MAX: usize = 20_000;
+/// Number of tasks after which ended array tasks are left out. The response is truncated at twice this number.
 const TASKS_MAX: usize = 100_000;
 
 /// Registers the route; call this before any catch-all service is registered.
@@ -24,8 +25,9 @@ pub fn service(config: &mut web::ServiceConfig) {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct QueueQuery {
-    /// Comma-separated job numbers. `ids` is comma-separated too.
+    /// Comma-separated job numbers.
     numbers: String,
+    /// Comma-separated job ids.
     ids: String,
     owner: Option<String>,
     name: Option<String>,
@@ -93,7 +95,8 @@ async fn whole_queue(
     })
 }
 
-/// Converts a job to the release's format. There a job with a begin time was held, and `startsAt` was that time and never an estimate.
+/// Converts a job to the release's format. In that release, a job with a begin time was held, and `startsAt` was that time and never an
+/// estimate.
 fn as_released(mut job: JobView) -> JobView {
     let is_disabled = matches!(job.state, JobState::Disabled | JobState::Disabling);
     job.starts_at = job.start.not_before.map(|at| at.0);

@@ -26,9 +26,11 @@ pub struct Request<'a> {
     /// Raw query, without `?`.
     pub query: &'a str,
     pub headers: &'a HeaderMap,
-    /// The names of the account, container and blob, percent-decoded.
+    /// The account's name, percent-decoded.
     pub account: &'a str,
+    /// The container's name, percent-decoded.
     pub container: Option<&'a str>,
+    /// The blob's name, percent-decoded.
     pub blob: Option<&'a str>,
     pub secure: bool,
     pub peer: Option<IpAddr>,
@@ -88,7 +90,7 @@ pub struct Needs {
     pub letters: &'static str,
     /// Whether the create permission (`c`) is also enough, provided that the blob does not exist yet.
     pub create_if_new: bool,
-    /// Only the account's key or an account SAS is accepted.
+    /// Whether only the account's key or an account SAS is accepted.
     pub account_only: bool,
 }
 

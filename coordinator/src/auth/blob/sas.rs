@@ -169,8 +169,8 @@ pub(super) fn verify(
     if matches!(scope, Scope::Account { .. }) && !fields.get("ss").contains('b') {
         return Err(Denied::Service);
     }
-    // Ignore header overrides in an account SAS, which does not sign them. Otherwise its holder could serve a stored file as a web page
-    // with `rsct=text/html`.
+    // Ignore header overrides in an account SAS, which does not sign them. Otherwise the signature's holder could serve a stored file as a
+    // web page with `rsct=text/html`.
     let signed = |name: &str| fields.owned(name).filter(|_| scope.is_of_service());
     let overrides = Overrides {
         cache_control: signed("rscc"),
@@ -316,7 +316,7 @@ pub struct ContainerSas<'a> {
     /// Permission letters, in Azure's order: `racwdl`.
     pub permissions: &'a str,
     pub expiry: Timestamp,
-    /// `None` allows http and https.
+    /// The protocols that the signature allows; `None` allows http and https.
     pub protocol: Option<&'a str>,
 }
 

@@ -21,7 +21,7 @@ use serde_json::Value;
 /// Maximum number of individual tasks in a job that is copied: one page of the task list.
 const TASKS_MAX: usize = 1_000;
 
-/// Job properties that the job form has no field for. `MORE_OF_TASK` is the same list for tasks.
+/// Job properties that the job form has no field for.
 const MORE_OF_JOB: [&str; 6] = [
     "hosts",
     "jobManagerTask",
@@ -30,6 +30,7 @@ const MORE_OF_JOB: [&str; 6] = [
     "usesTaskDependencies",
     "networkConfiguration",
 ];
+/// Task properties that the job form has no field for.
 const MORE_OF_TASK: [&str; 7] = [
     "applicationPackageReferences",
     "containerSettings",
@@ -73,7 +74,7 @@ pub async fn like(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCop
         let job = cluster.job_by_id(ask.visitor.caller.account, id)?;
         let mut arrays = cluster.arrays_of(job.key);
         let array = arrays.next().filter(|_| arrays.next().is_none()).filter(|array| {
-            // Use the array only if the job has no more tasks than the array; deleted tasks may make it fewer.
+            // Use the array only if the job has no more tasks than the array; deleted tasks may leave the job with fewer.
             cluster.task_count(job.key) as u64 <= u64::from(array.numbers.count)
         });
         let array = array.and_then(|array| {
@@ -108,8 +109,8 @@ pub async fn like(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCop
     Ok(described(&spec, all, many, request).map(|job| with_process(job, first.and_then(|task| task.process))))
 }
 
-/// Removes the task's Unix user, whose identity a browser cannot prove. Such a task also holds the job's variables, so moves them back to
-/// the job.
+/// Removes the task's Unix user, whose identity a browser cannot prove. Such a task also holds the job's variables, so this function moves
+/// the variables back to the job.
 fn remove_person(job: &mut Value, task: &mut Value) {
     let all = task["environmentSettings"].as_array().cloned().unwrap_or_default();
     let (own, common): (Vec<_>, Vec<_>) =
@@ -119,7 +120,7 @@ fn remove_person(job: &mut Value, task: &mut Value) {
     task["userIdentity"] = Value::Null;
 }
 
-/// The form has no fields for a task's folder or script, so the copy gets a shell line and variables with the same effect.
+/// Adds a task's folder and script to the copy as an equivalent shell line and variables, because the form has no fields for them.
 fn with_process(mut job: NewJob, process: Option<Box<Process>>) -> NewJob {
     let mut task = TaskSpec { process, ..TaskSpec::new(TaskId::of_number(1), shell::join(&job.words)) };
     to_shell_line(&mut task);

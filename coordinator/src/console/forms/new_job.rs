@@ -23,7 +23,7 @@ pub enum Many {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewJob {
-    /// If empty, an id is generated.
+    /// The job's id. If empty, an id is generated.
     pub id: String,
     pub pool: String,
     /// The command's words, as the node runs them.

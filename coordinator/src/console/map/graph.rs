@@ -9,9 +9,9 @@ use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Jobs with more tasks than this are drawn as steps instead of single tasks.
+/// Maximum number of tasks that are drawn individually. In larger jobs, tasks with similar names share one box (`Step`).
 const SINGLE: usize = 100;
-/// With more steps, the graph is unreadable and browsers slow down.
+/// Maximum number of boxes in the graph. With more, the graph is unreadable and browsers slow down.
 const STEPS_MAX: usize = 300;
 const TIES_MAX: usize = 3_000;
 const ROW: usize = 40;
@@ -55,7 +55,7 @@ fn seen(cluster: &Cluster, task: &TaskRecord) -> Seen {
     (task.id.clone(), Kind::of(task), cluster.task_ties(task).cloned())
 }
 
-/// Returns the steps of a job, or `None` if there are too many to draw.
+/// Returns the boxes of a job's graph, or `None` if there are too many to draw.
 async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>> {
     let mut walk = Walk::of(console, job);
     let single = walk.left() <= SINGLE;
@@ -68,7 +68,7 @@ async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>>
             step.tasks += 1;
             step.failed += u64::from(kind == Kind::Failed);
             step.done += u64::from(kind == Kind::Done);
-            // Tasks of an array share their dependencies, so process them only once.
+            // Tasks of an array share their dependencies, so process the dependencies only once.
             let tied = ties.map(|ties| (name, ties));
             let is_known = |(name, ties): &(String, Arc<TaskTies>)| {
                 last.as_ref().is_some_and(|(of, last)| of == name && Arc::ptr_eq(last, ties))

@@ -8,7 +8,7 @@ use crate::state::{Cluster, TaskRecord};
 use lote_shared::model::{JobKey, TaskId};
 use std::fmt::Write;
 
-/// Maximum number of id ranges that are sent. The grid knows later tasks only by their position.
+/// Maximum number of id ranges that are sent. The grid identifies later tasks only by their position.
 const IDS_MAX: usize = 5_000;
 
 /// Returns the letter of a failure group. Only the first 26 groups have one.
@@ -56,9 +56,11 @@ impl Looks {
 /// A run of ids with consecutive numbers.
 struct Counting {
     first: TaskId,
-    /// The first id's trailing number, its count of digits, and the prefix before it.
+    /// The first id's trailing number.
     number: u64,
+    /// The count of digits in that number.
     width: usize,
+    /// The length of the prefix before that number, in bytes.
     before: usize,
     length: u64,
 }

@@ -77,7 +77,7 @@ struct Strip {
     counts: TaskCounts,
     has_ended: bool,
     again_at: Duration,
-    /// `None` while the job's first strip is being drawn.
+    /// The latest drawing; `None` while the job's first strip is being drawn.
     drawn: Option<Arc<Drawn>>,
 }
 

@@ -21,13 +21,13 @@ pub const SPANS: [(u64, &str); 5] = [
     (24 * HOUR_MS, "24 h"),
     (192 * HOUR_MS, "8 days"),
 ];
-/// The horizontal position of the current time, and the distance between two ticks, in percent.
+/// The horizontal position of the current time, in percent. The same value is the distance between two ticks.
 const NOW: f64 = 20.0;
 /// A row has a band for each of these resources. Arrays of amounts have this order, and count thousandths.
 const BANDS: [&str; 2] = ["core", "GPU"];
 /// The height of one core or GPU on a small machine, in pixels.
 const UNIT: f64 = 18.0;
-/// The least height of a block with a label, in pixels.
+/// Minimum height of a block with a label, in pixels.
 const LINE: f64 = 14.0;
 
 pub struct Row {
@@ -42,7 +42,7 @@ pub struct Row {
 
 /// The job that holds or reserves a part of a machine.
 pub struct Holder {
-    /// `None` for a job of another account.
+    /// The job's id; `None` for a job of another account.
     pub job: Option<String>,
     pub owner: Option<String>,
 }
@@ -58,7 +58,7 @@ pub struct Bar {
 
 pub struct Reserved {
     pub holder: Holder,
-    /// `None` if the planner has no start time.
+    /// The bar that shows the reservation; `None` if the planner has no start time.
     pub bar: Option<Bar>,
 }
 

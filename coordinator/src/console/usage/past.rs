@@ -1,4 +1,4 @@
-//! Charts of past usage per user: from samples for the last day, and from the ledger behind `lote usage` for longer spans.
+//! Charts of past usage per user: from samples for the last day, and from the records that `lote usage` reads for longer spans.
 
 use super::Span;
 use super::chart::{Amount, Chart, Column, People, Who};

@@ -81,7 +81,7 @@ fn new_id(text: &str) -> Result<JobId, lote_shared::model::InvalidName> {
 
 /// Parses the body of `PATCH /jobs/{id}`. Only the given properties change.
 pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
-    // `keepAlive` is the only property of an auto pool that can change.
+    // Registry passwords may get placeholders too, because `keepAlive` is the only property of an auto pool that can change.
     let mut job = body(&unread::fill(bytes, MADE_POOL, true), "BatchJobUpdateOptions")?;
     let new_metadata = job.has("metadata");
     let items = metadata(&mut job)?;

@@ -162,7 +162,7 @@ fn selected(call: &Call, fragment: &str, select: Option<Select>, fill: impl FnOn
 /// Items of a list, and the position after them if more may follow.
 type Page<T> = (Vec<T>, Option<String>);
 
-/// Collects one page of a list in several slices, releasing the read lock between them.
+/// Collects one page of a list in several batches, releasing the read lock between them.
 async fn collect<T>(
     call: &Call<'_>,
     most: usize,
@@ -181,7 +181,7 @@ async fn collect<T>(
         if after.is_none() || items.len() >= wanted || clock::monotonic().saturating_sub(began) > PAGE_WAIT {
             return Ok((items, after));
         }
-        // Let other tasks on this thread run, and let a waiting apply take the lock.
+        // Let other async tasks on this thread run, and let the engine take the lock to apply commands.
         tokio::task::yield_now().await;
     }
 }

@@ -123,8 +123,8 @@ pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
     Ok(list_answer(call, "taskaddresult", &rows, None))
 }
 
-/// Converts one command's outcome into a result for each of its tasks. "Too large" fails only these tasks, so that the rest of
-/// the request stands; any other error fails the whole request.
+/// Converts one command's outcome into a result for each of its tasks. "Too large" fails only these tasks, so that the request's other
+/// tasks are still added; any other error fails the whole request.
 fn each(outcome: Result<Outcome, Error>, count: usize) -> Result<Vec<Result<Version, Error>>, Error> {
     match outcome {
         Ok(Outcome::TasksAdded(results)) => {

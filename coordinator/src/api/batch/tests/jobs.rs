@@ -165,7 +165,7 @@ async fn schedules_are_filtered_by_their_times() {
     for (filter, expected) in [
         ("schedule/doNotRunUntil gt datetime'2099-01-01'", "a"),
         ("schedule/doNotRunAfter gt datetime'2099-01-01'", "b"),
-        // Its `doNotRunAfter` is in the past, so schedule `c` ended immediately.
+        // Schedule `c` ended immediately, because its `doNotRunAfter` is in the past.
         ("executionInfo/endTime gt datetime'2001-01-01'", "c"),
     ] {
         let target = format!("/jobschedules?$filter={}", filter.replace(' ', "%20"));
@@ -188,7 +188,7 @@ async fn a_schedule_is_deleted_by_force() {
         .await
         .expect(201);
     server.post("/jobs/s:job-1/tasks", json!({"id": "t", "commandLine": "x"})).await.expect(201);
-    // The node finishes job preparation, so a release task is due there. This test never runs it.
+    // The node finishes job preparation, so a release task is due there. This test never runs the release task.
     let tasks = server.engine.read(|cluster| cluster.all_tasks().map(|task| task.key).collect());
     server.engine.propose(ACCOUNT, Action::Assign { node, tasks }).await.unwrap().unwrap();
     let attempt = server.engine.read(|cluster| cluster.all_chores().next().unwrap().attempt_ref());

@@ -236,7 +236,7 @@ async fn a_walk_never_repeats_or_skips() {
         let page = server.send_signed("GET", &target, b"", &[]).await.expect(200).json();
         let items = page["value"].as_array().unwrap();
         seen.extend(items.iter().map(|item| item["id"].as_str().unwrap().parse::<usize>().unwrap()));
-        // Add odd ids and delete some even ones, on both sides of the cursor. Multiples of four stay.
+        // Add odd ids and delete some even ones, before and after the current list position. Multiples of four stay.
         let odd = json!({"id": format!("{:03}", ((turn * 37) % 100) | 1), "commandLine": "x"});
         server.post("/jobs/Job/tasks", odd).await;
         server.send("DELETE", &format!("/jobs/Job/tasks/{:03}", (turn * 20 + 2) % 100), b"", &[]).await;
@@ -254,7 +254,7 @@ async fn a_walk_never_repeats_or_skips() {
     }
 }
 
-/// With a filter that few tasks match, the server scans several slices for one page; the client does not notice.
+/// With a filter that few tasks match, the server scans several batches of tasks for one page; the client does not notice.
 #[actix_rt::test]
 async fn rare_tasks_are_found_in_long_lists() {
     let mut world = World::new();

@@ -234,7 +234,7 @@ async fn tiers_and_tags_read_back_as_written() {
         rig.send("PUT", "/acct/cont/b?comp=tier", &[("x-ms-access-tier", "cold")], b"").await.status,
         200
     );
-    // Replacing the metadata leaves the labels unchanged.
+    // Replacing the metadata leaves the tier and the tags unchanged.
     assert_eq!(rig.send("PUT", "/acct/cont/b?comp=metadata", &[("x-ms-meta-a", "1")], b"").await.status, 200);
     let head = rig.send("HEAD", "/acct/cont/b", &[], b"").await;
     let found =

@@ -247,7 +247,7 @@ pub fn hmac(key: &[u8], text: &str) -> String {
     STANDARD.encode(mac.finalize().into_bytes())
 }
 
-/// A simple implementation of `blob-wire.md` §3, valid for header names that sort the same in both orders.
+/// A simple implementation of `blob-wire.md` §3, valid for header names that sort the same in byte order and in .NET order.
 pub fn shared_key(method: &str, target: &str, headers: &[(&str, &str)]) -> String {
     let get = |name: &str| headers.iter().find(|(n, _)| *n == name).map_or("", |(_, v)| v);
     let length = Some(get("content-length")).filter(|l| *l != "0").unwrap_or("");

@@ -74,7 +74,7 @@ async fn by_index(
     most: usize,
 ) -> Vec<Cursor> {
     let since = if filter.open { NOT_YET } else { Timestamp(filter.since) };
-    // A job counts as open until its results are written back.
+    // A job counts as open until its results are copied to the submitter's folder.
     let since = engine.read(|cluster| {
         let waiting = cluster
             .jobs_with_waiting_results(caller.account)

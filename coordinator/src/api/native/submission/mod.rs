@@ -64,7 +64,7 @@ async fn post(
     }
 }
 
-/// Creates the job, or adds tasks to it. `person` is the user for whom a worker has vouched; the tasks run as that user.
+/// Creates the job, or adds tasks to it. `person` is the user whose identity a worker has confirmed; the tasks run as that user.
 pub(crate) async fn submit(
     api: &BatchApi,
     caller: &Caller,
@@ -76,7 +76,7 @@ pub(crate) async fn submit(
     }
     let who = api.engine.read(|cluster| caller.who(cluster));
     let version = api.engine.version();
-    // Below cluster version 11, drop an optional person: earlier releases cannot store that the person is optional.
+    // Below cluster version 11, ignore `person` if the tasks need not run as that user: earlier releases lack `is_person_optional`.
     let person = person.filter(|_| !submission.is_person_optional || version >= ClusterVersion::V11);
     let mut specs = Specs::of(submission, &who, person)?;
     if let Some(wanted) = &submission.snapshot {
@@ -97,7 +97,7 @@ pub(crate) async fn submit(
         api,
         account: caller.account,
         job: specs.job.id.clone(),
-        // The idempotency key is scoped to one caller, and a dry run does not use it up.
+        // The idempotency key is scoped to one caller, and a dry run does not use up the key.
         key: format!("{:?} {who:?} {} {}", caller.account, submission.dry_run, submission.key),
         count: Cell::new(0),
     };

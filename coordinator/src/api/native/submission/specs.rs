@@ -25,8 +25,9 @@ use lote_shared::typed::shell;
 use lote_shared::versions::process::to_shell_line;
 use serde_json::{Value, json};
 
-/// The environment variables that give a task its array index or its input line.
+/// The environment variable that gives a task its array index.
 pub const INDEX: &str = "LOTE_ARRAY_INDEX";
+/// The environment variable that gives a task its input line.
 pub const ENTRY: &str = "LOTE_ENTRY";
 const PLACEHOLDER: &str = "{}";
 /// Maximum length of a task's name, in characters.
@@ -49,7 +50,7 @@ const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
 pub struct Specs<'a> {
     pub submission: &'a Submission,
     pub job: JobSpec,
-    /// The job's dependencies below cluster version 11.
+    /// The job's dependencies in the format of earlier releases; used only below cluster version 11.
     pub after: Vec<(JobId, JobEnd)>,
     /// The template of all tasks.
     pub task: TaskAdd,
@@ -101,7 +102,7 @@ impl<'a> Specs<'a> {
             Ok::<_, Error>(WholeJob { spec, after, tasks: FirstTasks::Few(vec![task]) })
         });
         let notification = notification.transpose()?;
-        // The keeper can set up a process only on the host, so convert a container task's setup into a shell line.
+        // The keeper (the process that starts tasks) cannot apply process settings inside a container, so convert them to a shell line.
         let convert: fn(&mut TaskSpec) = if submission.image.is_some() { to_shell_line } else { |_| {} };
         Ok(Specs { submission, job, after: Vec::new(), task, notification, convert })
     }
@@ -143,7 +144,7 @@ impl<'a> Specs<'a> {
         Ok(())
     }
 
-    /// Sets how the job reacts when a machine fails. `rule` is the pool's rule.
+    /// Sets how the job reacts when a machine fails. `rule` is the pool's default for tasks whose worker loses its lease.
     pub fn set_fault_rules(&mut self, rule: Option<IfCutOff>) {
         let is_personal = self.job.slurm.is_some() || self.job.owner().is_some();
         let chosen = self.submission.if_cut_off.or(rule);
@@ -315,7 +316,7 @@ fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<
         ));
     }
     let (job, mut task) = bodies(submission, person.is_some());
-    // Take the terminal out before parsing: `salloc --nodes` needs it, but the Batch parser refuses it for a multi-instance task.
+    // Take the terminal out before parsing: `salloc --nodes` needs a terminal, but the Batch parser refuses one for a multi-instance task.
     let terminal = (submission.nodes() > 1).then(|| task[Terminal::MEMBER].take());
     let mut job = job::add(job.to_string().as_bytes())?;
     let mut task = task::add(task.to_string().as_bytes())?;
@@ -344,8 +345,8 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
     let Submission { id, process, environment, .. } = submission;
     let metadata =
         submission.sent.as_ref().map(|container| json!([{ "name": FILES_METADATA, "value": container }]));
-    // Store the variables in the task if it runs as a person, because another user could create a job of this name with other variables. Do
-    // the same for a single Slurm script to save memory: job specs stay in memory, but task specs only on disk.
+    // Store the variables in the task's spec if the task runs as a person, because another user could create a job of this name with other
+    // variables. Do the same for a single Slurm script to save memory: job specs stay in memory, but task specs only on disk.
     let is_in_task = is_vouched || (process.slurm.is_some() && submission.tasks == Tasks::One);
     let (of_job, of_task) = if is_in_task { (None, Some(environment)) } else { (Some(environment), None) };
     let job = json!({

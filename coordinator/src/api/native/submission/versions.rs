@@ -1,4 +1,5 @@
-//! Submissions below cluster version 11: stores the job in the format of earlier releases, and refuses options that it cannot express.
+//! Handles submissions while the cluster version is below 11. This module creates the job in the format of earlier releases, and refuses
+//! options that the old format cannot express.
 
 use super::Steps;
 use super::specs::Specs;

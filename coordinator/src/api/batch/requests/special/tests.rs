@@ -83,7 +83,7 @@ fn what_a_client_reads_it_can_send_back() {
     assert_eq!(read["poolInfo"]["autoPoolSpecification"]["pool"]["metadata"][0]["name"], "a");
     read["id"] = json!("j");
     assert_eq!(add(&read).unwrap(), spec);
-    // In a PUT, the same body gives the desired auto pool.
+    // Sent as a PUT, the same body yields the same auto pool.
     let patch = job::put(read.to_string().as_bytes()).unwrap();
     assert_eq!((patch.pool, patch.auto_pool.as_deref()), (None, spec.auto_pool.as_deref()));
     // The body also works as the job specification of a schedule.
