@@ -12,7 +12,7 @@ pub struct Batch {
     /// Row writes as key and value. Later writes win; `None` deletes the row.
     pub writes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     pub events: Vec<Event>,
-    /// For a memory-only state, which is never loaded again: the keys of changed rows, and whether each row exists now.
+    /// The keys of the changed rows, each with whether the row exists now. Used only for a memory-only state, which is never reloaded.
     touched: Vec<(RowKey, bool)>,
     /// Index of the counters' row in `writes`, once a command has written it.
     counters_at: Option<usize>,
@@ -72,7 +72,7 @@ impl Batch {
         }
     }
 
-    /// Writes the counters, replacing those of an earlier command in this batch.
+    /// Writes the row with the state machine's counters, replacing that row's value from an earlier command in this batch.
     pub(super) fn put_counters<T: Serialize>(&mut self, counters: &T) {
         let Some(bytes) = (!self.is_in_memory).then(|| encode(ROW_VERSION, counters)).flatten() else {
             return;

@@ -17,7 +17,7 @@ pub const LEAP_MS: u64 = 86_400_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClockCorrection {
-    /// How far the log's stamps are ahead of the cluster's time.
+    /// How far the timestamps of log entries are ahead of the cluster's time.
     offset_ms: i64,
     /// The times before and after the latest leap.
     leap: Option<(Timestamp, Timestamp)>,

@@ -1,8 +1,8 @@
 //! The core of the state machine: the `Cluster` struct, and the steps of applying a command.
 //!
-//! An apply has three parts. The action itself changes records through `change_*` helpers that write the row and move the index entries.
-//! Then *settling* checks every job, node and pool that was touched and makes the follow-up changes (a job without live tasks becomes
-//! disabled or completed, a drained node leaves, a pool at its target becomes steady), until none is left. Finally the counters are
+//! Applying a command has three parts. The action itself changes records through `change_*` helpers that write the row and move the index
+//! entries. Then *settling* checks every job, node and pool that was touched and makes the follow-up changes (a job without live tasks
+//! becomes disabled or completed, a drained node leaves, a pool at its target becomes steady), until none is left. Finally the counters are
 //! written. So each rule of the kind "as soon as" is in one place, whichever action triggers it.
 
 use super::accounts::audit::AuditLog;
@@ -85,7 +85,7 @@ pub enum Event {
         directory: TaskDirectory,
     },
     NodeGranted(NodeKey),
-    /// The node's host must be told to give up the node now.
+    /// The node's host must be ordered to wipe and release the node now.
     NodeLeaving(NodeKey),
     RetryAt {
         task: TaskKey,
@@ -173,8 +173,9 @@ pub struct Cluster {
     pub(super) tasks: Tasks,
     /// The job preparation and release tasks of all jobs.
     pub(super) chores: BTreeMap<TaskKey, ChoreRecord>,
-    /// Multi-node tasks, and their subtasks on each node.
+    /// Multi-node tasks.
     pub(super) gangs: BTreeMap<TaskKey, Gang>,
+    /// The subtasks of multi-node tasks, one per node.
     pub(super) subtasks: BTreeMap<TaskKey, SubtaskRecord>,
     /// Container records of the latest attempts of containerised tasks, including subtasks and preparation and release tasks.
     pub(super) containers: BTreeMap<TaskKey, ContainerRecord>,

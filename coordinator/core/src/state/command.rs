@@ -40,13 +40,13 @@ use lote_types::spec::{
 use lote_types::versions::job::ResourceRequest;
 use serde::{Deserialize, Serialize};
 
-/// Largest size of an encoded command, in bytes.
+/// Maximum size of an encoded command, in bytes.
 pub const SIZE_MAX: u64 = 256 * 1024;
 
 /// Version of the encoding of [`Command`] from cluster version 10 on; enums only grow at the end.
 pub const VERSION: u8 = 2;
 
-/// Drawn at random by the proposer. A command repeated with the same key gets the same reply as the first time.
+/// Identifies a command across retries: a command repeated with the same key gets the first reply again. The key is drawn at random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct IdempotencyKey(pub u128);
 
@@ -88,7 +88,7 @@ impl Command {
     }
 }
 
-/// Conditional headers of a request, checked against the record at the time of the apply (`batch-wire.md` §7).
+/// Conditional headers of a request, checked against the record when the command is applied (`batch-wire.md` §7).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
     /// ETags without quotes; `*` matches anything that exists.
@@ -103,9 +103,11 @@ pub struct Condition {
 pub struct TaskAdd {
     pub spec: TaskSpec,
     pub slots: u16,
-    /// The API layer has filled in defaults for omitted limits, except the retry count, which falls back to the job's.
+    /// The task's time limit. The API layer has filled in the default if the request omitted the limit.
     pub max_wall_clock: Span,
+    /// How long the task's directory is kept. The API layer has filled in the default here too.
     pub retention: Span,
+    /// Maximum number of retries; `None` uses the job's setting.
     pub max_retry_count: Option<i32>,
     pub ties: TaskTies,
 }
@@ -222,7 +224,7 @@ pub enum Action {
         capacity: HostCapacity,
         address: String,
         software: String,
-        /// The host must have been admitted as a worker on this machine. `None` in the oldest logs, which did not check that.
+        /// The machine on which the host must have been admitted as a worker. `None` in the oldest logs, which did not check that.
         machine: Option<String>,
     },
     /// The host's session broke, or the host was silent for half a lease: its nodes become `unknown`.
@@ -359,7 +361,7 @@ pub enum Action {
     },
     TokenAdd {
         token: TokenId,
-        /// BLAKE3 of the secret.
+        /// The BLAKE3 hash of the token's secret.
         secret_hash: [u8; 32],
         role: MemberRole,
         expires: Timestamp,
@@ -371,7 +373,7 @@ pub enum Action {
     },
     /// Admits a worker or coordinator to the cluster, or updates its record if it is already a member.
     MemberAdmit {
-        /// `None`: the operator admits the peer directly, as for the workers inside `lote up`.
+        /// The peer's join token. `None` if the operator admits the peer directly, as for the workers that `lote up` starts.
         token: Option<TokenClaim>,
         admission: Box<Admission>,
         replacing: Replacing,
@@ -411,11 +413,11 @@ pub enum Action {
     CoordinatorLeave {
         peer: String,
     },
-    /// Raft no longer knows the coordinator: its record is deleted, and all members refuse its connections.
+    /// Deletes the record of a coordinator that was removed from Raft. All members then refuse that coordinator's connections.
     CoordinatorLeft {
         peer: String,
     },
-    /// Removes a worker once its host has given up its work. If `forced`, removes it at once, and its tasks wait for its lease to expire.
+    /// Removes a worker once its nodes are gone. If `forced`, removes the worker at once; its tasks rerun only after its lease has expired.
     HostDrain {
         peer: String,
         forced: bool,
@@ -558,7 +560,7 @@ pub enum Action {
     PoolMachines {
         pool: PoolKey,
     },
-    /// Sets whether a worker is trusted to vouch for the users of its machine.
+    /// Sets whether a worker is trusted to confirm the identity of the users on its machine.
     HostTrust {
         peer: String,
         is_trusted: bool,

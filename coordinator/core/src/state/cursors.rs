@@ -1,8 +1,9 @@
-//! Splits long operations into batches (slices). An operation that can exceed one command's record limit runs as a *cursor*. Its first
-//! slice runs at once, and the leader proposes a `Continue` command for each further slice, between other commands.
+//! Splits long operations, such as deleting a large job, into steps. A *cursor* records the progress of an operation that may change more
+//! records than one command is allowed to. Each step is called a *slice*. The first step runs at once, and the leader proposes a `Continue`
+//! command for each further step, between other commands.
 //!
-//! A cursor is stored with its position, so it survives a change of leader. Its effect on a job follows from the job's state, so a
-//! stronger request (a delete during a disable) simply restarts it.
+//! A cursor is persisted with its position, so the operation survives a change of leader. The job's state decides what the operation does
+//! to a job, so a stronger request (a delete during a disable) simply restarts the operation.
 
 use super::cluster::{Cluster, Event};
 use super::command::CursorKey;
@@ -16,7 +17,7 @@ use lote_types::model::{DeallocationOption, DisableTasks, JobKey, JobState, Node
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
-/// Maximum number of records in one slice. Other commands wait for one or two slices at most.
+/// Maximum number of records that one step of a long operation changes. Other commands wait for one or two such steps at most.
 const SLICE_MAX: usize = 250;
 
 /// Why the attempts of a node end. Add new variants only at the end.
@@ -30,11 +31,11 @@ pub(super) enum NodeWork {
     Lost,
     /// The node's host came back with another boot id.
     Rebooted,
-    /// The host has wiped the node; its record is removed when the cursor finishes.
+    /// The host has wiped the node. The node's record is removed once all its attempts have been ended.
     Gone,
     /// A user disabled scheduling on the node.
     Unscheduled(DeallocationOption),
-    /// Like `Lost`, but tasks that outlive the lease stay. Since cluster version 11.
+    /// Like `Lost`, but spares the tasks that may keep running after the lease expires. Since cluster version 11.
     Expired,
 }
 
@@ -55,7 +56,7 @@ impl NodeWork {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Work {
-    /// Disables, terminates or deletes a job, as its state says. `force`: does not wait for nodes to confirm.
+    /// Disables, terminates or deletes a job, depending on the job's state. With `force`, the job does not wait for nodes to confirm.
     Job {
         force: bool,
     },
@@ -81,13 +82,13 @@ pub(super) enum Work {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CursorRecord {
     pub key: CursorKey,
-    /// The key of the last task or node that the cursor has processed.
+    /// The key of the last task or node that the operation has processed.
     pub position: u64,
     pub work: Work,
 }
 
 impl CursorRecord {
-    /// Whether the cursor ends a node's tasks only because scheduling is disabled on that node.
+    /// Whether this operation ends a node's tasks only because scheduling is disabled on that node.
     pub fn is_unscheduling(&self) -> bool {
         matches!(self.work, Work::Node(NodeWork::Unscheduled(_)))
     }
@@ -125,9 +126,9 @@ impl Cluster {
         }
     }
 
-    /// Runs the next slice of a cursor. Stores the cursor if the command's record budget runs out before the work is done.
+    /// Runs the next step of a long operation. Persists the progress if the command reaches its limit of changed records first.
     pub(super) fn advance(&mut self, step: &mut Step, mut record: CursorRecord) {
-        // Cap the slice size to limit the time spent writing rows. Arrays are exempt, because their new tasks have no rows.
+        // Cap the size of the step to limit the time spent writing rows. Arrays are exempt, because their new tasks have no rows.
         if record.work != Work::Array {
             step.budget = step.budget.min(SLICE_MAX);
         }

@@ -1,7 +1,7 @@
 //! A hash over everything the state holds, records and indexes: two clusters with the same digest behave identically.
 //!
-//! Used by tests, the simulator and `lote inspect`; it walks the whole state. It omits the jobs' round-robin numbers (turns), which are
-//! only fairness hints and are reset when the state is loaded.
+//! Used by tests, the simulator and `lote inspect`; it walks the whole state. It omits the jobs' round-robin numbers, which are only
+//! fairness hints and are reset when the state is loaded.
 
 use super::cluster::Cluster;
 use super::step::ROW_VERSION;

@@ -1,10 +1,10 @@
 //! Remembers the replies to commands, so that a command proposed twice is applied once.
 //!
 //! A proposal that timed out may have been applied. The proposer retries with the same key and gets the first reply. The state keeps the
-//! last [`ANSWERS_MAX`] replies of the last [`KEPT_MS`], in order, as stored rows, so a rebuilt replica gives the same reply. The driver retries a
-//! command for 10 s, so [`ANSWERS_MAX`] is enough for 10 000 remembered commands a second; an add of a hundred tasks is one command.
-//! Commands that change nothing when applied again are not remembered ([`Action::is_repeatable`]): they are the bulk of the traffic, and a
-//! repeat may get a different reply (a report that already arrived is then refused as outdated).
+//! last [`ANSWERS_MAX`] replies of the last [`KEPT_MS`], in order, as stored rows, so a rebuilt replica gives the same reply. The proposer
+//! retries a command for 10 s, so [`ANSWERS_MAX`] is enough for 10 000 remembered commands a second; an add of a hundred tasks is one
+//! command. Commands that change nothing when applied again are not remembered ([`Action::is_repeatable`]): they are the bulk of the
+//! traffic, and a repeat may get a different reply (a report that already arrived is then refused as outdated).
 
 use super::command::{Action, Command, IdempotencyKey, TaskAdd};
 use super::keys;
@@ -143,7 +143,7 @@ impl ReplyCache {
         self.in_order.len()
     }
 
-    /// Returns all contents, for the digest.
+    /// Returns all contents, for the state hash.
     pub fn parts(
         &self,
     ) -> (impl Iterator<Item = impl Serialize + Debug>, impl Iterator<Item = impl Serialize + Debug>, [u64; 2])

@@ -167,7 +167,7 @@ impl NodeCounts {
 #[derive(Debug, Clone)]
 pub(super) struct Pool {
     pub record: PoolRecord,
-    /// Set while the pool's rows are stored in the older release's format.
+    /// The data needed to write the pool's rows in an older release's format; `None` once the rows use the current format.
     pub released: Option<PoolRows>,
     pub nodes: BTreeSet<NodeKey>,
     pub by_name: BTreeMap<String, NodeKey>,
@@ -216,7 +216,7 @@ pub(super) struct Node {
     pub open_chores: BTreeSet<TaskKey>,
     /// Subtasks of multi-node tasks that still occupy the node.
     pub subtasks: BTreeSet<TaskKey>,
-    /// Set while the node is being renewed, for example reimaged or rebooted.
+    /// The node's progress in a reimage, reboot, preemption or deallocation, if any.
     pub renewal: Option<NodeTransition>,
     /// Millicores of the node that one slot represents; derived from its pool.
     pub millicores_per_slot: u32,
@@ -225,12 +225,13 @@ pub(super) struct Node {
 /// Counts of the attempts on a node, and of their slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NodeLoad {
-    /// Tasks assigned to the node and not reported as started, and the slots they need.
+    /// Number of tasks that are assigned to the node and not yet reported as started.
     pub assigned: u32,
+    /// The slots that the `assigned` tasks need.
     pub assigned_slots: u32,
     pub running: u32,
     pub running_slots: u32,
-    /// Number of attempts that have ended in the state, but whose end the node has not confirmed yet.
+    /// Number of attempts that the cluster state records as ended, but whose end the node has not confirmed yet.
     pub closing: u32,
 }
 
@@ -265,9 +266,9 @@ impl ManagerTaskStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Needs {
     pub slots: u16,
-    /// The task needs the node to itself: the node must be empty, and the task takes all slots.
+    /// Whether the task needs the node to itself: the node must be empty, and the task takes all slots.
     pub is_alone: bool,
-    /// The task must not run on a low-priority node.
+    /// Whether the task needs a dedicated node, and so must not run on a low-priority node.
     pub dedicated: bool,
 }
 
@@ -299,7 +300,7 @@ pub(super) enum OfferedTasks<'a> {
 #[derive(Debug, Clone)]
 pub(super) struct Job {
     pub record: JobRecord,
-    /// Set while the job's rows are stored in the older release's format.
+    /// The data needed to write the job's rows in an older release's format; `None` once the rows use the current format.
     pub released: Option<JobRows>,
     /// The user who owns the job; `None`: the account itself.
     pub owner: Person,
@@ -318,7 +319,7 @@ pub(super) struct Job {
     pub held: TaskSet,
     /// Failed tasks, ordered by their end time.
     pub failed: LazyBox<BTreeSet<(Timestamp, TaskKey)>>,
-    /// Tasks that wait for other tasks, or for a per-task start condition (gate).
+    /// Tasks that wait for other tasks, or for a per-task start condition.
     pub dependent: LazyBox<TaskSet>,
     pub superseded: LazyBox<Superseded>,
     pub dependencies: LazyBox<Dependencies>,
@@ -328,13 +329,15 @@ pub(super) struct Job {
     pub open_chores: LazyBox<BTreeSet<TaskKey>>,
     /// Nodes on which the job's release task has to run.
     pub owed_releases: LazyBox<BTreeSet<NodeKey>>,
-    /// The job's total run and wait times. `past_times` holds the duration of each task's earlier attempts.
+    /// The job's total run and wait times.
     pub times: Times,
+    /// The total duration of each task's earlier attempts, in milliseconds.
     pub past_times: LazyBox<BTreeMap<TaskKey, u64>>,
     /// Usage by all tasks that the job has ever had.
     pub used: Usage,
-    /// Tasks assigned or running, and their slots.
+    /// Number of assigned or running tasks.
     pub live: u64,
+    /// The slots that the assigned or running tasks use.
     pub used_slots: u64,
     /// Round-robin number of the job's last assignment. Only a hint for fairness among equal jobs: not stored, zero after a load.
     pub turn: u64,
@@ -455,7 +458,7 @@ impl Job {
 #[derive(Debug, Clone)]
 pub(super) struct Schedule {
     pub record: ScheduleRecord,
-    /// Set while the schedule's rows are stored in the older release's format.
+    /// The data needed to write the schedule's rows in an older release's format; `None` once the rows use the current format.
     pub released: Option<JobRows>,
     /// The schedule's jobs that still exist.
     pub jobs: BTreeSet<JobKey>,
@@ -511,7 +514,7 @@ impl NodeLoad {
 }
 
 impl Account {
-    /// Files a job under completed or not completed in `jobs_by_end`.
+    /// Moves a job to the completed or the unfinished set of `jobs_by_end`.
     pub fn note_end(&mut self, job: JobKey, state: JobState) {
         let is_over = state == JobState::Completed;
         self.jobs_by_end[usize::from(!is_over)].remove(&job);

@@ -73,7 +73,8 @@ fn ended(state: JobState) -> Result<(), Refusal> {
     }
 }
 
-/// Returns the job's deadlines: wall clock, grace time when empty, removal of preparations, timed enabling, and begin time.
+/// Returns the job's deadlines: its time limit, the end of its wait for tasks, the removal of its preparation directories, the time at
+/// which it is enabled automatically, and its begin time.
 fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 5] {
     let record = &job.record;
     let limit = record.spec.constraints.max_wall_clock.as_limit_ms();
@@ -464,7 +465,7 @@ impl Cluster {
                 self.begin_terminate(step, key, REASON_TASK_FAILED, false);
             }
             ExitJobAction::Disable => {
-                // A job that is already disabling or disabled keeps its own option.
+                // A job that is already disabling or disabled keeps its earlier choice of what happens to running tasks.
                 if job.record.state == JobState::Active {
                     self.begin_disable(step, key, DisableTasks::Requeue);
                 }

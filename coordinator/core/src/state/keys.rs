@@ -106,13 +106,13 @@ pub enum Table {
     UnfitHosts = 64,
     /// The length of host leases, if an operator has set it.
     Lease = 65,
-    /// The latest forward leap of the cluster's clock, and how far an operator has set the clock back.
+    /// The latest forward jump of the cluster's clock, and how far an operator has set the clock back.
     Clock = 66,
     /// The people who have signed in or were removed.
     Person = 67,
     /// How a worker enforces limits, and what is wrong with its GPUs.
     HostCondition = 68,
-    // The next seven tables are the row format of older releases. Newer builds write them only below cluster version 10: see `versions`.
+    // This table and the next six hold rows in the format of older releases. They are written only below cluster version 10 (`versions`).
     PoolCold = 4,
     JobCold = 7,
     ScheduleCold = 19,
@@ -120,7 +120,7 @@ pub enum Table {
     ScheduleExtras = 22,
     TaskExtras = 23,
     PoolExtras = 26,
-    /// Written by the replication layer itself: applied position, running hash.
+    /// The last applied log position and the running hash of all writes. The replication layer writes this table itself.
     Applied = 255,
 }
 
@@ -568,7 +568,7 @@ pub fn draining(host: HostKey) -> RowKey {
     key(CLUSTER, Table::Membership, &rest)
 }
 
-/// The row that marks a worker as trusted to vouch for users.
+/// The row that marks a worker as trusted to confirm the identity of users.
 pub fn trusted(peer: &str) -> RowKey {
     let mut rest = vec![8];
     rest.extend_from_slice(peer.as_bytes());

@@ -267,7 +267,7 @@ impl Cluster {
         }
     }
 
-    /// Starts counting recent usage from now on.
+    /// Starts tracking each user's recent usage, for fair share.
     pub(super) fn begin_to_count(&mut self) {
         let now = self.meta.clock;
         for (key, account) in &mut self.accounts {

@@ -1,4 +1,5 @@
-//! The planner's view of the state: the pools whose tasks claim machines, their nodes, their waiting tasks, and how long tasks take.
+//! The planner's view of the state: the pools whose tasks reserve machine resources, their nodes, their waiting tasks, and how long tasks
+//! take.
 
 use super::cluster::Cluster;
 use super::index::{Job, Needs, Node, ShownState, TaskIndexEntry};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// A job's sort key: highest priority first, then fewest slots in use, then served longest ago.
 type UseOrderKey = (Reverse<i16>, u64, u64, JobKey);
 
-/// A job's requirements for machines. If a task of one job fits nowhere, the planner skips all jobs of that shape at once.
+/// A job's requirements for machines. If a task of one job fits nowhere, the planner skips all jobs with equal requirements at once.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Shape {
     worker_protocol: u32,

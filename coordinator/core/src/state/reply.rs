@@ -34,7 +34,7 @@ pub enum Outcome {
     Assigned(Vec<AttemptRef>),
     HostJoined(HostKey),
     NodeGranted(NodeKey),
-    /// Whether the cursor has more to do.
+    /// One step of a long operation was done; `more` is true if further steps remain.
     Continued {
         more: bool,
     },
@@ -132,8 +132,8 @@ pub enum RefusalCode {
     JobScheduleWithSameIdExists,
     /// A job already has the new schedule's name.
     JobWithSameIdExists,
-    /// The command entered the log in another term than the term it was proposed for. Its proposer gets a "no quorum" error, as if it had
-    /// been fenced before proposing. Clients never see this code.
+    /// The command entered the log in a different Raft term than it was proposed for. The proposer gets a "no quorum" error, as if it had
+    /// lost leadership before proposing. Clients never see this code.
     OtherTerm,
     TaskIdSameAsJobPreparationTask,
     TaskIdSameAsJobReleaseTask,
@@ -179,7 +179,7 @@ pub enum MembershipCode {
     HostNotAdmitted,
     /// The identity was admitted on another machine.
     HostIdentityCopied,
-    /// The founding coordinator's number was already used by another coordinator.
+    /// The member number requested when a cluster is created, recovered or restored was already used by another coordinator.
     MemberNumberGiven,
     /// Upgrades of the cluster version are on hold.
     VersionHeld,

@@ -33,15 +33,18 @@ pub(super) struct Step<'a> {
     pub managers: Marks<JobKey>,
     /// Jobs with a newly satisfied dependency that tasks wait for.
     pub deliveries: Marks<JobKey>,
-    /// Tasks whose per-task start conditions must be rechecked (`jobs::gates`). `gated_jobs` does the same for whole jobs.
+    /// Tasks whose per-task start conditions must be rechecked (`jobs::gates`).
     pub gates: Marks<TaskKey>,
+    /// Jobs in which the start conditions of every task must be rechecked.
     pub gated_jobs: Marks<JobKey>,
     pub schedules: Marks<ScheduleKey>,
     /// Multi-node tasks that this command changed.
     pub gangs: Marks<TaskKey>,
-    /// Jobs to recheck before the command finishes; likewise `nodes` and `pools`.
+    /// Jobs to recheck before the command finishes.
     pub jobs: Marks<JobKey>,
+    /// Nodes to recheck before the command finishes.
     pub nodes: Marks<NodeKey>,
+    /// Pools to recheck before the command finishes.
     pub pools: Marks<PoolKey>,
     /// Node records to be written once at the end, however often they changed.
     pub node_rows: Marks<NodeKey>,

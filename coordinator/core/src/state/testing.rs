@@ -145,7 +145,7 @@ pub fn code(reply: Reply) -> RefusalCode {
 }
 
 impl World {
-    /// Creates a cluster with the account `lote`, at the newest version, as if this build had founded it.
+    /// Creates a cluster with the account `lote`, at the newest version, as if this build had created it.
     pub fn new() -> World {
         let mut world = World::unsaid();
         world.ok(Action::VersionRaise { to: NEWEST, witnesses: Vec::new() });
@@ -398,8 +398,8 @@ impl World {
         self.end(node, attempt, exited(exit_code));
     }
 
-    /// Simulates nodes that act on all pending events: they kill attempts, return recalled ones, and reboot or wipe themselves. Also runs
-    /// every cursor to its end.
+    /// Simulates nodes that act on all pending events: they kill attempts, return recalled ones, and reboot or wipe themselves. Also
+    /// finishes every multi-step operation.
     pub fn obey(&mut self) {
         loop {
             let cursors: Vec<_> = self.cluster.cursors().collect();

@@ -37,8 +37,9 @@ impl ClusterVersion {
     /// Adds: account keys, access tokens and certificates; worker maintenance; job dependencies; task requests for a share of a
     /// machine or of a limit; error lines of failed tasks; peak memory; node deallocation.
     pub const V9: ClusterVersion = ClusterVersion(9);
-    /// Adds: specs as JSON text, in one row with their record; atomic creation of jobs with their tasks; people, with their turns, shares
-    /// and usage; the audit log; retention of jobs; pools with a node on each machine; the load of machines; leases of blobs.
+    /// Adds: specs as JSON text, in one row with their record; atomic creation of jobs with their tasks; users, with fair-share order,
+    /// per-user limits and usage; the audit log; retention of jobs; pools with a node on each machine; the load of machines; leases of
+    /// blobs.
     pub const V10: ClusterVersion = ClusterVersion(10);
     /// Adds the commands and rules of all builds after release 8974e15. This version is not frozen by a recorded log yet, so two different
     /// builds must not share a cluster at this version.
@@ -197,9 +198,11 @@ pub(super) struct Upgrade {
     rehearsed: Option<String>,
 }
 
-/// Key prefixes of the version, hold and upgrade-test rows in the membership table.
+/// Key prefix of the cluster version's row in the membership table.
 pub(super) const VERSION_ROW: u8 = 4;
+/// Key prefix of the row that puts upgrades on hold.
 pub(super) const HOLD_ROW: u8 = 5;
+/// Key prefix of the row that upgrade tests write.
 pub(super) const REHEARSAL_ROW: u8 = 255;
 
 impl Upgrade {

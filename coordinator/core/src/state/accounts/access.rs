@@ -1,7 +1,7 @@
 //! Access tokens: credentials that programs use instead of the account's key, for fewer rights or a limited time.
 //!
-//! The state keeps a token's number, name, rights and expiry. The holder's token text contains the number and is signed with a key of the
-//! account, so these records contain no secret.
+//! The cluster state records a token's number, name, rights and expiry. The holder's token text contains the number and is signed with a
+//! key of the account, so these records contain no secret.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -34,7 +34,7 @@ pub enum Rights {
 pub struct User {
     pub name: String,
     pub id: u32,
-    /// Peer id of the worker that vouched for the user; `None` if an operator did.
+    /// Peer id of the worker that confirmed the user's identity; `None` if an operator did.
     pub by: Option<String>,
 }
 
@@ -55,7 +55,7 @@ impl Rights {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessToken {
-    /// Drawn at random by the proposer, so that the number of a revoked token is never reused.
+    /// The token's number. It is drawn at random before the command is proposed, so that a revoked token's number is never reused.
     pub number: u64,
     /// A name for display.
     pub name: String,
@@ -144,7 +144,8 @@ impl Cluster {
         users.into_iter().flatten().map(String::as_str)
     }
 
-    /// Whether `user` may use the account. The user must be vouched for and, except in the first (operator's) account, on its allow list.
+    /// Whether `user` may use the account. The user's identity must still be trusted (`is_vouched`), and the user must not have been
+    /// removed and must be on the account's allow list. The first (operator's) account needs no allow list.
     pub fn lets_in(&self, account: AccountId, user: &User) -> bool {
         let is_listed =
             || self.accounts.get(&account).is_some_and(|account| account.users.contains(&user.name));

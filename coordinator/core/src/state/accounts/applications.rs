@@ -1,4 +1,4 @@
-//! Applications: packages added, replaced and deleted, and references to them (`files-and-storage.md` §8).
+//! Adds, replaces and deletes application packages, and checks references to them (`files-and-storage.md` §8).
 //!
 //! The content of a package is a blob of the account's own storage, written before it is activated here.
 

@@ -1,4 +1,4 @@
-//! The audit log: who changed what, for [`KEPT_MS`].
+//! The audit log records who changed what. Its rows are kept for [`KEPT_MS`].
 //!
 //! A command names its requester ([`Action::By`]), so the change and its audit row are written atomically. Consecutive equal changes share
 //! one row with a count.
@@ -69,7 +69,7 @@ impl AuditLog {
         self.rows.is_empty()
     }
 
-    /// Returns all contents, for the digest.
+    /// Returns all contents, for the state hash.
     pub fn parts(&self) -> (&VecDeque<(u64, Timestamp)>, &Option<Noted>) {
         (&self.rows, &self.latest)
     }

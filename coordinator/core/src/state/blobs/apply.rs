@@ -399,7 +399,7 @@ impl Space {
     ) -> Reply {
         let found = self.container_mut(container)?.1.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
         condition.check_blob(Some(found.version))?;
-        // Take the version only after the checks, so that a refusal does not advance the counter.
+        // Allocate the new version (ETag) only after the checks, so that a refusal does not advance the counter.
         let version = self.new_version(now);
         let (container_key, container) = self.container_mut(container)?;
         let mut had_lease = false;

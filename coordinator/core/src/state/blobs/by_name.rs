@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 
-/// Dereferences to a map for reading.
+/// A container's blobs by name, with their total size. Dereferences to a map for reading.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct ByName {
     blobs: BTreeMap<Box<str>, Blob>,

@@ -9,9 +9,9 @@ pub struct Lease {
     pub id: u128,
     /// How long the lease lasts after each renewal; `None`: until it is released or broken.
     pub seconds: Option<u32>,
-    /// `None`: the lease never expires.
+    /// When the lease expires; `None` means never.
     pub ends: Option<Timestamp>,
-    /// A broken lease cannot be renewed, but stays active until `ends`.
+    /// Whether a client has broken the lease. A broken lease cannot be renewed, but stays active until `ends`.
     pub is_broken: bool,
 }
 
@@ -26,7 +26,7 @@ pub enum LeaseState {
 /// An operation on a lease. Add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseChange {
-    /// The proposer generates the id if the client sent none.
+    /// Acquires a lease. If the client sent no lease id, the coordinator that proposes the command generates the id.
     Acquire {
         id: u128,
         seconds: Option<u32>,

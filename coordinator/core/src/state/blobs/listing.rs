@@ -78,8 +78,8 @@ impl Blobs {
         page
     }
 
-    /// Finds matching blobs in one container or in all `seen` containers, starting at a container and blob name. The page ends after `max`
-    /// blobs, or when `is_over` returns true, which is asked before each blob. The next page starts at `CONTAINER/NAME`.
+    /// Finds matching blobs in one container, or in all containers that `is_seen` accepts, starting at a container and blob name. The page
+    /// ends after `max` blobs, or when `is_over` (called before each blob) returns true. The next page starts at `CONTAINER/NAME`.
     pub fn search(
         &self,
         account: AccountId,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Where the next page begins; the default is the first page.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ManifestCursor {
-    /// `None` before the first account.
+    /// The account at which to continue; `None` before the first account.
     account: Option<AccountId>,
     stage: Stage,
     /// The block set or container at which to continue.

@@ -8,14 +8,18 @@
 //!                   └─────────────► set of staged blocks (by blob name) ─► block (by id)
 //! ```
 //!
-//! *Long work is detached, then swept.* Deleting a container or committing a block list takes one step: the container loses its name, the
-//! set its blob. Detached records are invisible, and [`BlobAction::Sweep`] removes them, at most [`SWEEP_MAX`] rows at a time. The same
-//! action detaches sets that got no new block for [`STAGED_MAX_AGE_MS`].
+//! *Large deletions happen in two phases.* Deleting a container or committing a block list only *detaches* records: the container is
+//! unlinked from its name, or the block set from its blob. Detached records are invisible, and [`BlobAction::Sweep`] removes them, at most
+//! [`SWEEP_MAX`] rows at a time. The same action detaches sets that got no new block for [`STAGED_MAX_AGE_MS`].
 //!
-//! Rows: `Container` `[]` the account's counter, one byte the account's number of copies if it sets one, or the properties of its service
-//! if it sets any, `[container]` a container, `[container][0]` its policies if it has any, `[container][1]` its lease if it has one; `Blob`
-//! `[blob]`, `[blob][0]` its extras if it has any; `Block` `[set]` the head of a set, `[set][n]` its blocks. Keys are counted and never
-//! used again, so a container of an old name is never confused with its predecessor.
+//! The stored rows, by table and key:
+//!
+//! - `Container`: `[]` holds the account's counter. One-byte keys hold its number of copies and its service properties, if set.
+//!   `[container]` holds a container, `[container][0]` its policies if any, and `[container][1]` its lease if any.
+//! - `Blob`: `[blob]` holds a blob, and `[blob][0]` its optional properties if any.
+//! - `Block`: `[set]` holds the header of a block set, and `[set][n]` one of its blocks.
+//!
+//! Keys come from the counter and are never reused, so a new container is never confused with an earlier container of the same name.
 
 mod apply;
 mod by_name;
@@ -82,7 +86,7 @@ pub enum BlobAction {
         content: Manifest,
         headers: Headers,
         metadata: Metadata,
-        /// Set when the content was composed from staged or committed blocks.
+        /// The versions of the staged or committed blocks that the content was composed from, if any.
         composed: Option<Composed>,
     },
     /// Stages a block, replacing any block with the same id.
@@ -166,7 +170,7 @@ pub enum BlobAction {
         base: u64,
         before: Metadata,
         metadata: Metadata,
-        /// Set if only the tier or the tags change.
+        /// Whether the blob keeps its ETag, as it does if only the tier or the tags change.
         keeps_etag: bool,
     },
 }
@@ -239,13 +243,13 @@ pub struct Composed {
 /// The containers and blobs of one account.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Space {
-    /// The next key, ETag or generation. Stored, so that it never repeats.
+    /// The next key, ETag or generation. This counter is persisted, so that no value repeats.
     next: u64,
     /// How many coordinators should store the account's content; `None` for the default.
     copies: Option<u8>,
     service: BTreeMap<String, String>,
     containers: BTreeMap<u64, Container>,
-    /// Containers that are not being deleted.
+    /// The keys of the containers by name, without the containers that are being deleted.
     names: BTreeMap<Box<str>, u64>,
     sets: BTreeMap<u64, BlockSet>,
     /// The block sets that are still attached to a blob name, sorted by the time of their latest block.
@@ -278,7 +282,7 @@ impl Blobs {
         reply
     }
 
-    /// Loads one hot row of blob storage. `key` is the part of the row key after account and table. Rows must come in key order.
+    /// Loads one blob storage row into memory. `key` is the part of the row key after account and table. Rows must come in key order.
     pub fn load(&mut self, account: AccountId, table: Table, key: &[u8], value: &[u8]) -> Result<(), String> {
         let space = self.spaces.entry(account).or_default();
         let (numbers, rest) = key.as_chunks::<8>();

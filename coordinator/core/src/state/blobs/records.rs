@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// Version of the encoding of rows.
 const VERSION: u8 = 1;
-/// Longest row that is read back.
+/// Maximum size in bytes of a row that is decoded.
 const SIZE_MAX: u64 = 256 * 1024;
 
 /// `x-ms-meta-…` names without the prefix, and values.
@@ -21,7 +21,7 @@ pub type Metadata = Vec<(String, String)>;
 /// Headers that are stored with a blob and given back with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Headers {
-    /// `None` means `application/octet-stream`.
+    /// The MIME type; `None` means `application/octet-stream`.
     pub content_type: Option<String>,
     pub content_encoding: Option<String>,
     pub content_language: Option<String>,
@@ -55,7 +55,7 @@ pub enum BlobExtra {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copied {
     pub id: String,
-    /// URL without its query.
+    /// The URL of the copy's source, without the query string.
     pub source: String,
     pub completed: Timestamp,
     pub bytes: u64,
@@ -137,7 +137,7 @@ impl Blob {
 pub struct BlockSet {
     pub(super) container: u64,
     pub(super) blob: Box<str>,
-    /// Changes with every block that is added; never 0.
+    /// The version of this set. It changes with every added block, and is never 0.
     pub generation: u64,
     /// When the last block was added.
     pub(super) last: Timestamp,

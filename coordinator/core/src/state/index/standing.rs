@@ -1,4 +1,4 @@
-//! The standing of a task: the properties from which its index entries are derived, and the update of those entries.
+//! Derives a task's index entries from its record, and updates those entries when the task changes.
 
 use super::{Deadline, Job, ManagerTaskStatus, Node};
 use crate::state::cluster::Cluster;

@@ -1,6 +1,6 @@
-//! Only coordinators have member numbers. Each number is unique and stable, except that a coordinator gets a new number when it refounds
-//! the cluster after a recovery. Numbers are never reused, or Raft would mistake a new member for an earlier voter. The counts of members
-//! and tokens stay within their limits.
+//! Only coordinators have member numbers. Each number is unique and stable, except that a coordinator gets a new number when it becomes the
+//! only coordinator after a recovery. Numbers are never reused, or Raft would mistake a new member for an earlier voter. The counts of
+//! members and tokens stay within their limits.
 
 use super::super::cluster::Cluster;
 use super::super::members::{COORDINATORS_MAX, MEMBERS_MAX, TOKENS_MAX};

@@ -4,8 +4,8 @@
 //! Some invariants concern a single state, others the transition from the previous one; for those, a [`Watch`] remembers the last state it
 //! checked. Checking after every command catches everything; checking less often only weakens the transition checks.
 //!
-//! Every check scans all records. Tasks are numerous, and fetching a record costs more than checking it. So each pass fetches a task once,
-//! runs the per-task checks on it, and keeps a summary for the checks over all tasks.
+//! Every check scans all records. Tasks are numerous, and fetching a record costs more than checking it. So each round of checks fetches a
+//! task once, runs the per-task checks on it, and keeps a summary for the checks over all tasks.
 
 mod arrays_know_their_tasks;
 mod completed_tasks_stay_completed;
@@ -42,7 +42,7 @@ pub struct Violation {
     pub what: String,
 }
 
-/// The summary of a task, kept until the next pass.
+/// The summary of a task, kept until the invariants are checked again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct TaskSummary {
     key: TaskKey,
@@ -90,10 +90,11 @@ impl TaskSummary {
 pub struct PreviousState {
     clock: Timestamp,
     jobs: BTreeMap<JobKey, JobState>,
-    /// Member numbers of coordinators by peer; `last_number` is the last number assigned.
+    /// The member numbers of the coordinators, by peer id.
     numbers: BTreeMap<String, u64>,
+    /// The most recently allocated member number.
     last_number: u64,
-    /// Whether a pass runs after every command.
+    /// Whether the invariants are checked after every command.
     every_step: bool,
 }
 
@@ -101,20 +102,21 @@ pub struct PreviousState {
 struct Observation<'a> {
     before: &'a PreviousState,
     cluster: &'a Cluster,
-    /// The summaries of all tasks in key order; `seen` holds the summaries from the previous check.
+    /// The summaries of all tasks, in key order.
     tasks: &'a [TaskSummary],
+    /// The task summaries from the previous check.
     seen: &'a [TaskSummary],
 }
 
 impl<'a> Observation<'a> {
-    /// The tasks that changed since the previous pass, as (old, new) pairs. The old summary is `None` for a new task.
+    /// The tasks that changed since the previous check, as (old, new) pairs. The old summary is `None` for a new task.
     fn changed(&self) -> impl Iterator<Item = (Option<&'a TaskSummary>, &'a TaskSummary)> + use<'a> {
         let mut seen = self.seen.iter().peekable();
         let pairs = self.tasks.iter().map(move |is| (next_of(&mut seen, is.key), is));
         pairs.filter(|(was, is)| *was != Some(is))
     }
 
-    /// Like `changed` if a pass runs after every command; otherwise empty, as several commands may have changed a task.
+    /// Like `changed` if the checks run after every command; otherwise empty, as several commands may have changed a task.
     fn changed_by_one(&self) -> impl Iterator<Item = (Option<&'a TaskSummary>, &'a TaskSummary)> + use<'a> {
         let tasks = if self.before.every_step { self.tasks } else { &[] };
         Observation { tasks, ..*self }.changed()
@@ -161,19 +163,19 @@ const OF_ALL: [(&str, Check); 8] = [
 #[derive(Debug, Default)]
 pub struct Watch {
     before: PreviousState,
-    /// Task summaries of the previous pass, in key order.
+    /// Task summaries of the previous check, in key order.
     seen: Vec<TaskSummary>,
-    /// Buffer for the next pass. Reused because it is large when there are many tasks.
+    /// Buffer for the next check's task summaries. Reused because it is large when there are many tasks.
     spare: Vec<TaskSummary>,
 }
 
 impl Watch {
-    /// Creates a watch that must be called after every command. This enables stricter checks.
+    /// Creates a checker that must be called after every command. This enables stricter checks.
     pub fn every_step() -> Watch {
         Watch { before: PreviousState { every_step: true, ..PreviousState::default() }, ..Watch::default() }
     }
 
-    /// Creates a watch that may be called at any interval.
+    /// Creates a checker that may be called at any interval.
     pub fn now_and_then() -> Watch {
         Watch::default()
     }

@@ -1,6 +1,6 @@
 //! Checks that a job with start conditions is disabled exactly while a condition blocks it, and that every met or failed dependency has
-//! been handled. No held task may be queued, and no task may wait for conditions that are met. These rules allow for a cursor that is still
-//! applying the conditions to the tasks.
+//! been handled. No held task may be queued, and no task may wait for conditions that are met. These rules are relaxed while a multi-step
+//! operation is still applying the conditions to the tasks.
 
 use super::super::command::CursorKey;
 use super::super::jobs::gates::Gate;

@@ -5,8 +5,8 @@
 //! task watches the previous unsatisfied dependency. No edges are counted, so memory grows only with the number of tasks and listed ids: a
 //! range of a million dependencies costs as much as a range of two.
 //!
-//! Many tasks may watch the same dependency. Its satisfaction is *delivered* to them in key order, as far as the budget of an apply allows;
-//! `Continue` delivers the rest. Until it is delivered to a task, the dependency counts as unsatisfied for that task
+//! Many tasks may watch the same dependency. Its satisfaction is *delivered* to them in key order, up to one command's limit of changed
+//! records; `Continue` delivers the rest. Until it is delivered to a task, the dependency counts as unsatisfied for that task
 //! ([`Dependencies::is_open`]), so the stored rows alone determine which task watches which dependency.
 
 use crate::state::cluster::{Cluster, LoadError};
@@ -115,7 +115,7 @@ struct Delivery {
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct Dependencies {
     ties: BTreeMap<TaskKey, Arc<TaskTies>>,
-    /// Interns dependency lists and exit conditions (ties), so that tasks with equal ties share one copy.
+    /// Interns dependency lists and exit conditions, so that tasks with equal values share one copy.
     shared: BTreeSet<Arc<TaskTies>>,
     satisfied: Satisfied,
     watched: BTreeMap<TaskKey, WatchedDependency>,
@@ -274,7 +274,7 @@ impl Dependencies {
         Some((dependency.clone(), next.copied()))
     }
 
-    /// Returns all contents, for the digest.
+    /// Returns all contents, for the state hash.
     pub(in crate::state) fn shown(&self) -> impl fmt::Debug {
         let deliveries = self.deliveries.iter().map(|(dependency, delivery)| (dependency, delivery.upto));
         (&self.ties, &self.satisfied, &self.watched, &self.watchers, deliveries.collect::<Vec<_>>())
@@ -291,7 +291,7 @@ impl Dependencies {
 }
 
 impl Cluster {
-    /// Records a new task's dependencies and exit conditions (ties), and returns its initial state: ready or dependent.
+    /// Records a new task's dependencies and exit conditions, and returns its initial state: ready or dependent.
     pub(in crate::state) fn tie_task(
         &mut self,
         step: &mut Step,
@@ -331,7 +331,7 @@ impl Cluster {
         }
     }
 
-    /// Removes a task's dependencies and exit conditions (ties). If `has_row`, also deletes their stored row.
+    /// Removes a task's dependencies and exit conditions. If `has_row`, also deletes their stored row.
     pub(in crate::state) fn untie_task(
         &mut self,
         step: &mut Step,

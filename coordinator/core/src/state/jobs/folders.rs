@@ -1,8 +1,8 @@
 //! Stores the results of jobs that run in a snapshot of their folder, and selects the earlier results that a task starts with.
 //!
 //! Results are blobs in a hidden container of the job's owner, so replication, backups and quotas cover them, and no request can forge a
-//! result. `result/NAME` has the tree. The empty blob `waiting/NAME` exists until the tree is written back. Names sort in the order of
-//! writing.
+//! result. The blob `result/NAME` holds the result's file tree. The empty blob `waiting/NAME` exists until those files are written back to
+//! the submitter's folder. Names sort in the order of writing.
 
 use crate::state::blobs::{Blob, BlobAction, Container, Headers, owners};
 use crate::state::{Cluster, Condition, Ending, HostState, JobFilter, JobRecord, RefusalCode, TaskRecord};
@@ -38,7 +38,7 @@ pub struct StoredResult {
     pub task: TaskId,
     pub content: Manifest,
     pub outcome: Option<Outcome>,
-    /// When the write-back outcome was recorded, or the upload time if there is no outcome yet.
+    /// When the outcome of copying the result to the submitter's folder was recorded; until then, the upload time.
     pub changed: Timestamp,
 }
 
@@ -93,7 +93,7 @@ impl StoredResult {
         vec![self.delete(WAITING), self.delete(RESULT)]
     }
 
-    /// Returns the blob actions that record the outcome of a write-back, in the order to apply them.
+    /// Returns the blob actions that record the outcome of copying the result to the submitter's folder, in order.
     pub fn record(&self, outcome: &Outcome) -> Vec<BlobAction> {
         if self.is_log() {
             return self.removal();
@@ -135,7 +135,7 @@ impl Cluster {
         StoredResult::new(container, (&name, blob)).filter(|result| result.job == job.key)
     }
 
-    /// The results that have yet to be written back.
+    /// The results that have yet to be copied to the submitter's folder.
     pub fn waiting_results<'a>(
         &'a self,
         job: &'a JobRecord,
@@ -150,14 +150,15 @@ impl Cluster {
         self.waiting_results(job, task).next().is_some()
     }
 
-    /// Whether a task that has ended is still storing its result, on one of its machines.
+    /// Whether an ended task of the job is still uploading its result from one of its machines.
     pub fn is_saving(&self, job: &JobRecord) -> bool {
         let is_ending = |key| self.latest_run(key).is_some_and(|run| run.ending == Some(Ending::Closed));
         let job = self.jobs.get(&job.key).filter(|_| job.spec.snapshot.is_some());
         job.is_some_and(|job| job.held.iter().chain(job.open_subtasks.iter().copied()).any(is_ending))
     }
 
-    /// Whether a worker still has to write back results of the job or its retries. If `task` is given, checks only that ended task.
+    /// Whether a worker still has to copy results of the job or its retries to the submitter's folder. If `task` is given, checks only that
+    /// ended task.
     pub fn is_delivering(&self, job: JobKey, task: Option<&TaskRecord>) -> bool {
         let mut runs = self
             .runs(job)
@@ -168,7 +169,7 @@ impl Cluster {
         })
     }
 
-    /// Lists an account's jobs whose results await write-back. Each owner's jobs are sorted by job number.
+    /// Lists an account's jobs whose results have yet to be copied to the submitter's folder. Each owner's jobs are sorted by job number.
     pub fn jobs_with_waiting_results(&self, account: AccountId) -> impl Iterator<Item = &JobRecord> {
         let numbers = self.blobs().containers_with(account, CONTAINERS).flat_map(|container| {
             let from = |number: u32| {
@@ -181,7 +182,7 @@ impl Cluster {
         numbers.filter_map(|number| self.job(JobKey(number)))
     }
 
-    /// The worker that writes the job's results back, if it is connected.
+    /// The worker that copies the job's results to the submitter's folder, if that worker is connected.
     pub fn courier(&self, job: &JobRecord) -> Option<HostKey> {
         let host = self.host(job.spec.snapshot.as_ref()?.courier?)?;
         (host.state == HostState::Joined).then_some(host.key)
@@ -198,8 +199,8 @@ impl Cluster {
         let (job, name) = self.result_name(producer, peer).ok_or(RefusalCode::Fenced)?;
         let name = format!("{name}-{}", if is_log { LOG } else { "tree" });
         let (owner, known) = (self.exact_owner(job.key), self.result(job, &name));
-        // Refuse new output while earlier output awaits write-back or no worker can write it back, so that log blobs never pile up. The
-        // worker resends the refused lines later.
+        // Refuse new output while earlier output has yet to be copied to the submitter's folder, or no worker can copy it, so that log
+        // blobs never pile up. The worker resends the refused lines later.
         if is_log && (known.is_some() || self.courier(job).is_none()) {
             return Err(RefusalCode::BlobAlreadyExists);
         }

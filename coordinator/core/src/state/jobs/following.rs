@@ -27,7 +27,7 @@ pub const AWAITED_MAX: usize = 100;
 /// The terminate reason of a job whose dependencies can no longer be met.
 pub(super) const REASON_SKIPPED: &str = "JobDependencyFailed";
 
-/// The changes of an awaited job, other than its end, that a dependent job (follower) must be notified of.
+/// The changes of an awaited job that a dependent job is notified of. Every variant includes the end of the awaited job.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Interest {
     End,
@@ -288,7 +288,7 @@ impl Cluster {
         let other = dependency.found.unwrap_or_default();
         match (&dependency.task, dependency.until) {
             _ if dependency.is_met => Some(true),
-            // Leave a singleton undecided: `progress` checks whether an earlier job of the same name remains.
+            // Leave a `singleton` dependency undecided: `progress` checks whether an earlier job of the same name remains.
             _ if dependency.on == OtherJob::Singleton => None,
             // The awaited job does not exist yet, because the command being validated creates it.
             _ if other > self.meta.last_job => None,

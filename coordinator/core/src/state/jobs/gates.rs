@@ -2,7 +2,7 @@
 //! same id in another job.
 //!
 //! A blocked task is in the state `Dependent`. In a job with such conditions every new task starts in that state, until
-//! [`Cluster::settle_gate`] releases it. When the conditions change, a cursor rechecks all tasks of the job.
+//! [`Cluster::settle_gate`] releases it. When the conditions change, a multi-step operation rechecks all tasks of the job.
 
 use super::start::Obstacle;
 use crate::state::cluster::Cluster;
@@ -98,7 +98,7 @@ impl Cluster {
         self.advance(step, CursorRecord { key: CursorKey::Gates(job), position: 0, work: Work::Gates });
     }
 
-    /// Starts a pending `regate` of the job now, instead of at the end of the command.
+    /// Starts a pending recheck of the job's per-task start conditions now, instead of at the end of the command.
     pub(super) fn regate_now(&mut self, step: &mut Step, job: JobKey) {
         if step.gated_jobs.remove(&job) {
             self.regate(step, job);

@@ -82,7 +82,7 @@ impl Cluster {
             record.version = version;
             record.spec = Arc::new(spec);
             if becomes_automatic && !automatic {
-                // Setting `terminatejob` by an update gives an empty job no time to wait for its first task.
+                // If an update sets `terminatejob`, an empty job gets no grace period to wait for its first task.
                 record.empty_grace_until = None;
             }
         });

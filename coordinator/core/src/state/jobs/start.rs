@@ -37,7 +37,7 @@ pub enum Obstacle {
     },
     /// The dependencies can no longer be met; the text gives the outcome of the other job.
     Never(String),
-    /// The state is still applying a change of the conditions to the job's tasks.
+    /// A change of the start conditions is still being applied to the job's tasks.
     Changing,
 }
 
@@ -154,7 +154,7 @@ impl Cluster {
         let may_close_gates = matches!(change, StartChange::Hold(_) | StartChange::After { .. });
         self.adopt_start(step, key, start);
         self.regate_now(step, key);
-        // Disable the job until the cursor has rechecked all tasks, so that a newly blocked task cannot start first.
+        // Disable the job until all its tasks have been rechecked, so that a newly blocked task cannot start first.
         let is_active = self.job(key).is_some_and(|job| job.state == JobState::Active);
         if may_close_gates && is_active && self.cursors.contains_key(&CursorKey::Gates(key)) {
             self.begin_disable(step, key, DisableTasks::Wait);

@@ -15,8 +15,9 @@ use lote_types::model::{JobKey, TaskKey, TaskState, Timestamp};
 pub struct Times {
     /// The total duration of ended attempts.
     pub took_ms: u64,
-    /// The number of running tasks, and the sum of their start times.
+    /// The number of running tasks.
     pub running: u64,
+    /// The sum of the running tasks' start times.
     pub running_since: u128,
     /// The total time from each task's creation to its latest start.
     pub waited_ms: u64,

@@ -3,7 +3,7 @@
 
 use lote_types::model::{Recurrence, Timestamp};
 
-/// Computes a schedule's run times from its spec and the slot of its latest job.
+/// Computes a schedule's run times from its spec and the scheduled run time of its latest job.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::state) struct Timetable {
     pub recurrence: Recurrence,
@@ -52,7 +52,7 @@ impl Timetable {
         self.served.is_some_and(|served| slot <= served)
     }
 
-    /// Whether a slot at this time may create a job at all.
+    /// Whether the schedule may create a job for the scheduled run time `slot` at all.
     fn is_allowed(&self, slot: Timestamp) -> bool {
         self.recurrence.not_after.is_none_or(|last| slot <= last)
     }
@@ -65,7 +65,7 @@ impl Timetable {
             !self.is_served(*slot) && self.is_allowed(now) && closes.is_none_or(|closes| now < closes)
         });
         let next = next.filter(|next| self.is_allowed(*next));
-        // A due slot that cannot create its job yet expires when its window ends.
+        // A run that is due but cannot create its job yet is skipped when its start window ends.
         let ends = due.and_then(|_| {
             let last = self.recurrence.not_after.map(|last| last.plus_ms(1));
             [closes, last].into_iter().flatten().min()

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenClaim {
     pub token: TokenId,
-    /// BLAKE3 of the secret.
+    /// The BLAKE3 hash of the token's secret.
     pub secret_hash: [u8; 32],
 }
 

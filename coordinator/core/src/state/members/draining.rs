@@ -19,7 +19,7 @@ use crate::state::step::Step;
 use lote_types::model::{DeallocationOption, HostKey, MemberRole, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Why a host gets no nodes. The first two variants replaced a boolean and keep its encoding.
+/// Why a host gets no new nodes. The first two variants replaced a boolean and keep its encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Aim {
     Leaves,

@@ -1,7 +1,7 @@
 //! The length of the hosts' lease, once an operator has changed it (`lote host lease`).
 //!
-//! A disconnected worker may still hold a lease of the old length. So every new leader assumes the longest earlier length, until a single
-//! leader has been in office for that long.
+//! A disconnected worker may still hold a lease of the old length. So every new leader assumes the longest earlier length, until one
+//! coordinator has been the leader for that long without interruption.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;

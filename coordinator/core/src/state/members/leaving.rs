@@ -68,8 +68,8 @@ impl Cluster {
         }
     }
 
-    /// Whether this coordinator may begin to leave. Voters leave one at a time, and the remaining voters must be a majority, so that they
-    /// hold all committed entries without the leaver. `is_replaced`: a new coordinator takes its place.
+    /// Checks that this coordinator may begin to leave. Voters leave one at a time, and the remaining voters must be a majority, so that
+    /// they hold all committed entries without the leaver. `is_replaced`: a new coordinator takes its place.
     pub(in crate::state) fn check_leave(&self, peer: &str, is_replaced: bool) -> Result<(), Refusal> {
         if self.is_leaving(peer) {
             return Ok(());

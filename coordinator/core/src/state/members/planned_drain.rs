@@ -20,7 +20,7 @@ pub struct PlannedDrain {
     pub at: Timestamp,
     pub reason: String,
     pub has_begun: bool,
-    /// The host was drained because it failed, and not by an operator.
+    /// Whether the host was drained because it failed, rather than by an operator.
     pub is_fault: bool,
 }
 

@@ -20,8 +20,8 @@ impl Cluster {
         is_worker && (self.settings().is_none() || self.membership.trusted.contains(peer))
     }
 
-    /// Whether this worker may assert the user for tasks that are submitted with an account key. As before version 10, every worker may do
-    /// so until an operator first trusts or distrusts a worker. After that, only trusted workers may.
+    /// Whether this worker may state which user submitted a task with an account key. As before version 10, every worker may do so until an
+    /// operator first trusts or distrusts a worker. After that, only trusted workers may.
     pub fn may_vouch(&self, peer: &str) -> bool {
         let is_worker = self.member(peer).is_some_and(|member| member.role == MemberRole::Worker);
         is_worker && (self.membership.trusted.is_empty() || self.is_trusted(peer))

@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 pub const KEPT_DAYS: u32 = 400;
-/// Number of entries per page.
+/// Number of ledger entries that are stored together in one row (a page).
 const PAGE_ENTRIES: usize = 500;
-/// Maximum entries in memory before a page is written; more than the active jobs that an account may have.
+/// Maximum number of ledger entries in memory before some move to a stored page. It exceeds an account's quota of active jobs.
 const OPEN_MAX: usize = 24_000;
 const DAY_MS: u64 = 86_400_000;
 
@@ -44,11 +44,13 @@ impl Day {
 /// Usage totals of finished task runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageTotals {
-    /// The number of completed tasks, including the failed ones that `failures` counts.
+    /// The number of completed tasks, including failed tasks.
     pub tasks: u64,
+    /// The number of failed tasks.
     pub failures: u64,
-    /// Requested cores times run time, in core-microseconds. `gpu_ms` is the same for GPUs, in GPU-milliseconds.
+    /// Requested cores times run time, in core-microseconds.
     pub core_us: u64,
+    /// Requested GPUs times run time, in GPU-milliseconds.
     pub gpu_ms: u64,
     /// Measured CPU time, in milliseconds.
     pub cpu_ms: u64,

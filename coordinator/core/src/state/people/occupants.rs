@@ -7,7 +7,7 @@ use lote_types::model::{HostKey, TaskKey};
 use std::collections::BTreeSet;
 
 impl Cluster {
-    /// The present hosts, grouped by machine. A host that does not report its machine is a group of its own.
+    /// The cluster's current hosts, grouped by machine. A host that does not report its machine is a group of its own.
     pub fn hosts_by_machine(&self) -> impl Iterator<Item = Vec<&HostRecord>> {
         self.present_hosts().filter_map(|host| {
             let group = self.supplies.hosts_of_machine(host.key).filter_map(|key| self.host(key));

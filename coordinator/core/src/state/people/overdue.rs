@@ -11,7 +11,7 @@ use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{AccountId, JobKey, Timestamp};
 
-/// The least time between two starts of one user's overdue tasks.
+/// Minimum time between two starts of one user's overdue tasks.
 const OVERDUE_EVERY_MS: u64 = 3_600_000;
 /// Maximum number of jobs per user and pool that the search for an overdue job skips because no machine could run them.
 const PASSED_MAX: usize = 16;

@@ -21,7 +21,7 @@ pub enum Quota {
     /// The size of stored files, in MiB.
     Storage,
     Shells,
-    /// Counts the connections through `lote forward`.
+    /// The number of connections that the user has open through the `lote forward` command.
     Connections,
 }
 

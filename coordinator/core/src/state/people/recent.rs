@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 const ONE: u128 = 1 << 56;
 /// The natural logarithm of 2, in fixed point.
 const LN_2: u128 = 49_946_518_145_322_874;
-/// Held resources are charged this far in advance, so that users with equal usage take turns before their usage reflects new tasks.
+/// Held resources count as if already used for this long, so that users with equal usage alternate before their new tasks add usage.
 const AHEAD_MS: u64 = 60_000;
 const HOUR_MS: u64 = 3_600_000;
-/// A cap above any real workload; it keeps the arithmetic from overflowing.
+/// Maximum number of millicores that are counted. It exceeds any real workload, and keeps the arithmetic from overflowing.
 const MILLICORES_MAX: u64 = 1 << 34;
 
-/// Fair-share settings, which decide the order in which users take turns.
+/// Fair-share settings, which decide the order in which users are served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TurnRules {
     pub half_life_hours: u32,
@@ -87,8 +87,9 @@ fn left_after(ms: u64, half_life_ms: u64) -> u128 {
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct RecentUsage {
     used: DecayingUsage,
-    /// Not persisted: `running` and `held` are derived from the task records.
+    /// The resources of the user's running tasks. Derived from the task records, and not persisted.
     pub running: Work,
+    /// The resources that the user's tasks hold on nodes, running or not. Also derived from the task records.
     pub held: HeldResources,
     /// Whether `used` has to be written to the store.
     pub is_changed: bool,
@@ -130,7 +131,7 @@ impl RecentUsage {
     }
 }
 
-/// The sort key for users' turns; the lowest goes first. `held` includes tasks that are assigned but not yet running.
+/// A user's fair-share score; the lowest is served first. `held` includes tasks that are assigned but not yet running.
 pub fn standing(lately: u64, held: Work, rules: TurnRules) -> u64 {
     lately.saturating_add(rules.weigh(held.charged).saturating_mul(AHEAD_MS))
 }

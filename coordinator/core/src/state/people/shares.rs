@@ -13,8 +13,9 @@ use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 
-/// The names of the built-in limits on machine resources.
+/// The name of the built-in limit on cores.
 pub const CORES: &str = "cores";
+/// The name of the built-in limit on GPUs.
 pub const GPUS: &str = "gpus";
 /// The built-in memory limit, in MiB. An existing named limit called `memory` takes precedence, because older releases allowed that name.
 pub const MEMORY: &str = "memory";
@@ -26,8 +27,9 @@ const SHARES_MAX: usize = 1_000;
 pub struct Share {
     pub name: String,
     pub each: u32,
-    /// The units that the user holds, rounded up. The units that the task needs are rounded up too.
+    /// The units that the user holds, rounded up.
     pub has: u64,
+    /// The units that the task needs, rounded up.
     pub needs: u64,
     /// Whether the units are MiB of memory.
     pub is_memory: bool,

@@ -3,7 +3,7 @@
 //!
 //! The leader evaluates the formula and proposes the outcome ([`Action::PoolScaled`](crate::state::Action::PoolScaled)); the due time
 //! follows from the settings and the last run alone ([`ScalingRecord::due`]). The leader also takes the samples ([`Cluster::count_tasks`],
-//! [`Cluster::count_pools`]), since that may read more jobs than an apply may. See `docs/development/decisions/0020`.
+//! [`Cluster::count_pools`]), since that may read more jobs than one command may. See `docs/development/decisions/0020`.
 
 use crate::autoscale::{Run, SAMPLE_EVERY_MS, Sampled, Samples, Targets};
 use crate::state::cluster::{Cluster, Event};
@@ -39,8 +39,9 @@ const RESIZE_TIMEOUT: Span = Span::from_secs(15 * 60);
 
 /// Time span of the samples that share one row (a block), in milliseconds.
 const BLOCK_MS: u64 = 30 * 60_000;
-/// Number of past sample blocks kept for a pool with autoscaling. `BLOCKS_OTHER` is the number for other pools.
+/// Number of past half-hour blocks of samples that are kept for a pool with autoscaling.
 const BLOCKS_SCALED: u32 = 48;
+/// Number of past half-hour blocks of samples that are kept for a pool without autoscaling.
 const BLOCKS_OTHER: u32 = 2;
 
 /// A requested change of the autoscale settings. An absent field keeps its value, or gets its default.
@@ -81,7 +82,7 @@ impl ScalingRun {
 /// A pool's autoscale settings and last evaluation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScalingRecord {
-    /// `None` if autoscaling is disabled.
+    /// The autoscale settings; `None` if autoscaling is disabled.
     pub settings: Option<AutoScale>,
     /// The time from which evaluation intervals are counted.
     pub since: Timestamp,

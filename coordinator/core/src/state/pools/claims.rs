@@ -34,7 +34,7 @@ impl ClaimSize {
 }
 
 impl Cluster {
-    /// Records the last job under the old rules; later jobs use the claim rules of cluster version 11.
+    /// Records the last job that reserves resources by the old rules; later jobs use the rules of cluster version 11.
     pub(in crate::state) fn begin_new_claims(&mut self, step: &mut Step) {
         if self.supplies.last_released_job.is_none() {
             self.supplies.last_released_job = Some(self.meta.last_job);

@@ -127,7 +127,7 @@ impl Cluster {
 
     pub(in crate::state) fn enable_scheduling(&mut self, step: &mut Step, key: NodeKey) -> Reply {
         self.set_scheduling(step, key, SchedulingState::Enabled)?;
-        // Cancel the background operation (cursor) that ends the node's attempts. Attempts that it has not reached keep running.
+        // Cancel the background operation that ends the node's attempts. Attempts that it has not reached keep running.
         let of_node = CursorKey::Node(key);
         if self.cursors.get(&of_node).is_some_and(|cursor| cursor.is_unscheduling()) {
             self.drop_cursor(step, of_node);

@@ -19,8 +19,9 @@ use lote_types::spec::TaskSpec;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of named limits in the cluster. `NAME_MAX` is the maximum length of a limit's name, in bytes.
+/// Maximum number of named limits in the cluster.
 const LIMITS_MAX: usize = 1_000;
+/// Maximum length of a limit's name, in bytes.
 const NAME_MAX: usize = 64;
 /// Maximum number of limits that one job may name.
 const NAMED_MAX: usize = 16;
@@ -152,14 +153,14 @@ impl ResourceAccounting {
         self.machines.get(&host).map(|machine| machine.has).unwrap_or_default()
     }
 
-    /// The claims on a host's machine. `more` holds claims that are not in the state yet.
+    /// The resources reserved on a host's machine, plus `more`: reservations that are not yet recorded in the cluster state.
     pub fn taken_on(&self, host: HostKey, more: &TakenResources) -> Resources {
         self.hosts_of_machine(host).fold(Resources::default(), |sum, host| {
             sum.plus(&self.taken.of_host(host)).plus(&more.of_host(host))
         })
     }
 
-    /// The total and the free resources of a host's machine. `more` holds claims that are not in the state yet.
+    /// The total and the free resources of a host's machine. `more` holds reservations not yet recorded in the cluster state.
     fn of_machine(&self, host: HostKey, more: &TakenResources) -> Option<(Resources, Resources)> {
         let has = self.machines.get(&host)?.has;
         Some((has, has.minus(&self.taken_on(host, more))))
@@ -310,7 +311,7 @@ impl Cluster {
         self.supplies.grown.contains_key(&task)
     }
 
-    /// Why a task cannot start on a node that has enough slots. `more` holds claims that are not in the state yet.
+    /// Why a task cannot start on a node that has enough slots. `more` holds reservations not yet recorded in the cluster state.
     pub(in crate::state) fn lack(
         &self,
         job: &Job,

@@ -13,7 +13,8 @@ use lote_types::spec::{JobSpec, PoolRulesPatch};
 use lote_types::words::duration;
 use std::sync::Arc;
 
-/// The pool that the first command creates on a `lote up` cluster. It is the default pool only while no other pool exists.
+/// The name of the pool that the first command creates on a cluster started with `lote up`. This pool is the default only while no other
+/// pool exists.
 pub const FIRST_POOL: &str = "machine";
 
 fn invalid(why: String) -> Refusal {

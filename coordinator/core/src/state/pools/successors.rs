@@ -35,7 +35,7 @@ impl Cluster {
             && node.held.iter().all(|held| job.held.contains(held))
     }
 
-    /// The most resources that the tasks on a host's machine can use at one time. Successors do not count.
+    /// The maximum resources that the tasks on a host's machine can use at one time. Prefetched tasks that wait for a slot do not count.
     pub fn peak_claims(&self, host: HostKey) -> Resources {
         let nodes = self.supplies.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
         nodes.fold(Resources::default(), |sum, node| {
@@ -48,7 +48,7 @@ impl Cluster {
         })
     }
 
-    /// The per-machine pools. They must recall their prefetched tasks (successors) when another job begins to wait for a machine.
+    /// The per-machine pools. They must recall their prefetched tasks when another job begins to wait for a machine.
     pub(in crate::state) fn pools_of_machines(&self) -> impl Iterator<Item = PoolKey> {
         self.pools.values().filter(|pool| pool.record.spec.follows_machines).map(|pool| pool.record.key)
     }

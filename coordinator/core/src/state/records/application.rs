@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackageRecord {
     pub version: PackageVersion,
-    /// The blob with the zip, in a container of the account's own storage.
+    /// The container that holds the package's zip file, in the account's own storage.
     pub container: String,
+    /// The name of the blob with the zip file.
     pub blob: String,
     pub activated: Timestamp,
 }

@@ -12,20 +12,20 @@ pub enum ChoreKind {
     Release,
 }
 
-/// The state of a chore's latest attempt.
+/// The state of the latest attempt of a job preparation or release task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChorePlace {
     /// Assigned to its node, and not yet reported as started.
     Assigned,
     Running,
-    /// The chore failed and is retried at this time.
+    /// The attempt failed, and the task is retried at this time.
     Waiting {
         until: Timestamp,
     },
     Completed {
         result: TaskResult,
     },
-    /// The node was lost or removed before the chore ended, so the chore counts as not run.
+    /// The node was lost or removed before the preparation or release task ended, so that task counts as not run.
     Gone,
 }
 
@@ -38,8 +38,9 @@ pub struct ChoreRecord {
     pub job: JobKey,
     pub node: NodeKey,
     pub kind: ChoreKind,
-    /// The pool's and the node's names, because the node may be removed before the job.
+    /// The name of the node's pool, copied here because the node may be removed before the job.
     pub pool: PoolId,
+    /// The node's name, copied here for the same reason.
     pub node_id: String,
     /// The host's boot id when the latest attempt was assigned.
     pub boot: BootId,
@@ -52,7 +53,7 @@ pub struct ChoreRecord {
     pub ended: Option<Timestamp>,
     pub exit_code: Option<i32>,
     pub failure: Option<Box<FailureInfo>>,
-    /// True for a preparation whose node still has to run the job's release.
+    /// Whether this is a preparation task whose node still has to run the job's release task.
     pub owes_release: bool,
 }
 
@@ -61,12 +62,12 @@ impl ChoreRecord {
         AttemptRef { task: self.key, attempt: self.attempt }
     }
 
-    /// Whether the chore runs or will run.
+    /// Whether this preparation or release task runs or will run.
     pub fn is_open(&self) -> bool {
         !matches!(self.place, ChorePlace::Completed { .. } | ChorePlace::Gone)
     }
 
-    /// Whether the chore's latest attempt was launched and has not ended.
+    /// Whether the latest attempt of this preparation or release task was launched and has not ended.
     pub fn is_out(&self) -> bool {
         matches!(self.place, ChorePlace::Assigned | ChorePlace::Running)
     }

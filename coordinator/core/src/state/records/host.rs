@@ -17,7 +17,7 @@ pub enum HostState {
     Joined,
     /// The host is silent; its attempts may still run.
     Unknown,
-    /// The host's lease has expired, and the state has given up its attempts.
+    /// The host's lease has expired, and the host's attempts are recorded as lost.
     Lost,
 }
 

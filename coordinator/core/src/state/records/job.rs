@@ -27,7 +27,7 @@ pub struct JobRecord {
     pub key: JobKey,
     pub account: AccountId,
     pub id: JobId,
-    /// In an `Arc`, because replies clone records.
+    /// The job's spec. It is in an `Arc` because replies clone records.
     pub spec: Arc<JobSpec>,
     pub version: Version,
     pub created: Timestamp,
@@ -47,7 +47,7 @@ pub struct JobRecord {
     pub disable_tasks: Option<DisableTasks>,
     /// The deadline for receiving tasks: the first task of a job created with `terminatejob`, or the next batch of a partial job.
     pub empty_grace_until: Option<Timestamp>,
-    /// Derived from the tasks; not stored in the job's row but rebuilt on load.
+    /// The job's task counts. They are not stored in the job's row, but rebuilt from the tasks on load.
     #[serde(skip)]
     pub counts: TaskCounts,
 }

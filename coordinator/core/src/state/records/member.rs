@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 /// The addresses at which a coordinator serves clients and joining machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoints {
-    /// URLs without a final slash.
+    /// The URL of the Batch API, without a final slash.
     pub batch: String,
+    /// The URL of the Blob API, without a final slash.
     pub blob: String,
     /// `host:port` of the join port; `None` if this coordinator accepts no joins.
     pub join: Option<String>,
@@ -38,7 +39,7 @@ pub struct MemberRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
     pub id: TokenId,
-    /// BLAKE3 of the secret; the secret itself is kept nowhere.
+    /// The BLAKE3 hash of the token's secret; the secret itself is kept nowhere.
     pub secret_hash: [u8; 32],
     pub role: MemberRole,
     pub made: Timestamp,

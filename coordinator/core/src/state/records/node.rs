@@ -29,7 +29,7 @@ pub struct NodeRecord {
     pub state_changed: Timestamp,
     pub phase: Option<NodePhase>,
     pub scheduling: SchedulingState,
-    /// Set once the node must leave. The option decides what happens to its tasks.
+    /// How the node's tasks are treated when the node leaves; `None` until the node must leave.
     pub leaving: Option<DeallocationOption>,
     pub allocated: Timestamp,
     pub booted: Option<Timestamp>,

@@ -3,7 +3,7 @@
 use lote_types::model::{Attempt, RestartCause, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Most earlier attempts stored per task; a newer attempt overwrites the oldest.
+/// Maximum number of earlier attempts stored per task; a newer attempt overwrites the oldest.
 pub const PAST_ATTEMPTS_MAX: u32 = 8;
 
 /// The outcome of an attempt that did not complete its task.
@@ -19,7 +19,7 @@ pub enum PastOutcome {
     HostLost,
     /// The attempt exceeded its memory limit.
     OverMemory { used_mib: u64, limit_mib: u64 },
-    /// Replaces `Killed` and `HostLost` from cluster version 11 on.
+    /// The attempt was interrupted for this cause. Replaces `Killed` and `HostLost` from cluster version 11 on.
     Interrupted(RestartCause),
     /// The task could not start on the node, and was moved to another node.
     CannotStart { reason: String },
@@ -30,7 +30,7 @@ pub struct PastAttempt {
     pub attempt: Attempt,
     /// The node's name, stored here because the node may be removed.
     pub node: String,
-    /// `None` if the attempt was assigned but never started.
+    /// When the attempt started; `None` if it was assigned but never started.
     pub started: Option<Timestamp>,
     pub ended: Timestamp,
     pub outcome: PastOutcome,

@@ -14,7 +14,7 @@ pub struct PoolRecord {
     pub key: PoolKey,
     pub account: AccountId,
     pub id: PoolId,
-    /// In an `Arc`, because replies clone records.
+    /// The pool's spec. It is in an `Arc` because replies clone records.
     pub spec: Arc<PoolSpec>,
     pub version: Version,
     pub created: Timestamp,

@@ -13,7 +13,7 @@ pub struct ScheduleRecord {
     pub key: ScheduleKey,
     pub account: AccountId,
     pub id: ScheduleId,
-    /// In an `Arc`, because replies clone records.
+    /// The schedule's spec. It is in an `Arc` because replies clone records.
     pub spec: Arc<ScheduleSpec>,
     pub version: Version,
     pub created: Timestamp,

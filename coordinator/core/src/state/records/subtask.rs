@@ -81,7 +81,7 @@ impl SubtaskRecord {
         (self.state() == TaskState::Completed).then_some(result)
     }
 
-    /// Sets the subtask's place. Updates the state's timestamps only if the state that the API shows changes.
+    /// Sets the subtask's internal state. Updates the transition times only if the state that the API shows changes.
     pub(in crate::state) fn move_to(&mut self, place: SubtaskPlace, now: Timestamp) {
         let old = self.state();
         self.place = place;

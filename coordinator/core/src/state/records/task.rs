@@ -60,7 +60,7 @@ impl TaskPlace {
     }
 }
 
-/// Why the state awaits the end of the latest attempt (number [`TaskRecord::attempt`], on [`TaskRecord::last_node`]).
+/// Why the coordinator awaits the end of the latest attempt (number [`TaskRecord::attempt`], on [`TaskRecord::last_node`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ending {
     /// The node was asked to return the attempt. If the attempt has started, it may finish.
@@ -106,7 +106,7 @@ pub struct TaskRecord {
     pub ended: Option<Timestamp>,
     pub exit_code: Option<i32>,
     pub failure: Option<Box<FailureInfo>>,
-    /// Set while the state awaits the end of the latest attempt.
+    /// Why the coordinator waits for the latest attempt to end; `None` if it does not wait.
     pub ending: Option<Ending>,
     /// The node that the task's `affinityId` named when the task was added. It is only a preference.
     pub affinity: Option<NodeKey>,
@@ -185,7 +185,7 @@ impl TaskRecord {
         }
     }
 
-    /// Sets the task's place. Updates the state's timestamps only if the state that the API shows changes.
+    /// Sets the task's internal state. Updates the transition times only if the state that the API shows changes.
     pub(in crate::state) fn move_to(&mut self, place: TaskPlace, now: Timestamp) {
         let old = self.state();
         self.place = place;

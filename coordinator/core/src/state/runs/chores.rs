@@ -340,7 +340,7 @@ impl Cluster {
         release.is_some_and(|chore| self.is_rebooting(chore.node))
     }
 
-    /// Ends the preparation tasks of a job that is ending. Returns false if the step's work budget ran out.
+    /// Ends the preparation tasks of a job that is ending. Returns false if the command reached its limit of changed records.
     pub(in crate::state) fn end_preparations(&mut self, step: &mut Step, job: JobKey) -> bool {
         let Some(open) = self.jobs.get(&job).map(|job| (*job.open_chores).clone()) else { return true };
         for key in open {
@@ -406,7 +406,7 @@ impl Cluster {
         self.hosts.get(&node.record.host).is_some_and(|host| host.record.state != HostState::Lost)
     }
 
-    /// Removes the preparation and release tasks of a job that is being removed. Returns false if the step's work budget ran out.
+    /// Removes the preparation and release tasks of a job that is being removed. Returns false if the command reached its record limit.
     pub(in crate::state) fn forget_chores(&mut self, step: &mut Step, key: JobKey) -> bool {
         while let Some(job) = self.jobs.get_mut(&key) {
             let Some(first) = job.chores.first_entry() else { return true };

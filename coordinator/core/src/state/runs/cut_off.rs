@@ -1,6 +1,6 @@
 //! Tasks that keep running when their worker is cut off from the coordinators (`task-execution.md` §15).
 //!
-//! When a host's lease expires, the state abandons only the tasks that need the lease. It abandons the surviving tasks after the pool's
+//! When a host's lease expires, the coordinator abandons only the tasks that need the lease. The other tasks are abandoned after the pool's
 //! waiting time, although they may still run. If the host returns before such a task is reassigned, the old attempt continues; otherwise
 //! the host ends the attempt.
 

@@ -186,8 +186,8 @@ impl Cluster {
         node.load.tasks() == 0 && node.load.closing == 0 && node.subtasks.is_empty()
     }
 
-    /// Filters `nodes` in order, keeping each node that can run a subtask now in addition to the nodes already kept. In a pool of machines
-    /// the task shares its nodes with other tasks; in other pools the nodes must be empty, and may share a machine.
+    /// Filters `nodes` in order, keeping each node that can run a subtask now in addition to the nodes already kept. In a pool with one
+    /// node per machine the task shares its nodes with other tasks; in other pools the nodes must be empty, and may share a machine.
     pub fn gang_nodes(
         &self,
         task: TaskKey,

@@ -54,7 +54,7 @@ impl Fate {
 }
 
 impl Cluster {
-    /// Ends a node's next batch of runs, after the task at `position`. Returns false if the step's work budget ran out.
+    /// Ends a node's next batch of runs, after the task at `position`. Returns false if the command reached its record limit.
     pub(in crate::state) fn node_slice(
         &mut self,
         step: &mut Step,
@@ -87,8 +87,8 @@ impl Cluster {
         true
     }
 
-    /// Ends the unfinished preparation and release tasks on a node that is leaving, unusable, lost or rebooted. Returns false if
-    /// the step's work budget ran out.
+    /// Ends the unfinished preparation and release tasks on a node that is leaving, unusable, lost or rebooted. Returns false if the
+    /// command reached its limit of changed records.
     fn end_chores_of(&mut self, step: &mut Step, node: NodeKey, work: NodeWork) -> bool {
         let Some(open) = self.nodes.get(node).map(|node| &node.open_chores) else { return true };
         let open: Vec<TaskKey> = open.iter().take(step.budget.saturating_add(1)).copied().collect();

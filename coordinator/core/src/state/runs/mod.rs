@@ -1,4 +1,4 @@
-//! Runs: the attempts that the state gives to nodes (`task-execution.md` §2, §9, §15).
+//! Runs: the attempts that are assigned to nodes (`task-execution.md` §2, §9, §15).
 //!
 //! Three kinds of record have attempts: tasks, the preparations and releases of jobs (*chores*), and the subtasks of multi-node tasks. All
 //! three take their keys from one sequence, and hosts do not distinguish them. A [`Run`] is the latest attempt of one such record.
@@ -50,7 +50,7 @@ pub enum RunKind {
     Subtask,
 }
 
-/// The latest attempt of a task, chore or subtask. It is derived from that record and is not stored.
+/// The latest attempt of a task, a subtask, or a preparation or release task. It is derived from that record and is not stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run {
     pub kind: RunKind,
@@ -136,7 +136,7 @@ impl From<&SubtaskRecord> for Run {
 }
 
 impl Cluster {
-    /// The latest attempt of the task, chore or subtask with this key.
+    /// The latest attempt of the task, subtask, or preparation or release task with this key.
     pub fn latest_run(&self, key: TaskKey) -> Option<Run> {
         let chore = || self.chores.get(&key).map(Run::from);
         let subtask = || self.subtasks.get(&key).map(Run::from);
@@ -153,7 +153,7 @@ impl Cluster {
         self.run(attempt).filter(|run| run.node == Some(node))
     }
 
-    /// The runs that a node holds: its tasks, then its chores, then its subtasks.
+    /// The runs that a node holds: its tasks, then its job preparation and release tasks, then its subtasks.
     pub fn attempts_on(&self, node: NodeKey) -> impl Iterator<Item = Run> + use<'_> {
         let keys =
             self.nodes.get(node).into_iter().flat_map(|node| {

@@ -18,9 +18,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::state) struct Restarts {
     count: u32,
-    /// The attempt that was counted last, with its cause and end.
+    /// The latest attempt whose end was counted as a restart.
     attempt: Attempt,
+    /// Why `attempt` ended.
     cause: RestartCause,
+    /// When `attempt` ended.
     ended: Timestamp,
     /// The cause of the previous restart. It is restored if `attempt` is resumed.
     cause_before: RestartCause,

@@ -79,7 +79,7 @@ fn released(w: &World, node: NodeKey) -> ChoreRecord {
     find(w, node, ChoreKind::Release).expect("a release")
 }
 
-/// Reports the chore's latest attempt as started and ended.
+/// Reports the latest attempt of a preparation or release task as started and ended.
 fn end_chore(w: &mut World, chore: &ChoreRecord, outcome: AttemptOutcome) {
     w.report(chore.node, chore.attempt_ref(), true, Some(outcome));
 }

@@ -335,7 +335,8 @@ fn many_dependents_are_released_in_slices_that_survive_a_restart() {
     run(&mut w, node, a, 0);
     let first = ready(&w.cluster, &children);
     assert!(first > 0 && first <= RECORDS_MAX, "{first} released by one apply");
-    // A dependent added during the delivery is released with the others, and its own dependents are released after that.
+    // A dependent added while the other dependents are being notified is released with the others, and its own dependents are released
+    // after that.
     let late = add(&mut w, "late", on(&["a"], &[]));
     let tail = fan_out_named(&mut w, "d", 3, &on(&["late"], &[]));
     run_if_ready(&mut w, node, late);

@@ -6,7 +6,7 @@ use lote_types::model::*;
 use lote_types::protocol::host::PROTOCOL_LABEL;
 use lote_types::spec::JobSpec;
 
-/// A pool with one node of four slots on each of `hosts` current workers.
+/// A pool with one node of four slots on each of `hosts` workers, which speak the current protocol.
 fn lab(hosts: usize) -> (World, Vec<NodeKey>) {
     let mut w = World::new();
     let pool = w.pool_with(pool_spec("p", 0, 4));

@@ -416,7 +416,7 @@ fn a_disable_walks_through_hundreds_of_tasks_that_stay_where_they_are() {
     for (count, more) in [(250, true), (500, true), (600, false)] {
         assert_eq!(asked(&w), count);
         assert_eq!(w.cluster.cursors().count() == 1, more);
-        // The cursor resumes at its position, even on a replica that was rebuilt from the rows.
+        // The multi-step operation resumes where it stopped, even on a replica that was rebuilt from the rows.
         w.cluster = w.reload();
         w.ok(Action::Continue { cursor });
     }

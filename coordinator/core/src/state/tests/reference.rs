@@ -77,7 +77,7 @@ impl Model {
         self.tasks.iter().filter(|(_, task)| task.state == state).map(|(id, _)| *id).collect()
     }
 
-    /// May this task start now?
+    /// Whether this task may start now.
     fn is_ready(&self, id: &str) -> bool {
         let Some(task) = self.tasks.get(id) else { return false };
         let numbers: Vec<i32> = self.satisfied.iter().filter_map(|id| id.parse().ok()).collect();

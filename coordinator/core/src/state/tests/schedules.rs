@@ -140,7 +140,7 @@ fn spec_j_r5_one_shot() {
 
 #[test]
 fn spec_j_r6_the_end_passes_while_a_job_runs() {
-    // The schedule ends before the next slot (15), or after a slot that the running job overruns (25).
+    // The schedule ends before its next run time (minute 15), or after a run time that the running job overruns (minute 25).
     for end in [15, 25] {
         let mut given = spec(Some(10), None);
         let w = World::new();
@@ -269,7 +269,7 @@ fn spec_j_r14_a_job_ended_by_hand() {
     s.finish(1);
     s.until(10);
     assert_eq!(s.made_at(), [0, 10]);
-    // A deleted job is not recreated for its slot either.
+    // A deleted job is not recreated for its scheduled run time either.
     s.w.delete("s:job-2").unwrap();
     s.until(19);
     assert_eq!(s.made_at(), [0]);
@@ -315,7 +315,7 @@ fn a_month_of_jobs_of_which_some_take_too_long() {
         s.until(slot * 240);
         let Some((id, minute)) = s.jobs().into_iter().find(|(id, _)| *id == format!("s:job-{}", number + 1))
         else {
-            // The previous job is still running. The slot is lost unless that job ends within the start window.
+            // The previous job is still running. This scheduled run is skipped unless that job ends within the start window.
             ran_over.push(slot);
             s.until(slot * 240 + 5);
             s.finish(number);
@@ -337,7 +337,7 @@ fn a_month_of_jobs_of_which_some_take_too_long() {
             (format!("s:job-{number}"), slot * 240),
             "the grid stands, whatever took long"
         );
-        // Every twentieth job runs into the start window of the next slot.
+        // Every twentieth job runs into the start window of the next scheduled run.
         if number % 20 != 0 {
             s.until(slot * 240 + 7);
             s.finish(number);

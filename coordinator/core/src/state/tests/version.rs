@@ -52,7 +52,7 @@ fn what_the_version_comes_to() {
         (1, false, &["a", "b"], &[("a", 1, 2)], waits(2, &[("b", None)])),
         (1, true, &["a", "b"], &[("a", 1, 2)], waits(2, &[("b", None)])),
         (1, false, &["a"], &[("a", 1, 2), ("b", 1, 1)], raise(2, &[("a", 1, 2)])),
-        // The first raise, like later ones, goes to the highest version that all coordinators support.
+        // The first version upgrade, like later ones, goes to the highest version that all coordinators support.
         (0, false, &["a", "b"], &[("a", 1, 2), ("b", 1, 1)], raise(1, &[("a", 1, 2), ("b", 1, 1)])),
         (1, false, &["a", "b"], &[("a", 1, 3), ("b", 1, 4)], raise(3, &[("a", 1, 3), ("b", 1, 4)])),
         (3, false, &["a", "b"], &[("a", 1, 3), ("b", 3, 4)], waits(4, &[("a", Some((1, 3)))])),
@@ -112,12 +112,12 @@ fn the_version_is_raised_by_the_word_of_every_coordinator_and_never_lowered() {
         assert_eq!(code(raise(&mut w, 9, told)), not_supported, "{told:?}");
     }
     let both = [("a", 8, 9), ("b", 8, 10), ("gone", 8, 8)];
-    // The initial version (8) is recorded by a raise, just like a later one.
+    // The initial version (8) is recorded by a `VersionRaise` command, just like a later version.
     for to in [8, 9] {
         assert_eq!(raise(&mut w, to, &both), Ok(Outcome::Done));
         assert_eq!(w.cluster.version_said(), Some(ClusterVersion(to)));
     }
-    // A repeated raise and an outdated raise both succeed and change nothing.
+    // A repeated and an outdated `VersionRaise` command both succeed and change nothing.
     for to in [9, 8] {
         assert_eq!(raise(&mut w, to, &both), Ok(Outcome::Done));
         assert_eq!(w.cluster.version(), ClusterVersion::V9);
