@@ -4,7 +4,7 @@
 //! Each fetch takes a hold on the store and touches its chunks. Chunks written or touched since the oldest hold began are never evicted,
 //! even if the cache then exceeds its limit. Losing a chunk is harmless, since it is fetched again.
 //!
-//! While no download runs, the cache copies the chunks that it has borrowed from tasks' files (`chunks::borrowed`).
+//! While no download runs, the cache copies in its "borrowed" chunks, which so far exist only in tasks' files (`chunks::borrowed`).
 
 use crate::folders::Folders;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest, read};
@@ -13,20 +13,23 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 
 const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// How often to check whether the cache is idle and can copy borrowed chunks.
+/// How often to check whether the cache is idle and can copy in the chunks that exist only in tasks' files (borrowed chunks).
 const SETTLE_EVERY: Duration = Duration::from_secs(10);
-/// After this many checks even a busy host copies, because borrowed chunks keep deleted files on the disk.
+/// The number of checks after which even a busy host copies chunks from tasks' files into the cache. Until then the cache holds those files
+/// open, so deleting them frees no space.
 const SETTLE_LOOKS_MAX: u32 = 30;
-/// The copying runs at the lowest priority.
+/// The niceness (lowest priority) of the thread that copies chunks from tasks' files into the cache.
 const SETTLE_NICE: i32 = 19;
 /// A safety margin for comparing file timestamps, which come from a coarse clock.
 const MARGIN: Duration = Duration::from_secs(1);
-/// The bounds of the default size.
+/// The upper bound of the default cache size, in bytes.
 const SIZE_MAX: u64 = 20 << 30;
+/// The lower bound of the default cache size, in bytes.
 const SIZE_MIN: u64 = 1 << 30;
 
-/// The disk's block size, and the overhead per file.
+/// The assumed block size of the disk, in bytes.
 const BLOCK: u64 = 4096;
+/// The assumed disk overhead per file, in bytes.
 const FILE: u64 = 512;
 
 /// The disk space that a chunk's file uses.
@@ -75,7 +78,7 @@ pub fn touch(cache: &ChunkStore, manifest: &Manifest) -> bool {
     walked.is_ok() && all_here
 }
 
-/// Keeps the cache within its size, now and every minute, and copies borrowed chunks into it.
+/// Keeps the cache within its size, now and every minute, and copies in the chunks that exist only in tasks' files.
 pub async fn keep(cache: ChunkStore, folders: Arc<Folders>, bytes_max: u64) {
     tokio::join!(keep_small(&cache, &folders, bytes_max), keep_settled(&cache));
 }
@@ -112,7 +115,7 @@ async fn keep_settled(cache: &ChunkStore) {
     }
 }
 
-/// Copies borrowed chunks into the cache. Unless `is_due`, it stops when a download is running.
+/// Copies the chunks that exist only in tasks' files into the cache. Unless `is_due`, stops when a download is running.
 fn settle(cache: &ChunkStore, is_due: bool) -> Result<(), chunks::Error> {
     while (is_due || cache.oldest_hold().is_none()) && cache.settle()? {}
     Ok(())

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A frame that is at most this far behind the clock was probably delayed on its way.
+/// A leader's frame whose time is at most this far behind this host's cluster clock was probably delayed in transit.
 const DELAY_MAX_MS: u64 = 1_000;
 /// How far a delayed frame may set the clock back; enough to correct the drift between two clocks.
 const DRIFT_MS: u64 = 2;

@@ -1,4 +1,5 @@
-//! Tells the leader how this worker enforces limits and what is wrong with its GPUs, and tells the keeper which cores are not reserved.
+//! Tells the leader how this worker enforces limits and what is wrong with its GPUs, and tells the keeper (task supervisor) which cores are
+//! not reserved.
 
 use crate::context::HostContext;
 use crate::files::Roots;

@@ -25,7 +25,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The context that the host's actors share. It is created when the keeper connects, and dropped when any part of the host fails.
+/// The context that the host's actors share. It is created when the keeper (task supervisor) connects, and dropped when any part of the
+/// host fails.
 pub struct HostContext {
     /// The host's display name.
     pub name: String,
@@ -61,14 +62,15 @@ pub struct HostContext {
 }
 
 impl HostContext {
-    /// Sends a request to the keeper. If the connection is lost, the worker's actors restart and read the keeper's state again.
+    /// Sends a request to the keeper (task supervisor). If the connection is lost, the worker's actors restart and read the keeper's state
+    /// again.
     pub fn ask_keeper(&self, request: Request) {
         if let Err(error) = self.keeper.send(request) {
             tracing::warn!(%error, "could not send a request to the keeper");
         }
     }
 
-    /// The label that says whether tasks can run in a snapshot here.
+    /// The host label that says whether this machine can run tasks in a folder snapshot.
     pub fn mounts_label(&self) -> (String, String) {
         let old = (self.keeper_knows.start == 0)
             .then_some("its keeper is of an earlier release; restart the worker while no task runs");

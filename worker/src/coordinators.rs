@@ -1,8 +1,8 @@
 //! The coordinators that this host knows, from its configuration and from the cluster. The list is stored on disk, so that the host still
 //! finds a cluster whose original coordinators have all been replaced.
 //!
-//! The network's allow-list mirrors the list. Once a leader has named the members, only they are admitted: hosts for content, coordinators
-//! for everything. Until then the stored and configured peers are admitted.
+//! The network's allow-list mirrors the list. Once a leader has named the members, only they are admitted: hosts for file transfers only,
+//! coordinators for every protocol. Until then the stored and configured peers are admitted.
 
 use crate::session::Coordinator;
 use lote_shared::network::{Multiaddr, Network, PeerId, Role};
@@ -32,7 +32,7 @@ struct State {
     written: Vec<Member>,
 }
 
-/// Clones share the list.
+/// The list of coordinators that this host knows. Clones share the list.
 #[derive(Debug, Clone)]
 pub struct Coordinators {
     directory: PathBuf,

@@ -66,7 +66,7 @@ pub struct Served {
     pub keeper: crate::keeper::client::Link,
 }
 
-/// Roots of the nodes that are served now. Shared by the host, which fills it, and the serving tasks.
+/// The root directories of the nodes whose files are served. The host loop fills this map, and the request handlers read it.
 #[derive(Debug, Clone, Default)]
 pub struct Roots {
     of_nodes: Arc<RwLock<BTreeMap<NodeKey, Served>>>,
@@ -105,7 +105,7 @@ pub struct Services {
     pub logins: Option<Arc<Logins>>,
     pub machine: Machine,
     pub folders: Arc<FolderRequests>,
-    /// The keeper's directory.
+    /// The directory of the keeper (task supervisor).
     pub keeper: PathBuf,
 }
 
@@ -275,14 +275,14 @@ pub fn in_memory(content: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// The files of a node, packed or not. Packing pauses while this value exists.
+/// The files of a node, on the disk or archived in packs. No directory is packed while this value exists.
 pub struct NodeFiles<'a> {
     root: Root,
     packs: &'a Packs,
     _nothing_moves: RwLockReadGuard<'a, ()>,
 }
 
-/// Falls back to the packs if the file is not on the disk.
+/// Falls back to the packs (archives of small task directories) if the file is not on the disk.
 fn or_packed<T>(found: Result<T, Error>, packed: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     if matches!(found, Err(Error::NotFound)) { packed() } else { found }
 }
@@ -320,7 +320,7 @@ impl<'a> NodeFiles<'a> {
     }
 }
 
-/// The files of a node as they are on the disk, without its packs.
+/// The files of a node as they are on the disk, without the directories archived in packs.
 struct Root(OwnedFd);
 
 impl Root {

@@ -62,7 +62,7 @@ impl Hooks {
         }
     }
 
-    /// Runs the hook, if it is set, and asks the leader for a drain if it fails. Returns whether it passed.
+    /// Runs the hook, if it is set, and returns whether it passed. After a failure, asks the leader to drain this machine.
     pub(crate) async fn passes(&self, hook: Hook, task: Option<&Assignment>, outgoing: &Outgoing) -> bool {
         let Some(command) = self.command(hook) else { return true };
         let Err(how) = run(command, task, hook.time_limit()).await else { return true };

@@ -6,11 +6,11 @@
 //!                              SessionTask ───┘    └─── keeper's events
 //! ```
 //!
-//! A **generation** is everything that lives as long as one connection to the keeper. A lost keeper connection, or a panic in the loop or
-//! in a node, drops the whole generation, and the next is rebuilt from the keeper and the disk. Running processes are adopted with their
-//! context; ended ones are collected and reported. Queued tasks and unfinished downloads are missing from the inventory, so the leader
-//! hands them out again. A restart of the worker, a fault in it and an upgrade therefore all work the same way. Failures back off from 0.1
-//! to 30 s.
+//! A **generation** is everything that lives as long as one connection to the keeper (task supervisor). A lost keeper connection, or a
+//! panic in the loop or in a node, drops the whole generation, and the next is rebuilt from the keeper and the disk. Running processes are
+//! adopted with their context; ended ones are collected and reported. Queued tasks and unfinished downloads are missing from the inventory,
+//! so the leader hands them out again. A restart of the worker, a fault in it and an upgrade therefore all work the same way. Failures back
+//! off from 0.1 to 30 s.
 
 use crate::attempt::actor::{AttemptName, AttemptSubject, SavedAttempt, key, parse_key};
 use crate::attempt::http::Limits;
@@ -55,7 +55,7 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(30);
 /// If the worker's actors ran this long before failing, the restart back-off is reset.
 const GOOD_AFTER: Duration = Duration::from_secs(60);
 const SESSION_EVENTS_MAX: usize = 256;
-/// Extra time after the tasks' grace period for the last reports to be acknowledged.
+/// How long a stopping worker waits, after the tasks' grace period, for the leader to acknowledge the last reports.
 const FAREWELL: Duration = Duration::from_secs(3);
 const QUIET_LOOK: Duration = Duration::from_millis(10);
 
@@ -177,7 +177,7 @@ impl Supervisor {
             known_folders: KnownFolders::open(&self.config.data_dir),
             folders: Arc::clone(&self.folders),
         });
-        // Send the current lease deadline, in case the keeper has just started.
+        // Send the current lease deadline, in case the keeper (task supervisor) has just started.
         if let Some(at_ms) = lease.lock().deadline_ms() {
             context.ask_keeper(Request::Deadline { at_ms, lease_ms: 60_000 });
         }

@@ -2,9 +2,9 @@
 //!
 //! * [`keeper`]: the small process that owns task processes and outlives this one.
 //! * [`attempt`]: one run of a task, from its directory to its report.
-//! * [`node`]: a slice of the host granted to a pool: slots, start task, directories.
+//! * [`node`]: a share of the host's resources granted to a pool: slots, start task, directories.
 //! * [`host`]: connects the keeper, the nodes and the session with the leader, and restarts them together after a failure.
-//! * [`folders`]: runs tasks in a snapshot of their folder, and writes their results back.
+//! * [`folders`]: runs tasks in a snapshot of their folder, and copies their changed files back to that folder.
 //! * [`swarm`]: transfers content from host to host.
 //! * [`files`]: reads the nodes' files for the API; [`logs`] and [`logins`]: handle its log and login requests.
 //! * [`terminals`]: the terminals of `lote shell` tasks; [`tunnel`]: connections to those terminals and to ports of this machine.
@@ -149,10 +149,10 @@ pub struct WorkerConfig {
     pub serves_root: bool,
     /// The port of the machine's SSH server, if users may log in to nodes.
     pub login_port: Option<u16>,
-    /// `AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES`: with less free space nodes take no tasks. 0 = a tenth of the disk, at
-    /// most [`RESERVED_DISK_MAX`].
+    /// The free disk space below which nodes take no tasks (`AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES`). 0 = a tenth of the disk,
+    /// at most [`RESERVED_DISK_MAX`].
     pub reserved_disk_bytes: u64,
-    /// Largest size of the cache of chunks; `None` = [`cache::default_size`].
+    /// The maximum size of the chunk cache; `None` = [`cache::default_size`].
     pub cache_bytes: Option<u64>,
     /// The directory to which task logs are copied before their task or node is deleted; see [`kept_logs`].
     pub kept_logs: Option<PathBuf>,
@@ -171,8 +171,8 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Starts the keeper, if none runs, and the session with a coordinator. Returns at once; the worker continues on its own thread. Must
-    /// be called on a tokio runtime, which runs the network.
+    /// Starts the keeper (task supervisor), if none runs, and the session with a coordinator. Returns at once; the worker continues on its
+    /// own thread. Must be called on a tokio runtime, which runs the network.
     ///
     /// The coordinators must admit this host's peer id ([`Worker::peer`], the id of [`WorkerConfig::identity`]).
     ///
@@ -259,7 +259,7 @@ impl Worker {
         let network = network::Config::new(identity, config.listen.clone());
         let network = Network::start(network::Config { discover: config.discover, ..network }).await?;
         let coordinators = Coordinators::open(&config.data_dir, network.clone(), &config.coordinators);
-        // Offer no keyless access if a `lote up` runs all tasks as root: it would make every user of the machine root.
+        // Offer no keyless access if a local cluster (`lote up`) runs all tasks as root: every user of the machine could become root.
         let is_open = users != TaskUsers::Worker || !is_alone;
         if rustix::process::geteuid().is_root() && is_open {
             match Desk::of_people(network.clone(), coordinators.clone()) {

@@ -192,7 +192,7 @@ fn check_name(name: &str) -> Result<(), Error> {
     Err(Error::Refused(why))
 }
 
-/// The expiry date for `useradd`. It counts whole days, so it is only a fallback if no worker removes the user in time.
+/// The expiry date for `useradd`. The date has no time of day, so it is only a fallback if no worker removes the user in time.
 fn last_day(terms: &LoginTerms) -> String {
     let next = Timestamp(terms.expires.0.saturating_add(DAY_MS)).to_string();
     next.split('T').next().unwrap_or_default().to_owned()

@@ -23,7 +23,7 @@ pub type Acknowledged = Vec<(NodeKey, Vec<AttemptRef>)>;
 /// The leader's software version, which decides the message format that it understands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaderBuild {
-    /// The leader has not welcomed the host yet, so only messages that every version understands are queued.
+    /// The leader's `Welcome` message has not arrived yet, so only messages that every version understands are queued.
     Unknown,
     Released {
         knows_failures: bool,

@@ -12,11 +12,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// How many names to try for a directory that is moved up.
+/// How many names to try when moving a nested directory to the top of the tree that is being removed.
 const NAMES_TRIED: u32 = 1_000;
 
-/// Removes a directory tree; links in it are removed, not followed. Directories that a task made unreadable are opened first. A missing
-/// tree is not an error.
+/// Removes a directory tree; links in it are removed, not followed. Directories that a task made unreadable are made accessible first. A
+/// missing tree is not an error.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path names no directory in another"));

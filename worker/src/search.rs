@@ -13,8 +13,9 @@ use std::collections::VecDeque;
 pub const PAUSE_FIRST_MS: u64 = 20;
 const PAUSE_MAX_MS: u64 = 1_000;
 const ELECTION_PAUSE_MAX_MS: u64 = 150;
-/// The timeout for each handshake step: its initial value, then its maximum, which also applies if there is no other coordinator.
+/// The initial timeout for each handshake step.
 const PATIENCE_FIRST_MS: u64 = 2_000;
+/// The maximum timeout for each handshake step; used from the start if there is no other coordinator to try.
 const PATIENCE_MAX_MS: u64 = 10_000;
 /// The maximum number of redirects to follow without a pause.
 const HOPS_MAX: u32 = 3;

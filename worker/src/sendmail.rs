@@ -13,8 +13,9 @@ use tokio::sync::Semaphore;
 
 const SEND_WITHIN: Duration = Duration::from_secs(60);
 const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
-/// Limits on the mails that are being sent and that are queued.
+/// Limits the number of mails that are sent concurrently.
 static SENDING: Semaphore = Semaphore::const_new(4);
+/// Limits the number of mails that are queued or being sent.
 static WAITING: Semaphore = Semaphore::const_new(10_000);
 
 /// Finds `sendmail` on the worker's `PATH`, never on a job's `PATH`.

@@ -38,7 +38,7 @@ pub type Coordinator = (PeerId, Vec<Multiaddr>);
 /// An event from the session to the host; events arrive in order.
 #[derive(Debug)]
 pub enum FromSession {
-    /// A stream is open, and the session needs the host's hello with its inventory.
+    /// A stream is open, and the session needs the host's `Hello` message, which lists the host's attempts.
     NeedHello(oneshot::Sender<Hello>),
     Welcome {
         welcome: Box<Welcome>,
@@ -46,7 +46,7 @@ pub enum FromSession {
     },
     Message(LeaderMessage),
     Acknowledged(Acknowledged),
-    /// A coordinator has refused this host, for example because it was removed. Its tasks run elsewhere, or soon will.
+    /// A coordinator has refused this host, for example after the host's removal. The host's tasks run elsewhere, or soon will.
     Refused,
     Disconnected,
 }
@@ -205,7 +205,7 @@ impl SessionTask {
         self.home.set(peer, std::mem::take(&mut welcome.storage_endpoints));
         self.home.set_coordinators(self.coordinators.peers());
         let lease_ms = welcome.lease_ms;
-        // The leader's lease timer starts at the host's hello, so the host can safely start its first lease from that time too.
+        // The leader's lease timer starts at the host's `Hello` message, so the host can safely start its first lease from that time too.
         self.renew(&Lease { sent_ms, lease_ms, now: welcome.now });
         *welcomed = true;
         self.tell(FromSession::Welcome { welcome, restarted }).await?;

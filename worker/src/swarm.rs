@@ -1,9 +1,9 @@
 //! Downloads large files of the cluster's storage from the peers that the coordinator names, and serves them to other peers
 //! (`lote_shared::protocol::swarm`).
 //!
-//! All tasks of the host that need a file share one download. The download keeps a stream to the coordinator that welcomed this host, and
-//! pulls from the first source named there. It switches to the next source if that one times out, disconnects, stalls or sends wrong bytes.
-//! Chunks already received are kept.
+//! All tasks of the host that need a file share one download. The download keeps a stream to the coordinator that this host has its session
+//! with, and pulls from the first source named there. It switches to the next source if that one times out, disconnects, stalls or sends
+//! wrong bytes. Chunks already received are kept.
 
 use crate::attempt::own::failed;
 use crate::attempt::transfer::Error;
@@ -32,7 +32,7 @@ const PULLS_MAX: usize = 32;
 const SILENCE: Duration = Duration::from_millis(800);
 /// The timeout for connecting to a source.
 const OPEN_WITHIN: Duration = Duration::from_secs(1);
-/// The number of chunks between two checks of the coordinator's plan.
+/// The number of chunks to download between two checks whether a progress report to the coordinator is due.
 const PART: usize = 32;
 /// The number of bytes between two progress reports.
 const TELL_EVERY: u64 = 4 * 1024 * 1024;
@@ -178,8 +178,8 @@ pub struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Brings all of the content into the cache, or into a file from which the cache borrows it. False: this coordinator does not support
-    /// the swarm protocol, and nothing was done.
+    /// Downloads all of the content into the cache, or into a file from which the cache can read it. False: this coordinator does not
+    /// support the swarm protocol, and nothing was done.
     pub async fn bring(
         self,
         coordinator: PeerId,

@@ -25,7 +25,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 pub struct TunnelTargets {
     pub roots: Roots,
     pub terminals: Terminals,
-    /// The keeper's directory.
+    /// The directory of the keeper (task supervisor).
     pub keeper: std::path::PathBuf,
 }
 

@@ -143,7 +143,7 @@ impl Bench {
     }
 }
 
-/// Processes (not zombies) whose marker ends in `key`.
+/// Processes (not zombies) whose `LOTE_ATTEMPT` variable ends in `key`.
 fn alive(directory: &Path, key: &str) -> Vec<String> {
     let id = std::fs::read_to_string(directory.join("keeper/id")).unwrap();
     let marker = format!("LOTE_ATTEMPT={id}/{key}");
@@ -403,7 +403,7 @@ async fn a_dead_keeper_leaves_no_process_and_its_exits_are_found_again() {
     bench.shut_down().await;
 }
 
-/// Without its marker in its environment a process is only known by the id that the keeper recorded.
+/// A process without the `LOTE_ATTEMPT` variable can be identified only by the process id that the keeper recorded.
 #[tokio::test]
 async fn the_next_keeper_knows_main_processes_by_their_ids() {
     let mut bench = Bench::new().await;
@@ -584,8 +584,8 @@ async fn a_full_disk_loses_no_exit() {
     let mut bench = Bench::on(config(disk.path())).await;
     let log = disk.path().join("keeper/keeper.log");
     disk.fill(0);
-    // These records exceed the page that the files already have. Some attempts leave a process behind, and the warden must not mistake
-    // other attempts' starting processes for such leftovers.
+    // These records do not fit in the disk page already allocated to the files. Some attempts leave a process behind, and the keeper must
+    // not mistake other attempts' starting processes for such leftovers.
     let keys: Vec<String> = (0..200).map(|n| format!("{n}-{}", "k".repeat(90))).collect();
     for (n, key) in keys.iter().enumerate() {
         match n % 20 {
@@ -599,7 +599,7 @@ async fn a_full_disk_loses_no_exit() {
     bench.spawn(&"k".repeat(110), &["no-such-program"]);
     assert_eq!(bench.failure(&"k".repeat(110)).await.0, SpawnError::NotFound);
     disk.make_room();
-    // Once the disk has space, the keeper records its exits, so they survive its death.
+    // Once the disk has space, the keeper writes the pending exit records, so that they survive a crash of the keeper.
     let started = Instant::now();
     while !std::fs::read_to_string(&log).unwrap().contains("recorded late") {
         assert!(started.elapsed() < PATIENCE, "nothing is recorded");

@@ -355,7 +355,8 @@ impl AttemptActor {
                     let root = self.node.layout.root.clone();
                     let mut common = self.resource_files().to_vec();
                     let (directories, owner) = (self.directories.clone(), self.owner());
-                    // The coordination attempt has already handed the directories to the task's user, and its processes run in them.
+                    // The coordination attempt has already handed the directories to the task's user, and that attempt's processes are
+                    // using them.
                     let is_released = self.part() == Part::Application;
                     let files = match self.part() {
                         Part::Coordination { common: count, .. } => {
@@ -524,7 +525,8 @@ impl AttemptActor {
         }
     }
 
-    /// Returns the job's Unix group ([`TaskUsers::group_of_job`]). A start task gets the pool's group, because all jobs use its files.
+    /// Returns the job's Unix group ([`TaskUsers::group_of_job`]). A start task gets the pool's group, because all jobs use the start
+    /// task's files.
     fn job_group(&self) -> u32 {
         match &self.subject {
             AttemptSubject::Task(_) => {

@@ -1,8 +1,8 @@
 //! Tasks in containers (`pools-and-nodes.md` §14): wraps the command in a call of the host's runtime, podman or docker.
 //!
-//! The keeper starts the runtime like any task, and the runtime forwards signals. The processes that it starts have the attempt's marker in
-//! their environment, so the keeper finds and ends them all. The file to which the runtime writes the container's id shows whether a
-//! container was created at all.
+//! The keeper (task supervisor) starts the runtime like any task, and the runtime forwards signals. The runtime's child processes have the
+//! attempt's marker variable in their environment, so the keeper finds and ends them all. The file to which the runtime writes the
+//! container's id shows whether a container was created at all.
 
 mod authorities;
 mod gpus;
@@ -42,8 +42,9 @@ const OF_THE_RUNTIME: [&str; 9] = [
     "DOCKER_CERT_PATH",
 ];
 const NO_RUNTIME_HERE: &str = "the node's host has neither podman nor docker";
-/// The variable that names the directory shared by a task's nodes; `SHARED` is that directory's path in all their containers.
+/// The environment variable that names the directory shared by a task's nodes.
 const SHARED_VARIABLE: &str = "AZ_BATCH_TASK_SHARED_DIR";
+/// The path, inside every container of a task, of the directory shared by the task's nodes.
 const SHARED: &str = "/mnt/batch/task-shared";
 /// Environment variables that point to directories of the job's other tasks; those directories are mounted too.
 const OF_THE_JOB: [&str; 2] = [SHARED_VARIABLE, "AZ_BATCH_JOB_PREP_DIR"];
@@ -127,7 +128,7 @@ impl ContainerPaths<'_> {
 pub struct ResourceLimits {
     pub memory_mib: u64,
     pub cores: Vec<u32>,
-    /// `None`: the container's options choose its GPUs.
+    /// The GPUs that the container may use; `None` leaves the choice to the user's container options.
     pub gpus: Option<GpuAccess>,
     /// The group with access to the job's directories, if it differs from the pool's group.
     pub job_group: Option<u32>,
@@ -154,7 +155,7 @@ impl ResourceLimits {
 pub enum Trust {
     /// The container may use everything that the runtime allows the worker's user.
     Full,
-    /// As `Full`, and the container is a member of this group, which has access to its directories.
+    /// As `Full`, and the container also joins this Unix group, which has access to the task's directories.
     Member(u32),
     /// The container only gets membership of this group: the runtime runs as root, and the container must not gain root on the host.
     OnlyMember(u32),
@@ -375,7 +376,7 @@ pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
     if exit_code != RUNTIME_FAILED || id.exists() {
         return None;
     }
-    // Newer runtimes remove the id file with the container; then only their error messages show that they failed.
+    // Newer runtimes remove the id file with the container, so only an error message shows that such a runtime failed.
     let is_theirs = |line: &str| line.starts_with("Error: ") || line.starts_with("docker: ");
     if !said.lines().any(is_theirs) {
         return None;

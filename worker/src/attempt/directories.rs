@@ -22,7 +22,7 @@ pub fn prepare(task: &TaskLayout) -> Result<(), FailureInfo> {
     make(task).map_err(|error| failure(&error))
 }
 
-/// Creates the folder for the packages of one person.
+/// Creates the folder for one user's private application packages.
 pub fn prepare_packages(folder: &Path, group: u32) -> Result<(), FailureInfo> {
     rights::make_for_group(folder, group).map_err(|error| failure(&error))
 }

@@ -57,7 +57,7 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
         users.extend(job_settings);
     }
     users.extend(sources.settings);
-    // The leader sends some service variables as settings whose values refer to the variables above.
+    // The leader sends some `AZ_BATCH_…` variables as environment settings whose values refer to the variables above.
     let of_service = |setting: &&&EnvironmentSetting| setting.name.starts_with("AZ_BATCH_");
     let said: BTreeMap<&str, String> = users
         .iter()

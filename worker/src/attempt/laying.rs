@@ -1,8 +1,8 @@
 //! Writes a file from the host's chunk cache, during or after its download.
 //!
 //! On XFS, btrfs and bcachefs, the file shares its blocks with the cache (reflink). Elsewhere, downloaded chunks go straight into the file
-//! and the cache borrows them (`chunks::borrowed`); cached chunks are copied. The file is never a link through which a task could change
-//! the cache.
+//! and the cache reads ("borrows") them from there (`chunks::borrowed`); cached chunks are copied. The file is never a link through which a
+//! task could change the cache.
 
 use super::transfer::Error;
 use crate::room;
@@ -19,7 +19,8 @@ use std::time::Duration;
 
 /// How often to poll for new chunks of a file that is still downloading.
 const LOOK_AGAIN: Duration = Duration::from_millis(25);
-/// Smaller files are copied from the cache, because each borrowed file costs the cache an open descriptor.
+/// The minimum size of a file that is downloaded directly to its destination. Smaller files are copied from the cache, because the cache
+/// keeps a descriptor open for each directly downloaded file.
 const DIRECT_LEAST: u64 = 8 * 1024 * 1024;
 /// The magic numbers of the file systems that support reflinks.
 const SHARING: [u64; 3] = [0x5846_5342, 0x9123_683e, 0xca45_1a4e];
@@ -51,7 +52,7 @@ impl Drop for Coming {
     }
 }
 
-/// Creates a new file. An existing file is replaced and not truncated, because the cache may borrow chunks from it.
+/// Creates a new file. An existing file is replaced and not truncated, because the cache may still read chunks from the old file.
 pub fn create(path: &Path, mode: u32) -> Result<File, Error> {
     let mode = mode & 0o777;
     let mut options = File::options();

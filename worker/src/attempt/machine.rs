@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The machine decides the next step and the outcome. The actor (`attempt::actor`) carries the effects out and feeds the results back;
-//! times are milliseconds of the host's boot clock. Nothing here survives a crash of the worker; the keeper holds process and context, and
-//! [`AttemptMachine::adopt`] starts again from these.
+//! times are milliseconds of the host's boot clock. Nothing here survives a crash of the worker; the keeper (task supervisor) holds the
+//! process and the attempt's saved data, and [`AttemptMachine::adopt`] starts again from these.
 
 use crate::keeper::wire::{Cause, LEASE_OVER, SpawnError};
 use lote_shared::model::{AttemptOutcome, FailureInfo, RestartCause, UploadCondition};
@@ -38,7 +38,7 @@ pub struct Plan {
     pub warn_before_ms: Option<u64>,
     /// Whether the process also gets the warning signal before a requeue.
     pub warns_of_requeue: bool,
-    /// Whether the attempt keeps running after the host's lease expires. Its uploads then wait for a coordinator indefinitely.
+    /// Whether the attempt keeps running after the host's lease expires. The attempt's uploads then wait for a coordinator indefinitely.
     pub outlives_lease: bool,
 }
 
@@ -56,7 +56,7 @@ pub enum ProcessEnd {
     },
     /// The task's container could not be created.
     NoContainer(FailureInfo),
-    /// The keeper died, and the process with it.
+    /// The keeper (task supervisor) died, and the process with it.
     KeeperLost,
 }
 
@@ -179,7 +179,8 @@ impl AttemptMachine {
         (machine, smallvec![Effect::Prepare])
     }
 
-    /// Adopts a running attempt after a restart of the worker. Its limits may have changed, so the leader gets time to send them.
+    /// Adopts a running attempt after a restart of the worker. The time limit is briefly suspended, so that the leader can first send any
+    /// changed limits.
     pub fn adopt(plan: Plan, started_ms: u64, now_ms: u64) -> AttemptMachine {
         AttemptMachine {
             plan,
@@ -220,7 +221,8 @@ impl AttemptMachine {
         self.plan.wall_clock_ms.is_some_and(|limit_ms| now_ms.saturating_sub(self.started_ms) >= limit_ms)
     }
 
-    /// When to warn of the time limit. `None` if the limit is shorter than the notice, as the task would have to stop at its start.
+    /// When to warn of the time limit. `None` if the limit is shorter than the warning period, because the task would be warned as soon as
+    /// it starts.
     fn warning_ms(&self) -> Option<u64> {
         let before = self.plan.wall_clock_ms?.checked_sub(self.plan.warn_before_ms?)?;
         (before > 0).then(|| self.started_ms.saturating_add(before))
@@ -382,7 +384,8 @@ impl AttemptMachine {
             (_, Some(ending @ (Ending::Killed | Ending::HostStopping))) => {
                 return self.finish(outcome_of(ending, Some(exit_code)), survivors);
             }
-            // Count this as a timeout: without a worker, the keeper enforces the time limit of attempts that outlive the lease.
+            // Count this as a timeout: without a worker, the keeper (task supervisor) enforces the time limit of attempts that outlive the
+            // lease.
             (Cause::Deadline, _) if self.plan.outlives_lease && self.is_over_time(now_ms) => {
                 Ended::WallClock(Some(exit_code))
             }
@@ -391,7 +394,7 @@ impl AttemptMachine {
                 return self.finish(interrupted(Some(exit_code), RestartCause::LeaseExpired), survivors);
             }
             (Cause::Asked, Some(Ending::WallClock)) => Ended::WallClock(Some(exit_code)),
-            // An operator stopped the keeper directly.
+            // An operator stopped the keeper (task supervisor) directly.
             (Cause::Asked, None) => {
                 return self.finish(lost("the keeper of the host was stopped"), survivors);
             }

@@ -2,7 +2,7 @@
 //!
 //! A task with a `Process` opens its files itself (`keeper/setup.rs`). The files of `outputTo`, from the Batch interface, are opened twice.
 //! The worker opens them first with the user's rights, so that it can report why they cannot be opened. Then a wrapper shell opens them,
-//! because the keeper creates files only in the task's directory.
+//! because the keeper (task supervisor) creates files only in the task's directory.
 
 use crate::beneath::open_without_magic;
 use crate::users::User;
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// The timeout for opening output files. Without it, an unreachable file server would make the task impossible to end.
 const OPEN_WITHIN: Duration = Duration::from_secs(60);
 
-/// Refuses output files for a user of a pool, who has no files outside the node.
+/// Refuses output redirection if the task's user exists only for a pool, because such a user has no files outside the node.
 pub fn check_user(user: Option<&User>) -> Result<(), FailureInfo> {
     if user.is_some_and(User::is_of_pool) {
         return Err(FailureInfo::user(

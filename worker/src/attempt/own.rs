@@ -1,11 +1,11 @@
 //! [`Source`] and [`Sink`] for the cluster's own storage: chunks over `/lote/data/1` instead of HTTP.
 //!
-//! Coordinators name the storage endpoints in their welcomes. A URL below such an endpoint is resolved, with its signature, at the
-//! coordinator that sent the last welcome, or at any reachable one. Its chunks go into the host's shared cache, from which the file is
-//! written, so later fetches transfer only missing chunks. Outputs are chunked in the same cache, and only chunks that the coordinator
-//! lacks are sent before the blob is committed. All other URLs use HTTP. A known endpoint never falls back to HTTP: an unreachable
-//! coordinator or a broken stream is a transient fault. Before the worker's first welcome, which only adopted tasks can precede, downloads
-//! use HTTP and uploads wait.
+//! Coordinators name the storage endpoints in their `Welcome` messages. A URL below such an endpoint is resolved, with its signature, at
+//! the coordinator that sent the last `Welcome`, or at any reachable one. The blob's chunks go into the host's shared cache, from which the
+//! file is written, so later fetches transfer only missing chunks. Outputs are chunked in the same cache, and only chunks that the
+//! coordinator lacks are sent before the blob is committed. All other URLs use HTTP. A known endpoint never falls back to HTTP: an
+//! unreachable coordinator or a broken stream is a transient fault. Before the worker's first `Welcome`, when only adopted tasks run,
+//! downloads use HTTP and uploads wait.
 //!
 //! An upload to the cluster's storage names its attempt, and is refused if the attempt is outdated (fenced). So it never overwrites the
 //! next attempt's output. Other URLs have no such protection.
@@ -41,24 +41,24 @@ const CONVERSATIONS_MAX: usize = 8;
 
 /// The connection timeout, after which the next coordinator is tried.
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
-/// How long an upload waits for the worker's first welcome before it is retried.
+/// How long an upload waits for the worker's first `Welcome` message from a coordinator before the upload is retried.
 const WELCOME_WITHIN: Duration = Duration::from_secs(60);
 /// The maximum number of storage endpoints to remember. A coordinator announces an endpoint per account and host name.
 const ENDPOINTS_MAX: usize = 1_024;
 
-/// The location of the cluster's own storage, from the coordinators' welcomes. Clones share their state.
+/// The location of the cluster's own storage, from the coordinators' `Welcome` messages. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct Home {
     told: Arc<Mutex<Option<StorageRoutes>>>,
-    /// Whether a coordinator's welcome message has announced the storage endpoints.
+    /// Whether a coordinator's `Welcome` message has announced the storage endpoints.
     known: Arc<watch::Sender<bool>>,
 }
 
 #[derive(Debug)]
 struct StorageRoutes {
-    /// The coordinator that welcomed this host last.
+    /// The coordinator that most recently accepted a session with this host.
     peer: PeerId,
-    /// The fallbacks if `peer` is unreachable.
+    /// The coordinators to try if `peer` is unreachable.
     others: Vec<PeerId>,
     /// The storage URLs, newest first. Old URLs stay while there is room: tasks from an earlier leader still use them, and every
     /// coordinator serves every blob.
@@ -150,7 +150,7 @@ impl OwnStore {
         &self.cache
     }
 
-    /// Fetches all chunks of `content` into the cache. The caller must have a hold on the cache.
+    /// Fetches all chunks of `content` into the cache. The caller must prevent eviction with `ChunkStore::hold`.
     pub async fn fetch_content(&self, content: Manifest) -> Result<(), Error> {
         let is_here = || {
             let cache = self.cache.clone();
@@ -169,7 +169,7 @@ impl OwnStore {
         self.converse(&peers, async |client| client.fetch(&self.cache, &content).await.map_err(failed)).await
     }
 
-    /// Stores the tree with an attempt's changes; see [`data::Request::Result`].
+    /// Uploads the archive of an attempt's changed files to a coordinator; see [`data::Request::Result`].
     pub async fn store_result(
         &self,
         tree: std::fs::File,
@@ -229,7 +229,8 @@ impl OwnStore {
         })?;
         let mut client = Client::new(Patient::new(stream, self.idle));
         let result = talk(&mut client).await;
-        // Close cleanly only on success. After an error the stream may be mid-message, and dropping it tells the peer.
+        // Close cleanly only on success. After an error the stream may be mid-message, and dropping the stream signals the error to the
+        // peer.
         if result.is_ok() {
             client.end().await;
             client.into_inner().into_inner().close().await;
@@ -297,7 +298,7 @@ impl OwnStore {
         target: &Path,
         mode: u32,
     ) -> Result<u64, Error> {
-        // The hold keeps the chunks in the cache until the file is written.
+        // This guard prevents eviction of the chunks from the cache until the file is written.
         let _hold = self.cache.hold();
         // A large file comes from the peer that the coordinator names. The stream is closed first, so that it blocks no other transfer.
         let manifest = match content {
@@ -346,7 +347,7 @@ impl OwnStore {
         blocking(lay).await
     }
 
-    /// Downloads through the swarm, and writes the file as chunks arrive. Returns false if any chunk did not arrive.
+    /// Downloads from peers, and writes the file as chunks arrive. Returns false if any chunk did not arrive.
     async fn follow(
         &self,
         peers: &[PeerId],
@@ -435,7 +436,7 @@ impl OwnStore {
         let (stream, producer) = match producer {
             None => (self.open(peers, Protocol::Data).await, None),
             Some(producer) => match self.open(peers, Protocol::Output).await {
-                // An older coordinator does not fence uploads, so use the older protocol.
+                // An older coordinator cannot refuse the uploads of outdated attempts, so use the older protocol.
                 Err(OpenError::NotServed) => (self.open(peers, Protocol::Data).await, None),
                 stream => (stream, Some(producer)),
             },

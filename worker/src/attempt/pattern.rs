@@ -52,14 +52,14 @@ pub struct Pattern {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Match {
     pub path: PathBuf,
-    /// Relative to the pattern's base, `/`-separated; the file name if the pattern has no wildcard.
+    /// The file's path relative to the pattern's base, `/`-separated; the file name if the pattern has no wildcard.
     pub name: String,
 }
 
 /// The matches and errors of a search.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SearchResult {
-    /// Sorted by name.
+    /// The matching files, sorted by name.
     pub matches: Vec<Match>,
     /// Why matches may be missing: unreadable directories, or a search that hit a limit.
     pub obstacles: Vec<Obstacle>,
@@ -129,7 +129,7 @@ impl Pattern {
 /// A directory to search, and the first part of the pattern that remains to be matched there.
 struct Step {
     path: PathBuf,
-    /// Relative to the base; empty for the base itself.
+    /// The directory's path relative to the pattern's base; empty for the base itself.
     name: String,
     part: usize,
 }

@@ -7,7 +7,7 @@ use crate::layout::TaskLayout;
 
 /// The maximum length of a reason, in characters.
 pub const LENGTH_MAX: usize = 200;
-/// Ignore an error that is followed by more ordinary lines than this, because it did not stop the command.
+/// The maximum number of ordinary lines after an error line. An error with more is ignored, because it did not stop the command.
 const TEXTS_AFTER: usize = 50;
 /// The minimum number of digits in a memory address; shorter numbers are ordinary values.
 const ADDRESS_MIN: usize = 6;

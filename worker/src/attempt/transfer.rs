@@ -95,8 +95,8 @@ pub struct Page {
 
 /// A store from which files are downloaded.
 pub trait Source: Send + Sync {
-    /// Prefetches files if a batch is cheaper, and returns them with any manifests it found. Errors are left for [`Source::fetch`] to
-    /// report.
+    /// Prefetches the files if one batch is cheaper than separate fetches, and returns the files with any manifests found. Errors are left
+    /// for [`Source::fetch`] to report.
     fn gather(&self, files: Vec<FileToFetch>) -> BoxFuture<'_, Vec<FileToFetch>> {
         Box::pin(async { files })
     }

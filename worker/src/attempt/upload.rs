@@ -225,8 +225,8 @@ impl Uploaded {
 fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
     let text = expand(&file.pattern, |name| place.environment.get(name).map(String::as_str));
     let pattern = Pattern::parse(&text, &place.folder.clone().unwrap_or_else(|| place.directories.working()));
-    // Any file that the task could read may match, even through symlinks. A container sees a different file system from the worker's, so
-    // its matches are confined to the directories that it shares with the node; not even other names are reported.
+    // Any file that the task could read may match, even through symlinks. A container sees a different file system from the worker's, so a
+    // container's matches are confined to the directories shared with the node. Files elsewhere are not even named in errors.
     let shared = match place.reader {
         Reader::Container => match place.of_container(&pattern.base) {
             Some(root) => Some(root.canonicalize().unwrap_or(root)),
@@ -286,7 +286,7 @@ fn failure(error: &Error, container: &str, file: &Path) -> FailureInfo {
     failure.with("FilePath", file.to_string_lossy()).with("Url", shown(container))
 }
 
-/// `fileuploadout.txt` and `fileuploaderr.txt`. A failure to write them does not fail the task.
+/// The task's upload logs, `fileuploadout.txt` and `fileuploaderr.txt`. A failure to write them does not fail the task.
 #[derive(Default)]
 struct Logs {
     out: Option<File>,

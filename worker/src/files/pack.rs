@@ -16,13 +16,13 @@ use std::os::unix::fs::FileExt;
 
 const VERSION: u8 = 1;
 const SIZE_BYTES: usize = 4;
-/// Several times the size limit for packing; a larger slot is corrupt.
+/// The maximum size of one task's entry (slot) in a pack; a larger entry is corrupt. Several times the size limit for packing.
 const SLOT_BYTES_MAX: u32 = 256 * 1024;
 
 /// A task's directory, or a file or directory in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// Relative to the task's directory; empty for that directory itself.
+    /// The item's path relative to the task's directory; empty for that directory itself.
     pub name: String,
     pub properties: Properties,
     pub content: Vec<u8>,

@@ -13,7 +13,7 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// A job with fewer directories on the node is not packed. Jobs from Slurm's commands count together.
+/// The minimum number of task directories that a job needs on the node to be packed. Jobs from Slurm's commands count together.
 const TASKS_MIN: usize = 32;
 /// The maximum number of tasks per pack. Requests for the node's files wait while a pack is written.
 const PACK_TASKS: usize = 256;
@@ -26,12 +26,12 @@ const BYTES_MAX: u64 = 16 * 1024;
 #[derive(Debug)]
 pub(super) struct Loose {
     job: SmolStr,
-    /// Relative to the directory that holds the pack's folder.
+    /// The path of the task's directory, relative to the directory that holds the pack's folder.
     name: SmolStr,
 }
 
 impl Packs {
-    /// Allows [`Packs::pack`] to pack these jobs, until they are stopped.
+    /// Allows [`Packs::pack`] to pack these jobs, until [`Packs::stop`] is called for them.
     pub fn begin(&self, jobs: &[SmolStr]) {
         self.wanted.lock().extend(jobs.iter().cloned());
     }
@@ -109,7 +109,8 @@ impl Packs {
             let mut replaced = Vec::new();
             for (Loose { job, name }, _) in slots {
                 let (real, wanted) = (self.root.join(directory).join(name.as_str()), self.wanted.lock());
-                // Move the directory only if its job is still to be packed: it may have been reused or removed since it was read.
+                // Move the directory only if its job is still to be packed: the directory may have been reused or removed since it was
+                // read.
                 let aside = wanted.contains(job).then(|| set_aside(&real, &removed(&self.root))).flatten();
                 drop(wanted);
                 match aside.filter(|aside| *aside != real) {

@@ -222,7 +222,7 @@ impl Packs {
         Ok(result)
     }
 
-    /// Calls `work` with the index that has the task, and the task's name there.
+    /// Calls `work` with the index that lists the task, and the task's name in that index.
     fn with_task<T>(
         &self,
         path: &TaskPath,

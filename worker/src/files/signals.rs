@@ -1,4 +1,4 @@
-//! Sends a user's signal to a task through the keeper, or to its steps through their pipes.
+//! Sends a user's signal to a task through the keeper (task supervisor), or to the task's Slurm steps through their pipes.
 
 use super::{Root, Served};
 use crate::keeper::wire::Request;
@@ -10,7 +10,7 @@ use rustix::fs::{Dir, FileType, OFlags, fstat};
 /// The maximum number of entries to read from the steps' folder, which the task could fill.
 const ENTRIES_MAX: usize = 100_000;
 
-/// Returns whether the signal was sent. Blocking.
+/// Sends a user's signal to a task or its Slurm steps. Returns whether the signal was sent. Blocking.
 pub fn send(
     node: &Served,
     (key, directory): (String, &str),

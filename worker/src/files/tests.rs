@@ -124,7 +124,7 @@ fn nothing_outside_is_reached() {
         "z/absolute/file",
         "z/loop",
     ] {
-        // `z/out` leads to `root/secret`, which does not exist, and its sibling one further up.
+        // `z/out` points to `root/secret/file`, which is inside the root but does not exist. `z/outdir` points outside the root.
         let expected = if path == "z/out" { Error::NotFound } else { Error::OutsideRoot };
         assert_eq!(tree.read(path, 0, None), Err(expected.clone()), "{path}");
         assert_eq!(tree.run(Operation::Stat { path: path.into() }), Err(expected), "{path}");

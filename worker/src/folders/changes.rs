@@ -1,4 +1,4 @@
-//! Packs the upper layer of an attempt's overlay into a tree, its result. Blocking.
+//! Archives an attempt's changed files (the upper layer of its overlay mount) as the attempt's result. Blocking.
 //!
 //! The task's user can change the layer at any moment. So no path leaves the layer, and only that user's files are read.
 
@@ -31,7 +31,7 @@ struct Layer {
 /// The source of an entry that the task sees.
 enum Seen<'a> {
     Upper(Metadata),
-    /// The task has renamed a folder above this entry of the snapshot.
+    /// An entry of the snapshot that has a new path, because the task renamed a folder above it.
     Moved(&'a Entry),
     Deleted,
 }
@@ -110,7 +110,7 @@ impl Layer {
         Ok(all)
     }
 
-    /// Adds the content of an entry to a tree.
+    /// Adds the content of an entry to a tree archive.
     fn pack(&self, path: Vec<u8>, found: &Metadata, tree: &mut impl Write) -> io::Result<Entry> {
         let content = if found.is_dir() {
             Content::Folder

@@ -1,4 +1,4 @@
-//! Unpacks a tree, with any results on top of it, into the folder that overlays take as their lower layer. Blocking.
+//! Unpacks a snapshot's tree archive, plus any task results, into the folder that overlay mounts use as their lower layer. Blocking.
 //!
 //! Only the worker can enter an unpacked tree (a layout), and nothing changes it. So a new version hard-links its unchanged files from the
 //! previous version.
@@ -19,13 +19,14 @@ use std::time::SystemTime;
 
 pub const FILES: &str = "files";
 const INDEX: &str = "index";
-/// The file that marks a layout as complete. It holds the layout's size in bytes, and its timestamp records the last use.
+/// The file that marks an unpacked snapshot (layout) as complete. The file holds the layout's size in bytes, and its timestamp records the
+/// last use.
 const SIZE: &str = "size";
 /// The disk overhead of an entry, in addition to its content.
 const ENTRY_BYTES: u64 = 4_096;
 
 pub struct Layout {
-    /// The layout's name. All versions for the same folder and user share the part before the hyphen.
+    /// The name of the unpacked snapshot. All versions for the same folder and user share the part before the hyphen.
     pub key: String,
     id: String,
     /// The snapshot's tree, followed by the results to apply on top of it.
@@ -36,7 +37,7 @@ pub struct Layout {
 /// An entry, the index of the tree that contains it, and the offset of its content in that tree.
 type Merged = (Entry, usize, u64);
 
-/// Returns a layout's time of last use and its size; `None` if the layout is incomplete.
+/// Returns the time of last use and the size of an unpacked snapshot; `None` if the snapshot is not fully unpacked.
 pub fn usage(layout: &Path) -> Option<(SystemTime, u64)> {
     let file = File::open(layout.join(SIZE)).ok()?;
     Some((file.metadata().ok()?.modified().ok()?, io::read_to_string(file.take(20)).ok()?.parse().ok()?))
@@ -80,7 +81,7 @@ impl Layout {
         Layout { key, id: tree.id.clone(), contents, owner }
     }
 
-    /// Marks the layout as used; false if it is not complete.
+    /// Marks the unpacked snapshot as used now; returns false if it is incomplete.
     pub fn touch(&self, all: &Path) -> bool {
         let now = rustix::fs::Timespec { tv_sec: 0, tv_nsec: rustix::fs::UTIME_NOW };
         let times = rustix::fs::Timestamps { last_access: now, last_modification: now };
@@ -91,7 +92,8 @@ impl Layout {
     pub fn make(&self, all: &Path, cache: &ChunkStore) -> io::Result<()> {
         let indexes = self.contents.iter().enumerate().map(|(number, content)| {
             let (index, id) = archive::open(&mut Reader::new(cache, *content))?;
-            // Verify the id, which the submitter's voucher covers: anyone with the account's key could have changed the blob.
+            // Verify the snapshot's id, which the proof of the submitter's identity (voucher) covers: anyone with the account's key could
+            // have changed the blob.
             if number == 0 && id != self.id {
                 Err(invalid("the stored snapshot differs from the submitted one"))
             } else {

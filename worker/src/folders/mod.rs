@@ -95,7 +95,7 @@ impl Folders {
         Stage(self.root.join(STAGES).join(short_hash(key)))
     }
 
-    /// Discards all staging folders except for the attempts in `keys`, which the keeper still tracks.
+    /// Discards all staging folders except for the attempts in `keys`, which the keeper (task supervisor) still tracks.
     pub fn keep_stages<'a>(&self, keys: impl Iterator<Item = &'a str>) {
         let kept: BTreeSet<PathBuf> = keys.map(|key| self.stage(key).0).collect();
         paths_in(&self.root.join(STAGES))
@@ -146,7 +146,7 @@ impl Folders {
         let fetches = stream::iter(layout.contents.clone())
             .map(|content| retrying(retries, move || self.store.fetch_content(content)));
         fetches.buffer_unordered(FETCHES_AT_ONCE).try_collect::<()>().await.map_err(io::Error::other)?;
-        // Move the guards into the thread, because it keeps running if the attempt is cancelled.
+        // Move the guards into the thread, because the thread keeps running if the attempt is cancelled.
         blocking(move || {
             let _kept = (turn, hold);
             layout.make(&all, &cache)
@@ -154,7 +154,7 @@ impl Folders {
         .await
     }
 
-    /// Evicts the least recently used layouts, down to `bytes_max`. Returns the remaining size in bytes. Blocking.
+    /// Evicts the least recently used unpacked snapshots, down to `bytes_max`. Returns the remaining size in bytes. Blocking.
     pub fn sweep(&self, bytes_max: u64) -> u64 {
         let claims = self.claims.lock();
         let used: BTreeSet<PathBuf> = paths_in(&self.root.join(STAGES))

@@ -21,9 +21,9 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 const HOME: &str = "home";
-/// A stand-in mounted over one of these folders is writable, and is deleted with the attempt.
+/// A substitute folder (stand-in) mounted over one of these folders is writable, and is deleted with the attempt.
 const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
-/// The maximum number of a folder's entries to bind-mount into its stand-in.
+/// The maximum number of a folder's entries to bind-mount into the substitute folder that is mounted over it.
 const ENTRIES_MAX: usize = 5_000;
 
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ enum Mount {
         number: usize,
         exists: bool,
     },
-    /// A host path that stays visible inside a snapshot, such as the data folder of a `lote up` in the project.
+    /// A host path that stays visible inside a snapshot, such as a local cluster's data folder inside the project.
     Kept,
 }
 
@@ -119,7 +119,7 @@ fn find_mounts(
 }
 
 impl Stage {
-    /// Creates the staging folder and records the layouts that it uses, which protects them from eviction.
+    /// Creates the staging folder and records the unpacked snapshots that the attempt uses, which protects them from eviction.
     pub(super) fn create(&self, layouts: &[String]) -> io::Result<()> {
         make_folder(&self.0, 0o711)?;
         fs::write(self.0.join(LAYOUTS), layouts.join("\n"))
@@ -215,7 +215,7 @@ impl Stage {
                         || TEMPORARY.iter().any(|folder| path == Path::new(folder))
                     {
                         true => give(&self.0.join(&source))?,
-                        // Make the stand-in read-only, because files written outside the snapshot's folder would be lost.
+                        // Make the substitute folder read-only, because files written outside the snapshot's folder would be lost.
                         false => plan.steps.push(Step::ReadOnly(text(&source)?)),
                     }
                 }
@@ -240,7 +240,7 @@ impl Stage {
         Ok(plan)
     }
 
-    /// Shows the entries of a folder in its stand-in. If the user cannot list the folder, only the needed entries are shown.
+    /// Bind-mounts a folder's entries into its substitute folder. If the user cannot list the folder, only the needed entries are mounted.
     fn bind_entries(
         &self,
         folder: &Path,

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The time limit for a new keeper to open its socket, and for any keeper to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-/// How often to try starting the keeper in a systemd scope. The first tries may fail while the previous keeper is still exiting.
+/// How many times to try starting the keeper in a systemd scope. The first tries may fail while the previous keeper is still exiting.
 const SCOPE_TRIES: u32 = 12;
 const REQUESTS_QUEUED_MAX: usize = 65_536;
 const REQUESTS_PER_FRAME_MAX: usize = 512;
@@ -66,7 +66,7 @@ pub struct Knows {
     bounds: bool,
     /// Whether the keeper supports [`Request::SpawnInTerminal`].
     pub terminals: bool,
-    /// The level of [`Request::Start`]; 0 for a keeper of an older release.
+    /// The version of the [`Request::Start`] options that the keeper supports; 0 for a keeper of an older release.
     pub start: u32,
     pub groups: wire::GroupSupport,
 }
@@ -94,7 +94,7 @@ impl Knows {
     }
 }
 
-/// Sends requests. Cheap to clone.
+/// Sends requests to the keeper. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Link {
     requests: mpsc::Sender<Request>,
@@ -117,7 +117,7 @@ impl Link {
 pub struct Connection {
     pub boot: u64,
     pub running: Vec<Running>,
-    /// Exits not yet acknowledged, with their context (empty if an earlier keeper saw them).
+    /// Exits not yet acknowledged, each with the data that the worker saved for the attempt (empty for an earlier keeper's exits).
     pub exited: Vec<(Exit, Vec<u8>)>,
     /// Further events about the exited attempts, such as [`Event::Used`].
     pub told: Vec<Event>,

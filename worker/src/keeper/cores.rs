@@ -72,7 +72,7 @@ pub(super) fn run_mover(keeper: &Arc<Keeper>) {
         }
         drop(state);
         moves.retain(|(key, _)| !keeper.groups.as_ref().is_some_and(|groups| groups.move_to(key, &wanted)));
-        // Make two passes, to catch processes that were forked during the first pass.
+        // Scan twice, to catch processes that were forked during the first scan.
         for _ in 0..if moves.is_empty() { 0 } else { 2 } {
             let processes = tree::processes();
             let owners = warden::owners(&keeper.lock().table);

@@ -49,8 +49,8 @@ struct Group {
     directory: Arc<File>,
     /// The cores that the group may use; empty means all cores.
     cores: Vec<u32>,
-    /// False for a group with a memory limit or a device filter: files that an attempt leaves in memory would count against the next
-    /// attempt.
+    /// Whether a later attempt may reuse the group. False for a group with a memory limit or a device filter: files that an attempt leaves
+    /// in memory would count against the next attempt.
     is_reusable: bool,
 }
 
@@ -63,8 +63,8 @@ struct Uses {
 }
 
 impl Groups {
-    /// Kills the processes that an earlier keeper with this id left in its groups. The file `record` stores the groups' path. `None`: this
-    /// machine has no groups.
+    /// Sets up this keeper's control groups, and kills the processes that an earlier keeper with this id left in its groups. The file
+    /// `record` stores the groups' path. `None`: this machine has no control groups.
     pub fn open(id: &str, record: &Path) -> Option<Groups> {
         let own = group_of("self")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
@@ -208,7 +208,8 @@ impl Groups {
     }
 }
 
-/// Lets the subgroups of `own` have controllers. The kernel refuses that while a process is in `own` itself, unless it is the root.
+/// Lets the subgroups of `own` have controllers. The kernel refuses that while a process is in `own` itself, unless `own` is the root
+/// group.
 fn take_controllers(own: &Path) -> io::Result<()> {
     if fs::read_to_string(own.join("cgroup.procs"))?.lines().count() == 1
         && own.extension().is_none_or(|kind| kind != "service")

@@ -27,7 +27,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// Derives the guests' settings from the main process; `None` if the attempt allows no guests.
+    /// Derives the settings of extra processes (guests) from the main process; `None` if the attempt allows no guests.
     pub fn of(main: &Arc<Spawn>, conditions: &Conditions, group: Option<Arc<File>>) -> Option<Template> {
         let command = conditions.guest_command.clone()?;
         let conditions = Conditions {
@@ -41,7 +41,8 @@ impl Template {
     }
 }
 
-/// Asks the keeper in `directory` to start a guest, and returns the connection to the guest. Blocking; the error is a user message.
+/// Asks the keeper in `directory` to start an extra process (guest) in an attempt, and returns the connection to the guest. Blocking; the
+/// error is a user message.
 pub fn ask(directory: &Path, key: &str) -> Result<UnixStream, String> {
     let exchange = || {
         let (path, _open) = socket_path(directory, SOCKET)?;

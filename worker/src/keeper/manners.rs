@@ -5,7 +5,7 @@
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 
-/// Tasks run at a slightly lower priority.
+/// The niceness of tasks, which gives them a slightly lower CPU priority.
 const NICENESS: i32 = 5;
 /// The tasks' `oom_score_adj`: the OOM killer adds this many thousandths of the machine's memory to their usage.
 const MEMORY_SCORE: i32 = 500;
@@ -22,9 +22,9 @@ pub fn run_session_behind(leader: u32) {
     let _ = write(&format!("/proc/{leader}/autogroup"), NICENESS);
 }
 
-/// The OOM killer picks the largest process, which may be a coordinator among many medium-sized tasks. The keeper raises its own score, so
-/// that tasks inherit it from the start; being tiny, the keeper is killed last. This also keeps tasks from inheriting the worker's OOM
-/// protection from systemd.
+/// Makes the OOM killer prefer tasks. By default it picks the largest process, which may be a coordinator among many medium-sized tasks.
+/// The keeper raises its own score, so that tasks inherit the score from the start; being tiny, the keeper is killed last. This also keeps
+/// tasks from inheriting the worker's OOM protection from systemd.
 pub fn give_memory_back_first() {
     let path = "/proc/self/oom_score_adj";
     let own = std::fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<i32>().ok());

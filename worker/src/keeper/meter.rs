@@ -102,7 +102,8 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
 }
 
 impl Keeper {
-    /// Ends the attempt if the kernel has killed one of its processes for its memory limit. Returns whether the kernel has that limit.
+    /// Ends the attempt if the kernel has killed a process for exceeding the attempt's memory limit. Returns whether the kernel enforces
+    /// that limit.
     pub(super) fn ask_kernel_about_memory(&self, state: &mut State, key: &str) -> bool {
         let Some(entry) = state.table.entries.get_mut(key) else { return false };
         let Some(limit_mib) = entry.memory_mib else { return false };

@@ -7,8 +7,8 @@
 //!                                             └─────────┴─ warden: deadline, endings, idle exit
 //! ```
 //!
-//! * **Owns** every process of every attempt of its host, their exits (a `Journal` on disk) and the deadline that fences them.
-//!   When the deadline that the worker last passed on is reached, all that do not outlive the lease are killed, whatever the worker does.
+//! * **Owns** every process of every attempt of its host, their exits (a `Journal` on disk) and the deadline of the host's lease.
+//!   At the deadline that the worker last sent, all attempts that may not outlive the lease are killed, whatever the worker does.
 //! * **Survives** the worker: a new connection asks for the list and finds running attempts and unacknowledged
 //!   exits, each with the context its worker left. If the keeper itself dies, its processes are killed by the next
 //!   keeper of the directory (it knows them by `mains` and by the marker variable); exits are still on disk; the boot id
@@ -76,7 +76,7 @@ const LEFTOVER_GRACE_MS: u64 = 5_000;
 const LEASE_DEFAULT_MS: u64 = 60_000;
 /// The exit journal is compacted once it reaches this size and has doubled since the last compaction.
 const RECORDS_KEPT_BYTES: u64 = 64 * 1024;
-/// Only this many of an earlier keeper's latest exits are reported, since no worker waits for them.
+/// The maximum number of an earlier keeper's exit records to report. Only the latest are kept, since no worker waits for them.
 const EARLIER_EXITS_MAX: usize = 4_096;
 const SPAWNS_QUEUED_MAX: usize = 20_000;
 const EVENTS_PER_FRAME_MAX: usize = 1024;
@@ -148,7 +148,7 @@ struct Keeper {
     mover: Condvar,
 }
 
-/// The control group that we are in, if there is one.
+/// The control group of the keeper's own process, if there is one.
 pub fn control_group() -> Option<String> {
     groups::group_of("self")
 }
@@ -379,7 +379,7 @@ impl Keeper {
         }
     }
 
-    /// Called when no process of `key` is left. Runs its clean-up command, if needed, then records and reports the exit.
+    /// Called when no process of `key` is left. Runs the attempt's clean-up command, if needed, then records and reports the exit.
     fn finish(&self, state: &mut State, key: &str, survivors: u32, now_ms: u64) {
         if survivors == 0
             && let Some(after) = state.table.begin_after(key)

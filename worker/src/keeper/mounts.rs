@@ -88,7 +88,8 @@ impl Plan {
         check(child.into())?;
         let Some(child) = Pid::from_raw(child) else {
             let is_inside = within.is_none_or(Namespaces::enter);
-            // SAFETY: as above. The child must not hold the keeper's lock and sockets. It ends at the latest when the keeper's end closes.
+            // SAFETY: as above. The child must not hold the keeper's lock and sockets. The child exits at the latest when the keeper closes
+            // its end of their connection.
             unsafe {
                 libc::dup2(theirs.as_raw_fd(), 0);
                 libc::close(ours.as_raw_fd());

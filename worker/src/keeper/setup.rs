@@ -17,8 +17,9 @@ use std::path::Path;
 use std::ptr;
 use std::sync::LazyLock;
 
-/// The exit codes with which shells say that a program cannot run, and that it does not exist.
+/// The exit code that shells use for a program that cannot be executed.
 const CANNOT_RUN: i32 = 126;
+/// The exit code that shells use for a program that does not exist.
 const NOT_FOUND: i32 = 127;
 const NO_ERRNO: i32 = -1;
 const SHELL: &CStr = c"/bin/sh";
@@ -87,9 +88,10 @@ pub struct Steps {
     environment: Vec<*const libc::c_char>,
     /// The environment to use if `TMPDIR` is not an existing folder.
     without_tmpdir: Vec<*const libc::c_char>,
-    /// This field and the next own variables that the environment lists point to. This variable ends in [`ID_BYTES`] zeros, which the
-    /// process overwrites with its id.
+    /// The environment variable that holds the process's id; the environment lists point into this buffer. The buffer ends in [`ID_BYTES`]
+    /// zeros, which the process overwrites with its id.
     own_id: Option<Box<[Cell<u8>]>>,
+    /// The fallback `TMPDIR` variable, kept alive because `without_tmpdir` points to it.
     _other_tmpdir: Option<CString>,
     mark: Option<CString>,
     reasons: &'static [String],
@@ -274,7 +276,7 @@ impl Steps {
     unsafe fn execute(&self, environment: *const *const libc::c_char) -> ! {
         let with_shell = self.arguments.as_ptr().cast::<*const libc::c_char>();
         let mut reason = libc::ENOENT;
-        // SAFETY: a `Cell` has the layout of its content. The list has at least three places, and ends in null.
+        // SAFETY: a `Cell` has the layout of its content. The list has at least three elements, and ends in null.
         unsafe {
             let own = with_shell.add(1);
             for program in &self.programs {

@@ -28,21 +28,25 @@ pub type Failure = (SpawnError, String);
 /// The user, privileges and limits of a new process.
 #[derive(Debug, Default)]
 pub struct Conditions {
-    /// `None`: the keeper's own user.
+    /// The user and groups that the process runs as; `None`: the keeper's own user.
     pub credentials: Option<Credentials>,
     pub terms: Terms,
-    /// Sets `no_new_privs`, so that set-user-ID programs grant no privileges.
+    /// Whether to set `no_new_privs`, so that set-user-ID programs grant no privileges.
     pub is_bound: bool,
     /// The terminal that replaces the files of the standard streams.
     pub terminal: Option<Ends>,
     /// The steps to run before `exec`. If set, the new process looks up its program itself.
     pub setup: Option<Box<Setup>>,
-    /// This field and the next five are documented in [`Options`](super::start::Options).
+    /// See [`Options::wrapped`](super::start::Options::wrapped).
     pub wrapped: Option<String>,
+    /// See [`Options::spared_until_ms`](super::start::Options::spared_until_ms).
     pub spared_until_ms: Option<u64>,
     pub confinement: Confinement,
+    /// See [`Options::memory_grace_ms`](super::start::Options::memory_grace_ms).
     pub memory_grace_ms: u64,
+    /// See [`Options::memory_mark`](super::start::Options::memory_mark).
     pub memory_mark: Option<PathBuf>,
+    /// See [`Options::guest_command`](super::start::Options::guest_command).
     pub guest_command: Option<Vec<String>>,
     /// See [`sys::Image::mounts`].
     pub mounts: Option<Arc<Namespaces>>,

@@ -22,11 +22,11 @@ pub const LEVEL: u32 = 1;
 pub struct Options {
     pub more: More,
     pub terms: Terms,
-    /// Sets `no_new_privs`, so that set-user-ID programs grant no privileges.
+    /// Whether to set `no_new_privs`, so that set-user-ID programs grant no privileges.
     pub is_bound: bool,
     /// Whether the user is a real person, whatever the user id. Processes of a pool's users always get `no_new_privs`.
     pub is_person: bool,
-    /// The process reads from a terminal of this size and writes to it.
+    /// The size of the terminal that the process uses for input and output, if it has one.
     pub terminal: Option<TerminalSize>,
     pub setup: Option<Box<Setup>>,
     /// The real program, if the command is a wrapper shell. The keeper checks that it exists, to give a clearer error than the shell would.
@@ -35,7 +35,8 @@ pub struct Options {
     /// a worker is connected.
     pub spared_until_ms: Option<u64>,
     pub confinement: Confinement,
-    /// Over the memory limit, the largest process is killed, and the others get this long to report that. 0: all are killed at once.
+    /// How long the other processes get to report the failure after the largest one is killed for exceeding the attempt's memory limit. 0:
+    /// all are killed at once.
     pub memory_grace_ms: u64,
     /// The file that tells the surviving processes of a memory kill, as an [`OverMemory`](lote_shared::spec::slurm::steps::OverMemory).
     pub memory_mark: Option<PathBuf>,
@@ -79,7 +80,7 @@ pub struct Setup {
     pub earlier_output_suffix: Option<String>,
     /// The path of a file to which a process that fails writes the letter of its [`SetupStep`](super::setup::SetupStep).
     pub mark: Option<String>,
-    /// Unsets `TMPDIR` unless it names a folder.
+    /// Whether to unset `TMPDIR` unless it names a folder.
     pub checks_tmpdir: bool,
     /// The fallback for a `TMPDIR` that names no folder; without a fallback the variable is unset.
     pub other_tmpdir: Option<String>,
@@ -87,7 +88,7 @@ pub struct Setup {
     pub id_variable: Option<String>,
     /// Soft limits; the hard limits cap them.
     pub limits: BTreeMap<Limit, Option<u64>>,
-    /// Runs `/bin/sh` in place of a program that does not exist.
+    /// Whether to run `/bin/sh` in place of a program that does not exist.
     pub or_sh: bool,
 }
 

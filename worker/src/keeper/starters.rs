@@ -13,7 +13,7 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-/// How long a spawner waits for a process that is in its setup.
+/// How long a spawner thread waits for a new process to finish its setup steps.
 const PATIENCE: Duration = Duration::from_millis(20);
 
 type Work = Box<dyn FnOnce() + Send>;

@@ -34,7 +34,7 @@ pub fn boottime_ms() -> u64 {
 
 /// The version of this machine's GNU C library; `None` if this program uses another library.
 pub fn libc_version() -> Option<(u32, u32)> {
-    // SAFETY: the name is a string of C. Wherever the function exists, it has this type and returns a static string.
+    // SAFETY: the name is a C string. Wherever the function exists, it has this type and returns a static string.
     let text = unsafe {
         let found = ptr::NonNull::new(libc::dlsym(libc::RTLD_DEFAULT, c"gnu_get_libc_version".as_ptr()))?;
         CStr::from_ptr(std::mem::transmute::<*mut libc::c_void, extern "C" fn() -> *const libc::c_char>(
@@ -92,8 +92,8 @@ pub fn reap() -> io::Result<Option<Ended>> {
 }
 
 impl Ended {
-    /// The members of [`Event::Result`](super::wire::Event::Result). Add new measurements here: the cluster stores them, and `lote inspect
-    /// task` shows them by name.
+    /// Returns the JSON properties for [`Event::Result`](super::wire::Event::Result). Add new measurements here: the cluster stores them,
+    /// and `lote inspect task` shows them by name.
     pub fn members(&self) -> String {
         let signal = libc::WIFSIGNALED(self.status).then(|| libc::WTERMSIG(self.status));
         let members = signal.map(|signal| serde_json::json!({ lote_shared::model::ENDING_SIGNAL: signal }));
@@ -133,7 +133,8 @@ fn transferred(process: u32) -> Usage {
 /// privilege to switch, it reads with its own ids.
 pub fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
     let become_reader = |user: u32, group: u32| {
-        // SAFETY: plain system calls on numbers, which glibc makes for the calling thread alone. Signals and `ptrace` go by other ids.
+        // SAFETY: plain system calls on numbers, which glibc makes for the calling thread alone. Signals and `ptrace` are checked against
+        // other ids.
         unsafe {
             libc::setfsgid(group);
             libc::setfsuid(user);
@@ -234,7 +235,7 @@ type AddDirectory =
 fn directory_adder() -> Option<AddDirectory> {
     static FOUND: OnceLock<Option<AddDirectory>> = OnceLock::new();
     *FOUND.get_or_init(|| {
-        // SAFETY: the name is a string of C, and the function of this name has this type wherever it exists.
+        // SAFETY: the name is a C string, and the function of this name has this type wherever it exists.
         unsafe {
             let found = libc::dlsym(libc::RTLD_DEFAULT, c"posix_spawn_file_actions_addchdir_np".as_ptr());
             (!found.is_null()).then(|| std::mem::transmute::<*mut libc::c_void, AddDirectory>(found))
@@ -331,7 +332,7 @@ struct Birth<'a> {
     failure: i32,
 }
 
-/// Like [`spawn`], but sets the user, supplementary groups, control group and, if bound, `no_new_privs`. `posix_spawn` cannot do that.
+/// Like [`spawn`], but sets the user, supplementary groups, control group and, if requested, `no_new_privs`. `posix_spawn` cannot do that.
 pub fn spawn_as(
     image: &Image<'_>,
     (credentials, more_groups, is_bound): (Credentials, &[u32], bool),
@@ -378,9 +379,9 @@ fn in_our_memory(birth: &mut Birth<'_>, group: Option<BorrowedFd<'_>>) -> Option
     arguments.stack_size = (STACK * size_of::<u128>()) as u64;
     let (mut all, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
     let mut child = libc::SYS_clone3;
-    // SAFETY: a valid structure of that size. The child has a stack of its own, on which it calls `begin` and never returns from
-    // it; it has no handlers, and signals are blocked until it has reset them, so none of ours runs there. Registers 12 and 13 are
-    // those of its parent, whose call ends when the child has left our memory.
+    // SAFETY: a valid structure of that size. The child calls `begin` on its own stack and never returns. The child has no signal handlers,
+    // and signals are blocked until it has reset them, so no handler of the keeper runs there. The child inherits registers 12 and 13. The
+    // parent's call returns once the child no longer shares the keeper's memory.
     unsafe {
         libc::sigfillset(all.as_mut_ptr());
         libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr());
@@ -460,7 +461,7 @@ fn by_fork(birth: &Birth<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> 
             let mut code = [0; 4];
             match failure.read(&mut code)? {
                 0 => u32::try_from(child).map_err(io::Error::other),
-                // The reaper collects the failed child like any other.
+                // The reaper thread collects the failed child like any other.
                 _ => Err(io::Error::from_raw_os_error(i32::from_ne_bytes(code))),
             }
         }
@@ -495,7 +496,7 @@ unsafe fn become_program(birth: &Birth<'_>) -> io::Error {
                 && (!is_bound || keeps_its_rights())
         }
     };
-    // SAFETY: plain system calls on valid descriptors, strings and places.
+    // SAFETY: plain system calls on valid descriptors, strings and pointers.
     unsafe {
         libc::setsid();
         for signal in 1..=libc::SIGRTMAX() {

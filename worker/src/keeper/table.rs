@@ -1,8 +1,8 @@
 //! The keeper's table of all attempts that it tracks: a plain structure behind one lock.
 //!
 //! An entry goes `Spawning → Running → Ending → Exited` and is forgotten when its exit is acknowledged. `Ending` means the main process has
-//! ended, or is being ended, and the rest of the tree is on its way out; only when nothing of it is left does the entry become `Exited` and
-//! the exit go to the record file and to the worker. Some attempts first run a clean-up command, for example to remove a container
+//! ended, or is being ended, and the attempt's other processes are being ended; only when no process is left does the entry become `Exited`
+//! and the exit go to the record file and to the worker. Some attempts first run a clean-up command, for example to remove a container
 //! ([`Table::begin_after`]).
 
 use super::wire::{Cause, Event, Exit, Running, Spawn, SpawnError, Usage};
@@ -36,7 +36,7 @@ pub struct Entry {
     pub ending: Option<Ending>,
     /// The clean-up command to run after the attempt was killed.
     pub after: Option<Box<Spawn>>,
-    /// Set while the clean-up command runs, which is not interrupted. Holds the cause of the attempt's end.
+    /// The cause of the attempt's end; set only while the clean-up command runs. That command is never interrupted.
     pub closing: Option<Cause>,
     /// Whether background processes may keep running after the main process exits.
     pub leave_children: bool,
@@ -52,7 +52,7 @@ pub struct Entry {
     /// See [`Options::memory_grace_ms`](super::start::Options::memory_grace_ms).
     pub memory_grace_ms: u64,
     pub memory_mark: Option<std::path::PathBuf>,
-    /// When the attempt first exceeded its memory, and by how much.
+    /// When the attempt first exceeded its memory limit, and by how much.
     pub over_memory: Option<(u64, Cause)>,
     pub guest_template: Option<std::sync::Arc<super::guests::Template>>,
     pub has_guests: bool,
@@ -91,11 +91,11 @@ pub struct Table {
     pub tells_peaks: bool,
     pub tells_results: bool,
     by_main: BTreeMap<u32, String>,
-    /// The number of spawns between `posix_spawn` and [`Table::spawned`]. `early` keeps the processes reaped in that time, because a very
-    /// short process can exit before its start is registered.
+    /// The number of spawns in progress, between `posix_spawn` and [`Table::spawned`].
     starting: usize,
+    /// The processes reaped while a spawn was in progress: a very short process can exit before its start is registered.
     early: BTreeMap<u32, MainEnd>,
-    /// Counts started processes, so that the reaper knows whether waiting again can succeed.
+    /// Counts started processes, so that the reaper thread knows whether waiting again can succeed.
     pub started_count: u64,
     /// The events queued for the writer thread.
     pub outbox: VecDeque<Event>,

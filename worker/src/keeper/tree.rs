@@ -40,7 +40,8 @@ pub(super) const TICK_MS: u64 = 10;
 #[derive(Debug, Clone)]
 pub struct Owner {
     pub key: String,
-    /// The main process, which may have exited. `None` during the spawn, when only the marker identifies it, and only after `exec`.
+    /// The main process, which may have exited. `None` during the spawn, when only the marker variable identifies the process, and only
+    /// after `exec`.
     pub main: Option<u32>,
     /// When the spawn was requested: a lower bound on the start time.
     pub started_ms: u64,
@@ -112,7 +113,7 @@ pub fn read_closed(id: u32, name: &str) -> io::Result<Vec<u8>> {
     }
 }
 
-/// The marker's value in a process's environment.
+/// Reads the marker variable, which names the process's attempt, from the process's environment.
 pub fn marker(id: u32) -> Option<String> {
     let environment = read_closed(id, "environ").ok()?;
     let prefix = format!("{MARKER}=");
@@ -120,16 +121,16 @@ pub fn marker(id: u32) -> Option<String> {
     String::from_utf8(value.to_vec()).ok()
 }
 
-/// The processes of each attempt in `owners`, and strays that no attempt can own any longer.
+/// The processes of each attempt in `owners`, and the stray processes that no attempt can own any longer.
 #[derive(Debug, Default)]
 pub struct Members {
     pub by_key: BTreeMap<String, Vec<(u32, Process)>>,
     pub ownerless: Vec<(u32, Process)>,
 }
 
-/// Attributes every descendant of `keeper` to an attempt. `owners` lists all unfinished attempts, including starting ones. It must be read
-/// *after* `processes`, so that it has the owner of every process found. `marker_of` reads the attempt key from a process's control group
-/// or environment.
+/// Attributes every descendant of `keeper` to an attempt. `owners` lists all unfinished attempts, including starting ones. `owners` must be
+/// read *after* `processes`, so that it has the owner of every process found. `marker_of` reads the attempt key from a process's control
+/// group or environment.
 pub fn attribute(
     keeper: u32,
     processes: &BTreeMap<u32, Process>,

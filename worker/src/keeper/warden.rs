@@ -15,7 +15,8 @@ use std::time::Duration;
 
 /// Longest pause between checks of the clock and the directory.
 const ROUND_MAX_MS: u64 = 1_000;
-/// The grace period at the lease's deadline is short, because the leader waits only a tenth of a lease plus a second.
+/// The time between SIGTERM and SIGKILL when the host's lease expires. It is short, because the leader waits only a further tenth of a
+/// lease plus a second.
 const DEADLINE_GRACE_MS: u64 = 200;
 /// A process that survives SIGKILL this long is stuck in the kernel; the attempt's exit is then reported with a count of survivors.
 const UNKILLABLE_AFTER_MS: u64 = 10_000;

@@ -29,7 +29,7 @@ pub struct Spawn {
     /// Program and arguments. A program without `/` is looked up in `PATH` of `environment`; one with `/` is
     /// relative to `directory`.
     pub arguments: Vec<String>,
-    /// The whole environment as names and values; the keeper adds its marker.
+    /// The whole environment as names and values; the keeper adds its marker variable, `LOTE_ATTEMPT`.
     pub environment: Vec<(String, String)>,
     pub directory: String,
     /// The path of the stdout file, which is created or truncated before the process starts.
@@ -53,7 +53,7 @@ pub struct Credentials {
 /// Optional settings of an attempt, in addition to its [`Spawn`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct More {
-    /// `None`: the keeper's own user.
+    /// The user and groups that the attempt runs as; `None`: the keeper's own user.
     pub credentials: Option<Credentials>,
     /// A clean-up command that the keeper runs as its own user after killing the attempt, for example to remove a container from a daemon.
     /// The attempt ends when this command does. Empty: no command.
@@ -64,9 +64,9 @@ pub struct More {
 /// An attempt's memory limit, cores and groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// The attempt is ended if it uses more memory. `None`: no limit.
+    /// The memory limit, above which the attempt is ended. `None`: no limit.
     pub memory_mib: Option<u64>,
-    /// The processor cores that it runs on; empty = all.
+    /// The processor cores that the attempt runs on; empty = all.
     pub cores: Vec<u32>,
     /// Supplementary groups, in addition to the groups in the attempt's [`Credentials`].
     pub groups: Vec<u32>,
@@ -104,7 +104,8 @@ pub enum Request {
         at_ms: u64,
         lease_ms: u64,
     },
-    /// The exit of this attempt need not be kept any longer. With the key [`NOTHING`], it announces that the worker knows [`Event::Used`].
+    /// The exit of this attempt need not be kept any longer. With the key [`NOTHING`], this request instead announces that the worker
+    /// supports [`Event::Used`].
     Acknowledge {
         key: String,
     },
@@ -116,19 +117,19 @@ pub enum Request {
     SpawnWith(Box<Spawn>, More),
     /// Like `SpawnWith`, with a memory limit, cores and groups. Only for keepers that have sent [`Event::KnowsTerms`].
     SpawnOn(Box<Spawn>, More, Box<Terms>),
-    /// Like `SpawnOn`, and sets `no_new_privs`. Only for keepers that have said [`Event::KnowsBounds`].
+    /// Like `SpawnOn`, and sets `no_new_privs`. Only for keepers that have sent [`Event::KnowsBounds`].
     SpawnBound(Box<Spawn>, More, Box<Terms>),
-    /// Starts the process in a terminal, which workers look up by the key ([`super::terminals`]). Only for keepers that have said
+    /// Starts the process in a terminal, which workers look up by the key ([`super::terminals`]). Only for keepers that have sent
     /// [`Event::KnowsTerminals`].
     SpawnInTerminal(Box<Spawn>, More, Box<Terms>, Terminal),
-    /// Replaces the five requests above; the text is the JSON of [`super::start::Options`]. Only for keepers that have said
-    /// [`Event::KnowsStart`].
+    /// Starts a process, and replaces the five `Spawn…` requests above; the text is the JSON of [`super::start::Options`]. Only for keepers
+    /// that have sent [`Event::KnowsStart`].
     Start(Box<Spawn>, String),
     /// Sets the cores for attempts without reserved cores; empty = all. Only for keepers that have said [`Event::KnowsStart`].
     ShareCores(Vec<u32>),
 }
 
-/// A feature probe: a worker acknowledges this key after its hello to ask for [`Event::KnowsMore`]. Older keepers ignore it.
+/// A feature probe: a worker acknowledges this key after its `Hello` request to ask for [`Event::KnowsMore`]. Older keepers ignore it.
 pub const MORE: &str = "more";
 /// The feature probe for [`Event::KnowsTerms`].
 pub const TERMS: &str = "terms";
@@ -146,7 +147,7 @@ pub enum Cause {
     Itself,
     /// The attempt was ended by [`Request::End`] or [`Request::Shutdown`].
     Asked,
-    /// The deadline passed.
+    /// The deadline of the host's lease passed.
     Deadline,
     /// The attempt exceeded the memory limit in its [`Terms`].
     Memory { used_mib: u64, limit_mib: u64 },
@@ -205,33 +206,33 @@ pub enum Event {
     /// The last event before the keeper exits.
     Bye,
     /// An attempt's resource usage, sent before its exit and before a listing that contains the exit. Workers opt in by acknowledging
-    /// [`NOTHING`] after their hello, which older keepers ignore.
+    /// [`NOTHING`] after their `Hello` request, which older keepers ignore.
     Used {
         key: String,
         usage: Usage,
     },
-    /// This keeper knows [`Request::SpawnWith`].
+    /// This keeper supports [`Request::SpawnWith`].
     KnowsMore,
-    /// This keeper knows [`Request::SpawnOn`].
+    /// This keeper supports [`Request::SpawnOn`].
     KnowsTerms,
     /// Replaces [`Event::Used`], and adds the peak memory of the largest process (0: too small to measure). Only for workers that
-    /// acknowledge [`PEAKS`] after their hello.
+    /// acknowledge [`PEAKS`] after their `Hello` request.
     UsedAtMost {
         key: String,
         usage: Usage,
         peak_mib: u32,
     },
-    /// This keeper knows [`Request::SpawnBound`].
+    /// This keeper supports [`Request::SpawnBound`].
     KnowsBounds,
-    /// This keeper knows [`Request::SpawnInTerminal`].
+    /// This keeper supports [`Request::SpawnInTerminal`].
     KnowsTerminals,
     /// Further properties of an attempt's result, as a JSON object; not sent if there are none. Comes after [`Event::Used`]. Only for
-    /// workers that acknowledge [`RESULTS`] after their hello. New members need no other event.
+    /// workers that acknowledge [`RESULTS`] after their `Hello` request. New properties need no new event type.
     Result {
         key: String,
         members: String,
     },
-    /// This keeper knows [`Request::Start`], with the options of this [`super::start::LEVEL`].
+    /// This keeper supports [`Request::Start`], with the options of this [`super::start::LEVEL`].
     KnowsStart(u32),
     /// The control group features that this keeper can use; sent after [`Event::KnowsStart`].
     KnowsGroups(GroupSupport),
@@ -259,11 +260,13 @@ pub const NOTHING: &str = "";
 pub struct Usage {
     pub user_ms: u64,
     pub kernel_ms: u64,
-    /// The numbers of read and write system calls.
+    /// The number of read system calls.
     pub reads: u64,
+    /// The number of write system calls.
     pub writes: u64,
-    /// The bytes read from and written to disks.
+    /// The bytes read from disks.
     pub read_bytes: u64,
+    /// The bytes written to disks.
     pub written_bytes: u64,
 }
 

@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The major numbers that Linux has given to NVIDIA's GPUs and to render nodes.
+/// The Linux major device number of NVIDIA's GPUs.
 const NVIDIA_MAJOR: u32 = 195;
+/// The Linux major device number of DRM render nodes.
 const RENDER_MAJOR: u32 = 226;
 const NVIDIA_CARDS: &str = "/proc/driver/nvidia/gpus";
 

@@ -3,8 +3,9 @@
 use super::Holder;
 use lote_shared::model::{GpuTrouble, GpuUse, NodeKey};
 
-/// The variables that tell programs which GPUs they may use.
+/// The environment variable that tells CUDA programs which GPUs they may use.
 pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
+/// The environment variable that tells programs which AMD GPUs they may use.
 pub(super) const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
 /// The variable that makes CUDA number GPUs in bus order, as the worker and `nvidia-smi` do. By default CUDA puts the fastest first.
 const ORDER_OF_GPUS: &str = "CUDA_DEVICE_ORDER";
@@ -16,7 +17,7 @@ const IDLE_AFTER_MS: u64 = 3_600_000;
 pub(super) struct Card {
     pub index: u32,
     pub uuid: Option<String>,
-    /// The major and minor number of its device file.
+    /// The major and minor number of the GPU's device file.
     pub device: Option<(u32, u32)>,
 }
 
@@ -39,8 +40,9 @@ struct Gpu {
     /// The tasks that hold the GPU: briefly two, if a task starts while its predecessor ends.
     holders: Vec<Holder>,
     reading: Reading,
-    /// When the GPU was last reserved or seen busy, and when it was last sampled.
+    /// When the GPU was last reserved or seen busy.
     busy_ms: u64,
+    /// When the GPU was last sampled.
     read_ms: u64,
     /// The sum and count of the load samples since the GPU was reserved.
     loads: (u64, u64),
@@ -65,7 +67,8 @@ pub(crate) struct Gpus {
 }
 
 impl Gpus {
-    /// `named` is the worker's own list of visible GPUs, and `count` the number that the operator has stated.
+    /// Determines the GPUs that the worker offers. `named` is the worker's own list of visible GPUs, and `count` the number that the
+    /// operator has stated.
     pub(super) fn new(cards: Vec<Card>, is_amd: bool, named: Option<&str>, count: Option<u32>) -> Gpus {
         let count = count.map(|count| count as usize);
         let names = named.map_or_else(|| numbers(count.unwrap_or(cards.len())), visible);
@@ -143,7 +146,7 @@ impl Gpus {
         vec![(VISIBLE_GPUS, list), (ORDER_OF_GPUS, order)]
     }
 
-    /// Whether the device of every GPU is known, so that a filter cannot block a task's own GPU.
+    /// Whether the device of every GPU is known, so that a device filter cannot block a task's own GPU.
     pub fn can_be_filtered(&self) -> bool {
         !self.cards.is_empty() && self.working().all(|gpu| gpu.device().is_some())
     }

@@ -80,7 +80,7 @@ pub enum ToNode {
     },
 }
 
-/// Asks for the attempts that the node holds, which the host lists in its hello to the leader.
+/// Asks for the attempts that the node holds, which the host lists in its `Hello` message to the leader.
 #[derive(Debug, Message)]
 #[rtype(result = "Vec<AttemptRef>")]
 pub struct Inventory;
@@ -336,7 +336,7 @@ impl NodeActor {
     }
 
     fn pack(&self, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr>) {
-        // Do not pack on a temporary cluster: its logs are later copied out of these directories.
+        // Do not archive (pack) task directories on a temporary cluster, because the logs are later copied out of them.
         if self.host.kept_logs.is_some() {
             return;
         }

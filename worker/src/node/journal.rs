@@ -1,7 +1,7 @@
 //! A node's journal: an append-only file beside its root, with the state that survives a restart of the worker.
 //!
-//! The first record holds the node's grant and the boot id of the host at that time; [`Note`] records follow. Opening the file compacts it
-//! to the records that still apply.
+//! The first record holds the node's configuration from the leader (grant) and the boot id of the host at that time; [`Note`] records
+//! follow. Opening the file compacts it to the records that still apply.
 
 use super::machine::Note;
 use super::retention::DirectoryName;
@@ -20,7 +20,7 @@ const COMPACT_ABOVE_BYTES: u64 = 4 * 1024 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Record {
-    /// The node's grant, in the format of the older releases, because the worker may be downgraded.
+    /// The node's configuration from the leader (grant), in the format of the older releases, because the worker may be downgraded.
     Node {
         boot: BootId,
         grant: released::NodeGrant,
@@ -44,7 +44,7 @@ pub struct SavedNode {
 pub struct NodeJournal {
     journal: Journal<Record>,
     directory: PathBuf,
-    /// The boot id stored in the file, which identifies the boot during which the latest grant arrived.
+    /// The boot id stored in the file, which identifies the boot during which the latest `NodeGrant` arrived.
     boot: BootId,
     this_boot: BootId,
     grant: NodeGrant,
@@ -77,7 +77,7 @@ impl NodeJournal {
             Record::Node { .. } => None,
         }));
         let node_journal = write(directory, written, boot, &grant, notes.clone()).unwrap_or_else(|error| {
-            // On a full disk the node keeps using the old file: without it, its ended tasks would run again.
+            // On a full disk the node keeps using the old file: without a journal, the node's ended tasks would run again.
             tracing::warn!(path = %path.display(), %error, "could not rewrite the journal of the node; it keeps the old file");
             let compacted_bytes = journal.length();
             let (directory, grant) = (directory.to_owned(), grant.clone());
@@ -104,7 +104,7 @@ impl NodeJournal {
         Ok(())
     }
 
-    /// Rewrites the journal if the grant has changed, or if it is the first grant in this boot.
+    /// Rewrites the journal if the node's configuration (grant) has changed, or if it is the first grant in this boot.
     pub fn set_grant(&mut self, grant: &NodeGrant) -> io::Result<()> {
         if *grant != self.grant || self.boot != self.this_boot {
             let (_, records) = Journal::<Record>::open(&self.directory.join(FILE))?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 const LINES_MAX: usize = 10_000;
 
-/// Clones share the log.
+/// A node's recent events, each with its time. Clones share the log.
 #[derive(Debug, Clone, Default)]
 pub struct NodeLog(Arc<Mutex<VecDeque<(Timestamp, String)>>>);
 
@@ -29,7 +29,7 @@ impl NodeLog {
         self.add(now, format!("{attempt} has ended: {outcome:?}"));
     }
 
-    /// Logs a message to the leader, if it is about the node itself.
+    /// Adds a message that is sent to the leader to this log, if the message is about the node itself.
     pub fn tells(&self, now: Timestamp, message: &HostMessage) {
         if let HostMessage::Node { phase, errors, .. } = message {
             self.add(now, format!("the node is {phase:?}"));

@@ -6,11 +6,11 @@
 //!                 └─ failed: Unusable
 //! ```
 //!
-//! It owns the queue of prefetched tasks, the attempts that hold slots, the reports that the leader has not yet acknowledged, the progress
-//! of the start task, and the retention of directories. The shell (`node::actor`) gives it messages, results and the time, and carries out
-//! the effects in order.
+//! The state machine owns the queue of prefetched tasks, the attempts that hold slots, the reports that the leader has not yet
+//! acknowledged, the progress of the start task, and the retention of directories. The actor (`node::actor`) gives it messages, results and
+//! the time, and carries out the effects in order.
 //!
-//! After a restart of the worker, the shell rebuilds the machine from the grant and records in `node::journal`, and passes it the attempts
+//! After a restart of the worker, the actor rebuilds the machine from the grant and records in `node::journal`, and passes it the attempts
 //! that the keeper (task supervisor) still has. Queued attempts are lost; the leader detects that from the inventory.
 
 mod disk;
@@ -46,8 +46,9 @@ const FLUSH_AFTER_MS: u64 = 2;
 const FLUSH_AFTER_BUSY_MS: u64 = 8;
 /// A batch of reports is sent at once when it reaches this size.
 const FLUSH_AT_COUNT: usize = 256;
-/// The shortest interval between sweeps for expired directories; one sweep removes at most `SWEEP_MAX`.
+/// The shortest interval between sweeps for expired directories.
 const SWEEP_EVERY_MS: u64 = 10_000;
+/// The maximum number of directories that one sweep removes.
 const SWEEP_MAX: usize = 256;
 /// The interval for recomputing how many tasks to prefetch while nothing else happens.
 const ASK_AGAIN_MS: u64 = 120;
@@ -66,11 +67,11 @@ struct Running {
     /// Whether the attempt's coordination command has exited with 0.
     coordinated: bool,
     start_reported: bool,
-    /// The attempt is outdated, and nothing about it is reported to the leader.
+    /// Whether the attempt is outdated; if so, nothing about it is reported to the leader.
     fenced: bool,
-    /// Remove the directory when the attempt ends.
+    /// Whether to remove the directory when the attempt ends.
     clean: bool,
-    /// The id of the container it runs in.
+    /// The id of the container that the attempt runs in.
     container: Option<String>,
     is_chore: bool,
 }
@@ -99,7 +100,7 @@ pub struct NodeMachine {
     slots_held: u32,
     /// Attempts whose start has not been reported, ordered by the earliest time to report it.
     starts_due: BTreeSet<(u64, AttemptRef)>,
-    /// Recent attempts that were killed before they started; remembered so that a task chunk that arrives late does not start them.
+    /// Recent attempts that were killed before they started; remembered so that a batch of tasks that arrives late does not start them.
     overtaken: VecDeque<AttemptRef>,
     /// Final reports the leader has not acknowledged.
     unacknowledged: BTreeMap<AttemptRef, AttemptReport>,
@@ -110,7 +111,7 @@ pub struct NodeMachine {
     notes: Vec<Note>,
     prefetch: Prefetch,
     told_slots: u32,
-    /// When the prefetch level was last computed.
+    /// When the number of tasks to prefetch was last computed.
     asked_ms: u64,
     retention: Retention,
     swept_ms: u64,
@@ -231,7 +232,7 @@ impl NodeMachine {
             let at = now.ms.saturating_add(expiry.since_ms(now.time));
             at.max(self.swept_ms + SWEEP_EVERY_MS)
         });
-        // Recompute the prefetch level while tasks run: they may turn out longer than earlier ones.
+        // Recompute how many tasks to prefetch, because the running tasks may turn out longer than earlier ones.
         let prefetching = self.told_slots > u32::from(self.grant.slots) && !self.running.is_empty();
         let ask = prefetching.then_some(self.asked_ms + ASK_AGAIN_MS);
         let used = self.gathered.due_ms();

@@ -6,7 +6,7 @@
 const AHEAD_MS: u64 = 50;
 /// The upper limit of the prefetch, in slots.
 const PREFETCH_MAX: u64 = 1_024;
-/// The newest task has a weight of 1/8 in the moving average.
+/// The smoothing divisor of the moving average of task durations: the newest task has a weight of 1/8.
 const SMOOTHING: u64 = 8;
 
 #[derive(Debug, Default)]
@@ -47,8 +47,8 @@ impl Prefetch {
     }
 }
 
-/// Decides whether the node reports a new level to the leader. It does so when prefetching starts or stops, or when the old and new
-/// levels differ by at least a quarter of the smaller one.
+/// Decides whether the node reports a new level (the slots' worth of tasks that it wants) to the leader. It does so when prefetching starts
+/// or stops, or when the old and new levels differ by at least a quarter of the smaller one.
 pub fn worth_telling(told: u32, level: u32, slots: u32) -> bool {
     if told == level {
         return false;

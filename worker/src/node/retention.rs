@@ -39,7 +39,7 @@ pub struct RetainedDirectory {
 
 #[derive(Debug, Default)]
 pub struct Retention {
-    /// Each key starts with a prefix of the task's id, which decides most comparisons cheaply.
+    /// The retained directories. Each key starts with a prefix of the task's id, which decides most comparisons cheaply.
     kept: BTreeMap<(u64, DirectoryName), RetainedDirectory>,
     expiring: BTreeSet<(Timestamp, DirectoryName)>,
 }

@@ -1,7 +1,7 @@
 //! Maps the cluster's people to users of this machine.
 //!
-//! Another machine has vouched for them, by its own list of users and groups. Here the same user id may belong to another person, and
-//! system groups such as `docker` differ, so only this machine may grant those groups.
+//! Another machine has verified each person's identity against its own list of users and groups. Here the same user id may belong to
+//! another person, and system groups such as `docker` differ, so only this machine may grant those groups.
 
 use crate::keeper::sys::boottime_ms;
 use lote_shared::model::{FailureInfo, Person};
@@ -17,11 +17,11 @@ const KEPT_MAX: usize = 256;
 /// The timeout of a look-up, which may go to a remote directory service.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
-/// A cache of recent user look-ups, keyed by the person as vouched for.
+/// A cache of recent user look-ups, keyed by the person as the submitting machine identified them.
 #[derive(Debug, Default)]
 pub struct People(Mutex<VecDeque<Answer>>);
 
-/// The person as vouched for, the time of the look-up, and its result.
+/// The person as the submitting machine identified them, the time of the look-up, and its result.
 type Answer = (Person, u64, Result<Person, String>);
 
 /// A user of this machine.

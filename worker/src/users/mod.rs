@@ -4,8 +4,8 @@
 //! systems leave free (systemd's *Users, Groups, UIDs and GIDs*). They are not added to the passwd database, so name look-ups fail. All
 //! users of a pool share one exclusive group, which gives them access to the node's root.
 //!
-//! A person's job never uses the pool's users. Its tasks run as that person if a trusted machine has vouched for them, and otherwise under
-//! an id of that person's own from the same range.
+//! A person's job never uses the pool's users. The job's tasks run as that person if a trusted machine has verified the person's identity,
+//! and otherwise under an id of that person's own from the same range.
 //!
 //! A worker that is not root cannot switch users, so all its tasks run as the worker's user.
 
@@ -20,8 +20,9 @@ use serde::Deserialize;
 use std::path::Path;
 use std::str::FromStr;
 
-/// The first id of the range, and the mask of the bits that vary within it.
+/// The first id of the range for pools' users and groups.
 const FIRST: u32 = 0x7000_0000;
+/// The mask of the bits that vary within the id range for pools' users and groups.
 const WITHIN: u32 = 0x0fff_ffff;
 
 /// Whether this id lies in the range of pools' users and groups. Active Directory and FreeIPA give such ids to people, too.
@@ -37,7 +38,7 @@ pub enum TaskUsers {
     Worker,
     /// Dedicated users, which nothing else on this machine uses and which cannot become root.
     Own,
-    /// As `Own`, but pools may name user ids of the machine, and their administrators are root.
+    /// As `Own`, but pools may name user ids of the machine, and a pool's admin users run as root.
     Machine,
     /// As `Own`, but a task submitted with `--here` runs as the person who submitted it.
     People,

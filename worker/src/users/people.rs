@@ -22,8 +22,9 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// The maximum number of concurrent clients, and the time limit for each.
+/// The maximum number of concurrent clients.
 const AT_ONCE: usize = 64;
+/// The time limit for reading a request from a client, or for writing the answer.
 const TALK_MAX: Duration = Duration::from_secs(5);
 /// The time limit for verifying a user; long because a directory service may be slow.
 const VOUCH_WITHIN: Duration = Duration::from_secs(25);
@@ -55,19 +56,19 @@ impl Drop for Desk {
 }
 
 impl Desk {
-    /// Opens the voucher socket for all users of this machine. Must be called on a tokio runtime.
+    /// Opens the socket at which any user of this machine gets a proof of identity (voucher). Must be called on a tokio runtime.
     pub fn open(identity: Identity) -> io::Result<Desk> {
         let name = identity.peer().to_string();
         Desk::named(&name, 0o666, Service::Vouchers(identity))
     }
 
-    /// Opens the socket at which this machine's users get passes, to use the cluster without a key.
+    /// Opens the socket at which this machine's users get access tokens (passes), to use the cluster without a key.
     pub fn of_people(network: Network, coordinators: Coordinators) -> io::Result<Desk> {
         let name = socket_of_people(&network.peer().to_string());
         Desk::named(&name, 0o666, Service::Passes(network, coordinators))
     }
 
-    /// Opens a voucher socket that only root may use.
+    /// Opens a socket that issues proofs of identity (vouchers) to root only.
     pub fn of_root(identity: Identity) -> io::Result<Desk> {
         let name = socket_of_root(&identity.peer().to_string());
         Desk::named(&name, 0o600, Service::Vouchers(identity))

@@ -173,7 +173,8 @@ impl Drop for Back {
             .and_then(|()| set_thread_res_gid(None, self.group, None))
             .and_then(|()| set_thread_groups(&self.groups));
         if let Err(error) = restored {
-            // Abort, or this thread would run later work with the wrong permissions. The tasks keep running under the keeper.
+            // Abort, or this thread would run later work with the wrong permissions. The tasks keep running under the keeper (task
+            // supervisor).
             tracing::error!(%error, "a thread could not become root again; the worker stops, and its tasks keep running");
             std::process::abort();
         }

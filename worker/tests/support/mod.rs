@@ -113,7 +113,7 @@ pub struct Leader {
     /// Whether pings are answered.
     pub renews: bool,
     pub grants: Vec<NodeGrant>,
-    /// Attempts that the next welcome tells the host to keep; `None` keeps its whole inventory.
+    /// Attempts that the next `Welcome` message tells the host to keep; `None` keeps its whole inventory.
     pub keep: Option<BTreeSet<AttemptRef>>,
     pub hello: Option<Hello>,
     seen: VecDeque<HostMessage>,
@@ -123,7 +123,7 @@ pub struct Leader {
     /// Whether messages are acknowledged.
     pub acknowledges: bool,
     pub pings: u32,
-    /// The member list sent in the welcome.
+    /// The member list sent in the `Welcome` message.
     pub members: Vec<Member>,
 }
 

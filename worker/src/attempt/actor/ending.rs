@@ -1,4 +1,4 @@
-//! Ends an attempt: cleans up after it on the machine, runs the epilog, and reports the outcome to the node.
+//! Handles the end of an attempt: cleans up on the machine, runs the epilog, and reports the outcome to the node.
 
 use super::{AttemptActor, AttemptSubject, Done};
 use crate::attempt::traces::SetupStep;
@@ -10,7 +10,7 @@ use lote_shared::protocol::host::Part;
 use std::sync::Arc;
 
 impl AttemptActor {
-    /// Runs the prolog or the epilog, and returns whether it passed. Each runs once per task and machine.
+    /// Runs the operator's prolog or epilog hook, and returns whether it passed. Each runs once per task and machine.
     pub(super) fn run_hook(&self, hook: Hook) -> Option<impl Future<Output = bool> + use<>> {
         self.host.hooks.command(hook)?;
         let AttemptSubject::Task(work) = &self.subject else { return None };

@@ -37,8 +37,8 @@ impl AttemptActor {
         user.map_or(self.host.user.as_str(), |user| &user.name)
     }
 
-    /// The task spec to send to the keeper. Its `Process` becomes a shell line if the keeper is from an older release, or if the task
-    /// verifies file hashes (the shell line runs `sha256sum` as the task's user).
+    /// The task spec to send to the keeper (task supervisor). The spec's `Process` becomes a shell command line if the keeper is from an
+    /// older release, or if the task verifies file hashes (the shell line runs `sha256sum` as the task's user).
     fn spec_to_start(&self) -> Option<Cow<'_, TaskSpec>> {
         let AttemptSubject::Task(work) = &self.subject else { return None };
         let mut spec = Cow::Borrowed(&work.launch.spec);
@@ -53,7 +53,7 @@ impl AttemptActor {
         let (task, settings): (_, &[EnvironmentSetting]) = match &self.subject {
             AttemptSubject::Task(work) => {
                 let (job, spec) = (&work.job, spec.unwrap_or(&work.launch.spec));
-                // The proof of the submitting user (voucher) covers the task but not always its job, so distrust the job's environment.
+                // Distrust the job's environment: the proof of who submitted the task (voucher) does not always cover the task's job.
                 let is_vouched = matches!(spec.user_identity, UserIdentity::Person(_));
                 let told = job.environment.iter().filter(|setting| setting.name == AFTER_VARIABLE);
                 of_job = if is_vouched { told.cloned().collect() } else { job.environment.clone() };
@@ -249,9 +249,9 @@ impl AttemptActor {
             wrapped = Some(program);
             spawn.arguments = output::wrap(&to, spawn.arguments);
         }
-        // A person's task normally gets `no_new_privs`: it is in the pool's group, and root in a container may leave set-user-ID programs
-        // in the pool's directories. A `nosuid` mount disables those programs, so the task may then use the machine's own set-user-ID
-        // programs, which rootless podman and Apptainer need.
+        // A task that runs under a person's account normally gets `no_new_privs`: the task is in the pool's group, and root in a container
+        // may leave set-user-ID programs in the pool's directories. A `nosuid` mount disables those programs, so the task may then use the
+        // machine's own set-user-ID programs, which rootless podman and Apptainer need.
         let person =
             if let UserIdentity::Person(person) = self.subject.identity() { Some(person) } else { None };
         let is_in_own_folder =
@@ -281,7 +281,7 @@ impl AttemptActor {
         ))
     }
 
-    /// The time limit of an attempt that keeps running after the lease expires; see [`Options::spared_until_ms`].
+    /// The time limit of an attempt that keeps running after the host's lease expires; see [`Options::spared_until_ms`].
     fn spared_until_ms(&self) -> Option<u64> {
         let AttemptSubject::Task(work) = &self.subject else { return None };
         let limit_ms = work.launch.wall_clock_ms.unwrap_or(u64::MAX);

@@ -12,13 +12,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl AttemptActor {
-    /// Returns the attempt's cores, memory limit and groups. A container gets only the cores, because its runtime limits the memory.
+    /// Returns the attempt's cores, memory limit and Unix groups. A container gets only the cores, because its runtime limits the memory.
     pub(super) fn terms(&self) -> Terms {
         match self.is_in_container() {
             true => Terms { cores: self.cores(), ..Terms::default() },
             false => Terms {
                 memory_mib: Some(self.memory_mib()).filter(|mib| *mib > 0),
-                // Pin to the shared cores only with a current keeper: an older keeper would not add cores as they become free.
+                // Pin to the unreserved cores only if the keeper (task supervisor) is of a current release: an older one would not add
+                // cores as they become free.
                 cores: match self.shares_cores() && self.host.keeper_knows.start > 0 {
                     true => self.host.machine.shared_cores().borrow().clone(),
                     false => self.cores(),
@@ -76,7 +77,7 @@ impl AttemptActor {
         is_filtered.then(|| self.host.machine.gpus().devices_other_than(self.gpus()))?
     }
 
-    /// Sets the variables that name the attempt's cores and GPUs.
+    /// Sets the environment variables that name the attempt's cores and GPUs.
     pub(super) fn tell_seat(&self, all: &mut BTreeMap<String, String>) {
         let is_renumbered = self.is_in_container() || self.denied_devices().is_some();
         let gpus = self.host.machine.gpus();

@@ -1,4 +1,4 @@
-//! The extra work for an attempt that runs in a folder snapshot: prepares its mounts, streams its output, and stores its changes.
+//! The extra work for an attempt that runs in a folder snapshot: prepares its mounts, streams its output, and uploads its changes.
 
 use super::AttemptActor;
 use crate::attempt::fetch::local_failure;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const OUTPUT_EVERY: Duration = Duration::from_secs(2);
-/// The subfolder of the task's directory that keeps the result files if they could not be stored.
+/// The subfolder of the task's directory that keeps the result files if they could not be uploaded to the cluster.
 const UNSAVED: &str = "unsaved";
 
 /// Returns the reason why the snapshot's software environments cannot run on this machine, if any.
@@ -99,7 +99,7 @@ impl AttemptActor {
         })));
     }
 
-    /// Sends the new lines of the output files while the attempt runs.
+    /// Sends new lines of the output files to the submitter's folder while the attempt runs.
     pub(super) fn follow_output(&mut self, ctx: &mut Context<Self>) {
         let has_courier = self.mounted().is_some_and(|mounted| mounted.snapshot.courier.is_some());
         let Some(producer) = self.producer().filter(|_| has_courier && !self.logs().is_empty()) else {
@@ -126,7 +126,7 @@ impl AttemptActor {
         self.following = Some(ctx.spawn(work.into_actor(self)));
     }
 
-    /// Returns a future that stores the attempt's changed files, removes its staging folder, and yields any failure.
+    /// Returns a future that uploads the attempt's changed files, removes its staging folder, and yields any failure.
     pub(super) fn save_result(
         &self,
         outcome: &AttemptOutcome,

@@ -10,13 +10,14 @@ use std::path::Path;
 
 /// The path of the CA bundle inside containers.
 const INSIDE: &str = "/mnt/batch/trust.pem";
-/// Files in the attempt's private directory: the CA bundle, and the variables that point to it.
+/// The name of the CA bundle file in the attempt's private directory.
 pub const LIST: &str = "trust.pem";
+/// The name of the file, in the attempt's private directory, with the environment variables that point to the CA bundle.
 const VARIABLES: &str = "authorities";
 
-/// The script that builds the CA bundle. `$0` is the runtime; its arguments follow the eleventh word. The work runs in a subshell, so that
-/// it overwrites no variable of the task. Variables that the image sets are left out. If the image cannot be inspected, no variables are
-/// set, and the runtime reports the error itself.
+/// The script that builds the CA bundle. `$0` is the container runtime, `$1` to `${11}` are the script's parameters, and the rest are the
+/// runtime's arguments. The work runs in a subshell, so that it overwrites no variable of the task. Variables that the image sets are left
+/// out. If the image cannot be inspected, no variables are set, and the runtime reports the error itself.
 const LOOK: &str = r#"(
 folder=$1 known=$2 images=$3 label=$4 image=$5 config=$6 login=$7 tls=$8 platform=$9 names=${10} inside=${11}
 look() {

@@ -9,7 +9,8 @@ const OF_RUNTIME: &str = "NVIDIA_VISIBLE_DEVICES";
 pub struct GpuAccess {
     /// The names of the task's GPUs on the host.
     pub names: Vec<String>,
-    /// Whether the worker detected these GPUs itself. If not, their vendor is unknown, so they are added only if the options ask for GPUs.
+    /// Whether the worker detected these GPUs itself. If not, the vendor is unknown, and the container gets the GPUs only if the user's
+    /// options ask for GPUs.
     pub are_found: bool,
     /// The device files, if the GPUs are AMD's.
     pub amd_files: Vec<String>,

@@ -1,4 +1,4 @@
-//! Every case runs twice and must give the same result: through the keeper's setup, and through the shell line for older releases.
+//! Every case runs twice and must give the same result: through the keeper's setup, and through the shell command line for older releases.
 
 use super::*;
 use crate::attempt::words::words;

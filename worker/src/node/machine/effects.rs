@@ -70,7 +70,7 @@ pub enum Effect {
     EndStartTask {
         grace_ms: Option<u64>,
     },
-    /// Replace the node's grant, including its start task.
+    /// Replace the node's configuration (grant), including its start task.
     Regrant(Box<NodeGrant>),
     Start(Arc<Work>),
     Kill {

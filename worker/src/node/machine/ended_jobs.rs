@@ -7,9 +7,9 @@ use lote_shared::protocol::host::HostMessage;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 
-/// Packing slows short tasks down, so it waits until no task has ended on the node for this long.
+/// How long no task must have ended on the node before task directories are archived (packed). Packing slows short tasks down.
 const QUIET_MS: u64 = 30_000;
-/// On a busy node, packing waits until no task of that job has ended for this long.
+/// On a busy node, how long no task of a job must have ended before that job's directories are archived (packed).
 const BUSY_MS: u64 = 600_000;
 /// The interval between queries about an active job doubles each time, up to this limit.
 const AGAIN_MS_MAX: u64 = 3_600_000;

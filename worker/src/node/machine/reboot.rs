@@ -11,7 +11,7 @@ use lote_shared::protocol::host::{HostMessage, KillReason, NodeGrant, NodePhase}
 
 /// The grace period for the start task's background processes.
 const SERVICES_GRACE_MS: u64 = 2_000;
-/// The delay before the next start task, which may need the same ports.
+/// The delay before the start task runs again, so that the previous run's background processes have released their ports.
 const SERVICES_END_MS: u64 = 2_500;
 
 /// A reboot in progress.

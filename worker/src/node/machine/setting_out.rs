@@ -1,7 +1,7 @@
 //! A node's start-up: its directories, its start task, and then its first tasks.
 //!
 //! After a restart of the host, the pool's current start task runs, because URLs in the saved start task may have expired. So such a node
-//! waits for the grant of its next session.
+//! waits for the leader to resend its configuration (grant) in the next session.
 
 use super::{Effect, Leaving, NodeMachine, Now};
 use crate::node::start::StartTaskProgress;
@@ -21,7 +21,7 @@ impl NodeMachine {
         self.missing.grant = true;
     }
 
-    /// Whether the node waits for the next grant to run that grant's start task.
+    /// Whether the node waits for the leader to resend its configuration (grant), which names the start task to run.
     pub fn awaits_grant(&self) -> bool {
         self.missing.grant
     }
