@@ -112,7 +112,7 @@ async fn settled(engine: &Engine) {
     }
 }
 
-/// A task name without digits, so that the console draws each task as a separate step.
+/// A task name without digits, so that the console draws each task as a separate step of the job.
 fn word(number: u32) -> String {
     format!("step-{number:x}")
         .chars()

@@ -23,7 +23,7 @@ use std::time::Duration;
 const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 /// Number of entries timed before the snapshot build, and again after it.
 const ENTRIES: u64 = 500;
-/// Pause between two entries. It leaves the applying thread idle time for slices of the snapshot, as in a real coordinator.
+/// Pause between two entries. As in a real coordinator, the apply thread uses this idle time to read rows for the snapshot.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Generates consecutive log entries.

@@ -1,4 +1,4 @@
-//! The coordinator's only access to the clocks of the machine. Cores get the time as an argument.
+//! The coordinator's only access to the clocks of the machine. The pure decision logic gets the time as an argument.
 
 use crate::leader::Now;
 use lote_shared::model::Timestamp;

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The time limit for serving one health request.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Whether this clock offset makes the coordinator reject clients' requests. It allows for a small error in the clients' clocks.
+/// Whether this clock offset makes the coordinator reject clients' requests. The check allows for a small error in the clients' clocks.
 pub fn refuses_clients(clock_off_ms: i64) -> bool {
     clock_off_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS - CLOCK_OFF_MS
 }

@@ -32,12 +32,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, mpsc, oneshot, wat
 
 /// Maximum number of commands queued for the driver; beyond it callers get `Busy` and have to retry.
 pub const QUEUE_MAX: usize = 8_192;
-/// Bytes of encoded commands that may wait for the driver.
+/// Maximum total size, in bytes, of the encoded commands queued for the driver.
 pub const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum number of event batches buffered for a slow subscriber. A subscriber that lags further must reread the state.
 const EVENTS_MAX: usize = 16_384;
-/// [`Engine::caught_up`] waits until at most this many rows are unwritten. It polls up to `CAUGHT_UP_LOOKS` times, once a millisecond.
+/// [`Engine::caught_up`] waits until at most this many rows are unwritten.
 const BACKLOG_ROWS: usize = 1_000;
+/// Maximum number of times that [`Engine::caught_up`] polls the store, once a millisecond.
 const CAUGHT_UP_LOOKS: u32 = 50;
 
 /// Why a proposal or a linearizable read was not answered. The command may still be applied later.
@@ -144,9 +145,9 @@ impl Engine {
     /// With the fence, all entries from one term's actors precede the first entry of the next term. The new leader applies that entry
     /// before it starts its own actors.
     ///
-    /// openraft may elect two members in one term; the later leader has the higher member number. Each leads at most
-    /// once in that term, and a fenced command only enters the log of the member whose tree proposed it. So all entries
-    /// of the earlier leader precede those of the later leader, as if the terms differed.
+    /// openraft may elect two members in one term; the later leader has the higher member number. Each leads at most once in that term, and
+    /// a fenced command only enters the log of the member whose actors proposed it. So all entries of the earlier leader precede those of
+    /// the later leader, as if the terms differed.
     ///
     /// `in_log` says whether `term` is a real Raft term. Tests that fake leadership pass false; then only `leadership` is checked.
     pub fn in_term(&self, term: u64, leadership: watch::Receiver<Leadership>, in_log: bool) -> Engine {
@@ -224,7 +225,7 @@ impl Engine {
             Some((record.account, cluster.first_task(job)?))
         });
         let task = first.map_or(Ok(None), |(account, task)| self.task_spec(account, task))?;
-        // Skip a task that runs as a person: its variables belong to the task alone, not to the job.
+        // Skip a task that runs as the submitting user: the variables belong to the task alone, not to the job.
         let task = task.filter(|task| !matches!(task.user_identity, UserIdentity::Person(_)));
         Ok(task.map(|task| task.environment).unwrap_or_default())
     }
@@ -277,7 +278,7 @@ impl Engine {
         let is_untidy = cluster.is_untidy();
         drop(cluster);
         holding::note(by, since);
-        // If the lock is busy, leave the repacking of finished tasks to the next read or apply.
+        // If the lock is busy, leave it to the next read or apply to return finished tasks to their compact form.
         if is_untidy && let Some(mut cluster) = self.shared.cluster.try_write() {
             cluster.tidy();
         }

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 /// Maximum size of a reassembled message. Lote itself sends no larger message.
 const MESSAGE_MAX: usize = 1024 * 1024;
 
-/// The message that is arriving, and whether it is text.
+/// The fragments of the current message received so far, and whether the message is text.
 #[derive(Debug, Default)]
 pub struct Fragments(Option<(BytesMut, bool)>);
 

@@ -3,8 +3,8 @@
 //! A request becomes a [`state::Command`]; [`engine::Engine`] commits and applies it; the changes wake the actor groups of [`pools`], which
 //! ask [`scheduling`] and [`leader`] what to do and propose the next commands.
 //!
-//! Who owns what: [`state`], [`scheduling`] and [`leader`] decide and own no thread; [`replication`] and [`store`] own the
-//! disk; [`pools`] owns soft state only; [`api`] owns nothing.
+//! Ownership: [`state`], [`scheduling`] and [`leader`] make decisions and run no threads. [`replication`] and [`store`] own the data on
+//! disk. [`pools`] holds only data that can be rebuilt, and [`api`] owns no data.
 
 pub mod api;
 mod audit;

@@ -34,7 +34,7 @@ const REMOVED_MAX: usize = 256;
 const ANNOUNCE_AGAIN: Duration = Duration::from_secs(1);
 /// How long the removal of a coordinator waits for the previous removal to finish.
 const LEAVE_WITHIN: Duration = Duration::from_secs(10);
-/// Interval between retries while the state is not yet ready for a change.
+/// Interval between retries while the cluster state is not ready for a membership change.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
@@ -165,8 +165,8 @@ pub async fn found(
     Ok(())
 }
 
-/// Removes all workers except `own` from the state. Used when an embedded cluster is restored or opened to other machines: workers
-/// without their folders cannot reconnect, and their nodes would stay in the pools for ever.
+/// Removes all workers except `own` from the state. Used when a cluster started by `lote up` is restored or opened to other machines:
+/// workers without their folders cannot reconnect, and their nodes would stay in the pools for ever.
 async fn forget_workers(engine: &Engine, own: &[Admission]) -> Result<(), Error> {
     let is_own = |peer: &str| own.iter().any(|admission| admission.peer == peer);
     let gone: Vec<String> = engine.read(|cluster| {
@@ -221,8 +221,8 @@ pub fn waits(code: RefusalCode) -> bool {
     matches!(code, MembershipCode::CoordinatorLeaving | MembershipCode::NoMajority)
 }
 
-/// Proposes an action that removes a coordinator, and retries until the state accepts it. The state refuses while a previous removal is
-/// incomplete, or if the remaining coordinators would not be a majority. Returns the refusal after [`LEAVE_WITHIN`].
+/// Proposes an action that removes a coordinator, and retries until the action is accepted. The state machine refuses while a previous
+/// removal is incomplete, or if the remaining coordinators would not be a majority. Returns the refusal after [`LEAVE_WITHIN`].
 pub async fn take_out(engine: &Engine, action: Action) -> Result<Reply, Unavailable> {
     let deadline = clock::monotonic() + LEAVE_WITHIN;
     loop {
@@ -302,8 +302,8 @@ impl Roster for CoordinatorRoster {
     }
 }
 
-/// Returns a function that lists all coordinators except `own`. The function reads the state, or the directory as long as the state does
-/// not contain `own`.
+/// Returns a function that lists all coordinators except `own`. The function reads the cluster state, or `directory` until the cluster
+/// state lists `own`.
 pub fn roll(engine: Engine, directory: Directory, own: PeerId) -> Roll {
     let own_text = own.to_string();
     Arc::new(move || {
@@ -364,7 +364,8 @@ impl MemberPublisher {
         })
     }
 
-    /// Publishes the state's member list. If the state lacks this coordinator, it is out of date, so the list received at joining is kept.
+    /// Publishes the member list from the cluster state. A state that lacks this coordinator is out of date, so the list received at
+    /// joining is then kept.
     fn refresh(&mut self) {
         let members = self.engine.read(look);
         let Some(own) = members.iter().find(|member| member.peer == self.seat.own.peer) else { return };

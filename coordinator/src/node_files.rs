@@ -3,7 +3,8 @@
 //! Any coordinator can answer. Without a connection to the host, it relays through the leader, which has the host's session ([`serve`]).
 //! Bytes are streamed at the pace of the slowest reader, so they never pile up.
 //!
-//! A request for a disconnected host fails at once: the state knows that the host is away, and opening a stream has its own timeout.
+//! A request for a disconnected host fails at once: the cluster state records that the host is disconnected, and opening a stream has its
+//! own timeout.
 
 use crate::api::batch::files::{Content, Listing, Logs, NodeFiles};
 use crate::api::native::tunnels::OpenTunnels;
@@ -27,9 +28,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::io::ReaderStream;
 
-/// The timeouts for reaching the leader, and for reaching the host. Together they let the API report unavailable files within 2 s
+/// Timeout for opening a stream to the leader. Together with [`OPEN_TIMEOUT`], it lets the API report unavailable files within 2 s
 /// (`ARCHITECTURE.md`, hosts and leases).
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for opening a stream to the host.
 pub const OPEN_TIMEOUT: Duration = Duration::from_millis(1_300);
 /// How long a coordinator may take to send its request after it opens a stream.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +39,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RELAYED_MAX: usize = 64;
 /// How long a host may take to answer. The limit allows for a busy disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for writing a task's result back to its folder. It is long because a result may be many gigabytes.
+/// Timeout for copying a task's result to the submitter's folder. The timeout is long because a result may be many gigabytes.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 const READ_BUFFER: usize = 256 * 1024;
 

@@ -1,5 +1,5 @@
-//! Issues tokens (passes) to users for whom their machine's worker vouches (`protocol::people`). Any coordinator can issue a pass, and all
-//! coordinators accept it.
+//! Issues sign-in tokens (passes) to users whom the worker on their machine has authenticated (`protocol::people`). Any coordinator can
+//! issue such a token, and all coordinators accept it.
 
 use crate::audit;
 use crate::auth::bearer::Claim;
@@ -19,19 +19,19 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The lifetime of a pass that a program requests automatically. Programs renew it before it expires.
+/// The lifetime of a sign-in token that a program requests automatically. Programs renew the token before it expires.
 const PASS_MS: u64 = 8 * 60 * 60 * 1_000;
-/// The maximum lifetime of a login token, which a person takes to other machines.
+/// The maximum lifetime of a login token, which a user copies to other machines.
 const LOGIN_SECONDS_MAX: u64 = 366 * 24 * 60 * 60;
 /// Maximum number of login tokens per person.
 const LOGINS_MAX: usize = 20;
 const ASKS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Issues passes to users; clone freely.
+/// Issues sign-in tokens to users; clone freely.
 #[derive(Debug, Clone)]
 pub struct Passes {
     pub engine: Engine,
-    /// This coordinator's interfaces.
+    /// The addresses of this coordinator's HTTP APIs.
     pub interfaces: Interfaces,
     /// The fingerprint of the authority that signed the interfaces' certificate.
     pub authority: Option<String>,
@@ -149,7 +149,7 @@ let Some(wanted) = account else {
         serde_json::to_string(&pass).map_err(|error| error.to_string())
     }
 
-    /// Issues a pass that is listed with the account's access tokens, and can be revoked.
+    /// Issues a login token, which is listed with the account's access tokens and can be revoked.
     pub async fn login(&self, user: User, account: Option<&str>, seconds: u64) -> Result<String, String> {
         let account = self.admit(&user, account)?;
         if !(1..=LOGIN_SECONDS_MAX).contains(&seconds) {

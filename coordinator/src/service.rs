@@ -73,10 +73,10 @@ pub struct CoordinatorConfig {
     pub front: Front,
     /// Extra settings of a cluster that others can join.
     pub joinable: Option<Joinable>,
-    /// The information that this coordinator received when it joined; `None` for the founding coordinator.
+    /// The information that this coordinator received when it joined; `None` for the coordinator that created the cluster.
     pub joined: Option<JoinInfo>,
     pub lease_ms: u64,
-    /// Settings for the upkeep of chunks.
+    /// Settings for the garbage collection, repair and verification of chunks.
     pub storage: upkeep::Settings,
     /// Injected faults; empty except in tests.
     pub faults: Faults,
@@ -251,7 +251,7 @@ impl Coordinator {
                 admit: config.admit.clone(),
             };
             members::found(&engine, &seat, &founding, replica.only_voter()).await?;
-            // A single-coordinator cluster starts at its newest version, unless the version is held.
+            // A single-coordinator cluster starts at the newest supported cluster version, unless an operator has put upgrades on hold.
             versions.raise().await;
             if config.is_embedded() {
                 join::embedded::prepare(&engine, undecided, settings).await?;
@@ -481,13 +481,13 @@ impl Coordinator {
         }
     }
 
-    /// Creates a single-use link that signs a browser in to the console with the rights of this account's key. Returns its path.
+    /// Creates a single-use link that signs a browser in to the console with the rights of this account's key. Returns the link's URL path.
     pub async fn console_link(&self, account: &str) -> Option<String> {
         let account = self.engine.read(|cluster| Some(cluster.account_by_name(account)?.0))?;
         sign_in::link(&self.batch_api, account, Rights::All, LINK_MS).await.ok()
     }
 
-    /// The status of the pools' groups.
+    /// The status of the pools' actors.
     pub async fn inspect(&self) -> Vec<GroupStatus> {
         self.tree.inspect().await
     }
@@ -509,7 +509,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns the interfaces of the other coordinators.
+    /// Returns the API addresses of the other coordinators.
     pub fn others(&self) -> Vec<Interfaces> {
         let own = self.peer().to_string();
         self.engine.read(|cluster| {
@@ -576,7 +576,7 @@ async fn accept_sessions(mut incoming: Incoming, tree: Arc<LeaderTree>, members:
 
 fn directions(leadership: &Leadership, members: &Directory) -> LeaderRedirect {
     let mut coordinators = members.coordinators();
-    // A leader whose tree is not ready yet must not redirect the host to itself.
+    // A leader whose actors are not ready yet must not redirect the host to itself.
     let leader = leadership.leader.as_ref().filter(|leader| !leadership.is_ours && !leader.peer.is_empty());
     if let Some(leader) = leader
         && !coordinators.iter().any(|member| member.peer == leader.peer)

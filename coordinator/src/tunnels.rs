@@ -15,7 +15,7 @@ const AWAY: &str =
     "the machine of the task does not answer now, or its worker is older than this coordinator";
 
 impl HostFiles {
-    /// Opens a tunnel to a task. Returns how much data has passed through it before, and the stream. The error is a message for the user.
+    /// Opens a tunnel to a task. Returns how much data the tunnel has already carried, and the stream. The error is a message for the user.
     pub async fn reach(&self, request: &Request) -> Result<(u64, Stream), String> {
         let away = || AWAY.to_owned();
         let host = self.peer_of(request.node).ok_or_else(away)?;

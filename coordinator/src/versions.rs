@@ -1,8 +1,8 @@
 //! Tracks which cluster versions the coordinators support, and raises the version in the replicated state.
 //!
 //! Every coordinator reports its build to the others ([`serve`]), and periodically asks for their builds ([`Versions`]) and their health
-//! ([`conditions`]). The answers are soft state. They appear in `lote status`, and the leader includes them in its proposal to raise the
-//! version, so that the state machine can check it. The rules are in [`crate::state::version`].
+//! ([`conditions`]). The answers are kept only in memory. They appear in `lote status`, and the leader includes them in its proposal to
+//! raise the version, so that the state machine can check it. The rules are in [`crate::state::version`].
 
 use crate::clock;
 use crate::conditions;
@@ -205,8 +205,8 @@ pub async fn serve(mut incoming: Incoming) {
     }
 }
 
-/// Writes the version to the data folder; false on failure. The state has it too, but this file is read earlier and gives an unsupported
-/// build a clearer error.
+/// Writes the version to the data folder; false on failure. The cluster state records the version too, but this file is read earlier and
+/// gives an unsupported build a clearer error.
 fn note(folder: &Path, version: ClusterVersion) -> bool {
     let noted = replication::folder::note_version(folder, version);
     noted

@@ -85,7 +85,8 @@ pub fn serve(
     Ok(handle)
 }
 
-/// The connection limit of one worker thread. Both servers together use at most half of the open files; further clients wait.
+/// The connection limit of one worker thread. Both servers together use at most half of the process's limit on open files; further clients
+/// wait.
 fn connections() -> usize {
     let share = open_files::limit() / 2 / 2 / HTTP_WORKERS as u64;
     usize::try_from(share).unwrap_or(CONNECTIONS_MAX).min(CONNECTIONS_MAX)

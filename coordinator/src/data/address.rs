@@ -81,8 +81,8 @@ fn account_of_host(host: &str) -> Option<&str> {
     (rest.starts_with("blob.") && !account.is_empty()).then_some(account)
 }
 
-/// A valid name has 3–63 of a–z, 0–9 and single `-`, beginning and ending with a letter or digit. The service's reserved names are valid
-/// too.
+/// Whether the name is valid for a container: 3–63 characters of a–z, 0–9 and single `-`, beginning and ending with a letter or digit. The
+/// service's reserved names are valid too.
 pub fn is_container_name(name: &str) -> bool {
     if matches!(name, "$root" | "$logs" | "$web") {
         return true;
@@ -95,7 +95,7 @@ pub fn is_container_name(name: &str) -> bool {
         && !name.ends_with('-')
 }
 
-/// A valid name has 1–1024 characters.
+/// Whether the name is valid for a blob: 1–1024 characters.
 pub fn is_blob_name(name: &str) -> bool {
     (1..=1024).contains(&name.chars().count())
 }

@@ -39,8 +39,8 @@ pub trait Backend: Send + Sync + 'static {
     /// Waits until reads see every write acknowledged before this call.
     async fn linearize(&self) -> Result<(), Unavailable>;
 
-    /// Like [`Backend::linearize`], but also waits for unacknowledged writes in any log. A write that is not applied when this
-    /// returns never will be.
+    /// Like [`Backend::linearize`], but also waits for unacknowledged writes in any member's Raft log. A write that is not applied when
+    /// this returns never will be.
     async fn settle(&self) -> Result<(), Unavailable>;
 
     /// Proposes an action, and waits until it is durable and applied.
@@ -56,7 +56,8 @@ pub trait Backend: Send + Sync + 'static {
         put: BlobAction,
     ) -> Result<Reply, Unavailable>;
 
-    /// See [`Cluster::store_result`](crate::state::Cluster::store_result). A backend without jobs refuses every result.
+    /// Records a task's result; see [`Cluster::store_result`](crate::state::Cluster::store_result). A backend without jobs refuses every
+    /// result.
     fn store_result(
         &self,
         _from: (Producer, &str),

@@ -1,7 +1,7 @@
 //! Decides which chunks garbage collection may remove. Pure; [`super::upkeep`] lists, marks and removes.
 //!
-//! An unreferenced chunk is first *condemned*. A later pass removes the chunk if it has stayed condemned for the whole grace
-//! period: no pass found a reference, and no write reused it. These rules make that safe
+//! An unreferenced chunk is first *condemned* (scheduled for removal). A later collection pass removes the chunk if it has stayed condemned
+//! for the whole grace period: no pass found a reference, and no write reused it. These rules make that safe
 //! (`docs/development/decisions/0010-upkeep-of-chunks.md`):
 //!
 //! * A write holds the store ([`lote_shared::chunks::store::Hold`]) before it writes or reuses its first chunk, and each such
@@ -81,13 +81,13 @@ pub struct Slice {
 }
 
 impl Slice {
-    /// Returns a slice that removes no chunks. Chunks that are scheduled for removal stay scheduled.
+    /// Returns a copy with limits under which no chunk is removed. Chunks that are scheduled for removal stay scheduled.
     #[must_use]
     pub fn sparing(self) -> Slice {
         Slice { grace_ms: u64::MAX, ..self }
     }
 
-    /// Whether the wall clock has not jumped since the slice began. Checked again before each removal.
+    /// Whether these time limits are still valid, that is, the wall clock has not jumped. Checked again before each removal.
     pub fn stands(&self, now: Clock) -> bool {
         !has_jumped(self.began, now)
     }
@@ -131,8 +131,8 @@ impl Collector {
         }
     }
 
-    /// Starts a slice; `None` if nothing may be collected now. `oldest_hold_ms` is the age of the oldest hold on any coordinator. The
-    /// caller must query it after reading `now`, and before listing chunks.
+    /// Starts collecting a range of chunk folders; `None` if nothing may be collected now. `oldest_hold_ms` is the age of the oldest
+    /// unfinished write on any coordinator. The caller must query that age after reading `now`, and before listing chunks.
     pub fn begin(&mut self, now: Clock, pace: Pace, oldest_hold_ms: Option<u64>) -> Option<Slice> {
         if self.last.is_some_and(|last| has_jumped(last, now)) {
             self.condemned.clear();
@@ -146,7 +146,7 @@ impl Collector {
             }
         }
         let least = match pace {
-            // Spare chunks younger than the grace period, in case a writer forgot to take a hold on the store.
+            // Keep chunks younger than the grace period, in case a writer forgot to protect its chunks with a `Hold`.
             Pace::Usual => self.grace_ms,
             Pace::Soon => 0,
         };
@@ -155,7 +155,8 @@ impl Collector {
         Some(Slice { began: now, limit_ms, grace_ms: self.grace_ms(pace) })
     }
 
-    /// Chooses the slice's chunks to remove. `found` lists all chunks in its folders, and `marked` is when the marking ended.
+    /// Chooses the chunks to remove from a range of folders. `found` lists all chunks in these folders, and `marked` is when the mark phase
+    /// ended.
     pub fn decide(
         &mut self,
         slice: Slice,
@@ -167,7 +168,7 @@ impl Collector {
         first[0] = *folders.start();
         let mut last = [0xff; 16];
         last[0] = *folders.end();
-        // A condemned chunk that is not listed again is gone, so its entry is dropped here.
+        // Forget chunks that were scheduled for removal but are no longer on the disk.
         let before: BTreeMap<Key, Condemned> =
             self.condemned.range(first..=last).map(|(key, condemned)| (*key, *condemned)).collect();
         for key in before.keys() {

@@ -1,8 +1,8 @@
 //! Tracks whether all files have enough copies, according to this coordinator's repair passes.
 //!
-//! No record says which coordinator holds a chunk. So after the set of coordinators that store chunks (the keepers) changes, the copies are
-//! unknown until a new pass of repair has ended. Once a pass has found all copies, that result holds until the next change, because a write
-//! is acknowledged only with its copies. The result is therefore stored in a small file next to the chunks, and survives a restart.
+//! No record says which coordinator holds a chunk. So after the set of coordinators that store chunks changes, the copies are unknown until
+//! a new pass of repair has ended. Once a pass has found all copies, that result holds until the next change, because a write is
+//! acknowledged only with its copies. The result is therefore stored in a small file next to the chunks, and survives a restart.
 
 use lote_shared::protocol::condition::Copies;
 use parking_lot::Mutex;
@@ -10,11 +10,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The findings of a pass of repair so far.
+/// The findings of the current repair pass so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RepairCounts {
-    /// The numbers of chunks with too few copies, and with no copy.
+    /// The number of chunks with too few copies.
     pub missing: u64,
+    /// The number of chunks with no copy.
     pub lost: u64,
     /// The number of chunks that have enough copies only if an unresponsive coordinator holds a copy.
     pub unclear: u64,
@@ -54,7 +55,7 @@ pub fn together(known: impl IntoIterator<Item = Copies>, keepers: u64) -> Copies
 #[derive(Debug, Clone)]
 pub struct CopiesStatus {
     copies: Arc<Mutex<Copies>>,
-    /// The status file. After a repair pass has found all copies, it holds the hash of the coordinators that stored chunks then.
+    /// The status file. After a repair pass has found all copies, the file holds a hash of the set of coordinators that stored chunks then.
     note: Arc<Path>,
 }
 

@@ -1,8 +1,8 @@
 //! Tracks which other coordinators keep chunks, which only serve reads, and which may not leave yet.
 //!
-//! A leaving coordinator still serves chunks, but does not count as a copy. New chunks and repairs go to the coordinators that
-//! stay. It may leave once a pass of repair has found no chunk that depends on it. [`Farewells`] carries that result from
-//! [`super::upkeep`] to the membership keeper ([`crate::members::CoordinatorRoster`]).
+//! A leaving coordinator still serves chunks, but does not count as a copy. New chunks and repairs go to the coordinators that stay. It may
+//! leave once a pass of repair has found no chunk that depends on it. [`Farewells`] carries that result from [`super::upkeep`] to the task
+//! that updates Raft's membership ([`crate::members::CoordinatorRoster`]).
 
 use crate::state::Cluster;
 use crate::state::blobs::COPIES_DEFAULT;
@@ -18,7 +18,7 @@ pub struct Others {
     pub leaving: Vec<PeerId>,
     /// Whether this coordinator is leaving.
     pub own_leaves: bool,
-    /// The hash from [`keepers`], if the state is known.
+    /// The hash of the set of coordinators that store chunks ([`keepers`]), if the cluster state is known.
     pub keepers: u64,
 }
 
@@ -67,7 +67,7 @@ impl Farewells {
         *self.0.lock() = needed;
     }
 
-    /// How many chunks depend on `peer`; `None` if no pass has checked it yet.
+    /// Returns how many chunks still depend on the leaving coordinator `peer`; `None` if no repair pass has counted them yet.
     pub fn needed(&self, peer: PeerId) -> Option<u64> {
         self.0.lock().get(&peer).copied()
     }

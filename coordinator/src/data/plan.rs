@@ -21,9 +21,9 @@ use lote_shared::network::PeerId;
 use lote_shared::protocol::swarm::Trouble;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of contents in the plan. The least recently requested content is evicted first.
+/// Maximum number of files (distinct contents) in the plan. The least recently requested file is evicted first.
 pub const CONTENTS_MAX: usize = 4_096;
-/// Maximum number of hosts per content. Further hosts pull from the coordinator.
+/// Maximum number of hosts tracked per file. Further hosts pull from the coordinator.
 pub const HOSTS_MAX: usize = 4_096;
 /// The number of fallback sources that a host gets besides its first source.
 const ALTERNATIVES: usize = 2;
@@ -46,7 +46,7 @@ struct Holder {
     parent: Option<Source>,
     /// Sources from which this host failed to pull.
     failed: BTreeSet<PeerId>,
-    /// Whether the host may serve as a source. False once it was reported dead or lacking the content.
+    /// Whether the host may serve as a source. False once the host was reported to be dead or to lack the content.
     is_good: bool,
 }
 
@@ -57,7 +57,7 @@ struct Content {
     holders: BTreeMap<PeerId, Holder>,
 }
 
-/// The plan of all contents.
+/// Tracks, for each file being distributed, which host pulls from which source.
 #[derive(Debug, Default)]
 pub struct DistributionPlan {
     contents: BTreeMap<ChunkId, Content>,
@@ -79,7 +79,8 @@ impl Holders for DistributionPlan {
 }
 
 impl DistributionPlan {
-    /// Records that a host wants this content and already has `have` of it. Returns its sources, best first and the coordinator last.
+    /// Records that a host wants this content and already holds `have` bytes. Returns the host's sources, best first and the coordinator
+    /// last.
     pub fn want(
         &mut self,
         now_ms: u64,
@@ -119,7 +120,7 @@ impl DistributionPlan {
         }
     }
 
-    /// Records that a source failed this host, and returns the sources to use instead.
+    /// Records that a host failed to pull from a source, and returns the sources to use instead.
     pub fn failed(
         &mut self,
         now_ms: u64,
@@ -213,8 +214,8 @@ impl DistributionPlan {
             .collect();
         ranked.sort_unstable();
         let seed = children(Source::Coordinator);
-        // Prefer a host as the source unless it is busier than the coordinator. A banned host always pulls from a host if it can: at the
-        // end of the chain it delays no other host.
+        // Prefer a host as the source, unless that host is busier than the coordinator. A banned host pulls from another host whenever
+        // possible, so that it ends up at the end of the chain and delays no other host.
         let is_served_last = is_banned(host);
         let first_is_host = ranked.first().is_some_and(|(children, ..)| is_served_last || *children <= seed);
         let mut sources: Vec<Source> =

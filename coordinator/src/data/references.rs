@@ -1,4 +1,4 @@
-//! Walks every chunk that the state refers to, list nodes included, a page of records at a time.
+//! Visits every chunk that the cluster state refers to, including chunks that hold chunk lists. Reads the blob records in batches.
 
 use crate::data::backend::Backend;
 use crate::state::blobs::{ManifestCursor, Referred};

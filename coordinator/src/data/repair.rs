@@ -35,9 +35,8 @@ fn preference(id: ChunkId, peer: &[u8]) -> u64 {
     hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// Judges one chunk that needs `copies` copies, or one on each coordinator if there are fewer. `said` has the answer of each of
-/// `peers`, this coordinator included, and `leaving` has the answers of leaving coordinators. The caller omits coordinators that
-/// count as gone.
+/// Decides how to repair a chunk that needs `copies` copies (at most one per coordinator). `said` holds the answer of each of `peers`, this
+/// coordinator included, and `leaving` holds the answers of leaving coordinators. The caller omits coordinators that count as gone.
 pub fn judge(id: ChunkId, copies: u8, peers: &[&[u8]], said: &[Holding], leaving: &[Holding]) -> Verdict {
     let count = |what: Holding| said.iter().filter(|holding| **holding == what).count();
     let (holding, silent) = (count(Holding::Holds), count(Holding::Silent));

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-/// At most this many requests run at once, half of a peer's limit. Each holds one chunk in memory.
+/// Maximum number of concurrent requests: half of the number that a peer accepts. Each request holds one chunk in memory.
 const CONVERSATIONS_MAX: usize = 8;
 /// How long a write waits for a free request slot.
 const TURN_WITHIN: Duration = Duration::from_secs(20);

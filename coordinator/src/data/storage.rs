@@ -46,9 +46,9 @@ impl Storage {
         Storage { chunks, replicas: Some(replicas), ..self }
     }
 
-    /// Proposes an action whose content is already durable here. Makes as many copies as the account asks for, both before and after the
-    /// commit: a coordinator with a copy may be replaced before the record exists, and the following repair may miss the record. `producer`
-    /// names the attempt that wrote the content, and its host. An abandoned attempt is refused as `Fenced`.
+    /// Proposes an action whose content is already durable here. Makes as many copies of the content as the account asks for, both before
+    /// and after the commit: a coordinator with a copy may be replaced before the record exists, and the following repair may miss the
+    /// record. `producer` names the attempt that wrote the content, and its host. An abandoned attempt is refused as `Fenced`.
     pub async fn propose(
         &self,
         account: AccountId,

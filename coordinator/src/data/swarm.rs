@@ -1,7 +1,7 @@
-//! The coordinator's side of `/lote/swarm/1`. It names a source to each host ([`super::plan`] decides), and serves chunks to the
-//! hosts whose source it is.
+//! The coordinator's side of `/lote/swarm/1`. The coordinator tells each host where to download a file from ([`super::plan`] decides), and
+//! serves chunks to the hosts whose source it is.
 //!
-//! A host is known while it is connected. A false report does no harm, because each receiver verifies the bytes that it pulls.
+//! The coordinator tracks only connected hosts. A false report does no harm, because each receiver verifies the bytes that it pulls.
 
 use super::plan::{DistributionPlan, HOSTS_MAX, Source};
 use crate::clock;
@@ -57,7 +57,7 @@ impl Holders for Holdings {
 }
 
 impl Swarm {
-    /// `store` may fetch missing chunks from other coordinators.
+    /// Creates the service that distributes the files in `store`. The store may fetch missing chunks from other coordinators.
     pub fn new(store: ChunkStore, holdings: Holdings) -> Swarm {
         Swarm { state: holdings.0, store, pulls: Arc::new(Semaphore::new(PULLS_MAX)) }
     }

@@ -1,4 +1,4 @@
-//! Proposes [`BlobAction::Sweep`], one slice at a time, while blob records await removal.
+//! Proposes [`BlobAction::Sweep`] repeatedly while blob records await removal. Each sweep removes a limited number of records.
 //!
 //! Only the leader should run the sweeper, to avoid needless proposals. Running it on several coordinators is safe, because a redundant
 //! sweep changes nothing.
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 /// Pause between checks when there is nothing to do.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Pause between slices, so that other traffic goes first.
+/// Pause between two `Sweep` proposals, so that other traffic goes first.
 const SLICE_PAUSE: Duration = Duration::from_millis(20);
 
-/// Runs until dropped. `is_leader` is asked before each round.
+/// Removes blob records periodically, until dropped. Calls `is_leader` before each round.
 pub async fn run(storage: Storage, is_leader: impl Fn() -> bool) {
     loop {
         if is_leader() {

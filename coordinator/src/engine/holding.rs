@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Reads that hold the lock for longer are logged, for `cargo xtask bench lock` and for diagnosing a slow cluster.
 const NOTED: Duration = Duration::from_millis(1);
-/// How long a [`Turn`] may hold the lock.
+/// Maximum time for which a long read holds the lock before releasing it; see [`Turn`].
 const TURN: Duration = Duration::from_millis(2);
 /// The number of records read between two checks of the clock.
 const RECORDS: u32 = 32;

@@ -13,7 +13,7 @@ use lote_shared::protocol::folder::{Action, Request, Response};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The polling interval while the cluster has results. It is short because `lote run` waits for the delivery.
+/// The polling interval while the cluster state records task results. The interval is short because `lote run` waits for their delivery.
 const LOOK_OFTEN: Duration = Duration::from_millis(40);
 const LOOK_SELDOM: Duration = Duration::from_millis(500);
 const REPEAT_FAILED_MS: u64 = 30_000;

@@ -1,4 +1,4 @@
-//! Deletes folder snapshots (trees) a week after their last job, and task results a week after their delivery. Other results are
+//! Deletes folder snapshots (trees) a week after their last job, and task results a week after their delivery. Undelivered results are
 //! deleted only with their job.
 
 use crate::api::blob::reserved::SNAPSHOTS;
@@ -32,8 +32,8 @@ pub async fn run(engine: &Engine) {
     }
 }
 
-/// Returns the trees of the jobs that had not ended by `before`. Also returns the earliest snapshot time of an unfinished job, capped at
-/// `before`: results delivered since then are still needed.
+/// Returns the folder snapshots (trees) of the jobs that had not ended by `before`. Also returns the earliest snapshot time of an
+/// unfinished job, capped at `before`: results delivered since then are still needed.
 async fn in_use(engine: &Engine, account: AccountId, before: Timestamp) -> (BTreeSet<String>, Timestamp) {
     let (mut trees, mut needed, mut seen) = (BTreeSet::new(), before, None);
     let looking = engine.by_turns(|cluster, turn| {

@@ -1,5 +1,5 @@
-//! The leader's work for jobs that run in a snapshot of the submitter's folder. It adds the snapshot to task specs, has results written
-//! back, and deletes old snapshots and results.
+//! The leader's work for jobs that run in a snapshot of the submitter's folder. The leader adds the snapshot to task specs, has the tasks'
+//! results copied to the submitter's folder, and deletes old snapshots and results.
 
 mod delivery;
 mod expiry;
@@ -40,7 +40,7 @@ pub(crate) async fn propose(
     Ok(())
 }
 
-/// Shortens the paths in a delivery that a worker or a client reports.
+/// Shortens the paths in a worker's or client's report about copying a task's result to the submitter's folder.
 pub(crate) fn bounded(told: &Delivery) -> Delivery {
     let mut delivery = Delivery::default();
     delivery.add(told);
@@ -60,7 +60,7 @@ pub(crate) fn complete(cluster: &Cluster, (job, node): (JobKey, NodeKey), part: 
         return;
     }
     let user = if let UserIdentity::Person(person) = &spec.user_identity { Some(person.user) } else { None };
-    // Refuse the snapshot to another user's task, because results are written back as the snapshot's owner.
+    // Refuse the snapshot to another user's task, because results are written to the submitter's folder with the submitter's rights.
     let contents = match user == snapshot.person.as_ref().map(|person| person.user) {
         true => cluster.contents_for(job, snapshot, &spec.id),
         false => Err("the job's folder is another user's".to_owned()),

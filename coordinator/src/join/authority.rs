@@ -1,5 +1,6 @@
-//! The cluster's certificate authority. `lote init` creates it, and every coordinator holds it to issue its own server certificate. Lote
-//! checks certificates by the authority's fingerprint ([`super::pin`]). Their host names are only for clients that check by name.
+//! The cluster's certificate authority. `lote init` creates the authority, and every coordinator uses the authority's key to issue its own
+//! server certificate. Lote checks certificates by the authority's fingerprint ([`super::pin`]). Their host names are only for clients that
+//! check by name.
 
 use lote_shared::model::Timestamp;
 use rcgen::{

@@ -1,4 +1,4 @@
-//! Prepares the state of an embedded cluster for other machines (`lote up --allow-join`).
+//! Prepares the state of an embedded cluster (one started by `lote up`) so that other machines can join (`--allow-join`).
 //!
 //! The steps run at every start, before the join port answers. Each can be repeated, so the next start completes an interrupted one.
 
@@ -7,8 +7,8 @@ use crate::members::{Error, insist};
 use crate::state::machines::FIRST_POOL;
 use crate::state::{Action, Admission, ClusterSettings};
 
-/// Returns the embedded workers whose trust is not recorded yet; call this before admitting them. Omits the other workers, so that a
-/// restart does not undo `lote host distrust`.
+/// Returns the workers started by `lote up` that are not yet recorded as trusted or distrusted; call this before admitting them. Omits the
+/// other workers, so that a restart does not undo `lote host distrust`.
 pub fn undecided(engine: &Engine, own: &[Admission]) -> Vec<String> {
     engine.read(|cluster| {
         let peers = own.iter().map(|worker| worker.peer.clone());
@@ -16,7 +16,8 @@ pub fn undecided(engine: &Engine, own: &[Admission]) -> Vec<String> {
     })
 }
 
-/// Keeps the embedded workers trusted. With `settings`, also lets other machines join, and the first pool grow to them.
+/// Keeps the workers started by `lote up` trusted. With `settings`, also lets other machines join, and extends the first pool to those
+/// machines.
 pub async fn prepare(
     engine: &Engine,
     undecided: Vec<String>,
@@ -24,7 +25,7 @@ pub async fn prepare(
 ) -> Result<(), Error> {
     let was_opened = engine.read(|cluster| cluster.settings().is_some());
     if was_opened || settings.is_some() {
-        // Trust the embedded workers explicitly: once any worker is trusted by name, only trusted workers can vouch for users.
+        // Trust these workers explicitly: once any worker is marked as trusted, only trusted workers can authenticate their local users.
         for peer in undecided {
             insist(engine, Action::HostTrust { peer, is_trusted: true }).await??;
         }

@@ -31,8 +31,9 @@ pub struct Request {
     pub machine: String,
     pub replaces: Option<String>,
     pub date: Timestamp,
-    /// The identity's public key and its signature of [`Request::statement`], base64.
+    /// The joining machine's public key, in base64.
     pub public_key: String,
+    /// The joining machine's signature of [`Request::statement`], in base64.
     pub signature: String,
 }
 
@@ -71,9 +72,11 @@ pub struct Answer {
     pub ca_certificate: String,
     /// The coordinators.
     pub members: Vec<Member>,
-    /// For a new coordinator: its member number. The following fields hold the other data that a coordinator needs.
+    /// For a new coordinator: its Raft member number.
     pub member: Option<u64>,
+    /// For a new coordinator: the certificate authority's certificate and key.
     pub authority: Option<Authority>,
+    /// For a new coordinator: the account to write to the clients' settings file.
     pub account: Option<Account>,
 }
 

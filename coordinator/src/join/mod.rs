@@ -7,8 +7,8 @@
 //!            server ──► MemberAdmit (judged and counted in the state) ──► members, cluster, member number
 //! ```
 //!
-//! The state decides whether a machine may join when the command is applied. This module transports requests, verifies signatures and
-//! explains refusals. Its only state is a bounded list of callers that failed.
+//! The state machine decides whether a machine may join, when it applies `MemberAdmit`. This module transports requests, verifies
+//! signatures and explains refusals. Its only state is a bounded list of callers that failed.
 
 pub mod authority;
 pub mod client;
@@ -43,7 +43,8 @@ pub struct Joinable {
     pub advertise: Option<String>,
     /// Fallback addresses of the other coordinators, in case all their known addresses have changed.
     pub peers: Vec<Multiaddr>,
-    /// Whether `lote up` runs this coordinator. Its interfaces stay on loopback, so the join port also serves Batch, for tasks.
+    /// Whether `lote up` runs this coordinator. The HTTP APIs then listen only on loopback, so the join port also serves the Batch API to
+    /// tasks.
     pub is_embedded: bool,
 }
 

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// The error message for a coordinator that tries to join a `lote up` cluster.
+/// The error message for a coordinator that tries to join a cluster started by `lote up`.
 pub const ONLY_WORKERS: &str =
     "only workers can join a `lote up`; for more coordinators, stop it and run `lote init`";
 

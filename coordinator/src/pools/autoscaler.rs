@@ -9,7 +9,7 @@ use lote_shared::model::PoolKey;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Runs until `stop` changes.
+/// Samples and autoscales the pools until `stop` changes.
 pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
     let mut scaling = Scaling::default();
     loop {
@@ -53,7 +53,7 @@ async fn look(engine: &Engine, scaling: &mut Scaling) -> Result<(), Unavailable>
     Ok(())
 }
 
-/// Counts tasks in slices, yielding between slices, then proposes a sample of all pools, or of the pool `only`.
+/// Counts tasks in batches, yielding between batches, then proposes a sample of all pools, or of the pool `only`.
 async fn count(engine: &Engine, only: Option<PoolKey>) -> Result<(), Unavailable> {
     let mut sums = TaskSums::default();
     let mut after = None;

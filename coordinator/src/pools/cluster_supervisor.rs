@@ -1,4 +1,5 @@
-//! The supervisor of the leader's pool actors. It owns one group per pool; each restart of a group starts a new generation.
+//! The supervisor of the leader's pool actors. It owns one `PoolGroup` actor (a group) per pool. Each restart creates a new instance
+//! (generation) of the group.
 //!
 //! A group that panicked or failed is dropped and rebuilt from the replicated state: immediately the first time, then with a back-off that
 //! starts at 0.1 s and doubles. After 5 restarts in a minute the back-off is the full 30 s, and the status shows the reason. A group that
@@ -21,7 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A group that has not answered for this long counts as stuck.
+/// A pool's actor counts as stuck if it has not answered a progress check for this long.
 pub const STUCK_MS: u64 = 5_000;
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 const BACKOFF_FIRST_MS: u64 = 100;
@@ -38,11 +39,11 @@ pub struct Settings {
     pub registry: Recipient<AttachGroup>,
     pub reallocate: Recipient<Reallocate>,
     pub recall: Recipient<Recall>,
-    /// Number of threads that the groups share.
+    /// Number of threads that the pools' actors share.
     pub arbiters: usize,
 }
 
-/// A group's status, for display.
+/// The status of a pool's actor, for display.
 #[derive(Debug, Clone, serde::Serialize)]
 pub struct GroupStatus {
     pub pool: u32,
@@ -55,7 +56,7 @@ pub struct GroupStatus {
     pub dispatcher: Option<DispatcherStatus>,
 }
 
-/// Asks for the status of every group.
+/// Asks for the status of every pool's actor.
 #[derive(Debug, Message)]
 #[rtype(result = "Vec<GroupStatus>")]
 pub struct Inspect;
@@ -68,7 +69,7 @@ pub struct StateEvents(pub Option<Arc<Vec<Event>>>);
 #[derive(Debug)]
 struct Group {
     generation: u64,
-    /// `None` during the back-off.
+    /// The address of the pool's actor; `None` during the back-off before a restart.
     address: Option<Addr<PoolGroup>>,
     arbiter: usize,
     checked_ms: u64,
@@ -92,7 +93,7 @@ impl ClusterSupervisor {
         ClusterSupervisor { settings, arbiters, groups: BTreeMap::new(), next_generation: 1 }
     }
 
-    /// Adds and removes groups to match the pools in the state, and wakes them all.
+    /// Starts and stops pool actors to match the pools in the cluster state, and wakes all of them.
     fn resync(&mut self, ctx: &mut Context<Self>) {
         let pools: Vec<PoolKey> =
             self.settings.engine.read(|cluster| cluster.all_pools().map(|pool| pool.key).collect());
@@ -105,7 +106,7 @@ impl ClusterSupervisor {
         }
     }
 
-    /// Forwards news to the pool's group, or builds the group if the pool has none yet.
+    /// Forwards a change notification to the pool's actor, or starts the actor if the pool has none yet.
     fn tell(&mut self, pool: PoolKey, news: PoolNews, ctx: &mut Context<Self>) {
         match self.groups.get(&pool) {
             None => {
@@ -143,14 +144,14 @@ impl ClusterSupervisor {
 
     fn remove(&mut self, pool: PoolKey) {
         if let Some(Group { address: Some(address), .. }) = self.groups.remove(&pool) {
-            signal(&address, Stop); // The last message of a generation.
+            signal(&address, Stop); // Safe to bypass the mailbox limit: this is the actor's last message.
         }
     }
 
     fn failed(&mut self, pool: PoolKey, reason: String, ctx: &mut Context<Self>) {
         let Some(group) = self.groups.get_mut(&pool) else { return };
         if let Some(address) = group.address.take() {
-            signal(&address, Stop); // The last message of a generation.
+            signal(&address, Stop); // Safe to bypass the mailbox limit: this is the actor's last message.
         }
         let wait_ms = group.restarted(clock::monotonic_ms());
         tracing::error!(pool = %pool, generation = group.generation, %reason, wait_ms, "a pool's actors failed and are restarted; its tasks keep running");
@@ -189,7 +190,7 @@ impl ClusterSupervisor {
         }
     }
 
-    /// Moves every group of a stuck arbiter to a new one.
+    /// Moves all pool actors from a blocked thread (actix arbiter) to a new thread.
     fn give_up_arbiter(&mut self, index: usize, ctx: &mut Context<Self>) {
         let Some(slot) = self.arbiters.get_mut(index) else { return };
         let old = std::mem::replace(slot, Arbiter::new());

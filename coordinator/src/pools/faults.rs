@@ -25,7 +25,7 @@ struct Inner {
     waiting: Mutex<BTreeMap<(PoolKey, ActorStep), Fault>>,
 }
 
-/// The pending faults, shared by a test and the groups.
+/// The pending faults, shared by a test and the pools' actors.
 #[derive(Debug, Clone, Default)]
 pub struct Faults(Arc<Inner>);
 

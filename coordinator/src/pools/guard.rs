@@ -33,7 +33,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Runs one step. After a panic the actor's own state is not used again: the parent is notified and drops the generation.
+    /// Runs one step. After a panic the actor's own state is not used again: the parent is notified and drops this instance of the actor.
     pub fn step<A: Actor<Context = Context<A>>>(
         &self,
         place: ActorStep,

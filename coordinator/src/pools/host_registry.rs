@@ -1,7 +1,8 @@
 //! The actor around [`Hosts`]: routes its effects to host sessions and pool groups, and submits its proposals.
 //!
-//! It holds only soft state. A pool's group attaches when it is built, and then receives the level (wanted task slots) of each of its
-//! nodes. Messages for hosts go from here straight to the sessions, so they do not depend on a pool's group.
+//! This actor holds only data that can be rebuilt. Each pool's actor registers here when it starts, and then receives the number of task
+//! slots that each of the pool's nodes wants filled. Messages for hosts go straight to the sessions, so they do not depend on a pool's
+//! actor.
 
 use super::cluster_supervisor::StateEvents;
 use super::host_session::SessionHandle;
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(TICK_MS);
 
-/// The leader has accepted (welcomed) a host on this session.
+/// Reports that the leader has accepted a host on this session with the `Welcome` message.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct SessionUp {
@@ -80,7 +81,8 @@ pub struct Reallocate;
 #[rtype(result = "Vec<HostSessionStatus>")]
 pub struct GetHostSessionStatus;
 
-/// A known host sent `Hello`. Returns the host's open session if it has another boot id: a second machine may share the identity.
+/// Reports that a known host sent `Hello`. If the host already has an open session with a different boot id, returns that session: a second
+/// machine may be using the same identity.
 #[derive(Debug, Message)]
 #[rtype(result = "Option<SessionHandle>")]
 pub struct HostHello {
@@ -119,7 +121,7 @@ impl HostRegistry {
         HostRegistry { engine, builder, core, sessions: BTreeMap::new(), groups: BTreeMap::new() }
     }
 
-    /// Runs `decide` on the core and the current state, and carries out the resulting effects.
+    /// Runs `decide` on [`Hosts`] and the current cluster state, and carries out the resulting effects.
     fn decide<D: IntoIterator<Item = Effect>>(
         &mut self,
         ctx: &mut Context<Self>,

@@ -1,8 +1,8 @@
 //! One host's session with the leader: a handshake (`Hello`, `Welcome`), then numbered frames in both directions.
 //!
-//! A session proposes its host's reports itself and acknowledges a report only once it is durable, so reports never
-//! depend on a pool's actors. The state holds everything that the host should do, so a session that falls behind is
-//! simply ended: the host reconnects, and comparing its inventory with the state shows what is missing.
+//! A session proposes its host's reports itself and acknowledges a report only once it is durable, so reports never depend on a pool's
+//! actors. The state holds everything that the host should do, so a session that falls behind is simply ended: the host reconnects, and
+//! comparing its inventory (its nodes and attempts) with the cluster state shows what is missing.
 
 use super::host_registry::{AskLevel, HostHello, HostRegistry, IsNewest, Renew, SessionDown, SessionUp};
 use super::messages::MessageBuilder;
@@ -157,7 +157,8 @@ async fn greet(stream: &mut Stream) -> Result<(u64, Session<()>, Hello), Error> 
     Ok((number, session, hello))
 }
 
-/// Performs the I/O of a host's handshake. Returns the host's key and the differences between its inventory and the state.
+/// Performs the I/O of a host's handshake. Returns the host's key and the differences between the nodes and attempts that the host reports
+/// and those in the cluster state.
 async fn admit(
     parts: &SessionContext,
     session: u64,
@@ -296,7 +297,7 @@ async fn converse(
     }
 }
 
-/// Writes frames to the host. Leases and acknowledgements go first: they are small and must not wait behind large task chunks.
+/// Writes frames to the host. Leases and acknowledgements go first: they are small and must not wait behind large batches of tasks.
 async fn write(
     send: &mut SendHalf,
     wire: &Wire,

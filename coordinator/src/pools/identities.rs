@@ -13,7 +13,7 @@ use lote_shared::model::{AccountId, OutputFile, Owner, ResourceFile, ResourceSou
 #[derive(Clone, Copy)]
 pub struct Identity<'a> {
     pub account: AccountId,
-    /// The owner of the job, if it is a person.
+    /// The user who owns the job, if any.
     pub person: Option<&'a Owner>,
     pub containers: &'a [Container],
 }
@@ -38,7 +38,7 @@ impl Identity<'_> {
         }
     }
 
-    /// Whether the owner of the job is a person with a right to this container.
+    /// Whether the job is owned by a user who has `right` on this container.
     pub fn owns(self, engine: &Engine, container: &str, right: Right) -> bool {
         self.person.is_some_and(|person| people::has_right(engine, self.account, container, right, person))
     }

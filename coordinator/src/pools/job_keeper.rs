@@ -11,7 +11,7 @@ use tokio::sync::watch;
 /// Maximum sleep. Limits the delay that a jump of the wall clock can cause.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
 
-/// Runs until `stop` changes.
+/// Proposes commands as they become due, until `stop` changes.
 pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
     let mut events = engine.events();
     loop {

@@ -1,4 +1,4 @@
-//! Ties the actor tree to leadership: one [`Tree`] for each term in which this member leads, none otherwise.
+//! Runs the leader's actors only while this member leads: one [`Tree`] of actors for each term of leadership.
 //!
 //! A tree is built once this member leads and has applied all entries of earlier terms. It is dropped when leadership is lost or the term
 //! changes, even if the loss itself went unnoticed. A separate task does both, so requests do not wait for them: during a change, callers
@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 /// How long a host's new session waits for the tree's root actors to start.
 const ROOTS_WITHIN: Duration = Duration::from_secs(1);
 
-/// The dependencies from which each tree is built.
+/// The dependencies from which each term's actor tree is built.
 #[derive(Debug, Clone)]
 pub struct LeaderParts {
     pub engine: Engine,
@@ -37,7 +37,7 @@ pub struct LeaderParts {
 
 type CurrentTree = Option<Arc<Tree>>;
 
-/// Owns the current term's tree, if this member leads.
+/// Owns the current term's actor tree, if this member leads.
 #[derive(Debug)]
 pub struct LeaderTree {
     leadership: watch::Receiver<Leadership>,
@@ -61,7 +61,7 @@ impl LeaderTree {
         self.leadership.borrow().clone()
     }
 
-    /// The context for a host's new session; `None` if this member does not lead or its tree is not ready in time.
+    /// The context for a host's new session; `None` if this member does not lead or its actor tree is not ready in time.
     pub async fn session_parts(&self) -> Option<SessionContext> {
         if !self.leadership.borrow().is_ours {
             return None;
@@ -78,7 +78,7 @@ impl LeaderTree {
         self.current.borrow().clone()
     }
 
-    /// The status of the pools' groups; empty if this member does not lead.
+    /// The status of the pools' actors; empty if this member does not lead.
     pub async fn inspect(&self) -> Vec<GroupStatus> {
         match self.tree() {
             Some(tree) => tree.inspect().await,
@@ -104,7 +104,7 @@ impl LeaderTree {
     }
 }
 
-/// The term for which a tree should run; `None` if this member does not lead.
+/// The term for which the leader's actors should run; `None` if this member does not lead.
 fn wanted(leadership: &Leadership) -> Option<u64> {
     leadership.is_ours.then_some(leadership.term)
 }

@@ -28,7 +28,8 @@ use std::sync::Arc;
 /// Lifetime in milliseconds of a signed URL (SAS) for a node: longer than a task should ever wait in the node's queue.
 const SAS_VALID_MS: u64 = 24 * 3_600_000;
 
-/// Maximum estimated size of a task chunk in bytes. It is half the message limit, to leave room for data that `weigh` does not count.
+/// Maximum estimated size in bytes of one batch of tasks sent to a host. The value is half the message limit, to leave room for data that
+/// `weigh` does not count.
 const CHUNK_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 #[derive(Debug)]
@@ -83,7 +84,7 @@ impl MessageBuilder {
         self.0.authority.as_deref()
     }
 
-    /// Builds the chunks for attempts that were just assigned to `node`; empty if no assignment is still valid. Reads
+    /// Builds the messages (batches of tasks) for attempts that were just assigned to `node`; empty if no assignment is still valid. Reads
     /// the store, so it runs on a blocking thread.
     pub async fn build(
         &self,
@@ -107,7 +108,7 @@ impl MessageBuilder {
         [self.messages(engine, node, first), self.messages(engine, node, rest)].concat()
     }
 
-    /// Builds a single chunk for all `attempts`, and adds its approximate size to `bytes`.
+    /// Builds a single message for all `attempts`, and adds its approximate size to `bytes`.
     fn message(
         &self,
         engine: &Engine,
@@ -230,7 +231,8 @@ if spec.process.is_some() { engine.read(|cluster| crate::folders::complete(clust
         })
     }
 
-    /// Turns auto-storage sources into signed URLs. Containers that the job's owner may not read stay unsigned, so the host refuses them.
+    /// Gives signed URLs to resource files that name a container of the account's own storage. Containers that the job's owner may not read
+    /// stay unsigned, so the host refuses them.
     fn sign_auto_storage(&self, engine: &Engine, identity: Identity, files: &mut [ResourceFile]) {
         for file in files {
             if let ResourceSource::AutoStorage { container, prefix } = &file.source

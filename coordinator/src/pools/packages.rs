@@ -15,7 +15,7 @@ pub(super) struct ResolvedPackage {
     reference: PackageReference,
     /// The package's version, and the container and blob that hold its zip file. The error says why the package is unavailable.
     package: Result<(PackageVersion, String, String), String>,
-    /// For a package of the job's owner: the folder below the node's root that other people cannot enter.
+    /// The folder for a package that belongs to the job's owner. The folder is below the node's root, and other users cannot enter it.
     private_folder: Option<String>,
 }
 

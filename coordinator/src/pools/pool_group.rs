@@ -1,4 +1,4 @@
-//! The actor around one generation of a pool's [`Group`]: runs its planning, proposes its decisions, and times the pool's resize.
+//! The actor that runs a pool's scheduler ([`Group`]). The actor proposes the scheduler's decisions, and tracks the pool's resize timeout.
 //!
 //! This actor sends no assignments to hosts. The host registry does that when the state's events report a committed assignment. So every
 //! attempt is in the state before a node runs it, and reaches the node even if this group stops in between.
@@ -20,7 +20,7 @@ use lote_shared::model::{AllocationState, NodeKey, TaskKey};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A group's dependencies.
+/// The dependencies of a pool's actor.
 #[derive(Debug, Clone)]
 pub struct GroupParts {
     pub guard: Guard,
@@ -32,7 +32,7 @@ pub struct GroupParts {
     pub recall: Recipient<Recall>,
 }
 
-/// Notifies a group of a change in its pool.
+/// Notifies a pool's actor of a change in the pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub enum PoolNews {
@@ -66,7 +66,7 @@ pub struct DispatcherStatus {
     pub assigned: u64,
 }
 
-/// Stops this generation of the group.
+/// Stops this instance of the pool's actor.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Stop;
@@ -215,12 +215,12 @@ impl PoolGroup {
     }
 }
 
-/// Make a plan now; sent by the group to itself.
+/// A message from the actor to itself: plan task assignments now.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct MakePlan;
 
-/// Timer message to the group itself: plan again, because work is waiting for room.
+/// A timer message from the actor to itself: plan again, because tasks are waiting for free capacity.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Replan;

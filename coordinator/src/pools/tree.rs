@@ -25,7 +25,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Number of threads that the pools' groups share.
+/// Number of threads that the pools' actors share.
 const ARBITERS: usize = 4;
 const WATCH_EVERY: Duration = Duration::from_millis(200);
 
@@ -86,7 +86,7 @@ impl Tree {
         })
     }
 
-    /// The status of the pools' groups.
+    /// The status of the pools' actors.
     pub async fn inspect(&self) -> Vec<GroupStatus> {
         let supervisor = self.roots.borrow().as_ref().map(|roots| roots.supervisor.clone());
         match supervisor {
@@ -105,7 +105,8 @@ impl Tree {
     }
 
     /// Stops the sessions, the actors and the background tasks; all durable data is in the state. The tasks are aborted, not awaited,
-    /// because they may be waiting for a quorum. That is safe: their proposals are fenced to the term, like all proposals of the tree.
+    /// because they may be waiting for a quorum. That is safe: their proposals are valid only in this leadership term, like all proposals
+    /// of the tree.
     pub async fn stop(&self) {
         self.stop.send_replace(true);
         self.keeper.abort();
@@ -125,8 +126,8 @@ async fn keep_roots(
 ) {
     while !*stopped.borrow() {
         let arbiter = Arbiter::new();
-        // Subscribe before the roots first read the state, so that they miss no events. Missed events would force a resync, which closes
-        // the sessions opened in the meantime.
+        // Subscribe before the root actors first read the state, so that they miss no events. Missed events would force a resync, which
+        // closes the sessions opened in the meantime.
         let events = parts.engine.events();
         let roots = build(&parts, &arbiter);
         let mut pump = tokio::spawn(pump(events, roots.clone()));

@@ -58,7 +58,8 @@ impl Wire {
     }
 }
 
-/// Numbers and sends a message. The outbox only counts messages, and none is resent: the next session starts from the host's inventory.
+/// Numbers and sends a message. The outbox only counts messages, and none is resent: the next session compares the host's nodes and
+/// attempts with the cluster state instead.
 async fn send_numbered<M: Serialize + Sync>(
     send: &mut SendHalf,
     outbox: &mut Outbox<()>,

@@ -95,7 +95,7 @@ enum Destination {
 
 pub struct Driver<C: Types> {
     parts: Parts<C>,
-    /// This member's leadership, once it is announced.
+    /// The term and id with which this member leads; `None` until the leadership is announced.
     settled: Option<TermAndLeader>,
     settling: Option<(TermAndLeader, BoxFuture<'static, bool>)>,
     waiting: ProposalQueue,
@@ -127,7 +127,7 @@ impl<C: Types> Driver<C> {
         }
     }
 
-    /// Makes the driver check `gate` before it writes an entry.
+    /// Makes the driver check for disk space with `gate` before writing an entry.
     #[must_use]
     pub fn with_gate(mut self, gate: Gate) -> Driver<C> {
         self.gate = Some(gate);

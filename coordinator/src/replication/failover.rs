@@ -1,9 +1,9 @@
 //! Fast failover: replaces a killed leader without waiting for the election timeout.
 //!
 //! Connections of a killed process break at once. A voter that cannot reconnect to the leader asks the other voters whether they lost the
-//! leader too. If a majority did, the voter stands for election after a small random delay. Only standing frees the voter from openraft's
-//! lease for the old leader, so that it may vote for another candidate. The voter with the longest log soon stands again and wins. The
-//! others stand again only if that fails, with growing delays.
+//! leader too. If a majority did, the voter stands for election after a small random delay. Only becoming a candidate frees the voter from
+//! openraft's lease for the old leader, so that it may vote for another candidate. The voter with the longest log soon stands again and
+//! wins. The others stand again only if that fails, with growing delays.
 //!
 //! The same applies to a leader that has removed its own vote: it steps down, so no voter needs to wait for a timeout.
 //!
@@ -29,15 +29,16 @@ use tokio::sync::watch::Receiver;
 const REDIAL_WITHIN: Duration = Duration::from_millis(500);
 const LEAVE_WITHIN: Duration = Duration::from_millis(100);
 const ASK_WITHIN: Duration = Duration::from_millis(200);
-/// Maximum numbers of polling and election rounds. After that, failover is left to openraft's timeouts.
+/// Maximum number of rounds of polling the other voters. After that, failover is left to openraft's timeouts.
 const ASK_ROUNDS_MAX: u32 = 10;
+/// Maximum number of election rounds. After that, failover is left to openraft's timeouts.
 const ELECT_ROUNDS_MAX: u32 = 8;
 const ASK_AGAIN_AFTER_MS: u64 = 40;
 /// The range of the random delay before a voter stands for election.
 const SPREAD_MS: u64 = 30;
 /// The wait for answers after the first election. It grows with each round.
 const PAUSE_MS: u64 = 50;
-/// The head start of the voter with the longest log.
+/// Extra delay before a voter repeats an election, unless it has the longest log. So the voter with the longest log goes first.
 const DEFER_MS: u64 = 200;
 
 /// The next step when the leader seems to be gone.
@@ -63,8 +64,8 @@ pub struct Suspicion {
 }
 
 impl Suspicion {
-    /// `stands` is false if this member should not lead. Such a member still takes part, to become free to vote, but lets the
-    /// others go first.
+    /// Starts tracking a failover. `stands` is false if this member should not lead. Such a member still starts an election, because only
+    /// then may it vote for a new leader, but it lets the others go first.
     pub fn new(me: MemberId, voters: BTreeSet<MemberId>, stands: bool) -> Suspicion {
         Suspicion { me, voters, stands, asked: 0, elected: 0 }
     }

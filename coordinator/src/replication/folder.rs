@@ -7,8 +7,8 @@
 //! raft/log/        segments            raft/snapshots/   the newest snapshot
 //! state/current    name of the folder that holds the state: state/0000000000000001/ …
 //! ```
-//! The log and the vote are the source of truth. A state folder that cannot be trusted, or is behind what the log still has,
-//! is moved aside and rebuilt from snapshot and log.
+//! The log and the vote are the source of truth. A state folder that cannot be trusted, or ends before the log's first entry, is moved
+//! aside and rebuilt from snapshot and log.
 
 pub(super) mod blocking;
 pub(super) mod disks;
@@ -112,7 +112,8 @@ impl Folder {
         }
     }
 
-    /// This member's number, if it has run before. A corrupt number is an error, because under a wrong number the member could vote twice.
+    /// This member's number, if the member has run before. A corrupt number is an error, because under a wrong number the member could vote
+    /// twice.
     pub fn member(&self) -> Result<Option<MemberId>, Error> {
         let path = self.root.join("raft/member");
         let Some(text) = read_small(&path)? else {
@@ -191,8 +192,8 @@ impl StateFolders {
         Ok(StateFolders { folder: folder.to_owned(), disks, current, fresh: None, replaced: None, next })
     }
 
-    /// Opens the current store of the state, which `usable` checks. A store that is damaged, or ends before `purged` where the
-    /// log begins, is rebuilt from the snapshot.
+    /// Opens the store that holds the current state, and validates it with `usable`. The store is rebuilt from the snapshot if it is
+    /// damaged, or ends before `purged`, where the log begins.
     pub fn open_state(
         &mut self,
         purged: Option<EntryId>,

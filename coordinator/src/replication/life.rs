@@ -230,8 +230,8 @@ fn meet_others<C: Types, M: Machine>(
     Ok(())
 }
 
-/// Starts Raft, and founds the cluster if it is new. Only a sole voter stands for election at once. Returns whether this member
-/// is the sole voter.
+/// Starts Raft, and initialises the cluster if it is new. Only a sole voter stands for election at once. Returns whether this member is the
+/// sole voter.
 async fn join<C: Types, M: Machine>(
     config: &Config,
     start: &Start,
@@ -248,7 +248,7 @@ async fn join<C: Types, M: Machine>(
         .map_err(|error| failed(&error))?;
     let is_initialized = raft.is_initialized().await.map_err(|error| failed(&error))?;
     match start {
-        // Only the first member founds a cluster. A member with another number waits to be added.
+        // Only the first member initialises a cluster. A member with another number waits to be added.
         Start::Found { me } if !is_initialized && member == FIRST_MEMBER => {
             let members = BTreeMap::from([(member, me.clone())]);
             raft.initialize(members).await.map_err(|error| failed(&error))?;

@@ -1,4 +1,4 @@
-//! The membership keeper: changes Raft's membership, one step at a time, until it matches the state.
+//! Changes Raft's membership, one step at a time, until it matches the coordinators recorded in the cluster state.
 //!
 //! [`next_step`] decides and is pure; [`keep`] runs it on the leader. Each step follows from the current facts alone, so a new
 //! leader continues where the last one stopped.
@@ -71,7 +71,7 @@ pub fn next_step(look: &MembershipFacts) -> Option<Step> {
         match look.members.get(id) {
             None => return Some(Step::AddLearner(*id, member.clone())),
             // Update a member only if its peer id is the same or still unknown: a member number never moves to another peer, and a member
-            // that lost its log gets a new number. The peer id is unknown after a recovery, or if the cluster was founded without a
+            // that lost its log gets a new number. The peer id is unknown after a recovery, or if the cluster was created without a
             // network.
             Some(known) if known != member && (known.peer == member.peer || known.peer.is_empty()) => {
                 return Some(Step::Update(*id, member.clone()));
@@ -162,12 +162,12 @@ pub trait Roster: Send + Sync + 'static {
     /// Returns the coordinators that the cluster should have; `None` while they are unknown.
     fn desired(&self) -> Option<BTreeMap<MemberId, Member>>;
 
-    /// Returns the leaving coordinators that are still in the state.
+    /// Returns the leaving coordinators that are still recorded in the cluster state.
     fn leaving(&self) -> BTreeSet<MemberId> {
         BTreeSet::new()
     }
 
-    /// Returns the leaving coordinators that must wait, because the others lack their chunks.
+    /// Returns the leaving coordinators that must wait, because they hold chunks that the remaining coordinators still need.
     fn needed(&self) -> BTreeSet<MemberId> {
         BTreeSet::new()
     }

@@ -20,7 +20,7 @@ use std::fmt;
 
 const VERSION_PLAIN: u8 = 1;
 const VERSION_FENCED: u8 = 2;
-/// Marks a fenced command in its length field. No command is nearly long enough to need this bit.
+/// Set in a command's length field if the command is valid in only one term (fenced). No command is long enough to need this bit.
 const FENCED_BIT: u32 = 1 << 31;
 
 /// Why an entry's payload cannot be understood.
@@ -253,7 +253,7 @@ mod tests {
         }
     }
 
-    /// Entries that older builds wrote stay readable, and unfenced entries are still written in the old form.
+    /// Entries that older builds wrote stay readable, and entries without term-bound commands are still written in the old form.
     #[test]
     fn the_old_form_is_read_and_written() {
         let old = "014d0000000000000002000000080000000101010700016100080000000101010700016200";

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// How long the start waits for a sole voter to become leader. It needs no other votes, so the timeout only catches a hang.
+/// How long the start waits for a sole voter to become leader. A sole voter needs no other votes, so the timeout only catches a hang.
 const LEAD_WITHIN: Duration = Duration::from_secs(30);
 
 /// A member's current role.
@@ -61,7 +61,7 @@ pub struct Status {
     pub stopped: Option<String>,
     /// The error of the last snapshot build, if it failed. Failed builds are retried.
     pub snapshot_trouble: Option<String>,
-    /// Set while the disk is too full to write log entries.
+    /// The details of a full disk; `None` while there is enough space to write log entries.
     pub disk_trouble: Option<FullDisk>,
 }
 
@@ -229,7 +229,7 @@ impl<C: Types> Replica<C> {
         metrics.membership_config.membership().voter_ids().eq([metrics.id]).then_some(metrics.id)
     }
 
-    /// Starts the task that matches Raft's membership to the roster whenever this member leads.
+    /// Starts the task that matches Raft's membership to the coordinators that `roster` lists, whenever this member leads.
     pub fn keep_membership(&self, roster: impl Roster) {
         self.runtime.spawn(membership::keep(self.raft.clone(), self.leadership(), roster));
     }

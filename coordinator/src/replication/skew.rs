@@ -62,8 +62,8 @@ impl Offset {
     }
 }
 
-/// Returns each clock's least distance from the median in milliseconds, negative if it is behind. `clocks` has the known clocks,
-/// this member's included. No clock is off until a majority of `voters` is known.
+/// Returns each clock's distance from the median in milliseconds, reduced by the measurement error; negative if the clock is behind.
+/// `clocks` holds the known clocks, this member's included. No clock is off until a majority of `voters` is known.
 pub fn judge(clocks: &BTreeMap<MemberId, Offset>, voters: usize) -> BTreeMap<MemberId, i64> {
     let sorted = |edge: fn(Offset) -> i128| {
         let mut edges: Vec<i128> = clocks.values().copied().map(edge).collect();

@@ -79,8 +79,9 @@ pub enum Error {
     Kind(u8),
 }
 
-/// Limits on the number of commands in one entry, and on their total size.
+/// Maximum number of commands in one log entry.
 pub const COMMANDS_MAX: usize = 2_000;
+/// Maximum total size of the commands in one log entry.
 pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 const _: () = assert!(COMMAND_BYTES_MAX >= 4 * command::SIZE_MAX as usize);
 

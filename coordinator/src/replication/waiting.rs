@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// Maximum bytes of task submissions in one log entry; enough for a few hundred tasks.
 const BULK_BYTES_MAX: usize = 16 * 1024;
-/// A batch forwarded by another member counts as bulk from this size in bytes.
+/// A batch forwarded by another member counts as bulk work, which other proposals may overtake, if it has at least this many bytes.
 const BULK_BYTES_MIN: usize = 8 * 1024;
 
 pub type Answer<T> = oneshot::Sender<Result<T, Unavailable>>;
@@ -25,7 +25,7 @@ pub type Answer<T> = oneshot::Sender<Result<T, Unavailable>>;
 pub enum QueuedProposal {
     Own {
         command: WireBytes,
-        /// `None` once the caller has been sent a timeout.
+        /// The channel for the caller's reply; `None` once the caller has been sent a timeout.
         answer: Option<Answer<Reply>>,
         deadline: Instant,
         /// If set, the command is valid only in an entry of this term.

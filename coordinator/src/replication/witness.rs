@@ -1,11 +1,11 @@
-//! Detects an older copy of this member's disk, by asking the other members before it takes part.
+//! Detects whether this member's disk is an outdated copy. The member asks the other members before it takes part in Raft.
 //!
-//! A disk may come back as an older copy of itself, such as a snapshot of a virtual machine. The copy is undamaged, but lacks
-//! entries and votes that this member had confirmed. Its vote could then elect a leader without acknowledged writes. Only the
-//! others can detect this, because a leader remembers how much each member has confirmed. So a member neither votes nor accepts
-//! entries until all others have answered or [`GRACE`] has passed; a dead member must not block the rest. Late answers still
-//! count, and a leader that the old disk does not know reports unasked. If any member remembers more than this disk holds, this
-//! member stops with an error.
+//! A disk may come back as an older copy of itself, such as a snapshot of a virtual machine. The copy is undamaged, but lacks entries and
+//! votes that this member had confirmed. The member's vote could then elect a leader that lacks acknowledged writes. Only the others can
+//! detect this, because a leader remembers how much each member has confirmed. So a member neither votes nor accepts entries until all
+//! others have answered or [`GRACE`] has passed; a dead member must not block the rest. Late answers still count, and a leader also reports
+//! without being asked, in case the old disk does not list that leader. If any member remembers more than this disk holds, this member
+//! stops with an error.
 //!
 //! [`Inquiry`] decides and is pure; [`watch`] asks. An old copy stays undetected if the only member that remembers is gone too,
 //! which is more than the loss of one disk.
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// How long a member waits for answers before it takes part without them.
+/// How long a member waits for answers before it takes part in Raft anyway.
 pub const GRACE: Duration = Duration::from_secs(3);
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);

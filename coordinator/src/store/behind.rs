@@ -82,7 +82,7 @@ impl State {
         self.failure.is_none() && self.full.is_none()
     }
 
-    /// Returns a slice of the unwritten rows from `start` on, and the next key if more remain.
+    /// Returns a limited number of unwritten rows from `start` on, and the next key if more remain.
     fn slice(&self, start: &[u8], end: Option<&[u8]>) -> (Rows, Option<Vec<u8>>) {
         let range = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
         let mut rows = Rows::new();
@@ -98,7 +98,7 @@ impl State {
             }
         }
         if let Some(next) = &next {
-            // Cut the slice at `next`, because the other map may have added rows beyond it.
+            // Drop the rows from `next` on, which the other map may have added.
             rows.split_off(next);
         }
         (rows, next)

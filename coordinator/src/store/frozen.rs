@@ -1,11 +1,11 @@
-//! A point-in-time view of a store, which is read in slices while writes continue.
+//! A point-in-time view of a store, which is read in batches of rows (slices) while writes continue.
 //!
-//! Copy-on-write: a writer first passes its keys to [`Frozen::before_write`], which saves the old values of rows ahead of the cursor, once
-//! each. [`Frozen::next_slice`] reads from the cursor, and substitutes the saved values for the current ones. So the store's scans need not
-//! be consistent snapshots, and sled's are not.
+//! Copy-on-write: a writer first passes its keys to [`Frozen::before_write`], which saves the old values of rows not read yet, once each.
+//! [`Frozen::next_slice`] reads the next rows, and substitutes the saved values for the current ones. So the store's scans need not be
+//! consistent snapshots, and sled's are not.
 //!
-//! Memory: a key, its old value and [`KEPT_OVERHEAD`] bytes for each row that was written ahead of the cursor. It is freed as the cursor
-//! passes; the reader must keep up with the writes ([`Frozen::kept_bytes`]).
+//! Each row that is changed before it is read costs memory: its key, its old value and [`KEPT_OVERHEAD`] bytes. Reading the row frees that
+//! memory, so the reader must keep up with the writes ([`Frozen::kept_bytes`]).
 
 use super::{Error, Store};
 use std::collections::BTreeMap;
@@ -17,12 +17,12 @@ const KEPT_OVERHEAD: usize = 96;
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// The limits of one slice. A slice ends at the first row beyond either limit.
+/// The size limits of one batch of rows (a slice). A batch ends at the first row beyond either limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SliceMax {
-    /// The number of rows scanned, including new rows that are skipped.
+    /// Maximum number of rows scanned, including new rows that are skipped.
     pub rows: usize,
-    /// Bytes of keys and values.
+    /// Maximum total size of keys and values, in bytes.
     pub bytes: usize,
 }
 
@@ -30,9 +30,9 @@ pub struct SliceMax {
 #[derive(Debug)]
 pub struct Frozen {
     store: Arc<dyn Store>,
-    /// Every row before this key has been read; `None` after the last row.
+    /// The key at which reading continues; `None` after the last row.
     cursor: Option<Vec<u8>>,
-    /// The original values of changed rows from the cursor on. `None` means that the row did not exist.
+    /// The original values of changed rows that have not been read yet. `None` means that the row did not exist.
     kept: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     kept_bytes: usize,
     /// Whether old values were lost, because reading a slice or saving a row failed.
@@ -64,7 +64,7 @@ impl Frozen {
         Ok(())
     }
 
-    /// Returns the next slice of rows in key order, which may be empty; `None` after the last slice. After an error the view is unusable.
+    /// Returns the next batch of rows in key order, which may be empty; `None` after the last batch. After an error the view is unusable.
     pub fn next_slice(&mut self, max: SliceMax) -> Result<Option<Vec<Row>>, Error> {
         if self.is_broken {
             return Err(Error::Io("an earlier row or slice could not be read".to_owned()));
@@ -129,7 +129,7 @@ struct Slice {
 }
 
 impl Slice {
-    /// A slice always has room for one row, so that the cursor advances.
+    /// Whether this batch has reached a limit. At least one row always fits, so that reading makes progress.
     fn is_full(&self) -> bool {
         self.looked_at > 0 && (self.looked_at >= self.max.rows || self.bytes >= self.max.bytes)
     }

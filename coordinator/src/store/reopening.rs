@@ -38,14 +38,15 @@ impl UnflushedRows {
     }
 }
 
-/// Locks are taken in the order of the fields; readers take only the last lock.
+/// A store that reopens its inner store after a write failed on a full disk. Locks are taken in the order of the fields; readers take only
+/// the last lock.
 pub struct ReopeningStore {
     open: Open,
     has_room: HasRoom,
     /// Held during a flush.
     flush: Mutex<()>,
     kept: Mutex<UnflushedRows>,
-    /// `None` if the store could not be opened.
+    /// The inner store; `None` if it could not be opened.
     inner: RwLock<Option<Arc<dyn Store>>>,
 }
 

@@ -1,10 +1,10 @@
-//! All rows of a store as an iterator, read in slices, so that millions of rows are never in memory at once.
+//! All rows of a store as an iterator, read in batches, so that millions of rows are never in memory at once.
 
 use super::{Error, Store};
 
 /// Maximum number of rows read by one scan.
 const SLICE_ROWS: usize = 1_024;
-/// A slice ends early once it holds this many bytes.
+/// A scan ends early once it has read this many bytes.
 const SLICE_BYTES: usize = 1024 * 1024;
 
 type Row = (Vec<u8>, Vec<u8>);
@@ -16,7 +16,7 @@ pub fn rows(store: &dyn Store) -> Rows<'_> {
 
 pub struct Rows<'a> {
     store: &'a dyn Store,
-    /// Where the next slice starts; `None` after the last one.
+    /// The key at which the next scan starts; `None` after the last scan.
     next: Option<Vec<u8>>,
     slice: std::vec::IntoIter<Row>,
 }

@@ -1,7 +1,7 @@
 //! [`Store`] on sled 0.34, with its own integrity checks (`docs/development/dependencies.md`).
 //!
-//! sled survives a killed process, but not power loss, and answers damage by panicking or by silently losing rows. The rows can always be
-//! rebuilt from snapshot and log, so every doubt becomes [`Error::Damaged`] and the caller moves the folder aside:
+//! sled survives a killed process, but not power loss, and reacts to damage by panicking or by silently losing rows. The rows can always be
+//! rebuilt from snapshot and log, so any sign of damage becomes [`Error::Damaged`] and the caller moves the folder aside:
 //!
 //! * every call into sled runs under `catch_unwind`;
 //! * each [page](super::page) of rows has a CRC-32C, checked on every read;
@@ -32,9 +32,9 @@ const TOTALS_VERSION: u8 = 1;
 /// A long scan makes one extra access to sled per this many bytes, to trigger cache eviction; see [`SledStore::let_evict`].
 const BYTES_PER_ACCESS: usize = 2_048;
 
-/// The number of attempts to open a locked folder, and the pause between them. sled's background threads keep a closed folder locked until
-/// they finish.
+/// Maximum number of attempts to open a locked folder. sled's background threads keep a closed folder locked until they finish.
 const LOCK_TRIES: u32 = 150;
+/// Pause between two attempts to open a locked folder.
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// The expected page count and sum of checksums.
@@ -84,7 +84,7 @@ pub struct SledStore {
     db: ::sled::Db,
     /// The current page count and sum of checksums. The lock also serializes writers.
     totals: Mutex<Totals>,
-    /// A batch moves rows between pages, so page lookups wait while a batch is applied.
+    /// Makes page lookups wait while a batch is applied, because a batch moves rows between pages.
     applying: RwLock<()>,
 }
 

@@ -39,7 +39,7 @@ fn each_store(case: impl Fn(&dyn Store)) {
     case(&reopening(&Arc::default()));
 }
 
-/// A store whose writes block while its gate is locked, and fail on demand.
+/// A store whose writes block while the `gate` mutex is locked, and fail on demand.
 #[derive(Debug, Default)]
 struct Gated {
     rows: MemoryStore,
@@ -98,7 +98,7 @@ fn what_is_not_written_yet_is_read_all_the_same() {
     drop(closed);
     behind.write(&many(0)).unwrap();
     behind.flush().unwrap();
-    // Put more unwritten rows than fit into one scan slice between the written rows.
+    // Between the written rows, add more unwritten rows than a scan copies at a time.
     let closed = gated.gate.lock();
     behind.write(&many(1)).unwrap();
     assert_eq!(rows(&behind).count(), 3_004);

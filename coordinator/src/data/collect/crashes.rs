@@ -81,11 +81,12 @@ enum Stage {
 struct Upload {
     at: usize,
     second: usize,
-    /// When the upload took its hold on the first coordinator; `second_began` is the same for the second.
+    /// When the upload began to protect its chunks from garbage collection on the first coordinator.
     began: u64,
+    /// When the upload began to protect its chunks on the second coordinator.
     second_began: Option<u64>,
     chunks: Vec<ChunkId>,
-    /// The chunks that the new record keeps from the old content, without writing or touching them.
+    /// The chunks that the new record keeps from the old content, without rewriting them or refreshing their timestamps.
     kept: Vec<ChunkId>,
     stage: Stage,
     action: BlobAction,
@@ -227,7 +228,7 @@ impl World {
         let mut kept = Vec::new();
         let mut composed = None;
         let content = match (kind, base, copied) {
-            // The write adds to the existing blob, and does not touch the chunks that it keeps.
+            // The write adds to the existing blob, and does not refresh the timestamps of the existing chunks.
             (0, Some((etag, content)), _) => {
                 kept =
                     self.references(&content).into_iter().filter(|id| !self.lists.contains_key(id)).collect();
@@ -237,7 +238,7 @@ impl World {
                 named.extend(&chunks);
                 self.list(named)
             }
-            // Copying another blob must touch all of its chunks.
+            // Copying another blob must refresh the timestamps of all its chunks.
             (1, _, Some(content)) => {
                 chunks = self.references(&content);
                 if self.plant == Plant::NoAdoption {
@@ -339,7 +340,7 @@ impl World {
         self.uploads.push(upload);
     }
 
-    /// Finds the oldest hold among all coordinators.
+    /// Returns the age of the oldest unfinished upload on any coordinator.
     fn oldest_hold(&self, at: usize) -> Option<u64> {
         match self.plant {
             Plant::OnlyOwnHolds => self.own_hold(at),
@@ -461,7 +462,7 @@ impl World {
         let coordinator = &mut self.coordinators[at];
         if loses_power {
             coordinator.disk.files.retain(|_, file| file.durable || rng.random_bool(0.5));
-            // Every file that survives a crash is on the disk.
+            // Every file that survives a crash counts as durable.
             coordinator.disk.files.values_mut().for_each(|file| file.durable = true);
         }
         let grace = if self.plant == Plant::NoGrace { 0 } else { GRACE };

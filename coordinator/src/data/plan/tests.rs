@@ -76,7 +76,8 @@ fn everything_is_bounded() {
     assert!(plan.contents.is_empty());
 }
 
-/// Each host arrives, and may die, in its given round. A host whose source has died asks again.
+/// Simulates a distribution in which each host arrives, and may die, in its given round. A host whose source has died asks for a new
+/// source.
 fn play(comes: &[usize], dies: &[Option<usize>]) -> Result<(usize, u64), TestCaseError> {
     let peers = peers(comes.len());
     let number = |peer: PeerId| peers.iter().position(|other| *other == peer);

@@ -13,7 +13,7 @@ use lote_shared::protocol::storage::{Request, Response};
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Maximum number of chunks in a slice, at about 48 bytes each. A sub-folder with more chunks is only partly scanned.
+/// Maximum number of chunks listed in memory at once, at about 48 bytes each. A sub-folder with more chunks is only partly scanned.
 const SLICE_MAX: usize = 512 * 1024;
 /// The number of chunks removed between two pauses.
 const BREATH: usize = 64;
@@ -34,7 +34,7 @@ struct Sum {
     unreferenced_bytes: u64,
 }
 
-/// The open writes that keep chunks from being collected.
+/// The unfinished writes and other conditions that keep chunks from being collected.
 #[derive(Debug, Default)]
 struct Held {
     /// The age of the oldest open write.
@@ -116,8 +116,8 @@ fn kept(upkeep: &Upkeep, sum: &Sum, held: &Held, grace_ms: u64) -> Result<(), St
     }
 }
 
-/// Finds the age of the oldest open write on any coordinator. A silent coordinator may have a write that sent chunks here within
-/// the grace period.
+/// Finds the age of the oldest unfinished write on any coordinator. A coordinator that does not answer may have sent chunks here, so it is
+/// assumed to have a write as old as the grace period.
 async fn held_anywhere(upkeep: &Upkeep) -> Held {
     let others = (upkeep.inner.others)().all();
     let ask = |peer| {
@@ -198,7 +198,7 @@ fn ms(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
-/// Lists the chunks of as many sub-folders as fit into a slice, sorted by name.
+/// Lists the chunks of as many sub-folders as fit within [`SLICE_MAX`] chunks, sorted by name.
 fn list(upkeep: &Upkeep, first: u8) -> Result<(RangeInclusive<u8>, Vec<ScannedChunk>), String> {
     let mut found = Vec::new();
     let mut last = first;
@@ -238,7 +238,7 @@ fn mark(upkeep: &Upkeep, mut found: Vec<ScannedChunk>) -> Result<Vec<ScannedChun
     };
     let storage = &upkeep.inner.storage;
     let stopping = || upkeep.is_stopping();
-    // One unreadable list fails the pass, because that list could refer to any chunk.
+    // Fail the pass if a blob's chunk list is unreadable, because that list could refer to any chunk.
     references::for_each(&*storage.backend, &storage.chunks, &stopping, Err, |id, _| each(id))
         .map_err(|error| error.to_string())?;
     Ok(found)

@@ -30,10 +30,11 @@ use tokio::sync::Notify;
 
 /// How often repair checks for membership changes between passes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// The shortest and longest pause between repair passes while copies are missing or a coordinator is silent. A slower pass extends both.
+/// Minimum pause between repair passes while copies are missing or a coordinator does not answer.
 const AGAIN_SOON: Duration = Duration::from_secs(1);
+/// Maximum pause between repair passes while copies are missing or a coordinator does not answer, unless a pass itself takes longer.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
-/// The pause between passes of repair while a leaving coordinator waits for one.
+/// The pause between repair passes while a coordinator waits for repair before it can leave the cluster.
 const WAITED_FOR: Duration = Duration::from_secs(1);
 
 /// How long a request to defer collection lasts.
@@ -67,7 +68,7 @@ pub struct Settings {
     pub silent_max: Duration,
 }
 
-/// The grace period, unless the operator sets another.
+/// The default time for which a chunk must be unreferenced before it is removed.
 pub const GRACE: Duration = Duration::from_secs(3_600);
 
 impl Default for Settings {
@@ -77,8 +78,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Derives the settings from a grace period. Use seconds only in tests: a write that takes longer from its last chunk to its
-    /// commit could lose the chunks that it reused.
+    /// Derives the settings from a grace period. Use a period of a few seconds only in tests: a write that takes longer than the period
+    /// from its last chunk to its commit could lose the chunks that it reused.
     pub fn of_grace(grace: Duration) -> Settings {
         Settings {
             grace,

@@ -72,7 +72,7 @@ struct Pass<'a> {
     open: BTreeMap<PeerId, PeerConversation>,
     /// Chunks, each with the number of copies that it needs.
     batch: Vec<(ChunkId, u8)>,
-    /// Chunks that no coordinator has, but whose files may have been deleted.
+    /// Chunks that no coordinator holds. They are checked again before they count as lost, because their files may have been deleted.
     suspects: BTreeSet<ChunkId>,
     /// Whether to report a chunk that no coordinator has as lost, instead of adding it to `suspects` for a second check.
     believes: bool,
@@ -153,7 +153,8 @@ impl<'a> Pass<'a> {
             unreadable = self.look_again()?;
         }
         if !self.leaving.is_empty() && (unreadable.unclear > 0 || self.may_be_somewhere(&unreadable.lists)) {
-            // The chunks of unreadable lists were not checked, so leaving coordinators must stay, unless they are gone for good.
+            // The chunks of unreadable lists were not checked, so leaving coordinators must stay, except those that count as permanently
+            // lost.
             for peer in self.leaving.keys().copied().collect::<Vec<_>>() {
                 let is_there = self.ask(peer, &[]).is_some();
                 if let Some(needed) = self.leaving.get_mut(&peer).filter(|_| is_there) {
@@ -196,7 +197,7 @@ impl<'a> Pass<'a> {
             Ok(())
         };
         let each = |id, copies| each(self, id, copies);
-        // Reading a list must not add a copy of it: only `judge` decides where copies go.
+        // Do not keep a local copy of a chunk list fetched from another coordinator: only `judge` decides where copies go.
         let chunks = storage.chunks.without_keeping();
         let walked = references::for_each(&*storage.backend, &chunks, &stopping, note, each);
         self.check_end()?;
@@ -432,7 +433,8 @@ fn holding(holds: bool) -> Holding {
     if holds { Holding::Holds } else { Holding::Lacks }
 }
 
-/// Counts references to chunks whose names begin with enough zero bits. Names are hashes, so the sample is representative.
+/// Estimates how often the same chunk is referenced, by sampling the chunks whose hashes have enough zero bits. Hashes are uniform, so the
+/// sample is representative.
 #[derive(Debug, Default)]
 struct Sample {
     bits: u32,
@@ -480,7 +482,7 @@ mod tests {
     use lote_shared::network::{Config, Identity, Network};
     use std::sync::Arc;
 
-    /// Returns an upkeep that is not started, with the rig's records and the given store.
+    /// Returns an `Upkeep` that is not started, with the blob records of `rig` and the given chunk store.
     async fn newcomer(rig: &Rig, chunks: ChunkStore) -> Upkeep {
         let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
         let network = Network::start(Config::new(Identity::ephemeral(), listen)).await.unwrap();

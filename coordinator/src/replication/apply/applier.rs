@@ -1,4 +1,4 @@
-//! Applies log entries to the state; builds and installs snapshots. The only writer of machine and store.
+//! Applies log entries to the state; builds and installs snapshots. No other code writes to the state machine or its store.
 //!
 //! An entry is applied once, because its position is stored in the same batch as its rows. An entry that cannot be decoded, or
 //! panics, stops this member with an error that names the entry. Skipping it would make the replicas differ.
@@ -46,13 +46,13 @@ pub enum Error {
 pub trait Home: Send + 'static {
     /// Creates an empty store that is not in use yet.
     fn fresh(&mut self) -> Result<Arc<dyn Store>, Error>;
-    /// Makes the last fresh store current, so that a restart opens it.
+    /// Makes the store from the last call of `fresh` the current store, which a restart opens.
     fn adopt(&mut self) -> Result<(), Error>;
-    /// Deletes the last fresh store unless it was adopted. All its handles must have been dropped.
+    /// Deletes the store from the last call of `fresh`, unless `adopt` was called. All handles to that store must have been dropped.
     fn discard(&mut self);
 }
 
-/// Stores in memory, for tests and the simulator.
+/// Creates in-memory stores, for tests and the simulator.
 #[derive(Debug, Default)]
 pub struct MemoryHome;
 
@@ -166,7 +166,7 @@ pub struct Applier<M> {
 }
 
 impl<M: Machine> Applier<M> {
-    /// `machine` must already have the state at the position that its store records.
+    /// Creates the applier. `machine` must already have loaded the state from its store.
     pub fn open(machine: Arc<M>, home: Box<dyn Home>, snapshots: Snapshots) -> Result<Applier<M>, Error> {
         let applied = read_applied(&*machine.store())?;
         let view = Arc::new(View::default());
@@ -273,7 +273,7 @@ impl<M: Machine> Applier<M> {
         self.build.as_mut()
     }
 
-    /// Starts saving the old values of rows that entries change. Returns the build's number and its source.
+    /// Starts a snapshot build: from now on, the old values of changed rows are saved. Returns the build's number and the store to read.
     pub(in crate::replication) fn start_build(&mut self) -> (u64, Arc<dyn Store>) {
         let store = self.machine.store();
         self.builds += 1;
@@ -304,7 +304,7 @@ impl<M: Machine> Applier<M> {
         self.prepared = Some((position, store));
     }
 
-    /// Drops a state that was prepared but not installed.
+    /// Drops a received snapshot that was loaded into a new store but not installed.
     pub fn discard(&mut self) {
         self.prepared = None;
         self.home.discard();

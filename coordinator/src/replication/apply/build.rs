@@ -10,10 +10,10 @@
 //! finish ─────────────────────────────────────────────────────► sync, name, flush the store
 //! end ──────────────────────► it is the current one
 //! ```
-//! An entry waits for at most one slice ([`SLICE`]), and the apply thread never waits for the disk between entries. The saved old value of
-//! a changed row takes memory until the cursor passes it, so slices grow with the saved rows, up to [`SLICE_GROWTH`] times. If the saved
-//! rows still reach [`KEPT_BYTES_MAX`], entries wait until a slice frees memory. The build is not aborted, because under constant load it
-//! would never succeed, and the log would grow for ever.
+//! An entry waits for at most one slice (a batch of rows, see [`SLICE`]), and the apply thread never waits for the disk between entries.
+//! The saved old value of a changed row takes memory until the build has read that row, so slices grow with the saved rows, up to
+//! [`SLICE_GROWTH`] times. If the saved rows still reach [`KEPT_BYTES_MAX`], entries wait until a slice frees memory. The build is not
+//! aborted, because under constant load it would never succeed, and the log would grow for ever.
 //!
 //! Installing a snapshot aborts the build, because the frozen rows are no longer this member's state. A full disk aborts it too;
 //! the old snapshot stays, and the build is retried after a pause. openraft is not informed: it would treat an error as fatal,
@@ -31,7 +31,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The base size of a slice of rows, used while the build holds no copies of changed rows. Reading a slice takes a millisecond or two.
+/// The amount of rows that a snapshot build reads in one step, which takes a millisecond or two. The amount grows while the build holds
+/// copies of changed rows.
 const SLICE: SliceMax = SliceMax { rows: 1_024, bytes: 256 * 1024 };
 const SLICE_GROWTH: usize = 8;
 /// Applying pauses while the build's copies of changed rows exceed this many bytes. One batch can overshoot the limit.
@@ -55,7 +56,7 @@ pub struct SnapshotBuild {
     create: Box<dyn FnOnce() -> Result<Writer, snapshot::Error> + Send>,
 }
 
-/// The result of reading one slice of rows.
+/// The result of reading one batch of rows for a snapshot.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Slice {
     Rows(Vec<Row>),
@@ -91,7 +92,7 @@ impl Build {
     }
 }
 
-/// The size limit of the next slice, which grows with the bytes of saved old rows.
+/// The size limit of the next batch of rows to read. The limit grows with `kept_bytes`, the size of the saved old row values.
 fn slice_max(kept_bytes: usize) -> SliceMax {
     let grow =
         |base: usize| base + base * (SLICE_GROWTH - 1) * kept_bytes.min(KEPT_BYTES_MAX) / KEPT_BYTES_MAX;
@@ -99,7 +100,7 @@ fn slice_max(kept_bytes: usize) -> SliceMax {
 }
 
 impl<M: Machine> Applier<M> {
-    /// Freezes the rows for a new build. Returns `None` if the current snapshot is already at this position.
+    /// Takes a point-in-time view of the rows for a new snapshot. Returns `None` if the current snapshot is already at this position.
     pub fn begin_build(&mut self) -> Result<Option<SnapshotBuild>, Error> {
         self.check_running()?;
         let position = self.applied().clone();
@@ -113,7 +114,7 @@ impl<M: Machine> Applier<M> {
         Ok(Some(SnapshotBuild { number, position, store, create }))
     }
 
-    /// Reads the next slice of rows for the snapshot build `number`.
+    /// Reads the next batch of rows for the snapshot build `number`.
     pub fn next_slice(&mut self, number: u64) -> Result<Slice, Error> {
         let view = self.view();
         match self.build_mut().filter(|build| build.number == number) {
@@ -140,8 +141,8 @@ impl Drop for Release {
 
 type Current = Option<(SnapshotMeta<MemberId, Member>, SnapshotFile)>;
 
-/// Builds a snapshot, waiting for disk space if necessary, and returns the newest snapshot. An inline state machine cannot wait, so on a
-/// full disk it returns the old snapshot.
+/// Builds a snapshot, waiting for disk space if necessary, and returns the newest snapshot. A state machine without its own thread cannot
+/// wait, so on a full disk it returns the old snapshot.
 pub async fn build<M: Machine>(machine: &StateMachine<M>) -> Result<Current, Error> {
     loop {
         match try_build(machine).await {
@@ -192,7 +193,7 @@ async fn try_build<M: Machine>(machine: &StateMachine<M>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Writes the snapshot file slice by slice. Returns its path, or `None` if an installed snapshot superseded the build.
+/// Writes the snapshot file in batches of rows. Returns the path, or `None` if an installed snapshot superseded the build.
 async fn write_slices<M: Machine>(
     machine: &StateMachine<M>,
     number: u64,

@@ -27,8 +27,8 @@ pub trait Machine: Send + Sync + 'static {
     /// Returns the store that holds the state's rows.
     fn store(&self) -> Arc<dyn Store>;
 
-    /// The cluster version of the applied state. Replication also waits for a version before it writes a format that older builds
-    /// do not know.
+    /// The cluster version of the applied state. Replication writes a new format only once this version guarantees that all members can
+    /// read it.
     fn version(&self) -> ClusterVersion {
         version::OLDEST
     }

@@ -26,8 +26,9 @@ use std::path::{Path, PathBuf};
 const MAGIC: [u8; 8] = *b"LOTESNP\n";
 const VERSION: u32 = 1;
 const END: u32 = u32::MAX;
-/// Maximum lengths of a key and a value. A greater length means that the file is damaged.
+/// Maximum length of a key. A greater length means that the file is damaged.
 const KEY_MAX: u32 = 64 * 1024;
+/// Maximum length of a value. A greater length means that the file is damaged.
 const VALUE_MAX: u32 = 64 * 1024 * 1024;
 const POSITION_MAX: u32 = 4 * 1024 * 1024;
 const HASH_SIZE: usize = 32;

@@ -1,6 +1,6 @@
 //! Implements openraft's state machine with the [`Applier`], which runs on its own thread (or inline, for the simulator).
 //!
-//! Log entries and the slices of a snapshot build ([`super::build`]) share one queue, so they never run concurrently.
+//! Log entries and the steps of a snapshot build ([`super::build`]) share one queue, so they never run concurrently.
 
 use super::applied::Applied;
 use super::applier::{self, Applier, Error, View};
@@ -22,13 +22,14 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// This queue limit is never reached: openraft and its snapshot builder each wait for the answer before they ask again.
+/// Maximum number of requests queued for the applier. It is never reached: openraft and its snapshot builder each wait for an answer before
+/// they ask again.
 const JOBS_MAX: usize = 64;
 
 type Job<M> = Box<dyn FnOnce(&mut Applier<M>) + Send>;
 
 enum Way<M> {
-    /// The thread ends when the last handle is dropped.
+    /// The applier runs on its own thread, which ends when the last handle is dropped.
     Thread(mpsc::SyncSender<Job<M>>),
     Inline(Arc<Mutex<Applier<M>>>),
 }
@@ -122,7 +123,7 @@ impl<M: Machine> StateMachine<M> {
         }
     }
 
-    /// Drops the prepared state, unless it was installed.
+    /// Drops the store that [`StateMachine::prepare`] filled, unless the snapshot was installed.
     pub async fn discard(&self) -> Result<(), Error> {
         self.call(|applier| {
             applier.discard();

@@ -19,8 +19,8 @@ impl<C: Types> Driver<C> {
         }
     }
 
-    /// Whether this member should stop leading, because its disk is full or its clock is wrong. It then answers no reads either: their
-    /// heartbeats would keep the other members from electing a new leader.
+    /// Whether this member should stop leading, because its disk is full or its clock is wrong. The member then answers no reads either: a
+    /// read sends heartbeats, which would keep the other members from electing a new leader.
     pub(super) fn steps_back(&self, metrics: &Metrics) -> bool {
         let is_told_to = self.gate.as_ref().is_some_and(Gate::steps_back);
         is_told_to && metrics.membership_config.membership().voter_ids().count() > 1
@@ -35,7 +35,7 @@ impl<C: Types> Driver<C> {
 
     pub(super) fn on_settled(&mut self, is_settled: bool, metrics: &Metrics) {
         let Some((reign, _)) = self.settling.take() else { return };
-        // Announce the leadership only if this member still has it. The next check of Raft's metrics handles a loss.
+        // Announce the leadership only if this member still leads. Otherwise the next check of Raft's metrics handles the change.
         if is_settled && reign_led(metrics) == Some(reign) {
             tracing::info!(term = reign.0, "this coordinator is the leader");
             self.settled = Some(reign);
@@ -60,7 +60,7 @@ impl<C: Types> Driver<C> {
     }
 }
 
-/// The leadership that this member has won, whether or not it is announced.
+/// Returns the term and this member's id if Raft has elected this member, even if the leadership is not announced yet.
 pub(super) fn reign_led(metrics: &Metrics) -> Option<TermAndLeader> {
     let vote = &metrics.vote;
     let leads =

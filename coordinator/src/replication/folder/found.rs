@@ -1,4 +1,4 @@
-//! Founds a cluster of one member on the state from `lote recover` or `lote restore`.
+//! Creates a single-member cluster from the state that `lote recover` or `lote restore` produced.
 //!
 //! ```text
 //! recovering.new/raft/   being written           recovering/raft/   whole, about to be put in place
@@ -31,7 +31,7 @@ pub(in crate::replication) fn is_unfinished(root: &Path) -> bool {
     root.join(READY).exists()
 }
 
-/// Returns the members in a position's membership.
+/// Returns the Raft members as of the `applied` log position.
 pub(in crate::replication) fn members(applied: &Applied) -> BTreeSet<MemberId> {
     let membership: Membership<MemberId, Member> = applied.membership.clone().into();
     membership.nodes().map(|(id, _)| *id).collect()
@@ -44,8 +44,8 @@ fn alone(applied: &Applied, member: MemberId) -> Applied {
     Applied { membership_id: applied.id, membership: MembershipRow::from(&membership), ..applied.clone() }
 }
 
-/// Sets the folder up as a new cluster. `store` holds the state as of `applied`, and gets the new position. `term` is the greatest term
-/// that any member may have seen.
+/// Sets the folder up as a new cluster. `store` holds the state as of `applied`, and its applied position is updated. `term` is the
+/// greatest term that any member may have seen.
 pub(in crate::replication) fn found(
     root: &Path,
     member: MemberId,

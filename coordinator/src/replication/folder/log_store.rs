@@ -31,8 +31,8 @@ impl LogStore {
         LogStore { log, me: None }
     }
 
-    /// Wraps the log so that a former leader must stand for election again. openraft would let it resume its old term at once,
-    /// and on an older copy of its disk it would then reuse indexes for other entries.
+    /// Wraps the log so that a former leader must stand for election again. openraft would let that member resume its old term at once.
+    /// With an outdated copy of its disk, the member would then reuse indexes for other entries.
     pub fn of_member(log: Arc<Log>, me: MemberId) -> LogStore {
         LogStore { log, me: Some(me) }
     }

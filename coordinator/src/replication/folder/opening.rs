@@ -20,9 +20,9 @@ pub const FIRST_MEMBER: MemberId = 1;
 pub struct Opened {
     pub member: MemberId,
     pub log: Arc<Log>,
-    /// Continues from the greatest timestamp in the log or the state.
+    /// The source of entry timestamps. It continues from the greatest timestamp in the log or the state.
     pub clock: ClockCore,
-    /// Dropped last, because its lock keeps other processes out of the folder.
+    /// The locked data folder. Dropped last, because the lock keeps other processes out.
     pub folder: Folder,
 }
 

@@ -1,7 +1,7 @@
 //! `lote recover --force-single`: turns the newest readable state in a folder into a single-member cluster, under a new member number.
 //!
-//! The candidates are each valid snapshot, the stored state if it is valid, and the empty state. Each gets the readable log
-//! entries that follow it without a gap, and the candidate that comes furthest wins. Entries that reached no quorum are applied
+//! The candidates are each valid snapshot, the stored state if it is valid, and the empty state. Recovery picks the candidate that reaches
+//! the highest index when the readable log entries after it are replayed, up to the first gap. Entries that reached no quorum are applied
 //! too, since no client has learnt that they failed.
 
 use super::found::{self, found};
@@ -122,7 +122,8 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
         return Ok(recovery);
     }
     let voted = found_log.vote.map(|vote| vote.node);
-    // Include the state's last member number, which Raft may not know: an admitted member may have left before Raft added it.
+    // Include the last member number recorded in the cluster state, which Raft may not know: an admitted member may have left before Raft
+    // added it.
     let given = load_cluster(&*store).map_err(load_error(root))?.last_member();
     let numbers = members.into_iter().chain(known).chain(voted).chain([given]);
     let next = numbers.max().unwrap_or(0).checked_add(1);

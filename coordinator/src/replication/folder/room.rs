@@ -1,9 +1,9 @@
 //! Disk space: a member whose disk is nearly full pauses before a write fails, and resumes automatically.
 //!
-//! [`next`] decides and is pure; [`watch_disk`] measures. While space is low, the member refuses proposals and the leader's
-//! entries, and asks for no votes. A leader falls silent, so that the others elect a new one. The member also deletes the
-//! **ballast**, a file that only reserves space. So unavoidable writes (a vote, the batch in flight, the store) succeed even if
-//! another program has filled the disk.
+//! [`next`] decides and is pure; [`watch_disk`] measures. While space is low, the member refuses proposals and the leader's entries, and
+//! asks for no votes. A leader stops sending heartbeats, so that the others elect a new one. The member also deletes the **ballast**, a
+//! file that only reserves space. So unavoidable writes (a vote, the batch in flight, the store) succeed even if another program has filled
+//! the disk.
 
 use super::disks::{self, Disks};
 use crate::replication::skew::watch::Clocks;
@@ -21,12 +21,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const MIB: u64 = 1024 * 1024;
-/// The minimum of free space. A small disk reserves a fixed fraction of its size instead.
+/// Minimum free disk space; below it, the member pauses.
 const RESERVE_BYTES: u64 = 64 * MIB;
+/// On a small disk, the minimum free space is the disk's size divided by this number.
 const RESERVE_PART: u64 = 16;
 const BALLAST_BYTES: u64 = 8 * MIB;
-/// Uploads leave this much more space free, or a fixed fraction of a small disk.
+/// Disk space that uploads must leave free, in addition to [`RESERVE_BYTES`].
 const CONTENT_RESERVE_BYTES: u64 = 1024 * MIB;
+/// On a small disk, the additional space that uploads leave free is the disk's size divided by this number.
 const CONTENT_RESERVE_PART: u64 = 8;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LARGEST_AGAIN: Duration = Duration::from_secs(10);
@@ -37,7 +39,7 @@ const BALLAST: &str = "ballast";
 struct Limits {
     /// The member pauses when free space falls below this.
     low: u64,
-    /// The member resumes at this much free space, which includes room to recreate the ballast file.
+    /// The member resumes at this much free space, which includes room to recreate the space-reserving (ballast) file.
     enough: u64,
     ballast: u64,
     /// Uploads are refused when free space falls below this.
@@ -82,7 +84,7 @@ impl Drop for Ballast {
     }
 }
 
-/// Returns the path of the ballast in a member's folder.
+/// Returns the path of the space-reserving file in a member's folder.
 pub fn ballast(folder: &Path) -> PathBuf {
     folder.join(BALLAST)
 }
@@ -104,7 +106,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Creates the gate, and the sender with which [`watch_disk`] updates it.
+    /// Creates the disk space check, and the sender with which [`watch_disk`] publishes its measurements.
     pub fn new(
         disks: Arc<dyn Disks>,
         folder: &Path,

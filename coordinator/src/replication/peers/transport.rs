@@ -197,8 +197,8 @@ impl Connection {
         }
     }
 
-    /// Tells the member how much of the log it has acknowledged, so that it can detect an outdated disk. With such a disk it may not know
-    /// this leader, and so would never ask.
+    /// Tells the other member how much of the log it has acknowledged, so that it can detect that its disk is an outdated copy. An outdated
+    /// disk may not list this leader, so the member would never ask.
     fn tell_of_its_standing(&self) {
         let Some((links, peer)) = &self.to else { return };
         let Some(known) = links.memory.of(self.target) else { return };

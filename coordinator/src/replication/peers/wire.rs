@@ -125,7 +125,7 @@ pub enum RaftQuestion {
         vote: WireVote,
         last: Option<WireId>,
     },
-    /// Asks how much of its log `member` confirmed as durable while the receiver was the leader.
+    /// Asks how much of the log `member` acknowledged as durable while the receiver was the leader.
     Remembered {
         member: MemberId,
     },
@@ -154,7 +154,7 @@ pub enum RaftAnswer {
     },
     /// The request was refused; the text gives the reason.
     Refused(String),
-    /// The leader's vote at that time, and the last entry that the member confirmed.
+    /// The answering member's vote when it was the leader, and the last entry that the asking member acknowledged then.
     Remembered(Option<(WireVote, Option<WireId>)>),
     /// The wall clock, in milliseconds since 1970.
     Clock {

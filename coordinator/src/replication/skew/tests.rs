@@ -92,7 +92,8 @@ fn a_clock_is_known_to_within_half_the_round_trip() {
 
 type Change = fn(&mut ClockFacts);
 
-/// Applies each change at its second, and returns a letter for each result: `-` no restriction, `e` no election, `s` silent.
+/// Applies each change at the given second, and returns a letter for each result: `-` no restriction, `e` may not start an election, `s`
+/// sends no heartbeats.
 fn duties(looks: &[(u64, Change)]) -> String {
     let (mut keeper, mut look) = (Keeper::default(), ClockFacts::default());
     let mut said = String::new();

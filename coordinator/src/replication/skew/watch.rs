@@ -18,14 +18,14 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 const ASK_WITHIN: Duration = Duration::from_millis(800);
 /// A member's clock is forgotten after this many rounds without an answer.
 const ROUNDS_KEPT: u64 = 10;
-/// A successor may lag by this many entries, because it catches up before the election.
+/// Maximum number of entries by which a voter may lag and still take over as leader. Such a voter catches up before the election.
 const LAG_MAX: u64 = 200;
 
 /// The clocks as this member sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Clocks {
-    /// The least distance of each known clock from the median, in milliseconds; positive if the clock is ahead. It covers the
-    /// voters and this member.
+    /// Each known clock's distance from the median in milliseconds, reduced by the measurement error; positive if the clock is ahead. The
+    /// map covers the voters and this member.
     pub off_ms: BTreeMap<MemberId, i64>,
     /// Whether this member's clock is wrong. The member then leads only if no other member can.
     pub is_off: bool,

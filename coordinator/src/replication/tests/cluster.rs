@@ -257,8 +257,8 @@ async fn a_full_disk_makes_the_member_unavailable_and_loses_nothing() {
     assert!(log.state().last.unwrap().index > acknowledged as u64);
 }
 
-/// Leases and the actor tree rely on this ([`Engine::in_term`]): only fresh answers of a quorum in its own term confirm a leader,
-/// and its proposals enter the log in that term or never.
+/// Only fresh answers from a quorum in the leader's own term confirm a leader, and the leader's proposals enter the log in that term or
+/// never. Leases and the leader's actors rely on both rules ([`Engine::in_term`]).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_deposed_is_not_confirmed_and_proposes_nothing() {
     let net = Net::default();

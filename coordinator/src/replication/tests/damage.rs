@@ -5,8 +5,8 @@
 //! remedy. A refused member is replaced by one with an empty disk; if no quorum is left, the remaining member is recovered first.
 //! After every case, all members have the same state with every acknowledged task, and no term has had two leaders.
 //!
-//! Rounds of [`CASES`] cases begin with a new cluster each; the seed names the round. `LOTE_FAULTS` sets the number of
-//! cases (`LOTE_SLOW=1`: 1 000), `LOTE_SEED` the first round.
+//! Each round of [`CASES`] cases starts a new cluster and has its own seed. `LOTE_FAULTS` sets the number of cases (`LOTE_SLOW=1`: 1 000),
+//! `LOTE_SEED` the first round.
 
 use super::faults::{Dice, copy, damage, number};
 use super::members::{Desired, Node, Stopped, introduce, leader, same_state, three, until, voters};
@@ -180,7 +180,7 @@ impl Round {
         self.check(place).await;
     }
 
-    /// Waits until each running member has the common state, or has learnt that its disk is an older copy.
+    /// Waits until each running member has the same state as the others, or has learnt that its disk is an older copy.
     async fn settle(
         &mut self,
         kinds: &BTreeMap<MemberId, String>,

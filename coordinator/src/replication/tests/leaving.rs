@@ -9,7 +9,8 @@ use lote_shared::model::MemberRole;
 use lote_shared::network::{PeerId, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Starts `count` members, all voters and all in the state. From then on, Raft's membership and the allowed peers follow the state.
+/// Starts `count` members, all voters and all recorded in the cluster state. From then on, Raft's membership and the allowed peers follow
+/// the state.
 async fn cluster(count: u64) -> Vec<Node> {
     let (nodes, desired) = voting(count).await;
     for node in &nodes {

@@ -481,7 +481,7 @@ async fn a_member_whose_clock_is_off_does_not_lead() {
         let before = node(first).replica.status().now;
         clock(first).store(by_ms, Ordering::Relaxed);
         let others: Vec<&Node> = nodes.iter().filter(|node| node.id != first).collect();
-        // Keep writing at the old leader: if it made entries of these writes, they would act as heartbeats.
+        // Keep writing at the old leader: if it replicated these writes, the log entries would act as heartbeats.
         let writing = async {
             for n in 0.. {
                 node(first).add(&format!("at-{first}-{by_ms}-{n}")).await.unwrap();
@@ -493,7 +493,7 @@ async fn a_member_whose_clock_is_off_does_not_lead() {
         };
         assert_ne!(second, first);
         until("it follows", || (node(first).replica.status().leader == Some(second)).then_some(())).await;
-        // The member still serves, and all members see its offset. Cluster time has not followed its clock.
+        // The member with the wrong clock still serves requests, and all members see that clock's offset. Cluster time is unaffected.
         for node in &nodes {
             count += 1;
             node.add(&format!("t{count}")).await.unwrap();
@@ -631,7 +631,7 @@ async fn a_folder_keeps_its_number() {
     let (_engine, replica) = open_member(config(&folder), Start::Join { member: 5 }, None).await.unwrap();
     assert_eq!((replica.status().member, replica.status().role), (5, RaftRole::Learner));
     replica.shutdown().await;
-    // A member that waits to be added founds no second cluster.
+    // A member that waits to be added must not create a second cluster.
     let found = Start::Found { me: Member::default() };
     let (_engine, replica) = open_member(config(&folder), found, None).await.unwrap();
     assert_eq!((replica.status().member, replica.status().role), (5, RaftRole::Learner));

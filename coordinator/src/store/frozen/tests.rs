@@ -1,4 +1,4 @@
-//! Tests that the slices yield exactly the frozen rows, whatever is written between them.
+//! Tests that a point-in-time view returns exactly the original rows, whatever is written between two reads.
 
 use super::*;
 use crate::store::{MemoryStore, SledStore, Write, rows};
@@ -32,7 +32,7 @@ fn each_store(case: impl Fn(Arc<dyn Store>)) {
     case(Arc::new(SledStore::open(&folder.path().join("db"), 16 * 1024 * 1024).unwrap()));
 }
 
-/// Freezes the rows `first`, then alternates between reading one row and writing one batch. The slices must yield `expected`.
+/// Freezes the rows `first`, then alternates between reading one row and writing one batch. The reads must yield `expected`.
 #[track_caller]
 fn check(first: &str, batches: &[&str], expected: &str) {
     each_store(|store| {
@@ -58,12 +58,12 @@ fn rows_are_what_they_were() {
     check("", &[], "");
     check("", &["a=1", "b=2 a"], "");
     check("a=1 b=2 c=3", &[], "a=1 b=2 c=3");
-    // Rows are changed ahead of the cursor, behind it, twice, and back again.
+    // Rows are changed ahead of the read position, behind it, twice, and back again.
     check("a=1 b=2 c=3", &["c=9"], "a=1 b=2 c=3");
     check("a=1 b=2 c=3", &["a=9"], "a=1 b=2 c=3");
     check("a=1 b=2 c=3", &["c=8", "c=9"], "a=1 b=2 c=3");
     check("a=1 b=2 c=3", &["c=8 c=3"], "a=1 b=2 c=3");
-    // Rows are added: at the cursor, ahead, behind, at the end, and removed again.
+    // Rows are added: at the read position, ahead, behind, at the end, and removed again.
     check("a=1 c=3", &["b=2"], "a=1 c=3");
     check("a=1 c=3", &["aa=2 d=4"], "a=1 c=3");
     check("b=1 c=3", &["a=2"], "b=1 c=3");
@@ -73,7 +73,7 @@ fn rows_are_what_they_were() {
     check("a=1 b=2 c=3 d=4", &["a b c d"], "a=1 b=2 c=3 d=4");
     check("a=1 b=2 c=3", &["c", "c=7"], "a=1 b=2 c=3");
     check("a=1 b=2 c=3", &["b", "d=4 c", "b=9"], "a=1 b=2 c=3");
-    // No rows are saved after the last slice.
+    // No old values are saved once all rows have been read.
     check("a=1", &["", "a=2", "b=2", "c=3"], "a=1");
 }
 
@@ -89,7 +89,7 @@ fn a_slice_is_bounded_in_rows_and_bytes_and_always_moves_on() {
             let mut frozen = Frozen::new(store.clone());
             assert_eq!(frozen.next_slice(max).unwrap().unwrap().len(), expected, "{max:?}");
         }
-        // Rows added or deleted since the freeze also count towards a slice's limit.
+        // Rows added or deleted since the freeze also count towards the size limit of one read.
         let mut frozen = Frozen::new(store.clone());
         let new: Vec<Write> = (0..1_000_u16).map(|n| (n.to_be_bytes().to_vec(), Some(vec![]))).collect();
         write(&mut frozen, &new);

@@ -70,7 +70,7 @@ async fn build_snapshot(mut machine: Machines) -> Snapshot<TypeConfig> {
     RaftSnapshotBuilder::<TypeConfig>::build_snapshot(&mut machine).await.unwrap()
 }
 
-/// Begins a build, then alternates between applying entries and reading slices, in several ratios.
+/// Begins a build, then alternates between applying entries and reading batches of rows, in several ratios.
 #[test]
 fn whatever_is_applied_between_slices_the_snapshot_is_of_its_entry() {
     for (entries, slices) in [(0, 1), (1, 1), (7, 1), (1, 3)] {
@@ -143,7 +143,7 @@ async fn a_snapshot_that_is_installed_ends_the_build() {
     let machine = StateMachine::inline(applier(elsewhere.path()).1);
     apply(&mut machine.clone(), 0..50).await;
     let other = build_snapshot(machine).await;
-    // The other snapshot is installed before the build's first slice, between two slices, or after the last.
+    // The other snapshot is installed before the build reads its first batch of rows, between two batches, or after the last.
     for slices in [0, 1, 100] {
         let folder = tempfile::tempdir().unwrap();
         let (toy, mut applier) = applier(folder.path());

@@ -75,7 +75,7 @@ impl<F: File> File for GivingWay<F> {
         self.file.read_at(offset, into)
     }
 
-    /// If the disk is full, deletes the ballast file and repeats the whole write at the same offset.
+    /// If the disk is full, deletes the space-reserving (ballast) file and repeats the whole write at the same offset.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         match self.file.write_at(offset, bytes) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
@@ -187,7 +187,7 @@ impl File for std::fs::File {
 mod tests {
     use super::*;
 
-    /// A mock file that reports a full disk while the ballast file exists.
+    /// A mock file that reports a full disk while the space-reserving (ballast) file exists.
     #[derive(Debug)]
     struct Full {
         file: std::fs::File,
@@ -232,7 +232,7 @@ mod tests {
         let mut found = [0; 5];
         file.read_at(3, &mut found).unwrap();
         assert_eq!(&found, b"entry");
-        // If no ballast can be deleted, the write fails.
+        // If the space-reserving file cannot be deleted, the write fails.
         std::fs::create_dir(&ballast).unwrap();
         assert_eq!(file.write_at(3, b"entry").unwrap_err().kind(), io::ErrorKind::StorageFull);
     }

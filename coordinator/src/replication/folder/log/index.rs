@@ -17,7 +17,7 @@ pub struct RecordLocation {
 #[derive(Debug)]
 struct Slot {
     id: EntryId,
-    /// `None` until the entry is written.
+    /// The entry's location on disk; `None` until the entry is written.
     place: Option<RecordLocation>,
     /// The cached body. It is kept while the entry is recent or unwritten.
     body: Option<Bytes>,

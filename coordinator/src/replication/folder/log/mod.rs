@@ -208,7 +208,8 @@ fn open_writer(disk: Arc<dyn Disk>, options: &Options) -> Result<Writer, Error> 
 /// An open log, which is closed on drop.
 pub struct Log {
     shared: Arc<Shared>,
-    /// Locked while a record is indexed and queued, so that the index and the queue see records in the same order.
+    /// The route by which requests reach the writer. Locked while a record is indexed and queued, so that the index and the queue see
+    /// records in the same order.
     way: Mutex<Way>,
 }
 

@@ -125,7 +125,7 @@ pub fn decode(bytes: &Bytes, chain: &mut Chain) -> Result<(Record, usize), Flaw>
     Ok((record, size))
 }
 
-/// Reads an entry at a known place, without following the chain.
+/// Decodes a single entry's record without verifying the hash chain.
 pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Flaw> {
     let (content, _) = unframe(bytes)?;
     let (_, content) = content.split_first_chunk::<CHAIN_SIZE>().ok_or(Flaw::Content)?;
@@ -203,7 +203,7 @@ fn put_vote(vote: Vote, out: &mut Vec<u8>) {
     out.push(u8::from(vote.committed));
 }
 
-/// `content` must lie within `whole`, so that an entry's body can share that buffer.
+/// Decodes a record's content. `content` must lie within `whole`, so that an entry's body can share that buffer.
 fn decode_content(whole: &Bytes, content: &[u8]) -> Option<Record> {
     let (kind, body) = content.split_first()?;
     let mut rest = body;

@@ -94,7 +94,7 @@ struct Replay {
     index: Index,
     files: BTreeMap<u64, Arc<dyn File>>,
     segments: Segments,
-    /// The chain value at the end of the previous segment. The oldest segment's starting value is trusted.
+    /// The running hash of all records at the end of the previous segment. The oldest segment's starting value is trusted.
     chain: Option<Chain>,
 }
 
@@ -163,7 +163,8 @@ impl Replay {
         self.chain = Some(scan.chain());
         self.files.insert(number, file.clone());
         self.segments.insert(number, greatest);
-        // Count records as durable only up to the sync mark: after a kill, later records may be only in the page cache.
+        // Count records as durable only up to the synced offset in the segment's header: after a kill, later records may be only in the
+        // page cache.
         let durable = promised;
         Ok(Current { number, file, end, durable, mark: head.mark, chain: scan.chain() })
     }

@@ -1,7 +1,7 @@
 //! Reads the remains of a damaged log for `lote recover`. It writes nothing and tolerates any damage.
 //!
-//! A segment is read up to its first flaw, because later bytes cannot be told from garbage. The next segment is readable again,
-//! since it names the chain value that it continues.
+//! A segment is read up to its first flaw, because later bytes cannot be told from garbage. The next segment is readable again, since its
+//! header holds the running hash of all earlier records.
 
 use super::disk::Disk;
 use super::record::{Entry, EntryId, Record, State, Vote};
@@ -66,7 +66,7 @@ impl Salvage {
         };
         let end = scan.offset();
         match flaw {
-            // Ignore a torn write beyond the sync mark: it was never acknowledged.
+            // Ignore a torn write beyond the segment's last synced offset: the write was never acknowledged.
             Some(_) if end >= head.mark.end => {}
             Some(flaw) => self.flaws.push(format!("log file `{name}` is damaged at offset {end}: {flaw}")),
             None if end < head.mark.end => {

@@ -74,7 +74,7 @@ impl Mark {
     }
 }
 
-/// Returns the first bytes of a new segment, including its first record, and the chain value after that record.
+/// Returns the first bytes of a new segment, including its first record, and the running hash after that record.
 pub fn begin(number: u64, chain: Chain, state: record::State) -> (Vec<u8>, Chain) {
     let mut out = Vec::with_capacity(RECORDS_AT as usize + 256);
     out.extend_from_slice(&MAGIC);

@@ -288,7 +288,7 @@ fn damage(disk: &SimulatedDisk, rng: &mut StdRng) -> String {
     what
 }
 
-/// After a kill, the sync mark covers the whole log, so any damage must be harmless or reported as an error.
+/// After a kill, the whole log is recorded as synced, so any damage must be harmless or reported as an error.
 #[test]
 fn damage_after_a_kill_is_an_error_or_harmless() {
     let (mut errors, mut harmless) = (0, 0);
@@ -322,7 +322,7 @@ fn damage_after_a_kill_is_an_error_or_harmless() {
     assert!(errors > 200 && harmless > 20, "{errors} errors, {harmless} harmless");
 }
 
-/// After a power loss, the last batch may lie beyond the sync mark. Only damage in that batch may be treated as a torn write.
+/// After a power loss, the last batch may not be recorded as synced yet. Only damage in that batch may be treated as a torn write.
 #[test]
 fn damage_after_power_loss_costs_at_most_the_last_batch_or_is_an_error() {
     let mut cut = 0;

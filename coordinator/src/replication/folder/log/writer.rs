@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// The approximate size limit of one batch.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// After this idle time the mark is synced, so that damage to an idle log cannot be mistaken for a torn tail.
+/// After this idle time, the synced offset in the segment's header is made durable too. Damage to an idle log then cannot be mistaken for a
+/// torn write.
 const IDLE: Duration = Duration::from_millis(100);
 
 /// One write request: records that are written together.
@@ -123,7 +124,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Syncs the file, then writes the synced offset to the segment's mark. The mark itself becomes durable with the next sync.
+    /// Syncs the file, then writes the synced offset to the segment's header. That offset itself becomes durable with the next sync.
     fn sync(&mut self) -> Result<(), Error> {
         let current = &mut self.current;
         let name = segment::file_name(current.number);
@@ -142,7 +143,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Syncs all data and the mark. Called when the writer is idle.
+    /// Syncs all data, and the synced offset in the segment's header. Called when the writer is idle.
     pub fn settle(&mut self) {
         if self.shared.failure().is_some() {
             return;
