@@ -39,7 +39,7 @@ pub fn below_but(folder: &Path, count: usize, is_left_out: &dyn Fn(&Path) -> boo
     found.into_iter().rev().collect()
 }
 
-/// The largest files and the largest groups of files, the largest first. `group` returns the folder that a file counts for.
+/// The largest files and the largest groups of files, the largest first. `group` returns the folder under which a file is grouped.
 pub fn with_folders(folder: &Path, count: usize, group: impl Fn(&Path) -> &Path) -> (Vec<Large>, Vec<Large>) {
     let mut sums: BTreeMap<PathBuf, u64> = BTreeMap::new();
     walk(folder, &|_| false, |file| *sums.entry(group(&file.path).to_owned()).or_default() += file.bytes);

@@ -1,4 +1,5 @@
-//! A pass lets a person use a cluster under their own name, without an account key. It holds a token and the addresses that accept it.
+//! A pass is a credential with which a person uses a cluster under their own name, without an account key. A pass holds a token and the
+//! addresses that accept the token.
 //!
 //! A program requests a pass from a local worker, over a socket on which the kernel identifies the caller. The worker forwards the request
 //! to a coordinator (`protocol::people`), which accepts it only from workers that an operator trusts.
@@ -6,7 +7,8 @@
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The name of a worker's socket for passes, which is in the same folder as the socket of [`crate::voucher`].
+/// The name of the worker's socket at which local users request a credential ([`Pass`]). It is in the same folder as the socket of
+/// [`crate::voucher`].
 pub fn socket_of_people(peer: &str) -> String {
     format!("{peer}{SOCKET_END}")
 }
@@ -21,10 +23,10 @@ pub const ANSWER_MAX: usize = 64 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Wish {
-    /// Requests a pass for programs on this machine, valid for some hours. `account` selects an account other than the cluster's first;
-    /// that account must list the user.
+    /// Requests a credential ([`Pass`]) for programs on this machine, valid for some hours. `account` selects an account other than the
+    /// cluster's first; that account must list the user.
     Pass { account: Option<String> },
-    /// Requests a pass that is valid for `seconds`, and also works on other machines.
+    /// Requests a credential ([`Pass`]) that is valid for `seconds`, and also works on other machines.
     Login { account: Option<String>, seconds: u64 },
     /// Revokes all of the user's logins.
     Logout,
@@ -39,7 +41,7 @@ pub struct Pass {
     pub cluster: String,
     pub token: String,
     pub expires: Timestamp,
-    /// The coordinators' URLs, starting with the coordinator that issued the pass.
+    /// The coordinators' URLs, starting with the coordinator that issued this credential.
     pub coordinators: Vec<Interfaces>,
     /// The SHA-256 hash of the CA certificate for HTTPS, in hexadecimal; `None` without HTTPS.
     pub authority: Option<String>,

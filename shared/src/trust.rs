@@ -1,6 +1,6 @@
 //! A CA bundle with this machine's trusted CAs and the cluster's CA.
 //!
-//! Most programs trust only the bundle that they are pointed to, so the cluster's CA alone would cut them off from every other site.
+//! A program usually trusts only its configured bundle, so with the cluster's CA alone it would reject every other site.
 
 use std::fs;
 use std::io;

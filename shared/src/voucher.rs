@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// The folder of the workers' sockets. Each socket is named after its worker's peer id.
 pub const SOCKETS: &str = "/run/lote";
 
-/// The name of the socket that only root may use. It exists only for the workers of a `lote up` that root runs.
+/// The name of the socket that only root may use. It exists only for workers that root started with `lote up`.
 pub fn socket_of_root(peer: &str) -> String {
     format!("{peer}.root")
 }
@@ -49,7 +49,7 @@ fn statement(person: &Person, until: Timestamp, request: &[u8; 32]) -> String {
 }
 
 impl Voucher {
-    /// Signs a voucher for `person`. `request` is the BLAKE3 hash of the request.
+    /// Signs a statement that `person` made a request. `request` is the BLAKE3 hash of the request.
     pub fn sign(
         identity: &Identity,
         person: Person,

@@ -14,17 +14,17 @@ pub const CANCEL_PATH: &str = "/lote/queue/cancel";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct JobFilter {
-    /// A job may match either `numbers` or `ids`. Entries that name no job are ignored. A task's number selects its array.
+    /// Job numbers. A job may match either `numbers` or `ids`. Entries that name no job are ignored. A task's number selects its array.
     pub numbers: Vec<u64>,
     pub ids: Vec<String>,
     /// Matches the job's owner. If the account itself owns the job, matches the user who called `sbatch`.
     pub users: Vec<String>,
-    /// If set, every job that the account itself owns also matches `users`.
+    /// Whether every job that the account itself owns also matches `users`.
     pub with_unowned: bool,
     pub names: Vec<String>,
     pub pools: Vec<String>,
     pub states: Vec<JobStatus>,
-    /// Leaves out completed jobs.
+    /// Whether to leave out completed jobs.
     pub open: bool,
     /// Leaves out jobs that ended before this time, in milliseconds since 1970.
     pub since: u64,
@@ -51,11 +51,11 @@ impl JobFilter {
     }
 }
 
-/// How much detail a page has about a job's tasks.
+/// How much detail a job listing includes about each job's tasks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum TaskDetail {
-    /// Only the job's counts.
+    /// Only the job's task counts.
     Counts,
     /// Leaves out the ended tasks of arrays.
     Open,
@@ -65,20 +65,21 @@ pub enum TaskDetail {
     Usage,
 }
 
-/// The position after the last job of a page. It is valid at every coordinator, for the filter that it came from.
+/// The position at which a paged job listing continues. Every coordinator accepts it, together with the listing's original filter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cursor {
     /// The job index that is being scanned. A search scans one index for each name or user in the filter.
     pub index: usize,
-    /// The job's end time and number: its key in the index.
+    /// The job's end time: the first part of the job's key in the index.
     pub end: u64,
+    /// The job's number: the second part of that key.
     pub job: u32,
     /// The last task that was scanned, if the page ended in the middle of a job.
     pub task: Option<String>,
 }
 
-/// Ends the jobs that `squeue` shows for this filter.
+/// A request to cancel the jobs that `squeue` shows for this filter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Cancellation {
@@ -94,6 +95,6 @@ pub struct Cancelled {
     pub refused: u64,
     /// The reasons for the first few refusals.
     pub reasons: Vec<String>,
-    /// Set if more jobs match; repeat the request with this cursor to continue.
+    /// The position at which to continue, if more jobs match. Repeat the request with this value.
     pub next: Option<Cursor>,
 }

@@ -1,4 +1,4 @@
-//! Requests about a job's folder: which machines have it, and which results have been written back to it.
+//! Requests about the folder from which a job was submitted: which machines can access it, and which task results were copied into it.
 
 use lote_types::model::{HostChoice, HostKey, TaskId, Timestamp};
 use lote_types::protocol::folder::{Delivery, Sight};
@@ -6,7 +6,8 @@ use lote_types::spec::JobDependency;
 use lote_types::spec::folder::{Awaited, Snapshot};
 use serde::{Deserialize, Serialize};
 
-/// Checks which hosts see a folder. Takes a `POST` with a [`Look`] and an optional voucher, and returns [`Sights`].
+/// Checks which hosts can access a folder. Takes a `POST` with a [`Look`] and an optional voucher (a worker's signed statement of who the
+/// caller is), and returns [`Sights`].
 pub const LOOK_PATH: &str = "/lote/folders/look";
 
 /// The path that lists a job's [`Results`]. A `GET` passes the name of the last known result in the parameter `after`.
@@ -14,7 +15,8 @@ pub fn results_path(job: &str) -> String {
     format!("/lote/jobs/{job}/folder")
 }
 
-/// The path of one result, selected by the parameter `name`. `GET` returns the result's tree, and `POST` records its [`Delivery`].
+/// The path of one result, selected by the parameter `name`. `GET` returns the archive of the task's changed files, and `POST` records its
+/// [`Delivery`].
 pub fn result_path(job: &str) -> String {
     format!("/lote/jobs/{job}/folder/result")
 }
@@ -38,10 +40,13 @@ pub struct Look {
 #[serde(rename_all = "camelCase", default)]
 pub struct Sights {
     pub hosts: Vec<HostSight>,
-    /// This and the following fields are values for the job's [`Snapshot`]. `container` is `None` until the cluster is upgraded.
+    /// The storage container for the job's [`Snapshot`]; `None` until the cluster is upgraded.
     pub container: Option<String>,
+    /// The cluster's time, for [`Snapshot::taken`].
     pub now: Timestamp,
+    /// The worker that will copy the results into the submitter's folder, for [`Snapshot::courier`].
     pub courier: Option<HostKey>,
+    /// The jobs whose results the new job's tasks will see, for [`Snapshot::after`].
     pub after: Vec<Awaited>,
 }
 
@@ -51,9 +56,9 @@ pub struct HostSight {
     pub key: HostKey,
     pub name: String,
     pub sight: Sight,
-    /// The host is on the submitting machine.
+    /// Whether the host is on the submitting machine.
     pub is_own: bool,
-    /// The host's worker is of an earlier release.
+    /// Whether the host's worker runs an earlier release.
     pub is_old: bool,
     pub mount_obstacle: Option<String>,
 }
@@ -61,9 +66,10 @@ pub struct HostSight {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Results {
-    /// `None` if the job runs directly in the submitter's folder.
+    /// The copy of the submitter's folder in which the job runs; `None` if the job runs directly in that folder.
     pub snapshot: Option<Snapshot>,
-    /// A worker is writing results back, or a task that has ended is storing its result. `results` is then empty.
+    /// Whether results are still in transit: a worker is copying them into the submitter's folder, or an ended task is uploading its result
+    /// to the cluster. If so, `results` is empty.
     pub is_busy: bool,
     /// The ids of the job's first run and its retries, if one of them has a snapshot. Each has its own results.
     pub runs: Vec<String>,

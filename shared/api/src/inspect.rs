@@ -21,10 +21,10 @@ pub struct JobDetails {
     pub waiting: Vec<WaitingTasks>,
     /// The unfinished jobs that this job waits for.
     pub awaits: Vec<String>,
-    /// `None` from earlier releases, and for conditions that this build does not know.
+    /// The job's start conditions. `None` if the coordinator runs an earlier release, or sends conditions that this build does not know.
     #[serde(deserialize_with = "if_known")]
     pub start: Option<StartConditions>,
-    /// The ended jobs among the unmet dependencies of a skipped job.
+    /// The ended jobs that caused this job to be skipped, because they did not meet its dependencies.
     pub skipped_by: Option<Vec<JobSummary>>,
     pub with_retries: Option<JobSummary>,
     /// A sentence about the job's place in the fair-share order.
@@ -65,10 +65,10 @@ pub struct TaskDetails {
     pub requeues: u32,
     pub restarts: u32,
     pub restarted_because: Option<String>,
-    /// Hidden from callers who may not read the job.
+    /// Why the task failed. Hidden from callers who may not read the job.
     pub failure: Option<String>,
     pub attempts: Vec<AttemptDetails>,
-    /// The number of all attempts, including those that `attempts` lacks.
+    /// The total number of attempts, including those that are not listed in `attempts`.
     pub attempts_given: u32,
     pub input: Option<LargeInput>,
 }
@@ -83,7 +83,7 @@ pub struct AttemptDetails {
     pub outcome: String,
     pub exit_code: Option<i32>,
     pub peak_memory: Option<String>,
-    /// The further members of the worker's result, such as `signal`.
+    /// The other JSON properties of the result that the worker reported, such as `signal`.
     #[serde(flatten)]
     pub result: Map<String, Value>,
 }
@@ -104,7 +104,7 @@ pub struct HeldInput {
     pub bytes: u64,
 }
 
-/// Reads a value that only a later build knows as `None`.
+/// Deserialises a value, or returns `None` if only a later build can parse it.
 fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Option<T>, D::Error> {
     Ok(T::deserialize(Value::deserialize(from)?).ok())
 }

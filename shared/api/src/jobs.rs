@@ -27,7 +27,7 @@ pub struct JobSummary {
     pub standing: Option<String>,
     pub waits_for: Option<String>,
     pub pool: String,
-    /// `None` if a command could not fetch the counts from an early release.
+    /// The job's task counts; `None` if the CLI could not fetch them from a coordinator of an early release.
     #[serde(flatten)]
     pub counts: Option<TaskCounts>,
     pub created: Option<String>,
@@ -58,7 +58,8 @@ pub struct TaskCounts {
 pub struct QueuePosition {
     /// Position in the queue; 1 means that this job gets the next free slot.
     pub place: u64,
-    /// Estimated wait. Known for a job that claims resources only while it has a reservation, and for other jobs once a task has ended.
+    /// The estimated wait. For a job that requests resources, it is known only while machines are reserved for the job. For other jobs, it
+    /// is known once a task has ended.
     #[serde(rename = "startsInMs")]
     pub in_ms: Option<u64>,
 }
@@ -83,7 +84,7 @@ pub struct FailureSummary {
     pub said: String,
     /// The ids of the first tasks.
     pub tasks: Vec<String>,
-    /// The display names of `tasks`. Commands add them.
+    /// The display names of `tasks`. The CLI fills in this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub names: Option<BTreeMap<String, String>>,
 }
@@ -101,7 +102,7 @@ pub struct FailedTasks {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobRetention {
-    /// `None` keeps jobs forever.
+    /// How long jobs are kept; `None` means forever.
     pub keep_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub would_go: Option<OutdatedJobs>,

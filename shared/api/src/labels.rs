@@ -1,4 +1,4 @@
-//! Changes the options that Slurm's commands keep with a job: `POST` to [`path`], with a [`Label`].
+//! Changes the Slurm options that are stored with a job: `POST` a [`Label`] to [`path`].
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ pub fn path(job: &str) -> String {
     format!("/lote/jobs/{job}/label")
 }
 
-/// A `GET` returns the job's script as a JSON string.
+/// Returns the path at which a `GET` returns the job's script as a JSON string.
 pub fn script_path(job: &str) -> String {
     format!("/lote/jobs/{job}/script")
 }
@@ -20,11 +20,14 @@ pub enum Label {
     Account(Option<String>),
     Qos(Option<String>),
     Name(String),
-    /// Also sets the job's priority.
+    /// The job's nice value, which also sets its priority.
     Nice(i32),
-    /// This and the following variants change the resource request of a job that has not started.
+    /// The requested memory per node. Can change only before the job starts.
     MemoryPerNode(u64),
+    /// The requested memory per CPU. Can change only before the job starts.
     MemoryPerCpu(u64),
+    /// The requested CPUs per node. Can change only before the job starts.
     CpusPerNode(u32),
+    /// The requested CPUs per task. Can change only before the job starts.
     CpusPerTask(u32),
 }

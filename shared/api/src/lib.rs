@@ -1,4 +1,4 @@
-//! The requests and answers of Lote's own interface, which coordinators and commands share. Plain data, sent as JSON.
+//! The requests and answers of Lote's own interface, which coordinators and the CLI share. Plain data, sent as JSON.
 
 pub mod filter;
 pub mod folder;

@@ -47,9 +47,11 @@ fn cores(percent: u64) -> String {
 #[serde(rename_all = "camelCase", default)]
 pub struct JobUse {
     pub asked: Resources,
-    /// The numbers of tasks that have ended, that were measured, and whose measurements have not arrived yet.
+    /// The number of tasks that have ended.
     pub ended: u64,
+    /// The number of ended tasks whose resource use was measured.
     pub measured: u64,
+    /// The number of ended tasks whose measurements have not arrived yet.
     pub awaited: u64,
     /// The total run time of the measured tasks. For a multi-node task only the first machine is counted.
     pub run_ms: u64,

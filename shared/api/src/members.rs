@@ -1,6 +1,6 @@
 //! The members of a cluster, their join tokens, and the answers to changes of both. Times are RFC 3339 text.
 //!
-//! Roles and states are text, so that a command can show the words of a later build.
+//! Roles and states are strings, so that the CLI can show values that a later build adds.
 
 use lote_types::model::{MachineLoad, MemberRole};
 use serde::{Deserialize, Serialize};
@@ -36,11 +36,11 @@ pub struct Member {
 pub struct Machine {
     pub role: String,
     pub name: String,
-    /// `None` for a coordinator that stays, and for a worker that has not connected yet.
+    /// The member's state; `None` for a coordinator that is not leaving, and for a worker that has not connected yet.
     pub state: Option<String>,
     /// The worker's share of the machine's cores.
     pub cores: Option<u32>,
-    /// The machine's resources for tasks that request more than slots, in words.
+    /// The machine's cores, memory and GPUs that tasks can request, as text for display.
     pub machine: Option<String>,
     pub free: Option<String>,
     /// Whether another worker offers the same `machine` and `free`.
@@ -50,7 +50,8 @@ pub struct Machine {
     pub labels: Option<Vec<String>>,
     pub drain: Option<Drain>,
     pub nodes: Option<usize>,
-    /// Begins with [`ANY_SIZE`] if the worker offers more cores to nodes than it has.
+    /// The capacity that the worker offers for nodes, as text. Begins with [`ANY_SIZE`] if the worker offers more cores to nodes than it
+    /// has.
     pub room_for_nodes: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kernel_limits: Option<bool>,
@@ -150,7 +151,7 @@ pub struct TokenView {
     pub note: String,
 }
 
-/// The answer of `POST /lote/tokens`, the only one with the secret.
+/// The answer of `POST /lote/tokens`. No other answer includes the token's secret.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct MadeToken {
     pub id: String,
@@ -160,7 +161,7 @@ pub struct MadeToken {
     pub expires: String,
 }
 
-/// The request that begins or ends a worker's maintenance. It omits unset members, because older coordinators refuse them.
+/// The request that begins or ends a worker's maintenance. It omits unset fields, because older coordinators refuse them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Maintenance {
@@ -191,12 +192,12 @@ pub struct Removal {
     pub nodes_until_lease_ends: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub draining: Option<String>,
-    /// The nodes that a draining worker still has.
+    /// The number of nodes that remain on a draining worker.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leaving: Option<String>,
-    /// Present for a leaving coordinator, and null until its chunks are counted.
+    /// The number of chunks for which a leaving coordinator is still needed. Null until they are counted; absent for other members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub needed_for_chunks: Option<Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -30,7 +30,7 @@ pub struct Partition {
     pub pool: String,
     pub state: String,
     pub slots_per_node: u32,
-    /// Whether jobs without --partition go here.
+    /// Whether this partition gets the jobs that are submitted without `--partition`.
     pub is_default: bool,
     /// Whether the pool has one node on each machine.
     pub of_machines: bool,

@@ -21,12 +21,12 @@ pub struct PersonView {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Removal {
-    /// False if the name has never signed in, which may be a typing error.
+    /// Whether anybody has ever signed in under this name. If not, the name may be mistyped.
     pub has_signed_in: bool,
     /// The number of revoked logins and browser sessions.
     pub logins: usize,
     pub schedules: usize,
     pub jobs: usize,
-    /// The containers whose links were revoked.
+    /// The number of storage containers whose links were revoked.
     pub containers: usize,
 }

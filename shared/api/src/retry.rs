@@ -20,11 +20,12 @@ pub struct Retry {
     pub files: Option<NewFiles>,
     /// A new snapshot of the folder, for a job that runs in a snapshot.
     pub snapshot: Option<Snapshot>,
-    /// The caller's Unix user id. Used only without a voucher, to decide whether the tasks belong to another person.
+    /// The caller's Unix user id, to decide whether the tasks belong to another person. Used only if no worker has signed the caller's
+    /// identity (no voucher).
     pub user: Option<u32>,
-    /// Allows retrying another person's tasks, which then run as the caller.
+    /// Whether to allow retrying another person's tasks, which then run as the caller.
     pub as_me: bool,
-    /// Finds the tasks without running them.
+    /// Whether to only find the tasks, without running them.
     pub dry_run: bool,
 }
 
@@ -59,9 +60,10 @@ pub struct Retried {
     pub tasks: u64,
     /// The runs of a resumed job that submitted these tasks. Each has its own options and files. Empty for other jobs.
     pub parts: Vec<String>,
-    /// Some of the tasks ran as a person, so the retry needs the caller's voucher.
+    /// Whether some of the tasks ran as their submitter's Unix user. The retry then needs a voucher: a worker's signed statement of who the
+    /// caller is.
     pub runs_as_person: bool,
-    /// Some tasks store their script or input in their spec, so the retry uses the original text.
+    /// Whether some tasks have their script or input embedded in their spec. The retry then uses the original text.
     pub has_text: bool,
     /// The jobs that were skipped because this job failed, and that wait for it again.
     pub waiting_again: Vec<String>,
@@ -88,12 +90,16 @@ pub struct Runs {
     pub retries: Vec<String>,
     /// The run that represents the job: the latest unfinished run, or the latest run if all have ended.
     pub current: String,
-    /// The state and terminate reason of the job as a whole, in the words of the Batch interface.
+    /// The state of the job as a whole, as the Batch interface names it.
     pub state: String,
+    /// Why the job as a whole ended, as the Batch interface names it.
     pub terminate_reason: Option<String>,
-    /// The task counts, by the latest run of each task.
+    /// The number of tasks whose latest run is waiting to start.
     pub active: u64,
+    /// The number of tasks whose latest run is in progress.
     pub running: u64,
+    /// The number of tasks whose latest run succeeded.
     pub succeeded: u64,
+    /// The number of tasks whose latest run failed.
     pub failed: u64,
 }

@@ -3,12 +3,13 @@
 use lote_types::model::SignalTarget;
 use serde::{Deserialize, Serialize};
 
-/// Takes a `POST` with a [`Signal`], and answers with [`Signalled`].
+/// The path for signalling a task. Takes a `POST` with a [`Signal`], and answers with [`Signalled`].
 pub fn signal_path(job: &str, task: &str) -> String {
     format!("/lote/jobs/{job}/tasks/{task}/signal")
 }
 
-/// A WebSocket to a new process in the task. If the task runs as a person, the parameter `voucher` has that person's voucher for this path.
+/// The path of a WebSocket to a new process in the task. If the task runs as its submitter, the parameter `voucher` must hold a worker's
+/// signed statement that this user requested this path.
 pub fn guest_path(job: &str, task: &str) -> String {
     format!("/lote/jobs/{job}/tasks/{task}/guest")
 }
@@ -23,6 +24,6 @@ pub struct Signal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Signalled {
-    /// False if the signal targeted `srun` steps and no such step is running.
+    /// Whether the signal was sent. False if the signal targeted `srun` steps and no such step is running.
     pub is_sent: bool,
 }

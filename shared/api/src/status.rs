@@ -1,6 +1,6 @@
 //! The overview of a cluster: its health, members, pools and newest jobs.
 //!
-//! Roles and states are text, so that a command can show the words of a later build.
+//! Roles and states are strings, so that the CLI can show values that a later build adds.
 
 use crate::jobs::JobSummary;
 use crate::members::{Drain, Load};
@@ -15,7 +15,7 @@ pub const PATH: &str = "/lote/status";
 pub struct Status {
     pub health: Health,
     pub software: String,
-    /// `None` from a build without cluster versions.
+    /// The cluster version; `None` if the coordinator's build predates cluster versions.
     pub version: Option<Version>,
     pub replica: Replica,
     pub leadership: Leadership,
@@ -37,7 +37,7 @@ impl Status {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Health {
-    /// `None` from a build that does not judge health.
+    /// Whether the cluster is healthy; `None` if the coordinator's build does not report health.
     pub is_good: Option<bool>,
     pub problems: Vec<String>,
     /// The label of each problem in `/metrics`.
@@ -66,7 +66,7 @@ pub struct Replica {
     pub log_bytes: u64,
 }
 
-/// Only the leader has sessions, leases and actor groups. Other coordinators report those fields as null.
+/// The current Raft term and leader. Only the leader has sessions, leases and actor groups; other coordinators send null for them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Leadership {
@@ -86,7 +86,7 @@ pub struct Leader {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Clocks {
-    /// For each voter with a known clock, at least how far that clock is from the median of the known clocks.
+    /// A lower bound on each voter's clock offset from the median of the known clocks. Omits voters whose clock is unknown.
     pub off_ms: BTreeMap<String, i64>,
     pub is_off: bool,
 }
@@ -105,14 +105,14 @@ pub struct Member {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Coordinator {
-    /// The number in Raft. It has no default, because its absence marks a worker.
+    /// The coordinator's Raft member number. The field has no default, because an entry without it is a worker.
     pub member: u64,
     #[serde(default)]
     pub leaving: bool,
     #[serde(default)]
     pub voter: bool,
     pub matched_index: Option<u64>,
-    /// `None` if the coordinator does not answer.
+    /// The coordinator's software version; `None` if the coordinator does not answer.
     pub software: Option<String>,
     pub supports: Option<Supported>,
 }

@@ -14,28 +14,29 @@ pub const PATH: &str = "/lote/submissions";
 const FEW_MAX: u64 = 100;
 /// Maximum number of tasks in one request that are stored one by one.
 pub const SINGLE_TASKS_MAX: u64 = 5_000;
-/// Maximum size of the task list in one request. The whole request must fit into 1 MiB, also when it is quoted again for a voucher.
+/// Maximum size of the task list in one request. The whole request must fit into 1 MiB, even when it is quoted as a JSON string to be sent
+/// with a worker's signature (a voucher).
 const LIST_BYTES_MAX: usize = 150_000;
 
-/// The coordinator sets the job's number and owner, and the user that its tasks run as. A request can set none of them.
+/// A request to create a job. Only the coordinator sets the job's number, its owner, and the user that its tasks run as.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Submission {
     /// An idempotency key, chosen by the client. Repeating a request within ten minutes returns the first answer and creates no second job.
     pub key: String,
-    /// Validates the job like a real submission, but creates nothing.
+    /// Whether to only validate the job like a real submission, without creating anything.
     pub dry_run: bool,
     pub id: String,
     /// A display name, which need not be unique.
     pub name: Option<String>,
     pub pool: String,
 
-    /// The words of the command, or a script's name and arguments. A list has its own command for each task.
+    /// The words of the command, or a script's name and arguments. With [`Tasks::List`], each entry has its own command.
     pub command: Vec<String>,
     pub tasks: Tasks,
-    /// The job exists, and this request only adds tasks to it ([`Submission::into_requests`]).
+    /// Whether this request only adds tasks to an existing job ([`Submission::into_requests`]).
     pub continues: bool,
-    /// A later request adds more tasks, so the job does not end when this request's tasks have ended.
+    /// Whether a later request adds more tasks. If so, the job does not end when this request's tasks have ended.
     pub has_more: bool,
     /// Adds the tasks to an earlier job. `id` must then be the id from [`NextRun`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,7 +46,7 @@ pub struct Submission {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     pub process: Process,
-    /// Set if the job runs in a snapshot of the submitter's folder.
+    /// The snapshot of the submitter's folder, if the job runs in one.
     pub snapshot: Option<Snapshot>,
     pub environment: Vec<EnvironmentSetting>,
     /// The container with the files that were sent for this job. It is deleted with the last job that names it.
@@ -67,13 +68,15 @@ pub struct Submission {
     /// The job ends this long after its submission, whether it has started or not.
     pub deadline_s: Option<u64>,
     pub warning: Option<WarnBefore>,
-    /// −1 retries a task until it succeeds.
+    /// The maximum number of retries per task; −1 retries a task until it succeeds.
     pub retries: i32,
-    /// If `None`, the default depends on the pool's rule, and on how and by whom the job is submitted.
+    /// How running tasks react when their worker's lease expires. If `None`, the default depends on the pool's rule, and on how and by whom
+    /// the job is submitted.
     pub if_cut_off: Option<IfCutOff>,
-    /// A task that may have started fails instead of starting again.
+    /// Whether a task that may have started fails instead of starting again.
     pub no_requeue: bool,
-    /// Applies only with a voucher: the tasks do not need the submitter's files, so they may run under their owner's numeric id instead.
+    /// Whether the tasks may run under their owner's numeric id instead of as the submitter, because they do not need the submitter's
+    /// files. Applies only if a worker has signed the submitter's identity (a voucher).
     pub is_person_optional: bool,
     pub notification: Option<Notification>,
     pub keep: bool,
@@ -109,13 +112,13 @@ pub enum Tasks {
     List { first: u64, entries: Vec<Entry> },
 }
 
-/// The files that each task stores when it ends.
+/// The files that each task uploads to a storage container when the task ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Store {
     /// The container's URL, with a signature that allows writing.
     pub url: String,
-    /// Relative to the folder in which the task runs.
+    /// Patterns of the files to upload, relative to the folder in which the task runs.
     pub patterns: Vec<String>,
 }
 
@@ -123,7 +126,7 @@ pub struct Store {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoreRequest {
-    /// `None`: the caller's default container.
+    /// The container for the results; `None` means the caller's default container.
     pub container: Option<String>,
 }
 
@@ -131,12 +134,12 @@ pub struct StoreRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreGrant {
     pub container: String,
-    /// A signature that allows writing.
+    /// A URL query string with a signature that allows writing to the container.
     pub query: String,
 }
 
 impl StoreGrant {
-    /// `endpoint` is the URL of the account's storage.
+    /// Builds the [`Store`] that uploads files matching `patterns`. `endpoint` is the URL of the account's storage.
     pub fn store(&self, endpoint: &str, patterns: &[String]) -> Store {
         Store { url: format!("{endpoint}/{}?{}", self.container, self.query), patterns: patterns.to_vec() }
     }
@@ -149,7 +152,7 @@ pub struct Notification {
     pub command: Vec<String>,
     /// Variables in addition to those of the submitted job.
     pub environment: Vec<EnvironmentSetting>,
-    /// The command's worker sends the mail about an array from `sbatch`.
+    /// Whether the notification is the mail about an `sbatch` array. The worker that runs the notification sends the mail.
     #[serde(default)]
     pub is_mail: bool,
 }
@@ -167,7 +170,7 @@ impl Notification {
 pub struct Receipt {
     /// The job's number; 0 after a dry run.
     pub number: u64,
-    /// The tasks of an array that the cluster is still adding by itself.
+    /// The number of array tasks that the cluster is still adding in the background.
     pub tasks_to_come: u64,
     /// Warnings to show to the user although the job was accepted.
     pub warnings: Vec<String>,

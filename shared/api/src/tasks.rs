@@ -26,10 +26,10 @@ pub struct TaskRow {
     /// The memory of the largest process, if it was measured.
     #[serde(rename = "peakMiB")]
     pub peak_mib: Option<u64>,
-    /// The task has just ended, and its worker has not reported its usage yet.
+    /// Whether the task has just ended, and its worker has not reported its usage yet.
     pub awaits_usage: bool,
     pub machine: Option<String>,
-    /// The task writes its output to files of its user.
+    /// Whether the task's output is redirected to the user's own files.
     pub is_redirected: bool,
 }
 
@@ -53,7 +53,7 @@ pub enum TaskStatus {
 }
 
 impl TaskStatus {
-    /// `state` is the task's state in the Batch interface.
+    /// Derives a task's status. `state` is the task's state in the Batch interface.
     pub fn of(state: &str, has_failed: bool, job_has_ended: bool) -> TaskStatus {
         match state {
             "completed" if has_failed => TaskStatus::Failed,

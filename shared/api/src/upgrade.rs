@@ -1,4 +1,4 @@
-//! The cluster version, and the coordinators that the next version waits for.
+//! The cluster version, and the coordinators that block the upgrade to the next version.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -27,7 +27,7 @@ pub struct Version {
 pub struct Awaited {
     pub name: Option<String>,
     pub peer: String,
-    /// `None` if the coordinator does not answer.
+    /// The cluster versions that the coordinator supports; `None` if it does not answer.
     pub supports: Option<Supported>,
 }
 

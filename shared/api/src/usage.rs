@@ -15,7 +15,7 @@ pub struct FairShare {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Share {
-    /// `None` for the jobs that were submitted with a key.
+    /// The person's name; `None` for the jobs that were submitted with an account key.
     pub person: Option<String>,
     pub core_seconds: u64,
     pub cores: f64,
@@ -28,7 +28,7 @@ pub struct Limits {
     pub limits: Vec<LimitUse>,
 }
 
-/// A limit on a resource of machines has only `each`.
+/// A named limit and its current use. A limit on a machine resource, such as cores, sets only `each`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LimitUse {

@@ -33,7 +33,7 @@ pub struct JobList {
 }
 
 impl JobList {
-    /// Adds a page, and returns the next page's cursor. A job that ended between two pages appears twice; the later entry wins.
+    /// Adds a page, and returns where the next page begins. A job that ended between two pages appears twice; the later entry wins.
     pub fn add(&mut self, page: JobPage) -> Option<Cursor> {
         self.now = page.now;
         for (place, mut job) in page.jobs.into_iter().enumerate() {
@@ -78,7 +78,7 @@ pub struct JobView {
     pub id: String,
     /// The job's name. Falls back to the id if the job has no name or the caller may not read the job.
     pub name: String,
-    /// `None` if the account itself owns the job.
+    /// The person who owns the job; `None` if the account itself owns it.
     pub owner: Option<String>,
     pub pool: String,
     #[serde(with = "JobStateName")]
@@ -106,12 +106,12 @@ pub struct JobView {
     /// The conditions that keep the job, or some of its tasks, from starting.
     pub start: StartConditions,
     pub hosts: Option<HostChoice>,
-    /// Empty if the caller may not read the job.
+    /// The job's metadata; empty if the caller may not read the job.
     pub metadata: BTreeMap<String, String>,
     /// The options of a job from Slurm's commands, if the caller may read the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slurm: Option<Order>,
-    /// The indexes and numbers of an array from `sbatch`, which every caller sees.
+    /// The task indexes and Slurm job ids of an `sbatch` array. Visible to every caller.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub array: Option<Array>,
     pub active: u64,
@@ -135,9 +135,9 @@ pub struct TaskView {
     pub task: String,
     #[serde(with = "TaskStateName")]
     pub state: TaskState,
-    /// The task was ended on request, and its processes are not gone yet.
+    /// Whether the task was told to end, but its processes are not gone yet.
     pub is_ending: bool,
-    /// `None` unless the task has failed.
+    /// Why the task failed; `None` if it has not failed.
     pub result: Option<FailureCause>,
     pub exit_code: Option<i32>,
     pub host: Option<String>,
@@ -157,17 +157,18 @@ pub struct TaskView {
     /// Why the previous run ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restart_cause: Option<RestartCause>,
-    /// This and the following fields are looked up only if the query asks for them.
+    /// The task's peak memory. Set only if the query asks for usage.
     #[serde(rename = "peakMiB")]
     pub peak_mib: Option<u64>,
+    /// The task's processor time. Set only if the query asks for usage.
     pub cpu_ms: Option<u64>,
-    /// The part of `cpu_ms` that was spent in the kernel.
+    /// The part of `cpu_ms` that was spent in the kernel. Set only if the query asks for usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kernel_ms: Option<u64>,
-    /// The signal that ended the task's main process.
+    /// The signal that ended the task's main process. Set only if the query asks for usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signal: Option<u8>,
-    /// The steps of an ended task, if the caller may read the job.
+    /// The `srun` steps of an ended task. Set only if the query asks for usage and the caller may read the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub steps: Option<ReportedSteps>,
 }
@@ -193,7 +194,7 @@ pub enum WaitCause {
     Parallel,
     Limit,
     Pool,
-    /// Also the fallback for an unknown value from a later build.
+    /// The task waits for free resources. An unknown cause from a later build is also read as this variant.
     #[serde(other)]
     Resources,
 }
@@ -210,7 +211,7 @@ pub enum FailureCause {
     Host,
     /// The task's process did not start.
     Start,
-    /// Also the fallback for an unknown value from a later build.
+    /// The task exited with a non-zero code. An unknown cause from a later build is also read as this variant.
     #[serde(other)]
     ExitCode,
 }
@@ -222,7 +223,7 @@ pub enum JobStatus {
     Running,
     #[default]
     Waiting,
-    /// All of the job's tasks have ended, and it accepts more.
+    /// All of the job's tasks have ended, and the job still accepts new tasks.
     Idle,
     Disabled,
     Ending,

@@ -1,4 +1,4 @@
-//! Chunks that are still being downloaded, whose first units can already be forwarded.
+//! Chunks that are still being downloaded, whose first units (64 KiB parts) can already be forwarded.
 //!
 //! The receiver registers a chunk here and adds each unit once it is verified, so that senders can forward it. An interrupted chunk resumes
 //! from the next source, since every source has the same bytes. A chunk is abandoned if it proves wrong or no download needs it any more;

@@ -22,7 +22,7 @@ const BORROWED_MAX: usize = 4096;
 /// The location of a borrowed chunk.
 #[derive(Debug, Clone)]
 struct Loan {
-    /// Read-only, because a file that is open for writing cannot be executed.
+    /// The task's file that holds the chunk. Opened read-only, because a file that is open for writing cannot be executed.
     file: Arc<File>,
     start: u64,
     seal: Arc<Seal>,
@@ -87,7 +87,8 @@ impl Target {
         *self.expected.lock() = pieces.iter().map(|piece| (piece.id, *piece)).collect();
     }
 
-    /// Writes a verified chunk and lends it to the store. False if the chunk is not expected or the store can borrow no more.
+    /// Writes a verified chunk into the task's file, and lets the store read it from there. Returns false if the chunk is not expected or
+    /// the store is at its limit of borrowed chunks.
     pub(super) fn place(
         &self,
         store: &ChunkStore,

@@ -336,7 +336,7 @@ pub async fn receive_chunk(
     Ok((bytes, seal))
 }
 
-/// Decodes the seal that a peer announces for a chunk. The units still have to be checked.
+/// Decodes the trailer (`Seal`) that a peer announces for a chunk. The units still have to be checked.
 pub(super) fn announced(id: ChunkId, length: u32, trailer: &[u8]) -> Result<Seal, Error> {
     let wrong = |why| Error::WrongChunk { id, why };
     let length = length as usize;

@@ -41,7 +41,7 @@ pub fn trailer_length(length: usize) -> usize {
 }
 
 impl Seal {
-    /// Computes the id and the seal of a chunk.
+    /// Computes the id and the trailer of a chunk.
     pub fn of(chunk: &[u8], position: Position) -> (ChunkId, Seal) {
         let units = tree::unit_values(chunk, position);
         // The fallback is never used, because a chunk has at least one unit.

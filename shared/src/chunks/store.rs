@@ -50,7 +50,7 @@ pub trait Room: Send + Sync + std::fmt::Debug {
 pub struct ChunkStore {
     inner: Arc<Inner>,
     elsewhere: Option<Arc<dyn Elsewhere>>,
-    /// Whether a read keeps the chunk that it has fetched.
+    /// Whether a read saves a chunk in this store after fetching it from a peer.
     keeps_fetched: bool,
     room: Option<Arc<dyn Room>>,
 }
@@ -68,7 +68,7 @@ pub(super) struct Inner {
     pub(super) borrowed: Borrowed,
 }
 
-/// The start times of the open holds, oldest first. Their owners may use chunks that no record refers to yet.
+/// The start times of the live [`Hold`] guards, oldest first. A guard's owner may use chunks that no record refers to yet.
 #[derive(Debug, Default)]
 struct Holds {
     next: u64,
@@ -149,7 +149,7 @@ impl ChunkStore {
         ChunkStore { keeps_fetched: false, ..self.clone() }
     }
 
-    /// Returns a handle whose durable groups check `room` before they write a chunk.
+    /// Returns a handle whose durable write batches ([`Group`]) check `room` before they write a chunk.
     #[must_use]
     pub fn with_room(self, room: Arc<dyn Room>) -> ChunkStore {
         ChunkStore { room: Some(room), ..self }
@@ -328,7 +328,7 @@ impl ChunkStore {
         Hold { inner: Arc::clone(&self.inner), number }
     }
 
-    /// For how long the oldest hold has been open.
+    /// The age of the oldest live [`Hold`] guard.
     pub fn oldest_hold(&self) -> Option<Duration> {
         // Holds are numbered under the lock, so the lowest number is the oldest.
         self.inner.holds.lock().open.first_key_value().map(|(_, since)| since.elapsed())
@@ -505,7 +505,7 @@ impl Group {
         self.write(id, seal, units)
     }
 
-    /// Whether the stored chunk has exactly these bytes. If not, the caller rewrites it while it has the good bytes.
+    /// Whether the stored chunk has exactly these bytes. If not, the caller overwrites the chunk with these verified bytes.
     fn is_whole(&self, id: ChunkId, seal: &Seal, units: &[impl AsRef<[u8]>]) -> bool {
         if !self.durable && self.store.inner.borrowed.contains(id) {
             return true;

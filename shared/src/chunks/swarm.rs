@@ -52,7 +52,7 @@ impl From<io::Error> for Leave {
 #[derive(Debug)]
 pub struct Puller<S> {
     stream: S,
-    /// The task's file. Its expected chunks are written there instead of into the store's folder.
+    /// The task's file. Chunks that this file expects are written into it instead of into the store's folder.
     target: Option<Arc<Target>>,
     /// The write of the previous chunk, which runs while the next chunk arrives.
     keeping: Option<JoinHandle<Result<(), Error>>>,

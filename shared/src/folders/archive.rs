@@ -1,4 +1,4 @@
-//! The blob of a tree: the contents of its files in the order of the index, then the index, then the index's length in eight bytes.
+//! The archive format of a file tree: the files' contents in index order, then the index, then the index's length in eight bytes.
 //!
 //! The index comes last, so that a writer reads each file once.
 

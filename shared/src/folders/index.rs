@@ -29,7 +29,7 @@ pub enum Content {
 pub struct Entry {
     /// The path relative to the folder. It may contain any bytes that Linux allows.
     pub path: Vec<u8>,
-    /// `None`: a task has deleted the entry.
+    /// The entry's content; `None` if a task has deleted the entry.
     pub content: Option<Content>,
     pub mode: u32,
     pub modified_ns: i64,
@@ -41,13 +41,13 @@ pub struct Entry {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Index {
-    /// Ordered by path, so each folder comes before its entries.
+    /// The entries, ordered by path, so each folder comes before its contents.
     #[serde(deserialize_with = "bounded")]
     pub entries: Vec<Entry>,
     /// The files that the task created in the home folder. Set only in a task's result.
     #[serde(deserialize_with = "bounded")]
     pub home: Vec<Entry>,
-    /// The paths that the task changed in other trees; these changes are discarded. Set only in a task's result.
+    /// The paths that the task changed in the job's other sent folders; these changes are discarded. Set only in a task's result.
     #[serde(deserialize_with = "bounded")]
     pub dropped: Vec<String>,
     /// Whether the task is still running. Its final result will contain these files again.
@@ -115,7 +115,8 @@ impl Content {
 }
 
 impl Entry {
-    /// Records the modification time only for files. Otherwise the marker file of each submission would change the tree.
+    /// Creates an entry, with a modification time only for a file. Each submission writes a marker file into the folder, so a folder's time
+    /// would make every snapshot differ.
     pub fn new(path: Vec<u8>, content: Content, found: &Metadata) -> Entry {
         let modified_ns = match content {
             Content::File { .. } => {

@@ -1,4 +1,4 @@
-//! Decides what one entry of a result may do to the user's folder. Pure.
+//! Decides how one file that a task changed is applied to the user's folder. Pure.
 //!
 //! A file is replaced or deleted only if the task started with exactly that version. Otherwise both the user's and the task's version are
 //! kept.

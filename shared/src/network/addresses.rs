@@ -1,4 +1,4 @@
-//! Where peers can be reached: addresses given by the token, the members, or a setting.
+//! Where peers can be reached: addresses given by the join token, the member list, or a setting.
 //!
 //! Names are resolved at each dial, so that a machine that moved is found again.
 
@@ -26,7 +26,7 @@ type Addresses = BTreeMap<PeerId, VecDeque<Multiaddr>>;
 #[derive(Default)]
 pub(super) struct AddressBook {
     told: Mutex<Addresses>,
-    /// Multicast discovery supplies these addresses. They need no trust: every peer must prove its identity when this machine dials it.
+    /// The addresses from multicast discovery. A forged address is harmless: every peer must prove its identity when it is dialled.
     found: Mutex<Addresses>,
 }
 

@@ -14,11 +14,15 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 
-/// The answer bytes for the peer that opened the stream.
+/// The answer byte for an accepted stream.
 pub(super) const ACCEPTED: u8 = 1;
+/// The answer byte when the peer is at its stream limit or the server's queue is full.
 pub(super) const BUSY: u8 = 2;
+/// The answer byte when the allow-list or the role rules forbid the stream.
 pub(super) const NOT_ALLOWED: u8 = 3;
+/// The answer byte when the protocol has no server here.
 pub(super) const NOT_SERVED: u8 = 4;
+/// The answer byte for a peer that was removed from the cluster.
 pub(super) const REMOVED: u8 = 5;
 
 /// The timeout for writing the answer byte.

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 /// The maximum number of stream requests that are queued for connection tasks.
 const REQUESTS_MAX: usize = 4_096;
 
-/// The field order matters: `streams` rejects a non-member before any other behaviour sees the connection.
+/// The swarm's combined behaviours. The field order matters: `streams` rejects a non-member before any other behaviour sees the connection.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
     pub(super) streams: Streams,
@@ -60,7 +60,7 @@ pub(super) struct Stranger(PeerId);
 /// counts as disconnected.
 pub(super) struct Streams {
     shared: Arc<Shared>,
-    /// The tokens of newly admitted connections, until they are established or fail.
+    /// The cancellation token of each newly admitted connection, kept until the connection is established or fails.
     admitted: BTreeMap<ConnectionId, CancellationToken>,
     /// Each connected peer's connections, oldest first; never empty.
     connections: BTreeMap<PeerId, Vec<Connection>>,

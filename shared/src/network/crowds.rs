@@ -40,7 +40,7 @@ impl Crowds {
     }
 }
 
-/// `None` for a non-IP address, on which the network never listens.
+/// Returns the IP address in a multiaddress; `None` for a non-IP address, on which the network never listens.
 fn ip(address: &Multiaddr) -> Option<IpAddr> {
     address.iter().find_map(|part| match part {
         Protocol::Ip4(address) => Some(address.into()),

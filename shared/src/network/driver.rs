@@ -47,7 +47,7 @@ pub(super) struct Driver {
 #[derive(Default)]
 pub(super) struct Dial {
     waiting: Vec<Request>,
-    /// `None` while names are being resolved.
+    /// The id of the connection that is being dialled; `None` while DNS names are being resolved.
     connection: Option<ConnectionId>,
     /// Addresses at which a different peer answered in this attempt.
     wrong: Vec<Multiaddr>,

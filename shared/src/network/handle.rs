@@ -28,7 +28,7 @@ const COMMANDS_MAX: usize = 1_024;
 const CONNECTION_EVENTS_MAX: usize = 1_024;
 /// The maximum number of streams per connection, over both directions and all protocols.
 const STREAMS_PER_CONNECTION_MAX: usize = 256 + Protocol::Tunnel.streams_per_peer_max();
-/// Members stay connected, since closing idle connections saves nothing.
+/// How long an idle connection stays open. The timeout is long, since closing idle connections between members saves nothing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -25,8 +25,9 @@ use tokio_util::sync::CancellationToken;
 
 const COMMANDS_MAX: usize = 1_024;
 const CONNECTION_EVENTS_MAX: usize = 1_024;
-/// The buffer size at each end of a stream, and the number of pieces that may be in transit.
+/// The buffer size at each end of a stream.
 const BUFFER_BYTES: usize = 64 * 1024;
+/// The maximum number of pieces of data in transit on a stream.
 const PIECES_MAX: usize = 64;
 /// The retry interval on a link that is cut.
 const TRY_EVERY: Duration = Duration::from_millis(100);
@@ -50,7 +51,7 @@ struct Inner {
     /// A connection is closed after it has been silent for this long.
     quiet_max: Duration,
     hosts: Mutex<BTreeMap<PeerId, Host>>,
-    /// Keyed by the two peer ids, the smaller id first.
+    /// The cancellation token of each connection, keyed by the two peer ids, the smaller id first.
     connections: Mutex<BTreeMap<(PeerId, PeerId), CancellationToken>>,
 }
 
@@ -83,7 +84,8 @@ impl Fabric {
         Fabric(Arc::new(inner))
     }
 
-    /// Starts a machine on the current runtime, replacing any machine with this peer id. `chance` is its [`Network::draw`].
+    /// Starts a machine on the current runtime, replacing any machine with this peer id. `chance` supplies the random numbers for
+    /// [`Network::draw`].
     pub fn join(&self, peer: PeerId, chance: impl Fn() -> u64 + Send + Sync + 'static) -> Network {
         self.leave(peer, true);
         let (commands, mut queue) = mpsc::channel(COMMANDS_MAX);

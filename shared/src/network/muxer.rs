@@ -13,7 +13,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use yamux::{Connection, ConnectionError, Mode};
 
-/// Fits one unit of a chunk with its header.
+/// The maximum frame size: enough for one 64 KiB unit of a chunk with its header.
 const FRAME_BYTES_MAX: usize = 80 * 1024;
 /// The limit on inbound streams that wait to be accepted. Yamux lets the peer open no more until some are acknowledged.
 const UNTAKEN_MAX: usize = 256;

@@ -20,8 +20,8 @@ pub enum Protocol {
     Engine,
     /// A coordinator's software version (`protocol::build`).
     Build,
-    /// Like `Data`, from a worker to a coordinator that refuses the output of fenced attempts. The separate name tells a worker, before it
-    /// uploads, whether the coordinator supports that.
+    /// Like `Data`, from a worker to a coordinator that refuses the output of superseded (fenced) attempts. The separate name tells a
+    /// worker, before it uploads, whether the coordinator supports that.
     Output,
     /// Content transfers between hosts, and the plan that assigns their sources (`protocol::swarm`).
     Swarm,

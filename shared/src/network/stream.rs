@@ -26,8 +26,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// The read buffer's initial size, and the step by which it grows while a frame arrives.
+/// The read buffer's initial size.
 const READ_FIRST_BYTES: usize = 1024;
+/// The step by which the read buffer grows while a frame arrives.
 const READ_STEP_BYTES: usize = 64 * 1024;
 /// A buffer that grew above this is freed once it is empty.
 const BUFFER_KEPT_BYTES: usize = 256 * 1024;

@@ -8,7 +8,7 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PackageReference {
     pub application: ApplicationId,
-    /// `None`: the application's default version at the time when the package is installed on a node.
+    /// The package's version; `None` means the application's default version at the time when the package is installed on a node.
     pub version: Option<PackageVersion>,
 }
 

@@ -41,7 +41,7 @@ impl From<ContainerSettings> for Container {
 pub struct Registry {
     /// `host` or `host:port`, optionally followed by a path.
     pub server: String,
-    /// Empty if the registry needs no login.
+    /// The user name; empty if the registry needs no login.
     pub username: String,
     pub password: String,
 }

@@ -15,10 +15,10 @@ pub struct Demand {
     /// The type that the GPUs must have: see [`is_gpu_type`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub gpu_type: Option<String>,
-    /// The task gets a whole machine to itself. In a pool with an Azure VM size, it gets a whole node.
+    /// Whether the task gets a whole machine to itself. In a pool with an Azure VM size, the task gets a whole node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_exclusive: bool,
-    /// The task runs on spare capacity, and is requeued when other jobs need that capacity.
+    /// Whether the task runs on spare capacity, and is requeued when other jobs need that capacity.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_preemptible: bool,
 }

@@ -37,13 +37,13 @@ impl FromStr for IfCutOff {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FaultRules {
-    /// See [`IfCutOff::Run`].
+    /// Whether tasks keep running when their worker's lease expires ([`IfCutOff::Run`]).
     #[serde(skip_serializing_if = "is_default")]
     pub outlives_lease: bool,
-    /// A task that may have started fails instead of starting again.
+    /// Whether a task that may have started fails instead of starting again.
     #[serde(skip_serializing_if = "is_default")]
     pub runs_once: bool,
-    /// A task that cannot start on one machine is moved to another machine.
+    /// Whether a task that cannot start on one machine is moved to another machine.
     #[serde(skip_serializing_if = "is_default")]
     pub tries_other_hosts: bool,
 }
@@ -64,7 +64,7 @@ pub enum RestartCause {
     LeaseExpired,
     WorkerStopped,
     PrologFailed,
-    /// Also the fallback for a cause that only a newer build knows.
+    /// The cause is not known. A cause that only a newer build knows is also read as this variant.
     #[serde(other)]
     Unknown,
 }
@@ -120,10 +120,10 @@ pub struct Assignment {
     pub cause: Option<RestartCause>,
     #[serde(skip_serializing_if = "is_default")]
     pub gpus: VisibleGpus,
-    /// Forbids running the task in a container. Set for a person's job in a pool that is not configured for containers.
+    /// Whether the task is forbidden to run in a container. Set for a person's job in a pool that is not configured for containers.
     #[serde(skip_serializing_if = "is_default")]
     pub forbids_containers: bool,
-    /// See [`PoolRules::private_tmp`](super::PoolRules::private_tmp).
+    /// Whether the task gets its own `/tmp` and `/dev/shm`; see [`PoolRules::private_tmp`](super::PoolRules::private_tmp).
     #[serde(skip_serializing_if = "is_default")]
     pub private_tmp: bool,
     /// Whether `sbatch`, `srun` or `salloc` submitted the job.

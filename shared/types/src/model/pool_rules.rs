@@ -21,7 +21,7 @@ pub struct PoolRules {
     /// The memory that a job gets for each core if it asks for no memory.
     #[serde(rename = "memoryPerCoreMiB", skip_serializing_if = "is_default")]
     pub memory_per_core_mib: Option<u64>,
-    /// How long a job waits until it is overdue, in seconds.
+    /// How long a job may wait before the scheduler treats it as overdue, in seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub overdue_s: Option<u32>,
     /// How the tasks of new jobs react to an expired lease, unless the job has its own option.
@@ -30,7 +30,7 @@ pub struct PoolRules {
     /// How long the leader waits for a silent machine whose tasks outlive the lease, in seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub wait_s: Option<u32>,
-    /// Each task gets its own `/tmp` and `/dev/shm`, which are removed when it ends.
+    /// Whether each task gets its own `/tmp` and `/dev/shm`, which are removed when the task ends.
     #[serde(skip_serializing_if = "is_default")]
     pub private_tmp: bool,
 }

@@ -146,7 +146,7 @@ impl Machine {
         (MACHINE_LABEL.to_owned(), format!("{cores} {memory_mib} {gpus} {}", self.id))
     }
 
-    /// Returns `None` if the host's build is too old to report its machine.
+    /// Returns the machine that a host reports; `None` if the host's build is too old to report it.
     pub fn of(host: &HostCapacity) -> Option<Machine> {
         let (_, said) = host.labels.iter().find(|(name, _)| name == MACHINE_LABEL)?;
         let mut parts = said.splitn(4, ' ');

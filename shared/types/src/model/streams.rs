@@ -13,7 +13,7 @@ const HOST: &str = "%N";
 pub struct OutputTo {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stdout: Option<String>,
-    /// May be the same file as `stdout`.
+    /// The file for standard error; may be the same file as `stdout`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stderr: Option<String>,
     /// Whether to append to the files; otherwise each attempt truncates them.

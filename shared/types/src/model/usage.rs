@@ -5,14 +5,17 @@ use serde::{Deserialize, Serialize};
 /// The resource usage of one attempt's processes, or the sum over many attempts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// CPU time in user mode, then in kernel mode.
+    /// CPU time in user mode.
     pub user_ms: u64,
+    /// CPU time in kernel mode.
     pub kernel_ms: u64,
-    /// The numbers of read and write calls, on any kind of file.
+    /// The number of read calls, on any kind of file.
     pub reads: u64,
+    /// The number of write calls, on any kind of file.
     pub writes: u64,
-    /// The bytes read from disks, then the bytes written or queued for writing.
+    /// The bytes read from disks.
     pub read_bytes: u64,
+    /// The bytes written to disks or queued for writing.
     pub written_bytes: u64,
 }
 

@@ -46,7 +46,7 @@ pub struct WarnBefore {
 
 impl WarnBefore {
     pub const MEMBER: &str = "warnBefore";
-    /// The same maximum as in Slurm.
+    /// The maximum time between the warning and the time limit, the same as in Slurm.
     pub const SECONDS_MAX: u32 = 65_535;
 
     pub fn of(others: &Others) -> Option<WarnBefore> {

@@ -7,9 +7,10 @@ use std::fmt;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
-    /// Set if the coordinator's disk is full. It then writes nothing, and takes no part in decisions that need a write.
+    /// Details of the coordinator's disk, if it is full. The coordinator then writes nothing, and takes no part in decisions that need a
+    /// write.
     pub full: Option<FullDisk>,
-    /// The coordinator's disk has no room for content, so it refuses uploads.
+    /// Whether the coordinator refuses uploads because its disk has no room for content.
     pub refuses_content: bool,
     /// A lower bound on how far the coordinator's clock is ahead of the voters' median, in milliseconds; negative if it is behind.
     pub clock_off_ms: i64,
@@ -53,14 +54,15 @@ impl fmt::Display for FullDisk {
     }
 }
 
-/// The state of file replication, as found by a coordinator's repair passes.
+/// The state of file replication, as found by a coordinator's repair scans of all chunks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copies {
-    /// A fingerprint of the coordinators that stored chunks at the time. The findings are valid only for that set.
+    /// A fingerprint of the coordinators that stored chunks during the repair scan. The findings are valid only for that set.
     pub keepers: u64,
-    /// Whether a complete pass with this set of coordinators found no copy missing.
+    /// Whether a complete repair scan with this set of coordinators found no copy missing.
     pub are_whole: bool,
-    /// The number of under-replicated chunks. `lost` counts the chunks that no coordinator has.
+    /// The number of under-replicated chunks.
     pub missing: u64,
+    /// The number of chunks that no coordinator stores.
     pub lost: u64,
 }

@@ -31,11 +31,12 @@ pub enum Request {
     List { url: String, prefix: String, from: String, max: u32 },
     /// Fetches a chunk.
     Chunk { id: ChunkId },
-    /// Asks which of these chunks the receiver has. Chunks that it has are protected from garbage collection for a while.
+    /// Asks which of these chunks the receiver stores. The stored chunks are then protected from garbage collection for a while.
     Have { ids: Vec<ChunkId> },
     /// Uploads a chunk; `length` raw bytes follow.
     Put { id: ChunkId, length: u32, trailer: Vec<u8> },
-    /// Sets the content of the blob at this URL; needs the right to write. All chunks of the manifest must be there.
+    /// Sets the content of the blob at this URL; needs the right to write. All chunks of the manifest must already be stored at the
+    /// receiver.
     Commit { url: String, manifest: Manifest, headers: BlobHeaders, metadata: Vec<(String, String)> },
     /// Makes durable the chunks that this stream has uploaded or found with `Have`. Only for coordinators: a worker's chunks become durable
     /// with its `Commit`, which needs a signature.
@@ -48,8 +49,8 @@ pub enum Request {
         headers: BlobHeaders,
         metadata: Vec<(String, String)>,
     },
-    /// Stores the tree with this attempt's changes to its job's snapshot; answered by `Kept`. `is_log` means that the attempt still runs,
-    /// and the tree has the new lines of its output files. Since protocol 11.
+    /// Records in the cluster the archive of this attempt's changes to its job's folder snapshot; answered by `Kept`. `is_log` means that
+    /// the attempt still runs, and the archive holds the new lines of the attempt's output files. Since protocol 11.
     Result { producer: Producer, manifest: Manifest, is_log: bool },
 }
 

@@ -53,7 +53,7 @@ pub enum Operation {
     },
     /// Adds, changes or removes a login. Sent only to hosts that have the label [`LOGINS_LABEL`].
     Login(Login),
-    /// Measures a task, which consists of these attempts on the node. Since protocol 11.
+    /// Measures the current resource use of a task, which consists of these attempts on the node. Since protocol 11.
     Measure {
         task: TaskKey,
         attempts: Vec<AttemptRef>,
@@ -164,7 +164,7 @@ pub struct Properties {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Relative to the listed directory.
+    /// The entry's path, relative to the listed directory.
     pub name: String,
     pub properties: Properties,
 }

@@ -52,7 +52,7 @@ pub fn marker_name(marker: u64) -> String {
     format!("{MARKER_PREFIX}{marker:016x}")
 }
 
-/// The outcome of writing results back.
+/// The outcome of copying task results into the submitter's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
     pub written: Tally,
@@ -63,7 +63,7 @@ pub struct Delivery {
     pub from_home: Tally,
     /// Files that a task deleted, and that stay because they had changed in the folder.
     pub kept: Tally,
-    /// A task's changes to other trees, which are discarded.
+    /// A task's changes to the other folders that were sent with the job. These changes are discarded.
     pub dropped: Tally,
 }
 
@@ -72,7 +72,7 @@ pub struct Delivery {
 pub struct Tally(pub u64, pub String);
 
 impl Tally {
-    /// A longer path is shortened to its folder, to keep a stored delivery small.
+    /// The maximum length of a recorded path. A longer path is shortened to its folder, to keep a stored [`Delivery`] small.
     const PATH_MAX: usize = 200;
 
     pub fn add(&mut self, count: u64, path: &str) {

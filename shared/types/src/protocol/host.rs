@@ -50,7 +50,7 @@ pub enum Answer {
 pub struct Hello {
     /// The host's machine name, for display only.
     pub name: String,
-    /// Changes whenever the host's task supervisor (keeper) starts afresh, with no tasks running.
+    /// An id that changes whenever the host's task supervisor (keeper) starts afresh, with no tasks running.
     pub boot: BootId,
     pub capacity: HostCapacity,
     /// Version of the `lote` binary, for display only.
@@ -166,7 +166,7 @@ pub struct TaskChunk {
 /// Why an attempt is to be ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KillReason {
-    /// The state no longer assigns this attempt to this node; the attempt's reports are dropped.
+    /// The cluster state no longer assigns this attempt to this node; the attempt's reports are dropped.
     Fenced,
     /// A user, the job or an action on the node ended the attempt.
     Ended,
@@ -280,7 +280,7 @@ pub enum HostMessage {
     /// Details of attempts, such as peak memory or container id. Details about an attempt's end are sent after the report of that end.
     Facts { node: NodeKey, attempts: Vec<(AttemptRef, AttemptFacts)> },
     /// Lists the tasks whose directories the node still keeps, so that the leader can name the deleted ones. The node may have missed
-    /// deletions, and the state remembers only the node of a task's latest attempt.
+    /// deletions, and the cluster state records only the node of a task's latest attempt.
     Kept { node: NodeKey, tasks: Vec<TaskKey> },
     /// The node's old processes have all ended, and the node is restarting. `asked` identifies the [`LeaderMessage::Reboot`] that this
     /// message answers.
@@ -291,7 +291,7 @@ pub enum HostMessage {
     HaveJobsEnded { node: NodeKey, jobs: Vec<SmolStr> },
     /// The machine's health check, prolog or epilog has failed, so the leader must drain the machine. Since protocol 11.
     Failed { reason: String },
-    /// The machine's condition. Sent after a welcome, when it changes, and once a minute. Since protocol 11.
+    /// The machine's condition. Sent after the [`Welcome`] message, when the condition changes, and once a minute. Since protocol 11.
     Condition(HostCondition),
 }
 

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The user's id and name, as the worker's machine has them.
+    /// The user's id on the worker's machine.
     pub user: u32,
+    /// The user's name on the worker's machine.
     pub name: String,
     pub wish: String,
 }

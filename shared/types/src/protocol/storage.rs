@@ -49,37 +49,42 @@ pub enum Work {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pass {
     pub running: bool,
-    /// When the current or the last pass started.
+    /// When the current or the last scan started.
     pub started_ms: Option<u64>,
-    /// When the last complete pass ended.
+    /// When the last complete scan ended.
     pub finished_ms: Option<u64>,
-    /// The number of chunks that the current or the last pass has examined.
+    /// The number of chunks that the current or the last scan has examined.
     pub done: u64,
-    /// The number of chunks that the pass will examine, as far as is known.
+    /// The number of chunks that the scan will examine, as far as is known.
     pub total: u64,
-    /// Why the last pass was incomplete.
+    /// Why the last scan was incomplete.
     pub trouble: Option<String>,
 }
 
 /// The storage of one coordinator.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// The number and total size of the chunks on this disk, as of the last garbage collection.
+    /// The number of chunks on this disk, as of the last garbage collection.
     pub chunks: u64,
+    /// The total size of the chunks on this disk, as of the last garbage collection.
     pub bytes: u64,
-    /// The unreferenced chunks that wait for the end of the grace period.
+    /// The number of unreferenced chunks that wait for the end of the grace period.
     pub unreferenced: u64,
+    /// The total size of the `unreferenced` chunks.
     pub unreferenced_bytes: u64,
-    /// The chunks that garbage collection has removed since the process started.
+    /// The number of chunks that garbage collection has removed since the process started.
     pub collected: u64,
+    /// The total size of the `collected` chunks.
     pub collected_bytes: u64,
-    /// The number of references from files to chunks in the last repair pass. A shared chunk counts once per reference.
+    /// The number of references from files to chunks in the last repair scan. A shared chunk counts once per reference.
     pub references: u64,
-    /// The numbers of sampled references and of distinct chunks among them. Their quotient is the deduplication ratio.
+    /// The number of sampled references to chunks.
     pub sampled: u64,
+    /// The number of distinct chunks in the sample. `sampled` divided by this number is the deduplication ratio.
     pub sampled_distinct: u64,
-    /// The number of under-replicated chunks in the last repair pass. `lost` counts the chunks that no coordinator had.
+    /// The number of under-replicated chunks in the last repair scan.
     pub under_replicated: u64,
+    /// The number of chunks that no coordinator stored in the last repair scan.
     pub lost: u64,
     /// The number of chunks that repair has copied to this coordinator since the process started.
     pub repaired: u64,

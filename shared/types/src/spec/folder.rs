@@ -1,4 +1,4 @@
-//! A job's folder on machines that do not share it (`docs/folder.md`). From cluster version 11 on.
+//! Snapshots of a job's folder, for machines that cannot access the original (`docs/folder.md`). From cluster version 11 on.
 
 use super::is_default;
 use crate::content::Manifest;
@@ -19,7 +19,7 @@ const SYSTEM_FOLDERS: [&str; 12] =
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Snapshot {
-    /// The folder in which the tasks run. Only changes to this tree are written back.
+    /// The folder in which the tasks run. Only changes to this folder are copied back to the submitter's folder.
     pub folder: SentTree,
     /// The additional trees: software environments, and the folders given with `--with`.
     #[serde(skip_serializing_if = "is_default")]
@@ -31,16 +31,17 @@ pub struct Snapshot {
     pub after: Vec<Awaited>,
     /// The submitter's home folder.
     pub home: Option<String>,
-    /// The worker on the submitting machine, which writes the results back. If `None`, the user fetches them with `lote job pull`.
+    /// The worker on the submitting machine, which copies the results into the submitter's folder. If `None`, the user fetches them with
+    /// `lote job pull`.
     pub courier: Option<HostKey>,
     /// The system's interpreters that the environments use.
     #[serde(skip_serializing_if = "is_default")]
     pub interpreters: Vec<String>,
     /// The version of the C library for which the environments were built.
     pub libc: Option<(u32, u32)>,
-    /// The container of the trees. The coordinator sets this field and `person`, and ignores their values in a request.
+    /// The storage container that holds the sent folders. The coordinator sets this field, and ignores its value in a request.
     pub container: String,
-    /// The user for whom a worker has vouched.
+    /// The submitting user, as confirmed by a worker's signature. The coordinator sets this field, and ignores its value in a request.
     pub person: Option<Person>,
 }
 
@@ -55,7 +56,7 @@ pub struct SentTree {
 #[serde(rename_all = "camelCase")]
 pub struct Awaited {
     pub job: JobId,
-    /// If set, each task gets only the results of the awaited job's task with the same id.
+    /// Whether each task gets only the results of the awaited job's task with the same id.
     pub is_each: bool,
 }
 

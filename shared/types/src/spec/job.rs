@@ -32,7 +32,7 @@ pub struct JobSpec {
     pub uses_task_dependencies: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_task_preemption: bool,
-    /// The cores, memory, GPUs and limits that each of its tasks asks for.
+    /// The cores, memory, GPUs and limits that each of the job's tasks asks for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Box<Demand>>,
     /// The job's tasks run only on workers with at least this version of the hosts' protocol. From cluster version 11 on.
@@ -55,21 +55,22 @@ pub struct JobSpec {
     /// The original job, if this job is a retry. A retry counts as a part of the original job. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry_of: Option<JobKey>,
-    /// This run was submitted with `--resume`, so its specs are new instead of copied from the earlier run.
+    /// Whether this run was submitted with `--resume`. If so, its specs are new instead of copied from the earlier run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_resumed: bool,
     /// The options of a job from Slurm's commands; read them with [`JobSpec::slurm_order`]. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,
-    /// Set if the job's folder is sent with the job. Since cluster version 11.
+    /// The snapshot of the job's folder, if the folder is sent with the job. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshot: Option<Box<Snapshot>>,
-    /// The job's submitter is still adding tasks, so no task starts yet. Since cluster version 11.
+    /// Whether the job's submitter is still adding tasks. If so, no task starts yet. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_partial: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: FaultRules,
-    /// See [`Owner::later_id`]; read it with [`JobSpec::owner`]. Since cluster version 11.
+    /// The owner's user id, if an earlier user had the same name ([`Owner::later_id`]). Read it with [`JobSpec::owner`]. Since cluster
+    /// version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub later_owner_id: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]

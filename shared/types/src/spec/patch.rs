@@ -76,19 +76,20 @@ pub struct JobPatch {
     pub constraints: Option<JobConstraints>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub pool: Option<PoolId>,
-    /// Clients send back the whole auto pool, without its passwords. Only `keep_alive` is taken from it.
+    /// The job's auto pool. Clients send all of it except the passwords, but only `keep_alive` is applied.
     #[serde(default, skip_serializing_if = "is_default")]
     pub auto_pool: Option<Box<AutoPool>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub on_all_tasks_complete: Option<AllTasksAction>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Option<Vec<MetadataItem>>,
-    /// This and the next two fields exist since cluster version 11.
+    /// The new Slurm options. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,
+    /// The new display name. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub display_name: Option<String>,
-    /// The new resource request. Allowed only while no task of the job is on a node.
+    /// The new resource request. Allowed only while no task of the job is on a node. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Box<Demand>>,
     /// Raw JSON properties, merged into the job's properties: see [`Others::merge`].

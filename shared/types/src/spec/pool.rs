@@ -39,7 +39,7 @@ pub struct PoolSpec {
     pub start_task: Option<StartTask>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub packages: Vec<PackageReference>,
-    /// The registries from which its nodes may pull images.
+    /// The registries from which the pool's nodes may pull images.
     #[serde(default, skip_serializing_if = "is_default")]
     pub registries: Vec<Registry>,
     #[serde(default, skip_serializing_if = "is_default")]

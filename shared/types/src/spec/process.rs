@@ -1,6 +1,7 @@
 //! How the process of a task starts, if `lote` or `sbatch` submitted the task: its folder, script, umask, limits and output files.
 //!
-//! From cluster version 11 on. Workers and keepers of older releases get a shell line that does the same ([`crate::versions::process`]).
+//! From cluster version 11 on. Workers and task supervisors (keepers) of older releases get a shell line that does the same
+//! ([`crate::versions::process`]).
 
 use super::folder::SameFolder;
 use super::is_default;
@@ -12,11 +13,13 @@ use std::path::Path;
 
 /// The variable that names [`Process::folder`].
 pub const FOLDER_VARIABLE: &str = "LOTE_SUBMIT_DIR";
-/// The files in the task's working directory that hold the script, the standard input and the hashes of all other files.
+/// The file in the task's working directory that holds the script.
 pub const SCRIPT_FILE: &str = "lote-script";
+/// The file in the task's working directory that holds the standard input.
 pub const INPUT_FILE: &str = "lote-stdin";
+/// The file in the task's working directory that holds the hashes of all other files.
 pub const SUMS_FILE: &str = "lote-sums";
-/// The files of `--folder` as one tree. A separately sent file overrides the tree's file of the same name.
+/// The archive of the files from `--folder`. A separately sent file overrides the archived file of the same name.
 pub const TREE_FILE: &str = ".lote-tree";
 /// The first version of the hosts' protocol whose workers read a [`Process`].
 pub const PROCESS_PROTOCOL: u32 = 11;
@@ -38,10 +41,10 @@ pub struct Process {
     /// The content of [`Start::file`]; `None` if that file is one of the task's resource files.
     #[serde(skip_serializing_if = "is_default")]
     pub text: Option<String>,
-    /// Lets a task that runs as a person check that its resource files have not changed since they were sent.
+    /// The hashes with which a task that runs as its submitter checks that its resource files have not changed since they were sent.
     #[serde(skip_serializing_if = "is_default")]
     pub sums: Option<FileSums>,
-    /// The task's resource files include [`TREE_FILE`], which the worker unpacks.
+    /// Whether the task's resource files include [`TREE_FILE`], which the worker unpacks.
     #[serde(skip_serializing_if = "is_default")]
     pub has_tree: bool,
     #[serde(skip_serializing_if = "is_default")]
@@ -55,13 +58,13 @@ pub struct Process {
     /// Exported shell functions. They are apart from the other variables because `sh` drops variables with such names.
     #[serde(skip_serializing_if = "is_default")]
     pub functions: Vec<EnvironmentSetting>,
-    /// Unsets `TMPDIR` if the machine lacks that folder, which may belong to the submitter's login.
+    /// Whether to unset `TMPDIR` if the machine lacks that folder, which may exist only in the submitter's login session.
     #[serde(skip_serializing_if = "is_default")]
     pub checks_tmpdir: bool,
-    /// Sends the task's warning signal before a requeue too, so that a preemptible task can save its work.
+    /// Whether to send the task's warning signal before a requeue too, so that a preemptible task can save its work.
     #[serde(skip_serializing_if = "is_default")]
     pub warns_of_requeue: bool,
-    /// Set for a script from `sbatch`, `srun` or `salloc`, which then starts with Slurm's variables.
+    /// The Slurm options of a script from `sbatch`, `srun` or `salloc`. The script then starts with Slurm's environment variables.
     #[serde(skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,
     /// Set for a notification task: the array whose result the task's worker reports by mail.

@@ -31,8 +31,9 @@ pub struct Order {
     pub work_dir: String,
     /// The script with its arguments, for display.
     pub command: String,
-    /// File names with the patterns `%N`, `%a`, `%A` and `%j` as they were given.
+    /// The file name for standard output, with the patterns `%N`, `%a`, `%A` and `%j` not yet replaced.
     pub stdout: String,
+    /// The file name for standard error, with the same patterns as `stdout`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stderr: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,7 +94,7 @@ pub struct RareOptions {
     pub export: Option<String>,
     pub nice: i32,
     pub mail: Option<mail::Mail>,
-    /// The job's cores or memory have changed since its tasks were stored.
+    /// Whether the job's cores or memory have changed since its tasks were stored.
     pub is_resized: bool,
 }
 
@@ -154,7 +155,7 @@ impl Order {
         self.index(task).map_or_else(|| self.number.to_string(), |index| format!("{}_{index}", self.number))
     }
 
-    /// The options that Slurm's commands show for a job that they did not submit.
+    /// The options that Slurm's commands show for a job that was submitted in another way.
     pub fn of_other_job(resources: Resources) -> Order {
         let gpus = Some(resources.gpus).filter(|gpus| *gpus > 0);
         Order { cpus: resources.cores.max(1), nodes: 1, gpus, ..Order::default() }

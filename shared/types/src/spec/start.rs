@@ -6,7 +6,7 @@ use crate::model::{AwaitedJob, JobEnd, JobId, JobKey, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The conditions that keep a job from starting. The default is empty. The state removes each condition once it is met.
+/// The conditions that keep a job from starting. The default is empty. The state machine removes each condition once it is met.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StartConditions {
@@ -16,7 +16,7 @@ pub struct StartConditions {
     pub not_before: Option<Timestamp>,
     #[serde(skip_serializing_if = "is_default")]
     pub after: Vec<JobDependency>,
-    /// If set, one satisfied dependency is enough; otherwise all dependencies must be satisfied.
+    /// Whether one satisfied dependency is enough; otherwise all dependencies must be satisfied.
     #[serde(skip_serializing_if = "is_default")]
     pub after_any: bool,
     #[serde(skip_serializing_if = "is_default")]
@@ -100,9 +100,10 @@ pub struct JobDependency {
     #[serde(default, skip_serializing_if = "is_default")]
     pub task: Option<TaskId>,
     pub until: Until,
-    /// The job that `on` names. The state sets this field and `is_met`, and ignores their values in a request.
+    /// The job that `on` names. The state machine sets this field, and ignores its value in a request.
     #[serde(default, skip_serializing_if = "is_default")]
     pub found: Option<JobKey>,
+    /// Whether the dependency is met. The state machine sets this field, and ignores its value in a request.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_met: bool,
 }

@@ -36,11 +36,12 @@ pub struct TaskSpec {
     pub environment: Vec<EnvironmentSetting>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub user_identity: UserIdentity,
-    /// The task needs no files of the person that it runs as. Where it cannot run as that person, on another kind of worker or in a retry
-    /// without a voucher, it runs under its owner's numeric id. Since cluster version 11.
+    /// Whether the task may run under its owner's numeric id, because it needs none of the submitter's files. This applies where the task
+    /// cannot run as the submitter: on another kind of worker, or in a retry for which no worker signed the caller's identity (no voucher).
+    /// Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_person_optional: bool,
-    /// Whether its process gets a token for its job (`authenticationTokenSettings`).
+    /// Whether the task's process gets an access token for the job (`authenticationTokenSettings`).
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_token: bool,
     /// Identifies the node that the task prefers; empty for no preference.

@@ -1,8 +1,9 @@
 //! Slurm's compact host lists, such as `n[01-03,7],login`. Does no I/O.
 
 const HOSTS_MAX: usize = 100_000;
-/// Limits for one name: each pair of brackets is a level of recursion, and leading zeros are repeated for every host.
+/// The maximum number of bracket pairs in one name. Each pair costs a level of recursion.
 const BRACKETS_MAX: usize = 16;
+/// The maximum number of digits in a host's number. Leading zeros are repeated for every host.
 const DIGITS_MAX: usize = 64;
 /// The longest name that DNS allows.
 const NAME_MAX: usize = 253;

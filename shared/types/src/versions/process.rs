@@ -1,7 +1,7 @@
 //! A task's [`Process`] in the form of older releases: a shell line around the command, and variables.
 //!
-//! This is the only converter. The leader uses it for older workers, a worker for an older keeper, and a coordinator for tasks that it
-//! stores below cluster version 11.
+//! This is the only converter. The leader uses it for older workers, a worker for an older task supervisor (keeper), and a coordinator for
+//! tasks that it stores below cluster version 11.
 
 use crate::model::{EnvironmentSetting, OutputTo};
 use crate::spec::TaskSpec;
@@ -95,7 +95,8 @@ fn compare(FileSums { hash, count }: &FileSums) -> String {
     )
 }
 
-/// The shell opens the files itself: a worker of 8974e15 would open them without the umask, and older workers not at all.
+/// Builds the shell code that redirects the output. The shell opens the files itself: a worker of 8974e15 would open them without the
+/// umask, and older workers not at all.
 fn redirect(to: &OutputTo, suffix: Option<&str>) -> String {
     let word = |path: &str| path.split("%N").map(quote).collect::<Vec<_>>().join(HOST);
     let mut line = String::new();

@@ -1,4 +1,4 @@
-//! The options of a job from Slurm's commands as release 8974e15 has them: JSON text in the job's metadata.
+//! The options of a job from Slurm's commands as release 8974e15 stores them: JSON text in the job's metadata.
 
 use crate::model::MetadataItem;
 use crate::spec::slurm::Order;

@@ -29,7 +29,7 @@ const GRACE_MS: u64 = 1_000;
 /// The minimum time that a host waits for a renewal before it abandons a session.
 const PATIENCE_MIN_MS: u64 = 3_000;
 
-/// How long after its last confirmed renewal a host may not be counted as lost.
+/// The time from a host's last confirmed lease renewal until the leader may count the host as lost.
 pub fn lost_after_ms(lease_ms: u64) -> u64 {
     lease_ms.saturating_add(lease_ms.div_ceil(10)).saturating_add(GRACE_MS)
 }
@@ -107,7 +107,7 @@ struct Entry {
 }
 
 impl LeaseBook {
-    /// Creates the book of a newly elected leader. `lease_ms` is the longest lease that may be in force.
+    /// Creates the lease records of a newly elected leader. `lease_ms` is the longest lease that may be in force.
     pub fn new(elected_ms: u64, lease_ms: u64) -> Self {
         Self { lease_ms, elected_ms, hosts: BTreeMap::new() }
     }

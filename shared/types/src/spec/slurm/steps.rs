@@ -4,8 +4,9 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Paths below the task's directory.
+/// The folder for the steps' files, relative to the task's directory.
 pub const FOLDER: &str = "slurm-steps";
+/// The log of step records, relative to the task's directory.
 pub const LOG: &str = "slurm-steps/log";
 pub const PIPE_END: &str = ".signals";
 /// The maximum size of a step log that the cluster stores. A longer log is read from the task's machine.
@@ -29,7 +30,7 @@ pub struct StepRecord {
     pub cpus: u32,
     pub gpus: u32,
     pub started: u64,
-    /// `None` while the step runs, and if its `srun` was killed.
+    /// How the step ended; `None` while the step runs, or if its `srun` was killed.
     pub end: Option<StepEnd>,
 }
 
@@ -58,8 +59,8 @@ pub enum StepCause {
     Memory,
 }
 
-/// The content of a file in the task's directory, which the keeper writes when the job exceeds its memory on that machine. `srun` copies it
-/// to the first machine, whose worker reports the job's end.
+/// The record that a job exceeded its memory on one machine. The task supervisor (keeper) writes it to a file in the task's directory.
+/// `srun` copies the file to the first machine, whose worker reports the job's end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OverMemory {

@@ -13,7 +13,7 @@ const OF_JOBS: &str = "ARRAY_ CLUSTER_NAME CPUS_ DISTRIBUTION GPUS GTIDS JOB LAU
                        OVERCOMMIT PROCID RESTART_COUNT SRUN_ STEP SUBMIT_ TASK";
 /// The name prefix of the variables that one `srun` passes to another `srun`.
 pub const OF_SRUN: &str = "LOTE_STEP_";
-/// Slurm treats a job without a time limit as having one year.
+/// The time limit that is reported for a job without one: a year, as in Slurm.
 const LIMIT_S: u64 = 365 * 86_400;
 /// Defaults, which the user's own values replace. On one node `mpirun` needs no `srun`, which may be missing from the `PATH`.
 const USUAL: [(&str, &str); 3] = [("TMPDIR", TMPDIR), ("OMPI_MCA_plm", NO_SRUN), ("PRTE_MCA_plm", NO_SRUN)];
