@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
 from lote_cluster import wait_for
 from slurm_lab import SlurmLab
 from test_second_machine import Pair, line_of
@@ -189,6 +189,19 @@ def test_results_wait_for_their_machine_and_belong_to_their_owner(lab, person):
     assert person("lote job cat full --file unsaved/big | tail -1") == "900000\n"
     assert "runs only on n2" in person("truncate -s 3G large; lote run --here -- true")
     assert "most in large (3.22 GB)" in person("run -- true", 1)
+
+
+def test_a_result_that_a_second_machine_cannot_store_is_reported(lab, person):
+    lab.operate("lote limit set storage --each 1M")
+    ranks = "if [ $SLURM_PROCID = 0 ]; then echo kept >small; else seq 900000 >big; fi"
+    with promise(NOTHING_IS_LOST):
+        said = person(f"echo '{ranks}' >r.sh; unset SBATCH_CONSTRAINT; sbatch -W -N2 --wrap 'srun sh r.sh'", 1)
+        kept = Path(said.split("n2 keeps them in ")[1].split(": ")[0])
+        assert (kept / "big").read_text().endswith("900000\n") and person.read("small") == "kept\n"
+    name = person("lote job last").strip()
+    assert "are missing" in person(f"lote job wait {name}", 1)
+    lab.operate("lote limit set storage --each 1G")
+    assert person(f"lote job retry {name} --tasks 1 && lote job wait {name} && tail -1 big").endswith("900000\n")
 
 
 def test_a_virtualenv_comes_along_with_its_editable_package(anna):

@@ -77,6 +77,8 @@ pub struct Results {
     pub has_more: bool,
     /// Whether the job belongs to the caller. False for an operator who asks about a person's job.
     pub is_callers: bool,
+    /// Why a machine of a multi-node task could not store its files. The task itself does not fail for that.
+    pub unsaved: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

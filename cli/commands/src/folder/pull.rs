@@ -42,23 +42,34 @@ pub async fn main(Pull { job, to, common }: &Pull) -> anyhow::Result<()> {
     if let Some(to) = to {
         std::fs::create_dir_all(to).with_context(|| format!("--to {}", to.display()))?;
     }
+    let is_whole = check_whole(job, &first);
     let sum = pull(&client, job, first, to.as_deref()).await?;
     let text = Some(told(&sum).join("\n")).filter(|text| !text.is_empty());
     output::say(
         common.output,
         &json!(sum),
         &text.unwrap_or_else(|| format!("job {job} has no stored results")),
-    )
+    )?;
+    is_whole
 }
 
 /// Brings back the results of a job that has ended, if it ran in a snapshot.
 pub async fn finish(client: &Client, job: &str, is_quiet: bool) -> anyhow::Result<()> {
-    let mut sum = pull(client, job, first_page(client, job).await?, None).await?;
+    let first = first_page(client, job).await?;
+    let is_whole = check_whole(job, &first);
+    let mut sum = pull(client, job, first, None).await?;
     if is_quiet {
         (sum.written, sum.removed) = Default::default();
     }
     told(&sum).iter().for_each(|line| eprintln!("lote: {line}"));
-    Ok(())
+    is_whole
+}
+
+fn check_whole(job: &str, results: &Results) -> anyhow::Result<()> {
+    match &results.unsaved {
+        Some(why) => bail!("results of job `{job}` are missing: {}", output::one_line(why)),
+        None => Ok(()),
+    }
 }
 
 pub(super) async fn snapshot_of(client: &Client, job: &str) -> anyhow::Result<Option<Snapshot>> {

@@ -41,8 +41,8 @@ impl ClusterVersion {
     /// per-user limits and usage; the audit log; retention of jobs; pools with a node on each machine; the load of machines; leases of
     /// blobs.
     pub const V10: ClusterVersion = ClusterVersion(10);
-    /// Adds the commands and rules of all builds after release 8974e15. This version is not frozen by a recorded log yet, so two different
-    /// builds must not share a cluster at this version.
+    /// Adds: typed processes and Slurm options; independent start conditions; retries within their job; one account of resources for each
+    /// machine; pool rules and planned drains; tasks that outlive an outage; quotas for each person; snapshots of folders.
     pub const V11: ClusterVersion = ClusterVersion(11);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its behaviour: ETags go up by two, and
     /// it has one extra command.

@@ -198,7 +198,17 @@ async fn list(
         let has_any = cluster.runs(job.first_run()).any(|run| run.spec.snapshot.is_some());
         let runs = cluster.runs(job.first_run()).filter(|_| has_any).map(|run| run.id.to_string()).collect();
         let is_callers = cluster.exact_owner(job.key).as_ref() == caller.who(cluster).person();
-        Some(Results { snapshot, is_callers, is_busy, runs, has_more: results.len() == RESULTS_MAX, results })
+        let unsaved =
+            cluster.unsaved_subtask(job).and_then(|subtask| Some(subtask.failure.as_ref()?.message.clone()));
+        Some(Results {
+            unsaved,
+            snapshot,
+            is_callers,
+            is_busy,
+            runs,
+            has_more: results.len() == RESULTS_MAX,
+            results,
+        })
     });
     found.await.map_or_else(|error| refuse(&error), |results| HttpResponse::Ok().json(results))
 }

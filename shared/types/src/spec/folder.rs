@@ -6,6 +6,9 @@ use crate::model::{HostCapacity, HostKey, JobId, Person, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::path::{Component, Path};
 
+/// The failure code of an attempt whose changed files could not be stored.
+pub const NOT_STORED: &str = "FileUploadMiscError";
+
 /// The host label that says whether tasks can mount snapshots: empty if they can, or else the reason.
 pub const MOUNTS_LABEL: &str = "lote.mounts";
 /// The environment variable that is set for a task that runs in a snapshot.

@@ -40,11 +40,16 @@ impl AttemptActor {
         if closing.is_none() && saving.is_none() && epilog.is_none() {
             return self.report(outcome, survivors, None, ctx);
         }
-        let work = async {
+        let is_subtask = matches!(self.part(), Part::Coordination { .. });
+        let work = async move {
             let result = OptionFuture::from(closing).await;
             let outcome = match (outcome, OptionFuture::from(saving).await.flatten()) {
                 (AttemptOutcome::Exited { exit_code, .. }, Some(failure)) => {
                     AttemptOutcome::Exited { exit_code, upload: Some(Box::new(failure)) }
+                }
+                // A subtask normally ends by being killed, and `Killed` cannot carry the failure.
+                (AttemptOutcome::Killed { .. }, Some(failure)) if is_subtask => {
+                    AttemptOutcome::Exited { exit_code: 0, upload: Some(Box::new(failure)) }
                 }
                 (outcome, _) => outcome,
             };

@@ -9,8 +9,8 @@ use crate::folders::{blocking, changes};
 use crate::keeper::sys::libc_version;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_shared::model::{AttemptOutcome, FailureInfo, OutputTo, SetupFailure, SetupLack};
-use lote_shared::protocol::host::KillReason;
-use lote_shared::spec::folder::{Mounted, Snapshot};
+use lote_shared::protocol::host::{KillReason, Part};
+use lote_shared::spec::folder::{Mounted, NOT_STORED, Snapshot};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
@@ -137,6 +137,10 @@ impl AttemptActor {
         let (store, stage, logs, retries) =
             (self.host.folders.store.clone(), self.stage(), self.logs(), self.upload_retries());
         let unsaved = self.directories.directory.join(UNSAVED);
+        let remedy = match self.part() {
+            Part::Coordination { .. } => format!("{} keeps them in {}", self.host.name, unsaved.display()),
+            _ => format!("`lote job files` lists them in `{UNSAVED}`"),
+        };
         Some(async move {
             let (own, kept) = (stage.clone(), unsaved.clone());
             let packed = blocking(move || match is_wanted && own.upper(0).exists() {
@@ -163,12 +167,9 @@ impl AttemptActor {
                 Ok(())
             })
             .await;
-            let why = format!(
-                "the task's files cannot be brought back, and `lote job files` lists them in `{UNSAVED}`: {}",
-                error?
-            );
+            let why = format!("the task's files cannot be brought back, and {remedy}: {}", error?);
             tracing::warn!(attempt = %producer.attempt, "{why}");
-            Some(FailureInfo::user("FileUploadMiscError", why))
+            Some(FailureInfo::user(NOT_STORED, why))
         })
     }
 }

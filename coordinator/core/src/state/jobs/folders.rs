@@ -5,11 +5,12 @@
 //! the submitter's folder. Names sort in the order of writing.
 
 use crate::state::blobs::{Blob, BlobAction, Container, Headers, owners};
+use crate::state::records::SubtaskRecord;
 use crate::state::{Cluster, Condition, Ending, HostState, JobFilter, JobRecord, RefusalCode, TaskRecord};
 use lote_types::content::Manifest;
 use lote_types::model::{AccountId, HostKey, JobKey, Owner, Producer, TaskId, Timestamp};
 use lote_types::protocol::folder::Delivery;
-use lote_types::spec::folder::{Awaited, Contents, Snapshot};
+use lote_types::spec::folder::{Awaited, Contents, NOT_STORED, Snapshot};
 use lote_types::spec::{JobDependency, OtherJob, Until};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -155,6 +156,16 @@ impl Cluster {
         let is_ending = |key| self.latest_run(key).is_some_and(|run| run.ending == Some(Ending::Closed));
         let job = self.jobs.get(&job.key).filter(|_| job.spec.snapshot.is_some());
         job.is_some_and(|job| job.held.iter().chain(job.open_subtasks.iter().copied()).any(is_ending))
+    }
+
+    /// Returns a subtask that could not store its result, among the latest attempts of a job and its retries.
+    pub fn unsaved_subtask(&self, job: &JobRecord) -> Option<&SubtaskRecord> {
+        let gangs =
+            self.runs(job.key).filter_map(|run| self.jobs.get(&run.key)).flat_map(|run| run.gangs.iter());
+        let latest = gangs.filter(|task| self.task(**task).is_some_and(|task| !self.is_superseded(task)));
+        latest
+            .flat_map(|task| self.subtasks_of(*task))
+            .find(|subtask| subtask.failure.as_ref().is_some_and(|failure| failure.code == NOT_STORED))
     }
 
     /// Whether a worker still has to copy results of the job or its retries to the submitter's folder. If `task` is given, checks only that

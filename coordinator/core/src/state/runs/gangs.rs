@@ -419,6 +419,7 @@ impl Cluster {
         };
         if subtask.place == SubtaskPlace::Ending {
             self.change_subtask(step, key, |subtask| subtask.move_to(SubtaskPlace::Ended, now));
+            self.note_unsaved(step, key, &end.outcome);
             return;
         }
         if report.started.is_some() {
@@ -428,6 +429,7 @@ impl Cluster {
         let (task, number, was_coordinated) =
             (subtask.task, subtask.number, subtask.place == SubtaskPlace::Coordinated);
         self.close_subtask(step, key, SubtaskPlace::Ended, Some(&end.outcome));
+        self.note_unsaved(step, key, &end.outcome);
         let is_lost = end.outcome.is_cut_short();
         match was_coordinated {
             // The coordination command's background processes have exited; the primary decides the task's result.
@@ -445,6 +447,16 @@ impl Cluster {
                     self.coordination_ended(step, task, number, &AttemptEnd { at: end.at, outcome });
                 }
             }
+        }
+    }
+
+    /// Records that a subtask could not store the files that it changed in the job's folder. Its task may have ended already.
+    fn note_unsaved(&mut self, step: &mut Step, key: TaskKey, outcome: &AttemptOutcome) {
+        let job = self.subtasks.get(&key).and_then(|subtask| self.job(subtask.job));
+        if let AttemptOutcome::Exited { upload: Some(failure), .. } = outcome
+            && job.is_some_and(|job| job.spec.snapshot.is_some())
+        {
+            self.change_subtask(step, key, |subtask| subtask.failure = Some(failure.clone()));
         }
     }
 
