@@ -66,7 +66,7 @@ pub struct Replica {
     pub log_bytes: u64,
 }
 
-/// The current Raft term and leader. Only the leader has sessions, leases and actor groups; other coordinators send null for them.
+/// The current Raft term and leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Leadership {
