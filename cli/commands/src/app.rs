@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 /// Size limit of one Put Blob request.
 const ZIP_MAX: u64 = 5_000 * 1024 * 1024;
-/// A zip file starts with its first entry, or with the end record if it is empty.
+/// The signatures with which a zip file can start: that of an entry, or that of the end record in an empty zip.
 const ZIP_STARTS: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
 
 #[derive(Debug, clap::Subcommand)]

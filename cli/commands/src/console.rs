@@ -1,4 +1,4 @@
-//! `lote console`: signs a browser in to the cluster's pages.
+//! `lote console`: signs a browser in to the cluster's web console.
 
 use crate::common::{Common, client};
 use crate::output::{cell, say};

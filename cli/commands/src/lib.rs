@@ -212,7 +212,8 @@ pub type Others = fn(&[OsString]) -> Option<ExitCode>;
 /// The files of the manual, by their paths in the repository.
 pub type Files = fn() -> Vec<(String, &'static [u8])>;
 
-/// `build` names this build, also to other cluster members. `slurm` runs Slurm's commands, also when `argv[0]` names one.
+/// Runs `lote`. `build` is this build's name, which other cluster members also see. `slurm` runs Slurm's commands, including a command that
+/// `argv[0]` names.
 pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     software::set_name(build);
     // Choose the crypto provider before its first use, in case a second provider is ever linked.
@@ -316,7 +317,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     outcome.unwrap_or_else(|error| {
         let io = error.downcast_ref::<std::io::Error>();
         if !serves && io.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe) {
-            return ExitCode::SUCCESS; // As below.
+            return ExitCode::SUCCESS; // The reader closed the pipe early, as `head` does.
         }
         let text = refused::text(&error);
         eprintln!("lote: {text}");

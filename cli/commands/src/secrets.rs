@@ -29,7 +29,7 @@ const SETTINGS: [&str; 9] = [
     "IDENTITY_HEADER",
 ];
 
-/// Whether a variable is a setting of `lote.env`, or has the account's key (in base64) or a token.
+/// Whether a variable is a setting of `lote.env`, or contains the account's key (in base64) or a token.
 pub fn is_variable(name: &str, value: &str, key: &str) -> bool {
     let is_token = || Claim::parse(value).is_some() || Token::parse(value).is_ok() || pass::is_in(value);
     name.starts_with("LOTE_")
@@ -39,7 +39,8 @@ pub fn is_variable(name: &str, value: &str, key: &str) -> bool {
         || is_token()
 }
 
-/// Whether a variable names the cluster's CA file, which is next to its keys and only on this machine, rather than the user's own CA list.
+/// Whether a variable names the cluster's CA file rather than the user's own CA list. The cluster's file is next to the cluster's keys, and
+/// exists only on this machine.
 fn is_authority_of_cluster(name: &str, file: &Path) -> bool {
     let is_list = trust::variables(file).iter().any(|(variable, _)| *variable == name);
     is_list && (!file.exists() || file.parent().is_some_and(|folder| key_file(folder).is_some()))
@@ -87,7 +88,7 @@ pub fn keeps_back(entry: &walkdir::DirEntry) -> bool {
     has_keys
 }
 
-/// Re-executes this program with an option's value moved into the environment, because all users and tasks can read its arguments.
+/// Re-executes this program with an option's value moved into the environment, because all users and tasks can read a process's arguments.
 pub fn hide_argument(option: &str, variable: &str) -> anyhow::Result<()> {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let Some((value, others)) = take_argument(&arguments, option) else { return Ok(()) };

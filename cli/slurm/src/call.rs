@@ -40,7 +40,7 @@ impl From<anyhow::Error> for End {
 
 const SILENT: &str = "Unable to contact slurm controller (connect failure)";
 
-/// Words an error as Slurm does, because programs match the text.
+/// Formats an error as Slurm does, because programs match the text.
 pub fn said(error: &anyhow::Error) -> String {
     let text = refused::text(error);
     match silence(error) {

@@ -12,7 +12,7 @@ const NUMBERS_AT_ONCE: usize = 200;
 /// A job's number, and the indexes of some of its tasks.
 pub type JobAndIndex = (u64, Option<String>);
 
-/// Replaces each number of a task by its job and index. Makes no request if there is no such number.
+/// Replaces each array task's own job number with its array's number and its index. Makes no request if there is no such number.
 pub async fn resolve(client: &Client, all: &mut [JobAndIndex]) -> anyhow::Result<()> {
     let mut all: Vec<_> = all
         .iter_mut()

@@ -1,6 +1,6 @@
 //! `salloc`, and `srun` outside a job: the command submits a job, waits for its start and stays attached.
 //!
-//! A command of `salloc` runs on the host of the job, as a shell does there with Slurm's `use_interactive_step`.
+//! The command given to `salloc` runs on the job's host, like the shell with Slurm's `use_interactive_step`.
 
 use crate::call::{self, Call, Command, End};
 use crate::sbatch::{self, Kind, Script};
@@ -62,7 +62,7 @@ pub enum Mode {
 }
 
 pub struct Allocation {
-    /// `salloc` or `srun`.
+    /// The command's name: `salloc` or `srun`.
     pub command: &'static str,
     pub call: Call,
     pub script: Script,

@@ -13,7 +13,7 @@ pub fn tres(limits: &PersonLimits) -> String {
         .join(",")
 }
 
-/// Why one person can never have these resources on each of `nodes` machines.
+/// Names the per-person limit that a request for these resources on each of `nodes` machines exceeds, if any.
 pub fn exceeded_by(limits: &PersonLimits, each: &Resources, nodes: u32) -> Option<String> {
     let amounts = [
         (each.cores.into(), limits.cores, "cores"),
@@ -87,9 +87,9 @@ pub fn lack(
     ))
 }
 
-/// A host in Slurm's words.
+/// Describes a host in Slurm's terms.
 pub trait SlurmNode {
-    /// `idle`, `mixed`, `allocated`, `draining`, `drained`, `down`.
+    /// The node's state: `idle`, `mixed`, `allocated`, `draining`, `drained` or `down`.
     fn state(&self) -> &'static str;
     fn state_compact(&self) -> &'static str;
     fn features(&self) -> String;

@@ -15,7 +15,7 @@ pub use lote_api::views::TaskView as Task;
 /// The jobs that a query has found, in the order of their numbers.
 #[derive(Debug)]
 pub struct Queue {
-    /// The cluster's time, in milliseconds since 1970, as are all times here.
+    /// The cluster's current time. All times in this module are in milliseconds since 1970.
     pub now: u64,
     pub jobs: Vec<JobView>,
 }
@@ -166,7 +166,7 @@ fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
 }
 
 impl Row {
-    /// `12`, `12_3`, `12_[4-99%8]`.
+    /// The row's job id in Slurm's format: `12`, `12_3` or `12_[4-99%8]`.
     pub fn id(&self) -> String {
         let number = self.job.number;
         match &self.part {
@@ -260,7 +260,7 @@ impl Row {
         (part(self.task.retry.as_ref().unwrap_or(&self.job.id)), part(&self.task.task))
     }
 
-    /// Expands the patterns of a file name whose values are already known.
+    /// Expands those patterns in a file name whose values are already known.
     pub fn path(&self, pattern: &str) -> String {
         let index = match self.part {
             Part::One(index) => Some(index),

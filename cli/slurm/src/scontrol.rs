@@ -66,9 +66,9 @@ pub const WORDS: &[(&str, &str)] = &[
     ("version", "the release of Slurm whose commands these are like"),
 ];
 
-/// The refusals for a task that cannot start again in its own job.
+/// The error codes with which the cluster refuses to restart a task in its own job, so that a retry job is needed.
 const NEEDS_A_RETRY: [&str; 3] = ["JobCompleted", "JobBeingTerminated", "TaskSucceeded"];
-/// Tasks of an array have numbers below this one.
+/// Exclusive upper limit for the task indexes of an array.
 const ARRAY_MAX: u64 = 4_000_001;
 
 pub fn main(words: &[String]) -> ExitCode {
@@ -130,7 +130,7 @@ fn run(call: &Call) -> Result<String, End> {
     }
 }
 
-/// Writes `sho JobId=12` as `show jobid 12`.
+/// Expands abbreviated arguments: `sho JobId=12` becomes `show jobid 12`.
 fn spelled_out(words: &[String]) -> Vec<String> {
     let Some((verb, rest)) = words.split_first() else { return Vec::new() };
     let verb = ["show", "update"]

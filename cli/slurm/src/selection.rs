@@ -12,12 +12,12 @@ use lote_api::views::JobView;
 use lote_cli::client::Client;
 use lote_shared::typed::numbers::Range;
 
-/// The part behind the dot of `12.0` and `12.batch`.
+/// The part after the dot in `12.0` and `12.batch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StepId {
     Batch,
     Number(u64),
-    /// A step that only Slurm has.
+    /// Slurm's `extern` step, which Lote does not have.
     Extern,
 }
 
@@ -42,7 +42,7 @@ impl Id {
     }
 
     pub fn names(&self, row: &Row) -> bool {
-        // The only task of a job that is no array has the id 1.
+        // The only task of a job that is not an array has the id 1.
         let index = if let Part::One(index) = row.part { index } else { 1 };
         let has = |range: &Range| {
             (range.first..=range.last).contains(&index) && (index - range.first).is_multiple_of(range.step)
@@ -66,7 +66,7 @@ pub fn split(list: &str) -> impl Iterator<Item = &str> {
     list.split(is_between).map(str::trim).filter(|id| !id.is_empty())
 }
 
-/// An empty list admits every value.
+/// Whether the list contains the value. An empty list admits every value.
 pub fn admits(list: &[String], value: &str) -> bool {
     list.is_empty() || list.iter().any(|wanted| wanted == value)
 }
@@ -74,7 +74,7 @@ pub fn admits(list: &[String], value: &str) -> bool {
 /// The jobs, tasks and steps that a command selects. An empty list does not restrict the selection.
 #[derive(Debug, Clone, Default)]
 pub struct Selection {
-    /// Sorted by job, once they are resolved.
+    /// The selected ids. They are sorted by job once they are resolved.
     pub ids: Vec<Id>,
     /// The conditions that the coordinator applies.
     pub filter: JobFilter,

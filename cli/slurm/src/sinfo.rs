@@ -86,7 +86,7 @@ const FIELDS: &[(char, &[&str], &str)] = &[
     ('v', &["version"], "VERSION"),
 ];
 
-/// Names of `-O` that have no letter.
+/// The fields of `-O` that have no letter for `-o`.
 const NAMED: [Field; 2] = [("allocmem", "ALLOCMEM"), ("gresused", "GRES_USED")];
 
 type Field = (&'static str, &'static str);

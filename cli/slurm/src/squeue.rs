@@ -73,7 +73,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("yaml", ' ', Maybe, "the same as --json, which YAML includes"),
 ];
 
-/// How long ended jobs are shown unless their name is given: Slurm's `MinJobAge`. `sacct` has the others.
+/// How long ended jobs are shown unless their name is given: Slurm's `MinJobAge`. `sacct` shows older jobs.
 pub const JOB_AGE_MS: u64 = 5 * 60 * 1_000;
 
 const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
@@ -135,7 +135,7 @@ const FIELDS: &[(char, &[&str], &str)] = &[
     ('X', &["corespec"], "CORE_SPEC"),
 ];
 
-/// Names of `-O` that have no letter.
+/// The fields of `-O` that have no letter for `-o`.
 const NAMED: &[(&str, &str)] = &[
     ("admin_comment", "ADMIN_COMMENT"),
     ("allocnodes", "ALLOC_NODES"),
@@ -272,7 +272,7 @@ async fn rows(client: &Client, selection: &mut Selection, call: &Call) -> anyhow
     Ok(rows)
 }
 
-/// Durations and amounts are sorted by their size, whatever their unit.
+/// The value by which a field is sorted. Durations and amounts are sorted by their size, whatever their unit.
 fn sort_value(row: &Row, name: &str) -> String {
     match name {
         "timeused" => row.elapsed().to_string(),

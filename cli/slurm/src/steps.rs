@@ -1,4 +1,5 @@
-//! The steps of jobs as `sacct` and `squeue --steps` show them: from the job's machine while it runs, and from the cluster after its end.
+//! The steps of jobs as `sacct` and `squeue --steps` show them: from the job's machine while the job runs, and from the cluster after the
+//! job has ended.
 
 use crate::order::steps::{self, Exit, ReportedSteps, StepCause, StepRecord};
 use crate::record::Row;
@@ -27,7 +28,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// The script's usage includes that of the steps on its machine.
+    /// Builds the `batch` step, which stands for the job's script. Its usage includes that of the steps on the script's machine.
     fn of_script(row: &Row) -> Option<Step> {
         let task = &row.task;
         let record = StepRecord {
@@ -77,7 +78,7 @@ impl Step {
         }
     }
 
-    /// `12.0` or `12.batch`.
+    /// The step's full id, such as `12.0` or `12.batch`.
     pub fn id_in(&self, row: &Row) -> String {
         match self.id {
             StepId::Number(number) => format!("{}.{number}", row.id()),

@@ -18,7 +18,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// Follows `--format`, `--noheader`, `--parsable` and `--delimiter`. `usual` is the default format.
+    /// Creates a table according to `--format`, `--noheader`, `--parsable` and `--delimiter`. `usual` is the default format.
     pub fn new(call: &Call, known: Columns, usual: &str) -> anyhow::Result<Table> {
         let format = Some(call.all("format").join(",")).filter(|format| !format.is_empty());
         let mut columns = Vec::new();
@@ -89,7 +89,7 @@ pub enum Units {
     Exact,
     /// Requests in M, and measurements in bytes.
     Raw,
-    /// An index into [`LETTERS`].
+    /// All amounts in one unit, given as an index into [`LETTERS`].
     Fixed(usize),
 }
 

@@ -88,7 +88,7 @@ pub fn read(text: &str, now: u64) -> Option<u64> {
     u64::try_from(at.timestamp_millis()).ok()
 }
 
-/// Like [`read`], but a time of day that is over means tomorrow, as for `--begin`.
+/// Like [`read`], but a time of day that has already passed means tomorrow, as for `--begin`.
 pub fn read_coming(text: &str, now: u64) -> Option<u64> {
     const DAY_MS: u64 = 86_400_000;
     let is_time_of_day = ["midnight", "noon"].contains(&text.to_lowercase().as_str())

@@ -273,7 +273,7 @@ fn check_some_wait(rows: &[Row]) -> Result<(), End> {
     if rows.iter().any(|row| row.state == State::Pending) { Ok(()) } else { Err(not_pending()) }
 }
 
-/// Moves a job of which no task has begun to another pool. Only a disabled job can move.
+/// Moves a job to another pool, if none of its tasks has started. Only a disabled job can move.
 async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
     if rows.iter().any(|row| row.task.started.is_some()) {
         return Err(not_pending());

@@ -21,7 +21,7 @@ pub struct Log {
 /// logs that itself, and reports openraft's fatal errors on exit. actix logs an error for any input that is not HTTP.
 const QUIET: [&str; 2] = ["openraft", "actix_http"];
 
-/// The filter `asked`, with the `QUIET` libraries turned off unless it names them.
+/// The filter `asked`, with the `QUIET` libraries turned off unless `asked` names them.
 fn log_filter(asked: &str) -> EnvFilter {
     let is_readable = !asked.is_empty() && EnvFilter::try_new(asked).is_ok();
     let asked = if is_readable { asked } else { "warn" };

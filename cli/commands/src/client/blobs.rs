@@ -20,7 +20,8 @@ use tokio_util::io::ReaderStream;
 /// Large files are uploaded in blocks of this size; a blob has at most 50 000 blocks.
 const BLOCK: u64 = 16 * 1024 * 1024;
 
-/// Callers give this header's value relative to the account, because the full URL must name the coordinator that gets the request.
+/// The header that names a copy's source. Callers give a path relative to the account, because the full URL must name the coordinator that
+/// gets the request.
 const COPY_SOURCE: &str = "x-ms-copy-source";
 
 /// The properties of a blob that a container listing returns.
@@ -30,7 +31,7 @@ pub struct Listed {
     pub md5: [u8; 16],
 }
 
-/// The body of an upload. It can be sent again, to another coordinator.
+/// The body of an upload, in a form that can be sent again to another coordinator.
 enum Content<'a> {
     Bytes(Bytes),
     File { file: &'a Path, length: u64, bar: &'a ProgressBar },
@@ -131,7 +132,7 @@ impl Client {
             .map(drop)
     }
 
-    /// The committed and the staged blocks of a blob, which need not exist.
+    /// Lists the ids of a blob's committed and staged blocks. The blob need not exist.
     pub async fn block_ids(&self, container: &str, name: &str) -> anyhow::Result<BTreeSet<String>> {
         let query = [("blocklisttype", "all"), ("comp", "blocklist")];
         let list = match self.blob(Method::GET, &format!("/{container}/{}", path(name)), &query, None).await {
@@ -169,7 +170,7 @@ impl Client {
         Ok(answer.response.headers().get("etag").context("the answer has no ETag")?.to_str()?.to_owned())
     }
 
-    /// Downloads a blob from the offset `bytes` on.
+    /// Downloads a blob, starting at the offset `bytes`.
     pub async fn get_blob_after(
         &self,
         container: &str,
@@ -291,7 +292,7 @@ impl Client {
         self.blob(Method::DELETE, &format!("/{name}"), &[("restype", "container")], None).await.map(drop)
     }
 
-    /// One signed Blob call; `path` is relative to the account and needs no encoding. A body is a whole blob.
+    /// Makes one signed Blob call. `path` is relative to the account and needs no encoding. A request body is uploaded as a whole blob.
     async fn blob(
         &self,
         method: Method,

@@ -1,4 +1,4 @@
-//! Chooses the coordinator that gets a request, notices when it falls silent, and moves on to the next.
+//! Chooses the coordinator that gets a request, and fails over to the next one if that coordinator stops answering.
 //!
 //! An upload or a wait for events may take long, so a slow request does not show that a coordinator has failed. While a request is pending,
 //! the client probes `/readyz`, and fails over if the probe gets no answer and another coordinator is ready.
@@ -21,9 +21,9 @@ const PROBE_EVERY: Duration = Duration::from_secs(4);
 const HEAD_START: Duration = Duration::from_secs(1);
 /// Timeout for probing another coordinator. It is longer than the time that `/readyz` waits for a quorum.
 const PROBE_OTHER_WITHIN: Duration = Duration::from_secs(3);
-/// An answer of this age still shows that the coordinator is alive.
+/// A coordinator that has answered within this time is assumed to be alive.
 const FRESH: Duration = Duration::from_secs(2);
-/// How long a coordinator may be silent when the request cannot go elsewhere. No further try begins after this time either.
+/// How long to wait for a silent coordinator when the request cannot go to another one. Also the time after which no retry starts.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Whether a request may be sent again although a coordinator may have received it.
@@ -38,7 +38,7 @@ pub(super) enum Repeat {
 #[derive(Debug)]
 pub(super) struct Unanswered {
     pub endpoint: String,
-    /// Another coordinator is ready, and has become the current one.
+    /// Whether another coordinator is ready and has become the current one.
     pub is_replaced: bool,
 }
 
@@ -85,7 +85,7 @@ enum Verdict {
     GoTo(Interfaces),
 }
 
-/// The coordinators of a cluster. Their Blob endpoints include the account.
+/// The coordinators of a cluster. Their Blob endpoints include the account's name.
 #[derive(Debug)]
 pub(super) struct Coordinators {
     http: reqwest::Client,
@@ -104,7 +104,7 @@ struct Known {
 }
 
 impl Coordinators {
-    /// `all` must not be empty.
+    /// Creates the list of coordinators. `all` must not be empty.
     pub fn new(http: reqwest::Client, all: Vec<Interfaces>, source: Option<PathBuf>) -> Coordinators {
         Coordinators {
             http,
@@ -180,7 +180,7 @@ impl Coordinators {
         }
     }
 
-    /// Runs `work`, which waits for the coordinator `there`, and fails if that coordinator falls silent. With `may_leave` it also fails as
+    /// Runs `work`, which waits for the coordinator `there`, and fails if that coordinator stops answering. With `may_leave`, also fails as
     /// soon as another coordinator is ready and this one is not.
     pub async fn watched<T>(
         &self,

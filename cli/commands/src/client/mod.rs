@@ -41,7 +41,7 @@ const API_VERSION: &str = "2024-02-01.19.0";
 const BLOB_VERSION: &str = "2023-11-03";
 const JSON: &str = "application/json; odata=minimalmetadata; charset=utf-8";
 
-/// Time limit for an answer of the Batch port, and for each piece of a file, from a coordinator that is otherwise alive.
+/// Timeout for a response of the Batch API, and for each piece of a file, from a coordinator that is otherwise alive.
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 /// How long a command that follows a job waits for the cluster to come back.
 const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
@@ -52,9 +52,9 @@ const OUTAGE_PAUSE: Duration = Duration::from_millis(300);
 /// The endpoints of a cluster, and the caller's credentials for it.
 #[derive(Debug, Clone)]
 pub struct Client {
-    /// The endpoints that `lote.env` or the pass names first. [`Client::current`] returns the endpoints in use.
+    /// The first Batch endpoint in `lote.env` or in the user's pass (sign-in credential). [`Client::current`] returns the endpoints in use.
     pub batch_endpoint: String,
-    /// Ends in `/ACCOUNT`.
+    /// The Blob endpoint, which ends in `/ACCOUNT`.
     pub blob_endpoint: String,
     pub account: String,
     proof: Proof,
@@ -70,7 +70,7 @@ enum Proof {
     Pass(Arc<Holder>),
 }
 
-/// A response whose body is still to come.
+/// A response whose body has not been read yet.
 struct Answer {
     from: Interfaces,
     response: Response,
@@ -143,7 +143,7 @@ impl Client {
         Ok(Client { coordinators, ..client })
     }
 
-    /// Creates a client from the data folder or, if there is no such folder, from a pass or the environment.
+    /// Creates a client from the data folder or, if there is no such folder, from the user's pass (sign-in credential) or the environment.
     fn of_running(data_dir: &Path) -> anyhow::Result<Client> {
         let error = match Client::from_env_file(&data_dir.join(folder::ENV_FILE)) {
             Ok(client) => return Ok(client),
@@ -161,7 +161,7 @@ impl Client {
         is_said.then(|| Client::from_env(&said.collect()).ok()).flatten().ok_or(error)
     }
 
-    /// Creates a client from a pass. `interfaces` names a reachable coordinator, which is asked first.
+    /// Creates a client from a pass (sign-in credential). `interfaces` names a reachable coordinator, which is asked first.
     pub fn from_pass(holder: Holder, interfaces: Interfaces) -> anyhow::Result<Client> {
         let pass = holder.pass();
         let mut all: Vec<&Interfaces> = pass::safe_coordinators(&pass).collect();
@@ -186,7 +186,7 @@ impl Client {
         others.filter_map(base).collect()
     }
 
-    /// Returns the holder of the user's pass, if the client has no account key.
+    /// Returns the user's self-renewing sign-in credential, if the client has no account key.
     pub fn holder(&self) -> Option<&Holder> {
         match &self.proof {
             Proof::Key(_) => None,
@@ -352,7 +352,7 @@ impl Client {
         self.renewing(|| self.coordinators.call(Repeat::Safe, call)).await
     }
 
-    /// The next piece of a body. `repeat` says whether the caller can get the rest from another coordinator.
+    /// Reads the next piece of a response body. `repeat` says whether the caller can get the rest from another coordinator.
     async fn next_piece(&self, answer: &mut Answer, repeat: Repeat) -> anyhow::Result<Option<Bytes>> {
         let Answer { from, response } = answer;
         let piece = in_time(from, async { Ok(response.chunk().await?) });
@@ -451,7 +451,7 @@ impl Client {
         }
     }
 
-    /// The secret of this client: the key as `lote.env` has it, or a token.
+    /// The secret of this client: the account key as written in `lote.env`, or a token.
     pub fn secret(&self) -> String {
         match &self.proof {
             Proof::Key(key) => STANDARD.encode(key),
@@ -546,7 +546,7 @@ pub fn code_of(error: &anyhow::Error) -> &str {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Silence {
     Absent,
-    /// The cluster may have carried out the request.
+    /// A timeout or a server error; the cluster may still have carried out the request.
     Late,
 }
 

@@ -1,5 +1,5 @@
-//! Passes give access to a cluster without its `lote.env`. A pass comes from `lote login`, or from a worker on this machine
-//! (`lote_shared::pass`).
+//! A pass is a user's sign-in credential, which gives access to a cluster without its `lote.env`. A pass comes from `lote login`, or from a
+//! worker on this machine (`lote_shared::pass`).
 //!
 //! Both kinds list the coordinators' endpoints, and are stored in files that only their owner can read.
 
@@ -45,7 +45,7 @@ pub enum Source {
     Machine(PathBuf),
 }
 
-/// The cluster refuses a login, and asking again does not help.
+/// The error for a login that the cluster refuses permanently.
 #[derive(Debug)]
 pub struct LoginEnded(String);
 
@@ -57,7 +57,7 @@ impl std::fmt::Display for LoginEnded {
     }
 }
 
-/// A pass that is renewed while it is used.
+/// Holds a pass (sign-in credential), and renews it while it is in use.
 #[derive(Debug)]
 pub struct Holder {
     pub source: Source,
@@ -164,7 +164,7 @@ fn by_machine(socket: &Path) -> anyhow::Result<(Holder, Interfaces)> {
     Ok((holder(pass), interfaces))
 }
 
-/// Asks a worker of this machine.
+/// Sends a request to the local worker at `socket`.
 pub fn ask<T: DeserializeOwned>(socket: &Path, wish: &Wish) -> anyhow::Result<T> {
     let at = || format!("asking the worker at {}", socket.display());
     let mut stream = UnixStream::connect(socket).with_context(at)?;
@@ -304,7 +304,7 @@ fn named(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from).filter(|folder| folder.is_absolute())
 }
 
-/// Whether this user owns the folder, or else its nearest existing ancestor if it is missing. After `sudo` or `su`, environment variables
+/// Whether this user owns the folder or, for a missing folder, its nearest existing ancestor. After `sudo` or `su`, environment variables
 /// may name another user's folders.
 fn is_ours(folder: &Path) -> bool {
     let there = folder.ancestors().find_map(|folder| fs::metadata(folder).ok());

@@ -11,7 +11,7 @@ const START_LOOKS: usize = 60;
 const START_LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);
 
 impl Client {
-    /// Like [`Client::jobs`], but waits a moment for the reports of tasks that are starting, if they matter to the caller.
+    /// Like [`Client::jobs`], but waits briefly until the starting tasks that `matters` selects are reported as started.
     pub async fn jobs_once_started(
         &self,
         query: JobQuery,
@@ -30,7 +30,7 @@ impl Client {
         Ok(list)
     }
 
-    /// All jobs of a query, however many pages they take.
+    /// Fetches all jobs that match a query, page by page.
     pub async fn jobs(&self, mut query: JobQuery) -> anyhow::Result<JobList> {
         let mut list = JobList::default();
         loop {
@@ -44,7 +44,7 @@ impl Client {
         }
     }
 
-    /// Cancels the jobs of a filter that the caller may change.
+    /// Cancels the jobs that match a filter and that the caller may change.
     pub async fn cancel(&self, filter: JobFilter) -> anyhow::Result<Cancelled> {
         let (mut request, mut all) = (Cancellation { filter, after: None }, Cancelled::default());
         // Retry only a filter by job numbers: a delayed duplicate of any other filter could cancel newer jobs.

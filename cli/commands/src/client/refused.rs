@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use std::fmt::{self, Display, Formatter};
 
-/// An answer that was not a success.
+/// An error response from the cluster.
 #[derive(Debug)]
 pub struct Refused {
     pub(super) method: Method,

@@ -1,4 +1,4 @@
-//! WebSockets of the Batch port, by which commands reach running tasks.
+//! WebSocket connections to the Batch API's port, through which commands reach running tasks.
 
 use super::coordinators::{Coordinators, Repeat};
 use super::{Client, check, in_time, send};
@@ -107,7 +107,7 @@ impl Receiver {
     }
 }
 
-/// Waits for something to send; keeps the connection alive until it comes.
+/// Waits for `source` to yield something to send, and keeps the connection alive during the wait.
 pub async fn next_of<T>(sender: &mut Sender, source: impl Future<Output = T>) -> anyhow::Result<T> {
     let mut source = std::pin::pin!(source);
     loop {

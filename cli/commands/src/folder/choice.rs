@@ -16,7 +16,7 @@ pub enum Bring {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice {
     InPlace,
-    /// Every host has the path, but on some hosts it is a different folder. Earlier releases ran such jobs in place.
+    /// The job runs in place, although on some hosts the path is a different folder. Earlier releases did the same.
     InCopies,
     /// The job runs in place, only on the hosts that have the folder.
     WhereShared,
@@ -31,7 +31,8 @@ pub fn lacks(host: &HostSight) -> bool {
     matches!(host.sight, Sight::Missing | Sight::Other)
 }
 
-/// Chooses where the job runs. `follows_snapshot` means that it depends on a job whose results may reach the folder after that job's end.
+/// Chooses where the job runs. `follows_snapshot` means that the job has a dependency whose results may reach the folder only after that
+/// dependency has ended.
 pub fn choose(bring: Bring, hosts: &[HostSight], follows_snapshot: bool) -> Choice {
     match bring {
         Bring::Always => Choice::Snapshot,

@@ -48,7 +48,7 @@ pub fn tidy(path: &Path) -> PathBuf {
     tidy
 }
 
-/// A path, and each path that its links lead to.
+/// Yields the path, then each successive target if the path is a symbolic link.
 fn hops(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     std::iter::successors(Some(tidy(path)), |link| {
         Some(tidy(&link.parent()?.join(fs::read_link(link).ok()?)))
@@ -57,7 +57,7 @@ fn hops(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 impl Needs {
-    /// Adds a folder under each of its names, since scripts in environments hold absolute paths.
+    /// Adds a folder under its given path and under the targets of its symbolic links, because scripts in environments hold absolute paths.
     pub fn add(&mut self, folder: &Path, reason: &str) {
         for name in hops(folder).chain(folder.canonicalize()) {
             if !self.folders.contains_key(&name) && scan::check(&name).is_ok() {

@@ -26,8 +26,8 @@ pub fn is_recent(found: &Metadata) -> bool {
     (clock::wall().0 / 1_000).cast_signed() - found.ctime() <= RECENT_S
 }
 
-/// The hash cache of a folder. It locks out the user's other commands that send the same folder. If the cache is not writable, all files
-/// are read each time.
+/// The hash cache of a folder. Its lock excludes the user's other commands that send the same folder. If the cache is not writable, all
+/// files are read each time.
 pub struct Hashes {
     file: Option<File>,
     known: BTreeMap<Stamp, Content>,
@@ -40,7 +40,7 @@ fn path_for(folder: &Path) -> Option<PathBuf> {
     Some(cache.join("lote/folders").join(blake3::hash(folder.as_os_str().as_bytes()).to_hex().as_str()))
 }
 
-/// Whether the user has sent this folder from here.
+/// Whether a hash cache exists for this folder, which shows that the user has sent the folder from this machine.
 pub fn are_kept(folder: &Path) -> bool {
     path_for(folder).is_some_and(|path| path.exists())
 }

@@ -104,7 +104,7 @@ async fn look(client: &Client, person: Option<&Person>, look: &Look) -> anyhow::
     }
 }
 
-/// The caller's container for trees; `None` if the cluster or a worker of the pool is too old for them.
+/// The caller's container for trees (packed folders); `None` if the cluster or a worker of the pool is too old to support trees.
 pub async fn container_of_trees(client: &Client, pool: &str) -> anyhow::Result<Option<String>> {
     let sights = look(client, None, &Look { pool: pool.to_owned(), ..Look::default() }).await?;
     Ok(sights.container.filter(|_| !sights.hosts.iter().any(|host| host.is_old)))
@@ -135,7 +135,7 @@ async fn ask_hosts(
     look(client, person, &request).await
 }
 
-/// Completes the submission of a job that runs in the submitter's folder. `person` vouches for the request.
+/// Completes the submission of a job that runs in the submitter's folder. With `person`, a local worker confirms who sends the request.
 pub async fn arrange(
     client: &Client,
     options: &Options,
@@ -259,7 +259,7 @@ async fn send_along(
     Ok(())
 }
 
-/// Takes a new snapshot for the retry of a job that has one.
+/// Takes a new snapshot for a retry, if the original job ran in a snapshot.
 pub async fn renew(client: &Client, job: &str) -> anyhow::Result<Option<Snapshot>> {
     let Some(old) = pull::snapshot_of(client, job).await? else { return Ok(None) };
     if !is_own(&old, &old.folder.path) {
@@ -286,7 +286,7 @@ pub async fn renew(client: &Client, job: &str) -> anyhow::Result<Option<Snapshot
     Ok(Some(snapshot))
 }
 
-/// Whether the caller has chosen this path of a snapshot. Another user's job could name any of the caller's folders.
+/// Whether this snapshot path is a folder that the caller chose to send. Another user's job could name any of the caller's folders.
 fn is_own(snapshot: &Snapshot, path: &str) -> bool {
     let path = Path::new(path);
     snapshot.person.as_ref().is_none_or(|person| person.user == rustix::process::geteuid().as_raw())

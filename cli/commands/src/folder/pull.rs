@@ -1,7 +1,8 @@
-//! `lote job pull`, and the end of every command that waits: makes sure that a job's results are in its folder, and reports them.
+//! Makes sure that a job's results are in the submitter's folder, and reports them. Used by `lote job pull` and by every command that waits
+//! for a job.
 //!
-//! If this machine's worker writes the results back, the command only waits for that. Two writers could bring back a file that the user has
-//! deleted in between.
+//! If this machine's worker copies the results into the folder, the command only waits for the worker. A second writer could restore a file
+//! that the user has deleted in between.
 
 use super::{is_own, shown};
 use crate::client::{Client, code_of, part, status_of};
@@ -51,7 +52,7 @@ pub async fn main(Pull { job, to, common }: &Pull) -> anyhow::Result<()> {
     )
 }
 
-/// Brings back the results of a job that has ended, if it ran in a snapshot.
+/// Copies the results of an ended job into the submitter's folder, if the job ran in a snapshot.
 pub async fn finish(client: &Client, job: &str, is_quiet: bool) -> anyhow::Result<()> {
     let mut sum = pull(client, job, first_page(client, job).await?, None).await?;
     if is_quiet {
@@ -66,7 +67,7 @@ pub(super) async fn snapshot_of(client: &Client, job: &str) -> anyhow::Result<Op
     Ok(found.snapshot.filter(|_| found.is_callers))
 }
 
-/// Fetches the first page of results. It is empty for another person's job, a deleted job, or an older coordinator.
+/// Fetches the first page of results. The page is empty for another person's job, a deleted job, or an older coordinator.
 async fn first_page(client: &Client, job: &str) -> anyhow::Result<Results> {
     match page(client, job, "").await {
         Err(error) if matches!(status_of(&error), Some(403 | 404)) || NO_ROUTE.contains(&code_of(&error)) => {
@@ -143,7 +144,8 @@ async fn pull_run(
     Ok(sum)
 }
 
-/// An operator's copy does not count as the delivery, so the result still reaches its owner's folder.
+/// Downloads a task's result into `folder`. An operator's copy is not recorded as the delivery, so the result still reaches its owner's
+/// folder.
 async fn write(
     client: &Client,
     job: &str,

@@ -27,7 +27,7 @@ pub struct Scan {
     pub root: PathBuf,
     /// The files, keyed by their paths relative to the root.
     pub files: BTreeMap<Vec<u8>, Metadata>,
-    /// The environments in the folder. Each is a tree of its own.
+    /// The Python environments in the folder. Each is uploaded separately.
     pub environments: Vec<PathBuf>,
 }
 

@@ -1,4 +1,5 @@
-//! Takes the snapshot of a project: lists its folder and the others that it needs, and sends each as a tree.
+//! Takes the snapshot of a project: lists the project's folder and the other folders that it needs, and uploads each as a tree (a packed
+//! folder).
 
 use super::environments::{self, Needs};
 use super::scan::Scan;
@@ -11,7 +12,7 @@ use lote_shared::spec::folder::{SentTree, Snapshot, may_travel};
 use std::path::{Path, PathBuf};
 
 pub struct Listed {
-    /// The project's folder comes first.
+    /// The file list of each folder, starting with the project's folder.
     scans: Vec<Scan>,
     needs: Needs,
 }
@@ -45,7 +46,7 @@ impl Listed {
         }
         let mut scans = vec![own];
         for path in needs.folders.keys() {
-            // The innermost tree around a folder has that folder already, or has left it out on purpose.
+            // The innermost scanned folder that contains this path may already include the path, or may have left it out on purpose.
             let outer =
                 scans.iter().filter(|scan| path.starts_with(&scan.root)).max_by_key(|scan| &scan.root);
             if outer.is_none_or(|outer| {
@@ -62,7 +63,7 @@ impl Listed {
         Ok(Listed { scans, needs })
     }
 
-    /// Returns the snapshot, and the end of a sentence that tells the user what was sent.
+    /// Uploads the folders. Returns the snapshot, and the end of a sentence that tells the user what was sent.
     pub async fn send(self, client: &Client, sights: &Sights) -> anyhow::Result<(Snapshot, String)> {
         let Listed { scans, needs } = self;
         let container = sights.container.as_deref().context("the cluster is not upgraded yet")?;

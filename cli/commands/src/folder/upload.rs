@@ -1,4 +1,4 @@
-//! Uploads a folder as a tree. For later versions, uploads only the changed blocks.
+//! Uploads a folder as a tree: one blob with the folder's files and an index. For later versions, uploads only the changed blocks.
 //!
 //! Each folder has a working blob, whose committed blocks the next version reuses. A tree is a copy of that blob, named by the tree's id.
 
@@ -199,7 +199,7 @@ async fn send_once(client: &Client, container: &str, scan: &Scan, index: &Index)
     Ok(Sent { id, bytes, new_bytes })
 }
 
-/// Fetches only the index of a stored tree of this length.
+/// Fetches only the index of a stored tree (packed folder), given the tree's length.
 pub async fn index_in(
     client: &Client,
     (container, name): (&str, &str),

@@ -53,7 +53,7 @@ pub struct Arguments {
     words: Vec<String>,
 }
 
-/// Returns the argument id of the last word, and the earlier values by their ids. `None`: the last word is no argument.
+/// Returns the argument id of the last word, and the earlier values by their ids. Returns `None` if the last word is not an argument.
 fn wanted(root: &Command, words: &[String]) -> Option<(String, BTreeMap<String, String>)> {
     let (_, before) = words.split_last()?;
     let (mut command, mut known, mut place) = (root, BTreeMap::new(), 0);

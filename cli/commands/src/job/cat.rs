@@ -21,7 +21,7 @@ const SAY_WHY_AFTER: Duration = Duration::from_secs(3);
 const NEWS_WAIT_S: u32 = 20;
 /// How long a cancelled task may still write output.
 const LAST_WORDS: Duration = Duration::from_millis(lote_shared::spec::slurm::GRACE_MS + 5_000);
-/// How often the last read of a completed task's output is tried. The task's worker may be looking for a new leader.
+/// Maximum number of tries for the final read of a completed task's output. The task's worker may be looking for a new leader.
 const LAST_READS_MAX: u32 = 100;
 
 #[derive(Debug, Clone, clap::Args)]
@@ -74,7 +74,7 @@ pub async fn main(cat: &Cat) -> anyhow::Result<()> {
 /// One task whose output is printed.
 struct Source<'a> {
     cat: &'a Cat,
-    /// The job in which the task ran last.
+    /// The id of the job or retry in which the task last ran.
     run: &'a str,
     task: &'a str,
 }
@@ -131,7 +131,7 @@ fn say_where(id: &str, task: &Value) {
     }
 }
 
-/// Fails if none of the job's tasks will start any more.
+/// Fails if the job has ended or is ending, so that the task will never start.
 async fn may_run(client: &Client, job: &str, task: &str) -> anyhow::Result<()> {
     let job = client.get(&format!("/jobs/{}", part(job))).await;
     let is_over =
@@ -315,7 +315,7 @@ impl Waiting {
     }
 }
 
-/// Waits for the events of a job's tasks. Early coordinators have no events.
+/// Waits for the events of a job's tasks. Older coordinators do not provide events.
 struct News<'a> {
     client: &'a Client,
     job: String,

@@ -20,7 +20,7 @@ const AT_ONCE: usize = 8;
 const WORKING: &str = "wd/";
 /// A message lists at most this many files by name.
 const NAMED_MAX: usize = 5;
-/// Downloaded files get a modification time with these nanoseconds. An edit changes them, so a file that still has them is untouched.
+/// The nanosecond part of a downloaded file's modification time. An edit changes the time, so a file that still has this value is unedited.
 const BROUGHT_NS: u32 = 107_430_941;
 
 /// The settings for downloading a job's files.

@@ -203,7 +203,7 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
     })?
 }
 
-/// Changes a job with its retries and resumed runs. An ended run takes only `share` and `keep`.
+/// Applies a change to a job, its retries and its resumed runs. For a run that has ended, only `share` and `keep` are changed.
 async fn set(client: &Client, job: &str, change: &Value) -> anyhow::Result<()> {
     let Runs { retries, current, .. } = runs::of(client, job).await?;
     let mut lasting = change.as_object().cloned().unwrap_or_default();
@@ -430,7 +430,7 @@ async fn why_skipped(client: &Client, job: &str) -> String {
     format!("was skipped because {others} did not end as --after has it")
 }
 
-/// Whether a disabled job starts by itself: after other jobs, or at its begin time.
+/// Whether a disabled job will start automatically, after its dependencies or at its begin time.
 async fn awaits(client: &Client, job: &str) -> bool {
     let found = client.get_patiently(&format!("/lote/inspect/jobs/{job}")).await;
     let Ok(Ok(found)) = found.map(JobDetails::deserialize) else { return false };

@@ -1,5 +1,5 @@
 //! `lote job retry`: runs a job's failed or named tasks again, with the current versions of its files. The coordinator creates the retry;
-//! the CLI sends the changed files and a worker's voucher for the caller.
+//! the CLI sends the changed files and a voucher (a local worker's confirmation of the caller's identity).
 
 use crate::client::{Client, code_of, part, refused};
 use crate::common::{Common, client};
@@ -70,7 +70,7 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Retries a resumed job, each of whose parts has its own files.
+/// Retries a job that `--resume` has extended, one submission at a time, because each submission has its own files.
 async fn by_parts(client: &Client, request: &Request, plan: &Retried) -> anyhow::Result<Retried> {
     ensure!(
         request.id.is_none() || plan.parts.len() == 1,
@@ -140,7 +140,8 @@ pub async fn plan(client: &Client, request: &Request) -> anyhow::Result<Retried>
 /// Runs the tasks again. Tasks that ran as a person now run as the caller.
 pub async fn run(client: &Client, request: &Request, plan: &Retried) -> anyhow::Result<Retried> {
     let person = match Person::find(client).await {
-        // Continue without a voucher: only dependent jobs may need it, and the answer lists the jobs that stay skipped.
+        // Continue without a worker's proof of the caller's identity: only dependent jobs may need that proof, and the answer lists the
+        // jobs that stay skipped.
         Err(_) if !plan.runs_as_person => return post(client, None, request).await,
         found => found?,
     };

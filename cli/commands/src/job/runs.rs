@@ -15,7 +15,7 @@ pub async fn of(client: &Client, job: &str) -> anyhow::Result<Runs> {
     }
 }
 
-/// All tasks of a job, each by its latest run, in the order of their numbers.
+/// Lists the latest run of each of a job's tasks, ordered by task number.
 pub async fn rows(client: &Client, job: &str) -> anyhow::Result<Vec<TaskRow>> {
     let (mut rows, mut query) = (Vec::new(), Some(String::new()));
     while let Some(position) = query {
@@ -28,7 +28,7 @@ pub async fn rows(client: &Client, job: &str) -> anyhow::Result<Vec<TaskRow>> {
     Ok(rows)
 }
 
-/// The job in which a task ran last.
+/// Returns the id of the job or retry in which a task last ran.
 pub async fn of_task(client: &Client, job: &str, task: &str) -> anyhow::Result<String> {
     for retry in of(client, job).await?.retries.into_iter().rev() {
         match client.get(&format!("/jobs/{}/tasks/{}?$select=id", part(&retry), part(task))).await {
@@ -39,7 +39,7 @@ pub async fn of_task(client: &Client, job: &str, task: &str) -> anyhow::Result<S
     Ok(job.to_owned())
 }
 
-/// Where each task of a job ran last.
+/// Maps each task of a job to the run (the original job or a retry) in which the task last ran.
 #[derive(Debug)]
 pub struct Latest {
     /// The job and its retries.

@@ -58,7 +58,7 @@ pub async fn main(options: &Signal) -> anyhow::Result<()> {
     )
 }
 
-/// Returns how many tasks got the signal. A failure for one task does not stop the others.
+/// Sends the signal to the tasks. Returns how many tasks got the signal. A failure for one task does not stop the others.
 pub async fn send<'a>(
     client: &Client,
     tasks: impl Iterator<Item = (&'a JobView, &'a TaskView)>,

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Maximum number of tasks in the table.
 const SHOWN_MAX: usize = 10_000;
-/// Workers gather the usage of short tasks for two seconds before they report it.
+/// How long to wait for usage figures. Workers collect the usage of short tasks for two seconds before they report it.
 const USAGE_WITHIN: Duration = Duration::from_millis(2_300);
 const CSV_COLUMNS: [&str; 8] =
     ["task", "input", "result", "exitCode", "seconds", "peakMemoryMiB", "machine", "command"];

@@ -23,7 +23,7 @@ pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<FailureSum
     for look in 1.. {
         let found = match client.get(&path).await {
             Err(error) if code_of(&error) == "JobNotFound" => return Err(error),
-            // A cluster of an early build has no groups.
+            // An older cluster does not group failures.
             Err(_) => break,
             Ok(found) => found,
         };

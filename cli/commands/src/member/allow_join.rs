@@ -1,7 +1,7 @@
 //! `lote up --allow-join`: opens an embedded cluster to workers on other machines.
 //!
-//! The data folder keeps the layout of `lote up`. It stores the cluster's id and certificate authority, by which joined workers recognise
-//! the cluster after a restart and after `lote init`.
+//! The data folder keeps the layout of `lote up`. The folder stores the cluster's id and certificate authority, by which joined workers
+//! recognise the cluster after a restart and after `lote init`.
 
 use super::cluster::{self, SavedCoordinator};
 use super::folder::Folder;
@@ -30,7 +30,7 @@ const TOKEN_SECONDS: u64 = 60 * 60;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Saved {
     pub coordinator: SavedCoordinator,
-    /// Joined workers dial this port, so `--p2p-port 0` chooses it only once.
+    /// The port that joined workers dial. It is saved so that `--p2p-port 0` chooses a port only once.
     p2p_port: u16,
 }
 
@@ -92,14 +92,14 @@ fn outward_host() -> anyhow::Result<String> {
     Ok(address.to_string())
 }
 
-/// Removes the socket at which an embedded worker vouches for root, since the coordinator refuses such vouchers now. The worker still
-/// runs the tasks that root submitted earlier.
+/// Removes the socket at which an embedded worker confirms that a request comes from root, because the coordinator now refuses such
+/// confirmations. The worker still runs the tasks that root submitted earlier.
 pub fn stop_vouching_for_root(worker: PeerId) -> anyhow::Result<()> {
     let socket = Path::new(SOCKETS).join(socket_of_root(&worker.to_string()));
     if socket.exists() { super::folder::remove(&socket) } else { Ok(()) }
 }
 
-/// The notice that tells root as which user new tasks run.
+/// The notice for root that names the user that new tasks run as.
 pub fn root_notice(users: TaskUsers) -> &'static str {
     match users {
         TaskUsers::Worker => "tasks on this machine run as root, because of --task-users worker",

@@ -21,7 +21,7 @@ pub const OTHERS: &str = "LOTE_OTHER_COORDINATORS";
 #[derive(Debug, Clone)]
 pub struct Endpoints {
     pub batch: String,
-    /// Ends in `/ACCOUNT`.
+    /// The Blob endpoint, which ends in `/ACCOUNT`.
     pub blob: String,
     /// The CA certificate of the endpoints; `None` for plain HTTP.
     pub ca_file: Option<PathBuf>,
@@ -33,7 +33,7 @@ pub fn setting(env: &BTreeMap<String, String>, name: &str) -> anyhow::Result<Str
     env.get(name).cloned().with_context(|| format!("{name} is missing in lote.env"))
 }
 
-/// The coordinators that a `lote.env` names, its own first. Their Blob endpoints include the account.
+/// The coordinators that a `lote.env` lists, starting with the one that wrote the file. Their Blob endpoints include the account's name.
 pub fn coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<Interfaces>> {
     let (batch, blob) = (setting(env, "AZURE_BATCH_ENDPOINT")?, setting(env, "AZURE_STORAGE_BLOB_ENDPOINT")?);
     let (account, mut all) = (setting(env, "AZURE_BATCH_ACCOUNT")?, vec![Interfaces { batch, blob }]);
@@ -52,8 +52,8 @@ pub fn of_account(there: &Interfaces, account: &str) -> Interfaces {
     Interfaces { batch: there.batch.clone(), blob: format!("{}/{account}", there.blob) }
 }
 
-/// Whether a client of the endpoint `own` can use `other` as well. It must not fall back from HTTPS to HTTP, and a loopback address of
-/// another machine would lead it to the wrong place.
+/// Whether a client of the endpoint `own` can also use `other`. The client must not fall back from HTTPS to HTTP, and cannot reach another
+/// machine at that machine's loopback address.
 fn is_alternative(own: &str, other: &str) -> bool {
     own.starts_with("https:") == other.starts_with("https:") && (is_loopback(own) || !is_loopback(other))
 }

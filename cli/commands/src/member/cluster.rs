@@ -33,14 +33,14 @@ const SERVER_FILE: &str = "server.json";
 /// Size limit for these files; Lote never writes a larger one.
 const FILE_MAX: u64 = 1024 * 1024;
 
-/// The settings with which a coordinator founded or joined its cluster.
+/// The settings with which a coordinator created or joined its cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SavedCoordinator {
     pub name: String,
     pub cluster_id: String,
     pub lease_ms: u64,
     pub authority: Authority,
-    /// This coordinator's member number and the coordinators that it joined; `None` for the founder of the cluster.
+    /// This coordinator's member number and the coordinators that it joined; `None` for the cluster's first coordinator.
     pub joined: Option<Joined>,
 }
 
@@ -73,7 +73,7 @@ pub struct SavedWorker {
     pub coordinators: Vec<Member>,
     /// The id of the join token. If the token stays in a unit file, the worker recognises it and does not join again at every start.
     pub token: String,
-    /// Ids of earlier join tokens, newest first, kept for the same reason.
+    /// Ids of earlier join tokens, newest first. A unit file may still contain one of these tokens.
     #[serde(default)]
     pub earlier_tokens: Vec<String>,
     /// Fingerprint of the cluster's certificate authority, as in tokens; `None` in folders of older builds.
@@ -82,7 +82,7 @@ pub struct SavedWorker {
 }
 
 impl SavedCoordinator {
-    /// The settings of a cluster's first coordinator. Reuses the id and certificate authority of an earlier `lote up` in this folder,
+    /// The settings of a cluster's first coordinator. Reuses the id and certificate authority of an earlier `lote up` run in this folder,
     /// because workers and clients know them.
     pub fn founder(folder: &Folder, name: String, lease_ms: u64) -> anyhow::Result<SavedCoordinator> {
         let known = allow_join::saved(folder.path())?.map(|saved| saved.coordinator.cluster_id);
@@ -174,7 +174,7 @@ pub fn check_token(
     Ok(())
 }
 
-/// Whether the folder belongs to a `lote coordinator` or a `lote worker`.
+/// Whether the folder is the data folder of `lote coordinator` or `lote worker`.
 pub fn exists(folder: &Path) -> bool {
     folder.join(FILE).exists()
 }

@@ -1,4 +1,4 @@
-//! `lote coordinator`: one coordinator of a cluster, founding it or joining it.
+//! `lote coordinator`: runs one coordinator, which creates a new cluster or joins an existing one.
 
 use crate::member::announce::{self, Endpoints, announce};
 use crate::member::cluster::{self, CA_FILE, Joined, SavedCoordinator};
@@ -60,7 +60,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
             facts
         }
         (None, Some(token)) => {
-            // Check first: a coordinator that joins and cannot listen costs the cluster a vote.
+            // Check the ports first: a coordinator that joins and then cannot listen counts towards the quorum but cannot vote.
             settings.check_ports()?;
             join(&settings, &folder, &token).await?
         }
@@ -112,7 +112,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         ca_file: settings.https.then(|| folder.path().join(CA_FILE)),
         others: coordinator.others(),
     };
-    // Listen before announcing the start, because a script may send a signal at once.
+    // Listen for signals before announcing the start, because a script may send a signal at once.
     let mut signals = Signals::listen()?;
     let mut workers = Vec::new();
     let serves = async {

@@ -53,8 +53,8 @@ pub fn find(named: PathBuf) -> PathBuf {
     }
 }
 
-/// The default data folder of a worker. Machines may share home folders, so the name includes the machine's. Root's home is closed to the
-/// users of tasks.
+/// The default data folder of a worker. The path includes the machine's name, because machines may share home folders. Root uses
+/// `/var/lib`, because the users that tasks run as cannot enter root's home.
 pub fn of_worker() -> Option<PathBuf> {
     if rustix::process::geteuid().is_root() {
         return Some("/var/lib/lote-worker".into());
@@ -78,7 +78,7 @@ fn above(here: &Path, user: u32) -> Option<PathBuf> {
     here.ancestors().skip(1).map(|folder| folder.join(NEAREST)).find(is_ours)
 }
 
-/// Whether no data folder was named and no usable one was found. The command then tries to sign in with a pass.
+/// Whether no data folder was named and no usable one was found. The command then tries to sign in through a saved login or a local worker.
 pub fn is_none(data_dir: &Path) -> bool {
     data_dir == Path::new(NEAREST) && (!data_dir.exists() || is_closed(data_dir))
 }
@@ -88,7 +88,7 @@ fn is_closed(folder: &Path) -> bool {
     File::open(folder.join(ENV_FILE)).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
-/// Whether the data folder belongs to a `lote up`, whose workers are on this machine.
+/// Whether the data folder belongs to a cluster started by `lote up`, whose workers are on this machine.
 pub fn is_up(data_dir: &Path) -> bool {
     data_dir.join(ACCOUNT_FILE).exists()
         && data_dir.join("workers").is_dir()
@@ -220,8 +220,8 @@ impl Folder {
         remove(&self.path.join(STOPPED_ENV_FILE))
     }
 
-    /// Removes `lote.env`, whose presence means that the coordinator is up. If the file lists other coordinators, renames it instead, so
-    /// that commands can still find them.
+    /// Removes `lote.env`, whose presence means that the coordinator is up. A file that lists other coordinators is renamed instead, so
+    /// that commands can still find those coordinators.
     pub fn remove_env(&self) -> anyhow::Result<()> {
         let path = self.env_path();
         match read_env(&path).is_ok_and(|env| env.contains_key(crate::member::announce::OTHERS)) {

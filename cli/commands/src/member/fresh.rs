@@ -18,7 +18,7 @@ use tokio::process::{Child, Command};
 const DATA_DIR: &str = "LOTE_DATA_DIR";
 
 pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
-    // Ignore a folder from the environment variable: it belongs to an existing cluster, or to an enclosing `lote up`.
+    // Ignore a folder from the environment variable: it belongs to an existing cluster, or to an enclosing `lote up` process.
     let named = arguments
         .data_dir
         .take()
@@ -40,7 +40,7 @@ pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
         "--allow-join needs a cluster that keeps running; leave out the command after --"
     );
     crate::block_on(async move {
-        // Listen first, so that a signal during the start reaches the command.
+        // Listen for signals first, so that a signal during the start reaches the command.
         let mut signals = Signals::listen()?;
         let mut cluster = Cluster::start(&settings).await?;
         cluster.announce().await?;
@@ -89,7 +89,7 @@ async fn until_it_ends(
             }
             signal = signals.next() => match signal {
                 Stop::Terminate => drop(tell(rustix::process::Signal::TERM)),
-                Stop::Interrupt if has_terminal() => {} // The terminal has told it, too.
+                Stop::Interrupt if has_terminal() => {} // The command got Ctrl-C directly.
                 Stop::Interrupt => drop(tell(rustix::process::Signal::INT)),
             },
             reason = cluster.stopped(), if failure.is_none() => {

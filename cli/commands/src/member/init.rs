@@ -1,4 +1,4 @@
-//! `lote init`: prepares the data folder of a cluster's first coordinator, from an empty folder or from the folder of a `lote up`.
+//! `lote init`: prepares the data folder of a cluster's first coordinator, from an empty folder or from a folder that `lote up` created.
 
 use crate::duration::Seconds;
 use crate::member::cluster::{self, SavedCoordinator};

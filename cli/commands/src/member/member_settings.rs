@@ -201,7 +201,7 @@ pub struct CoordinatorSettings {
     pub certificate_names: Vec<String>,
     /// Whether Batch and Blob use HTTPS. That is the default unless they listen only on loopback.
     pub https: bool,
-    /// The settings for chunk maintenance.
+    /// The settings for the background maintenance of stored file chunks.
     pub storage: upkeep::Settings,
 }
 
@@ -270,7 +270,8 @@ fn peer_address(text: &str) -> anyhow::Result<Multiaddr> {
     }
 }
 
-/// The default data folder of a coordinator. Joining never uses a `lote up`'s folder, whose account it would replace.
+/// The default data folder of a coordinator. A joining coordinator never uses a folder that `lote up` created, because joining would
+/// replace that folder's account.
 fn nearest_cluster() -> Option<PathBuf> {
     Some(folder::find(folder::NEAREST.into())).filter(|folder| cluster::exists(folder))
 }

@@ -134,7 +134,7 @@ pub struct JoinSettings {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpSettings {
     pub data_dir: PathBuf,
-    /// `None` keeps the cluster on loopback.
+    /// The settings for admitting other machines; `None` keeps the cluster on loopback.
     pub join: Option<JoinSettings>,
     pub workers: u32,
     pub cores: u32,
@@ -152,7 +152,7 @@ pub struct UpSettings {
     pub lease_ms: u64,
     pub grace_ms: u64,
     pub slurm_grace_ms: u64,
-    /// The settings for chunk maintenance.
+    /// The settings for the background maintenance of stored file chunks.
     pub storage: upkeep::Settings,
     pub task_users: Option<TaskUsers>,
     /// The port of the SSH server by which people may log in to nodes.

@@ -17,8 +17,9 @@ use std::time::Duration;
 const PREFIX: &str = "lote-";
 /// The marker file that the owning process locks. A folder without this file is never removed.
 const MARK: &str = "temporary";
-/// The interval and number of polls while the keeper of a killed cluster ends its tasks.
+/// Poll interval while the keeper (task supervisor process) of a killed cluster ends its tasks.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// Maximum number of polls while waiting for that process to exit.
 const LOOKS: u32 = 400;
 /// This variable tells commands that the cluster is temporary (`lote up -- COMMAND`). Its value is the log folder, if any.
 pub const VARIABLE: &str = "LOTE_TEMPORARY";
@@ -69,7 +70,7 @@ fn lock_new(path: &Path) -> io::Result<File> {
     Ok(lock)
 }
 
-/// Removes the folders in `place` whose owners were killed.
+/// Removes the folders in `place` whose owning processes were killed.
 fn sweep(place: &Path) {
     let user = rustix::process::geteuid().as_raw();
     for entry in fs::read_dir(place).into_iter().flatten().flatten() {
@@ -101,7 +102,8 @@ fn remove_abandoned(folder: &Path) -> anyhow::Result<()> {
     Ok(remove_tree(folder)?)
 }
 
-/// Deletes a keeper's lock file, which makes the keeper end its tasks and exit. The keeper holds the lock until then.
+/// Deletes the lock file of a keeper (task supervisor process), which makes the keeper end its tasks and exit. The keeper holds the lock
+/// until it exits.
 fn end_keeper(lock: &Path) -> anyhow::Result<()> {
     let Ok(file) = OpenOptions::new().write(true).open(lock) else { return Ok(()) };
     fs::remove_file(lock)?;
@@ -114,7 +116,7 @@ fn end_keeper(lock: &Path) -> anyhow::Result<()> {
     bail!("its tasks still run")
 }
 
-/// Prepares the log folder. It replaces the logs of an earlier run and keeps all other files.
+/// Prepares the log folder: replaces the logs of an earlier run, and keeps all other files.
 pub fn open_logs(folder: &Path) -> anyhow::Result<File> {
     let log = folder.join("lote.log");
     let open = || -> anyhow::Result<File> {

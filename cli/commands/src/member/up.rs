@@ -24,10 +24,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// A stop that takes longer counts as a failure.
+/// Timeout for stopping the cluster. A slower stop counts as a failure.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout and poll interval of the wait for the workers to connect.
+/// How long to wait for the workers to connect.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+/// Poll interval while waiting for the workers to connect.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
@@ -37,7 +38,7 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
     let settings = arguments.resolve()?;
     crate::block_on(async move {
         let mut cluster = Cluster::start(&settings).await?;
-        // Listen before announcing the start, because a script may send a signal at once.
+        // Listen for signals before announcing the start, because a script may send a signal at once.
         let mut signals = crate::member::stop::Signals::listen()?;
         // Announce the cluster even if its workers cannot connect, because the operator needs `lote.env` to find the cause.
         let _ = tokio::time::timeout(CONNECT_WITHIN, cluster.workers_connected()).await;
@@ -233,7 +234,7 @@ impl Cluster {
                 Ok(line) => println!(
                     "To add a machine, run this line there. It works once, within an hour; `lote token create` makes another token:\n  {line}"
                 ),
-                // The machines that have joined need no token, so the cluster keeps running.
+                // Keep the cluster running without a new token, because machines that have already joined need none.
                 Err(error) => {
                     eprintln!("lote: could not make a join token: {error:#}; try `lote token create`")
                 }
@@ -323,11 +324,12 @@ pub(super) fn admission(number: u32, identity: &Identity) -> Admission {
     }
 }
 
-/// Chooses the users that tasks run as. A single-machine cluster must work in any folder, so it only warns if tasks must run as root.
+/// Chooses the users that tasks run as. A single-machine cluster must work in any folder, so this function only warns if tasks must run as
+/// root.
 fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
     let workers = folder.path().join("workers");
     if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
-        // Separate task users must be able to reach their nodes, whatever the umask was when these folders were created.
+        // Separate task users must be able to enter their nodes' folders, whatever the umask was when these folders were created.
         for made in [folder.path(), &workers] {
             let_through(made).with_context(|| format!("opening {}", made.display()))?;
         }
@@ -355,7 +357,8 @@ fn remove_ready(file: Option<&Path>) -> anyhow::Result<()> {
     }
 }
 
-/// The capacity that an embedded worker offers to pools. It may exceed the machine's, because programs ask for the sizes of a cloud.
+/// The capacity that an embedded worker offers to pools. It may exceed the machine's real capacity, because programs request cloud VM
+/// sizes.
 fn capacity(cores: u32) -> HostCapacity {
     const MEMORY_MIB_PER_CORE: u64 = 4 * 1024;
     HostCapacity {
@@ -366,7 +369,7 @@ fn capacity(cores: u32) -> HostCapacity {
     }
 }
 
-/// The command that starts the keeper, which is this same binary.
+/// The command that starts the keeper (task supervisor process), which is this same binary.
 pub fn keeper_command() -> anyhow::Result<Vec<OsString>> {
     let program = std::env::current_exe().context("finding this program to start keepers with")?;
     Ok(vec![program.into(), "keeper".into()])

@@ -1,7 +1,8 @@
 //! `lote worker`: one host of a cluster.
 //!
 //! The first start needs a join token; the worker then saves its identity and its cluster in the data folder. SIGTERM ends this process and
-//! leaves the tasks to the keeper, so that the next worker process adopts them, as in an upgrade. Ctrl-C also ends the tasks.
+//! leaves the tasks to the keeper (their supervisor process), so that the next worker process adopts them, as in an upgrade. Ctrl-C also
+//! ends the tasks.
 
 use crate::member::cluster::{self, SavedWorker};
 use crate::member::discover;
@@ -85,7 +86,7 @@ pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> a
     config.rates = Rates::of_mbit(settings.upload_mbit, settings.download_mbit);
     let grace = config.grace;
     let worker = Worker::start(config).await?;
-    // Listen before announcing the start, because a script may send a signal at once.
+    // Listen for signals before announcing the start, because a script may send a signal at once.
     let mut signals = signals.map_or_else(Signals::listen, Ok)?;
     println!("worker {} ({}) of cluster {} is up", facts.name, worker.peer(), facts.cluster_id);
     let how = signals.next().await;
@@ -161,8 +162,8 @@ fn any_port(address: &str) -> SocketAddr {
     SocketAddr::from((ip, 0))
 }
 
-/// The address that nodes report and multi-node tasks use: the listening address, or else the source address towards the coordinators. On
-/// its coordinator's machine that is loopback.
+/// The address that nodes report and multi-node tasks use: the listening address, or else the source address towards the coordinators. For
+/// a worker on its coordinator's machine, the source address is loopback.
 fn address(settings: &WorkerSettings, coordinators: &[(PeerId, Vec<Multiaddr>)]) -> String {
     let all: Vec<String> =
         coordinators.iter().flat_map(|(_, known)| known).map(Multiaddr::to_string).collect();

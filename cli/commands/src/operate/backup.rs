@@ -38,10 +38,11 @@ const UNFINISHED: &str = "unfinished";
 const FILES: [&str; 4] = ["account.json", "cluster.json", "ca.pem", crate::member::allow_join::FILE];
 /// Size limit for each file in `FILES`.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
-/// Chunks fetched at once.
+/// Maximum number of chunks that are fetched concurrently.
 const FETCHES: usize = 8;
-/// How long to retry a chunk that no coordinator sends, and the pause between two tries: a coordinator may have just died.
+/// How long to retry a chunk that no coordinator sends, because a coordinator may have just died.
 const FETCH_WITHIN: Duration = Duration::from_secs(60);
+/// The pause between two tries to fetch a chunk.
 const FETCH_AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
@@ -73,8 +74,9 @@ struct List {
     format: u32,
     software: String,
     created: String,
-    /// The index of the last applied log entry, and the state hash at that entry.
+    /// The index of the last applied log entry.
     index: Option<u64>,
+    /// The hash of the cluster state at `index`.
     state_hash: String,
     chunks: u64,
     /// BLAKE3 of each file in hex, by name.
@@ -134,7 +136,7 @@ fn hash_of(path: &Path) -> anyhow::Result<String> {
     Ok(hasher.finalize().to_string())
 }
 
-/// Copies a small file that only its owner is to read.
+/// Copies a small file, and makes the copy readable only by its owner.
 fn copy_file(name: &str, from: &Path, to: &Path) -> anyhow::Result<()> {
     let path = from.join(name);
     let size = fs::metadata(&path).with_context(|| format!("reading {}", path.display()))?.len();

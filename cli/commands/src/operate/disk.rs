@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const SHOWN: usize = 20;
-/// Deep enough for `workers/0/chunks`.
+/// How many folder levels below the data folder are reported separately; enough for `workers/0/chunks`.
 const DEPTH: usize = 3;
 const MIB: u64 = 1 << 20;
 

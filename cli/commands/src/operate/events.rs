@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The long-poll timeout for new events, in seconds.
 const WAIT: u64 = 20;
-/// This many pages cover a coordinator's stored events, unless new events arrive faster than they are read.
+/// Maximum number of pages to fetch. This covers a coordinator's stored events, unless new events arrive faster than they are read.
 const PAGES_MAX: usize = 20;
 /// Maximum number of audit log entries to show.
 const AUDITED: usize = 1_000;

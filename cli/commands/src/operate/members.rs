@@ -441,8 +441,8 @@ async fn wait_until(
     }
 }
 
-/// Narrows down an ambiguous name for commands that apply only to workers. A machine's coordinator and worker usually share its name, and
-/// so do a lost worker and its replacement.
+/// Narrows down an ambiguous name for commands that apply only to workers. A machine's coordinator and worker usually have the same name,
+/// and so do a lost worker and its replacement.
 fn keep_workers(members: &mut Vec<Member>, name: &str) {
     let is_worker = |member: &Member| member.public.name == name && member.public.is_worker();
     let lives = |member: &Member| is_worker(member) && !member.public.is_in("lost");
@@ -540,7 +540,7 @@ fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<S
     columns.extend(have_notes.then_some(Column::Words("LABELS")));
     columns.extend(have_namesakes.then_some(Column::Whole("PEER")));
     let row = move |Member { public: member, peer, .. }: &Member| {
-        // A terminal has room only for the numbers.
+        // Drop the explanatory words, because a terminal has room only for the numbers.
         let short =
             |text: &Option<String>| or_dash(text.as_ref()).replace(ANY_SIZE, "").replace(" of memory", "");
         let mut row = vec![

@@ -20,7 +20,7 @@ pub struct Arguments {
 }
 
 pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
-    // A `lote up` keeps the coordinator's data in a subfolder.
+    // `lote up` keeps the coordinator's data in a subfolder.
     let inner = arguments.data_dir.join("coordinator");
     let folder = if inner.is_dir() { inner } else { arguments.data_dir };
     if !arguments.force_single {

@@ -110,7 +110,7 @@ fn waits_for(status: &Status) -> anyhow::Result<Option<String>> {
 
 struct Answer {
     client: Client,
-    /// The answer as it came, so that `--output json` keeps the fields of other builds.
+    /// The raw response, so that `--output json` keeps the fields of other builds.
     json: Value,
     status: Status,
 }

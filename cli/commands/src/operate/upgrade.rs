@@ -1,4 +1,4 @@
-//! `lote upgrade`: holds and releases the cluster version. While it is held, a downgrade to the older build stays possible.
+//! `lote upgrade`: holds and releases the cluster version. While the version is held, a downgrade to the older build stays possible.
 
 use crate::common::{Common, client, show};
 use crate::output::Output;

@@ -22,7 +22,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// How often a resize is tried while an earlier one is being stopped.
+/// Maximum number of tries for a resize while an earlier resize is being stopped.
 const TRIES: u32 = 100;
 /// After this many polls without a new node, the command prints the reason.
 const SAY_WHY_AFTER: u32 = 10;
@@ -309,7 +309,7 @@ async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> any
         if let Some(error) = found["resizeErrors"].as_array().and_then(|errors| errors.first()) {
             bail!("pool {pool}: {}: {}", cell(&error["code"]), cell(&error["message"]));
         }
-        // A pool of machines has no target size, and its first machine may be about to join.
+        // A pool of whole machines has no target size, and its first machine may be about to join.
         let awaits_machines = wanted == 0 && found["vmSize"] == WHOLE_MACHINE;
         if found["allocationState"] == "steady" && !awaits_machines {
             bar.finish_and_clear();

@@ -6,7 +6,7 @@ use lote_coordinator::scheduling::replay::LoggedJob;
 use lote_shared::model::{Resources, Timestamp};
 use lote_shared::typed::Memory;
 
-/// The longest time in a log: a hundred years. A larger number is a mistake, and a replay of it would not end.
+/// The maximum time value in a log: a hundred years. A larger number is a mistake, and replaying it would never end.
 const TIME_MAX_S: f64 = 3.2e9;
 
 #[derive(Debug, Default, PartialEq)]

@@ -1,4 +1,4 @@
-//! The figures of a replay: waits, slowdown and utilisation, in all, by size of job and by user.
+//! The figures of a replay: waits, slowdown and utilisation, overall, by size of job and by user.
 
 use crate::output::{self, Column, plain};
 use lote_coordinator::scheduling::replay::{LoggedJob, ReplayedJob};
@@ -73,7 +73,7 @@ impl Figures {
     }
 }
 
-/// Long waits stay in hours, since whole days would hide the differences between two replays.
+/// Formats a wait time. Long waits stay in hours, since whole days would hide the differences between two replays.
 fn wait(ms: u64) -> String {
     match ms / 3_600_000 {
         ..48 => duration(ms),
@@ -89,8 +89,9 @@ pub struct Summary {
     pub machines: usize,
     pub cores: u64,
     pub gpus: u64,
-    /// The numbers of skipped jobs: jobs that never ran, and jobs too large for the machines.
+    /// The number of jobs that were skipped because they never ran according to the log.
     pub never_ran: usize,
+    /// The number of jobs that were skipped because they are too large for the machines.
     pub too_large: usize,
     /// The time from the first submission to the end of the last job.
     pub span_ms: u64,
@@ -128,7 +129,7 @@ fn size_name((has_gpus, most): (bool, u64)) -> String {
 }
 
 impl Summary {
-    /// `jobs` must not be empty.
+    /// Computes the statistics of a replay. `jobs` must not be empty.
     pub fn of(machines: &[Resources], jobs: &[Ran], never_ran: usize, too_large: usize) -> Summary {
         let span_ms = jobs.iter().map(Ran::end_ms).max().unwrap_or(1);
         let total = |amount: fn(&Resources) -> u32| {

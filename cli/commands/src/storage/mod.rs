@@ -209,7 +209,7 @@ async fn follow(client: &Client, path: &str, member: &str) -> anyhow::Result<(Va
         fails = 0;
         let now = finished(&status);
         let (done, total) = now.iter().fold((0, 0), |sum, one| (sum.0 + one.3, sum.1 + one.4.max(one.3)));
-        // If a pass was already running, the requested pass starts after it.
+        // If a maintenance run was already in progress, the requested run starts after it.
         let is_through = now.iter().all(|(peer, started, running, _, _)| {
             let earlier = was.iter().find(|one| one.0 == *peer);
             idle.iter().any(|idle| **idle == *peer)
@@ -249,7 +249,7 @@ fn text(status: &Value) -> String {
             number(&status["underReplicated"]),
             number(&status["lost"]),
             number(&status["damaged"]),
-            // The figure is known only after a full pass since the last change of coordinators.
+            // The figure is known only after a full scan of the chunks since the last change of coordinators.
             if is_unknown { "; not everything has been looked at yet" } else { "" }
         ),
     ];

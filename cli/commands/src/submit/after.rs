@@ -89,7 +89,8 @@ pub fn explain(error: anyhow::Error, others: &[After]) -> anyhow::Error {
     }
 }
 
-/// `told` is the outcome of the blocking dependency, in the form that tasks receive.
+/// Builds the error message for a job that a dependency prevents from ever starting. `told` is the outcome of the blocking dependency, in
+/// the form that tasks receive.
 fn said(others: &[After], told: &str) -> String {
     let (id, end) = told.split_once(": ").unwrap_or_default();
     let of_task = |task: &String| end.starts_with(&format!("task {task} "));

@@ -12,7 +12,7 @@ use lote_shared::spec::slurm::Order;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-/// Names the folder with the settings of a cluster.
+/// The variable that names the folder with a cluster's settings.
 const CLUSTER: &str = "LOTE_DATA_DIR";
 
 /// The settings of a job from Slurm's commands that `lote job submit` has no options for.
@@ -28,20 +28,20 @@ pub struct Batch {
     pub warning: Option<WarnBefore>,
     pub start: StartConditions,
     pub hosts: Option<HostChoice>,
-    /// The slots of each node of the job's pool, if the command has seen that the pool exists.
+    /// The number of slots per node in the job's pool, if the command has already found that pool.
     pub pool_slots: Option<u32>,
-    /// Each task has a node to itself.
+    /// Whether each task has a node to itself.
     pub takes_node: bool,
-    /// The job is checked and not submitted.
+    /// Whether the job is only checked, and not submitted.
     pub is_test: bool,
-    /// The standard input of `srun`, which the task finds as a file.
+    /// The standard input of `srun`, which the task receives as a file.
     pub input: Option<Vec<u8>>,
     pub priority: i16,
-    /// The command ends the job if it has not started within this time.
+    /// How long the command waits for the job to start before ending the job.
     pub patience: Option<std::time::Duration>,
     /// See [`Submission::deadline_s`].
     pub deadline_s: Option<u64>,
-    /// A further job sends the mail about the end of this array.
+    /// Whether a separate job sends the mail about the end of this array.
     pub mails_summary: bool,
     /// The job's number, set once the job is created.
     pub number: OnceLock<u64>,

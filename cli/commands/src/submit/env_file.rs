@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 /// References to variables with this prefix stay unexpanded, because nodes set and expand them.
 const OF_NODES: &str = "AZ_BATCH_";
 
-/// Linux gives a program at most so many bytes of variables and arguments. Nested references could expand a short file beyond that.
+/// Maximum size of the expanded variables: Linux's limit for a program's variables and arguments. Nested references could expand a short
+/// file beyond that.
 const BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Parses the text of a `.env` file, whose lines end in `\n`. `here` looks up the variables that are already set.
@@ -207,7 +208,7 @@ mod tests {
     }
 
     proptest! {
-        /// Between double quotes any text can stand, as long as it is escaped.
+        /// Any text is allowed between double quotes, as long as it is escaped.
         #[test]
         fn quoted_values_come_back(wanted in "[^$\r]{0,40}", remark in "( #\\PC{0,9})?") {
             let escaped = wanted.replace('\\', r"\\").replace('"', "\\\"");

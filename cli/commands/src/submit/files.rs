@@ -1,4 +1,5 @@
-//! Files that travel with a submitted command: they become a container of the account's storage, from which each task gets them.
+//! Files that are sent with a submitted command. They are uploaded to a container in the account's storage, from which each task downloads
+//! them.
 //!
 //! A container is named by a hash of its content, so jobs with the same files share it. The cluster copies files that another such
 //! container already has, which saves the upload. The job's metadata names its container, which is deleted with the last job that names it.
@@ -216,7 +217,7 @@ impl Files {
         Ok((sums, count))
     }
 
-    /// Uploads only the files of `--folder`, as a tree in the container `trees`. Returns the tree's container and name.
+    /// Uploads only the files of `--folder`, as a tree (packed folder) in the container `trees`. Returns the tree's container and name.
     pub async fn send_tree(
         &mut self,
         client: &Client,
@@ -368,7 +369,7 @@ impl SentFile {
     }
 }
 
-/// Lists the files that tasks get from a container, including the files in its tree.
+/// Lists the files that tasks get from a container, including the files in the container's tree (packed folder).
 pub async fn sent_in(client: &Client, container: &str) -> anyhow::Result<BTreeMap<String, SentFile>> {
     let mut blobs = client
         .blobs_from(container, "")
@@ -406,7 +407,7 @@ pub fn metadata(container: &str) -> Value {
     json!([{ "name": METADATA, "value": container }])
 }
 
-/// The container that a job names.
+/// The container that holds a job's files, according to the job's metadata.
 pub fn of_job(job: &Value) -> Option<&str> {
     let items = job["metadata"].as_array()?;
     items.iter().find(|item| item["name"] == METADATA)?["value"]

@@ -20,7 +20,7 @@ const WRAPPERS: [&str; 6] = ["doas", "ltrace", "strace", "sudo", "time", "timeou
 const SHELLS: [&str; 6] = ["bash", "dash", "fish", "ksh", "sh", "zsh"];
 /// This parent relays input from the network, and its open files cannot be inspected.
 const REMOTE: &str = "sshd";
-/// At most so many bytes of standard input are sent with a job.
+/// Maximum number of bytes of standard input that are sent with a job.
 const BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// How long a program may take to write the first byte.
 const BEGINS_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 300_000_000 };
@@ -32,7 +32,7 @@ pub enum Input {
     Own,
     /// Another program holds the write end, and may never write to it or close it.
     Offered,
-    /// A script was started with this file, and no process has read from it.
+    /// The input is a file that the calling script got as its own input, and no process has read from the file.
     OfScript,
 }
 

@@ -44,8 +44,8 @@ fn lines(file: &Path) -> anyhow::Result<Vec<String>> {
     Ok(lines)
 }
 
-/// Reads the lists after `:::` (words) and `::::` (files with a line for each). A list with a `+` is paired with the list just before it;
-/// all other lists are combined in every possible way. `None`: the command has no list.
+/// Reads the lists after `:::` (words) and `::::` (files with one value per line). A list with a `+` is paired with the list just before
+/// it; all other lists are combined in every possible way. `None`: the command has no list.
 pub fn of_words(command: &[String]) -> anyhow::Result<Option<List>> {
     let is_mark = |word: &String| [":::", ":::+", "::::", "::::+"].iter().any(|mark| word == mark);
     let is_parallel = |word: &String| Path::new(word).file_name().is_some_and(|name| name == PARALLEL);

@@ -6,7 +6,7 @@ use lote_shared::model::EnvironmentSetting;
 
 /// This metadata item of a notification job names the job that it reports on.
 pub use lote_shared::model::NOTIFY_METADATA as METADATA;
-/// This variable can replace `--notify`. The URL of a chat is a secret, and every user of a machine can read arguments.
+/// This variable can replace `--notify`. A chat's webhook URL is a secret, and every user of a machine can read arguments.
 pub const VARIABLE: &str = "LOTE_NOTIFY";
 /// Posts the result in the JSON format of chat webhooks. The text has only job names and numbers, so it needs no escaping.
 const POST: &str = r#"text="{\"text\": \"$LOTE_AFTER\"}"

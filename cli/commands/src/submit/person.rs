@@ -1,4 +1,5 @@
-//! Runs tasks as their submitter, for whom a worker on this machine vouches.
+//! Runs tasks as their submitter. A worker on this machine vouches for the submitter: it confirms the user's identity in a voucher that is
+//! sent with the request.
 
 use crate::client::Client;
 use crate::client::pass::Source;
@@ -39,15 +40,15 @@ impl Person {
         std::os::unix::net::UnixStream::connect(&socket).is_ok().then_some(Person { socket })
     }
 
-    /// Finds a worker that vouches for the user. `None` if tasks already run as this user, or as isolated users. Fails if they would run as
-    /// another user, or if no worker can vouch.
+    /// Finds a worker that can confirm the user's identity. `None` if tasks already run as this user, or as isolated users. Fails if they
+    /// would run as another user, or if no worker can vouch.
     pub async fn find(client: &Client) -> anyhow::Result<Option<Person>> {
         // A coordinator of an earlier build does not report this.
         let Ok(hosts) = status::hosts(client).await else { return Ok(None) };
         Person::among(&hosts, rustix::process::geteuid().as_raw(), Path::new(SOCKETS))
     }
 
-    /// The user that tasks without a voucher run as, if that is not the current user.
+    /// The user that tasks run as when no worker confirms the submitter's identity, if that is not the current user.
     pub async fn others(client: &Client) -> Option<String> {
         let hosts = status::hosts(client).await.ok()?;
         let own = rustix::process::geteuid().as_raw();
@@ -91,7 +92,7 @@ impl Person {
         Ok(None)
     }
 
-    /// Adds a worker's voucher that this person makes the request.
+    /// Wraps the request with a voucher: the local worker's confirmation that this person makes the request.
     pub async fn vouched(&self, request: String) -> anyhow::Result<Value> {
         let voucher = tokio::time::timeout(ANSWER_WITHIN, self.voucher(request.as_bytes())).await;
         let voucher = voucher.context("the worker of this machine does not answer")??;

@@ -21,7 +21,7 @@ pub struct There {
     /// The result of fetching the pool, which may not exist yet.
     pub found: anyhow::Result<Value>,
     pub place: PlaceOptions,
-    /// The container through which `--folder` travels as a tree, if the workers can unpack one.
+    /// The container to which `--folder` is uploaded as a tree (packed folder), if the workers can unpack trees.
     pub trees: Option<String>,
     pub person: Option<Person>,
 }
@@ -49,7 +49,7 @@ impl There {
             // A container runs as the user of its image.
             _ if submit.image.is_some() => None,
             true => Person::find(client).await?,
-            // A voucher cannot cover files that are already in a container.
+            // A voucher (a worker's proof of who submitted what) cannot cover files that are already in a storage container.
             false if !submit.carried.inputs.is_empty() || submit.carried.earlier().is_some() => None,
             false => Person::signed_in(client),
         };
@@ -60,9 +60,9 @@ impl There {
 /// A job that is ready to be submitted.
 pub struct Plan {
     pub submission: Submission,
-    /// Where the files that were sent along came from.
+    /// The local paths of the files that were sent with the job.
     pub origin: Origin,
-    /// The submitter, for whom a local worker vouches.
+    /// The submitter, whose identity a local worker confirms.
     pub person: Option<Person>,
 }
 

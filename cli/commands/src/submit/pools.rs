@@ -17,7 +17,7 @@ use std::time::Duration;
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 40;
 
-/// Fetches the default pool. On a `lote up` without pools, creates a pool with all cores.
+/// Fetches the default pool. If a cluster started by `lote up` has no pools, creates a pool with all cores.
 pub async fn only(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
     let pools = client.list("/pools", usize::MAX).await.context("looking for a pool")?;
     let mut there: Vec<Value> = pools.into_iter().filter(|pool| pool["state"] != "deleting").collect();

@@ -63,7 +63,7 @@ impl Submit {
     }
 }
 
-/// The `jobSpecification` of a schedule. Sends the files that go along.
+/// Builds the `jobSpecification` of a schedule, and uploads the files that its jobs need.
 pub async fn specification(client: &Client, submit: &mut Submit) -> anyhow::Result<Value> {
     if let Some((option, why)) = submit.unfit()? {
         bail!("{option} cannot be used with a schedule: {why}");

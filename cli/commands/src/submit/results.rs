@@ -19,7 +19,7 @@ impl Stored {
         self.patterns.is_empty()
     }
 
-    /// The output files of each task.
+    /// Requests storage access for `--store`, and returns the settings with which each task uploads its output files.
     pub async fn files(&self, client: &Client) -> anyhow::Result<Option<Store>> {
         if self.is_nothing() {
             return Ok(None);

@@ -70,7 +70,7 @@ impl<'a> Earlier<'a> {
         Earlier { rows, unmatched: rows.iter().map(|row| (row.id.as_str(), row)).collect(), done: 0 }
     }
 
-    /// Keeps the tasks that have to run, and returns their ids if they are a list.
+    /// Keeps only the tasks that have to run. Returns their ids if the tasks come from a list of inputs.
     fn narrow(&mut self, many: &mut Many) -> anyhow::Result<Vec<u64>> {
         let script = if many.command.is_empty() { vec![SCRIPT_FILE.to_owned()] } else { Vec::new() };
         let command = [&script[..], &many.command].concat();
@@ -142,7 +142,7 @@ impl<'a> Earlier<'a> {
     }
 }
 
-/// Extends the last range by the number if that fits, because a long range is stored once.
+/// Adds a number to the ranges. Extends the last range if possible, because a range takes the same space whatever its length.
 fn append(ranges: &mut Vec<Range>, number: u64) {
     match ranges.last_mut() {
         Some(range) if number > range.last && (range.count() == 1 || number - range.last == range.step) => {

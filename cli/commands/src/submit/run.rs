@@ -133,7 +133,7 @@ pub fn code_of_task(task: &Value) -> anyhow::Result<ExitCode> {
         if let Some(reason) = reason.filter(|_| info["failureInfo"]["code"] != "FailureExitCode") {
             eprintln!("lote: {reason}");
         }
-        // A command whose files were not stored has not succeeded.
+        // Report a failure if the command's output files could not be uploaded.
         let lacks_files =
             info["failureInfo"]["code"].as_str().is_some_and(|why| why.starts_with("FileUpload"));
         return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1).max(lacks_files.into())));

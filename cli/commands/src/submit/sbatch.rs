@@ -10,7 +10,7 @@ pub struct Directive {
     pub line: usize,
     /// The long name without dashes, or the original text if it is not a known option.
     pub option: String,
-    /// Empty if the option has no value.
+    /// The option's value; empty if it has none.
     pub value: String,
 }
 

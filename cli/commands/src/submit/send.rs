@@ -10,13 +10,14 @@ use std::fmt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a request is retried, and the pause between tries.
+/// How long a request is retried.
 const REPEAT_FOR: Duration = Duration::from_secs(30);
+/// The pause between two tries.
 const REPEAT_EVERY: Duration = Duration::from_millis(300);
 /// An older coordinator answers an unknown route with one of these codes.
 pub const NO_ROUTE: [&str; 3] = ["InvalidUri", "UnsupportedHttpVerb", "NotImplemented"];
 
-/// The cluster has not said whether it has created the job.
+/// The error for a submission that the cluster did not confirm, so that the job may or may not exist.
 #[derive(Debug)]
 pub struct Unconfirmed {
     job: String,
@@ -95,7 +96,7 @@ async fn of_part(client: &Client, request: &Submission, error: anyhow::Error) ->
     }
 }
 
-/// The body of a request, with the person's voucher if there is a person.
+/// Builds the body of a request. With `person`, adds a local worker's proof of that person's identity.
 pub async fn body(
     person: Option<&Person>,
     request: &impl serde::Serialize,
@@ -121,7 +122,7 @@ pub async fn repeating<T, F: Future<Output = anyhow::Result<T>>>(
 
 async fn one(client: &Client, person: Option<&Person>, request: &Submission) -> anyhow::Result<Receipt> {
     let body = body(person, request).await?;
-    // The request's key keeps the cluster from creating the job twice.
+    // The request's idempotency key keeps the cluster from creating the job twice.
     let post = || client.make_repeatable(PATH, &body, &request.id);
     match if request.dry_run { post().await } else { repeating(post).await } {
         Ok(answer) => serde_json::from_slice(&answer).context("reading the cluster's answer"),

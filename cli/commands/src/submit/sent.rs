@@ -16,10 +16,11 @@ use std::fs::{self, DirBuilder, Metadata};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// Limits on the number of recorded jobs, and of files per job.
+/// Maximum number of recorded jobs.
 const JOBS_MAX: usize = 500;
+/// Maximum number of recorded files per job.
 const FILES_MAX: usize = 10_000;
-/// Larger files are read again only if their length or their time says that they have changed.
+/// Files above this size are read again only if their length or timestamp shows a change.
 const READ_MAX: u64 = 64 * 1024 * 1024;
 const NAMED_MAX: usize = 5;
 
@@ -186,7 +187,7 @@ impl Changes {
                 .as_ref()
                 .and_then(|origin| origin.file(name))
                 .filter(|_| is_checked && name != SCRIPT);
-            // A file in the tree is only hashed, so default blob properties are enough.
+            // A file in the tree (packed folder) is only hashed, so default blob properties are enough.
             let facts = if let SentFile::Blob(facts) = facts { *facts } else { Default::default() };
             let sent = Content::Sent(self.container.clone(), facts);
             (name.clone(), here.map_or(sent, |(path, _)| Content::File(path.to_owned())))

@@ -8,7 +8,7 @@ const SEPARATORS: [(&str, &str); 5] =
     [("\t", r"'\t'"), (";", "';'"), (",", "','"), ("|", "'|'"), (" ", "' '")];
 /// The number of lines from which a file's format is guessed.
 const SAMPLE: usize = 100;
-/// Messages quote so many characters of a line.
+/// Maximum number of characters of a line that a message quotes.
 const QUOTED_MAX: usize = 60;
 const COLUMN_NAMES: [&str; 8] = ["id", "name", "sample", "file", "filename", "path", "input", "url"];
 
@@ -126,7 +126,7 @@ fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<Str
     Ok(note)
 }
 
-/// Whether the first row has a usual name of a column, or a plain word above numbers or paths.
+/// Whether the first row looks like a header: it has a common column name, or a plain word above numbers or paths.
 fn starts_with_names(rows: &[Row]) -> bool {
     let [first, below @ ..] = rows else { return false };
     let is_value = |cell: &String| cell.contains(|c: char| c.is_ascii_digit() || c == '.' || c == '/');

@@ -7,7 +7,7 @@ use crate::job::collect::is_wanted;
 use lote_shared::spec::process::{INPUT_FILE, Process, SCRIPT_FILE, Start};
 use std::path::{Component, Path};
 
-/// Files that a command only names are sent up to this total size; larger ones need `--file`.
+/// Maximum total size of the files that are sent just because the command line names them. Larger files need `--file`.
 const NAMED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Programs that take a script as an argument. Their names may end in a version, as in `python3.13`.
 const INTERPRETERS: [&str; 14] = [
@@ -19,13 +19,13 @@ const PYTHON: &str = "python";
 #[derive(Debug)]
 pub struct What {
     pub start: Start,
-    /// For a script: its name and its arguments.
+    /// The command line. For a script, this is the script's name and its arguments.
     pub command: Vec<String>,
     pub files: Files,
 }
 
 impl What {
-    /// `command` is the command without its `:::` lists.
+    /// Builds the command line and collects its files. `command` is the command without its `:::` lists.
     pub fn of(submit: &Submit, command: &[String], place: &PlaceOptions) -> anyhow::Result<What> {
         let mut files = Files::of(&submit.carried)?;
         let Some(program) = command.first() else {

@@ -1,4 +1,4 @@
-//! Starts the script of a job: its variables, its input, and its other machines.
+//! Starts the script of a job, after setting up the job's variables, input and other machines.
 
 pub mod hosts;
 
@@ -13,8 +13,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-/// `lote slurm inside PROGRAM ARGUMENT…`: becomes the program of a job, in the environment that Slurm gives it. The worker
-/// does that itself for most jobs on one machine.
+/// `lote slurm inside PROGRAM ARGUMENT…`: replaces this process with a job's program, in the environment that Slurm would provide. For most
+/// single-machine jobs, the worker sets up that environment itself.
 pub fn main(words: &[OsString]) -> ExitCode {
     let Err(error) = become_job(words);
     eprintln!("lote: {error:#}");
@@ -30,7 +30,7 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
         std::env::var(order::VARIABLE).context("`lote slurm inside` is for jobs that sbatch submits")?;
     let order: Order =
         serde_json::from_str(&text).with_context(|| format!("reading the variable {}", order::VARIABLE))?;
-    // The script ignores a signal that is meant for steps; `srun` restores it for them.
+    // The script ignores a signal that is meant for steps; `srun` restores the signal for its tasks.
     order.steps_signal.iter().try_for_each(|signal| sys::ignore(signal)).context("--signal")?;
     let mut command = Command::new(program);
     command.args(arguments);

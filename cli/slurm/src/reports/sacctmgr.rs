@@ -40,7 +40,7 @@ const ENTITIES: [(&str, &str); 5] = [
     ("qos", "Name,Priority,MaxTRESPU%30"),
     ("users", "User,DefaultAccount"),
 ];
-/// The columns for limits that Lote lacks stay empty.
+/// The known columns and their widths. The columns for limits that Lote lacks stay empty.
 const COLUMNS: Columns = &[
     ("Account", 10),
     ("Cluster", 10),

@@ -32,7 +32,7 @@ pub const COMMAND: Command = Command {
 };
 
 const USUAL: &str = "JobID,MaxRSS,MaxRSSNode,AveRSS,AveCPU,NTasks";
-/// The columns that Lote does not measure stay empty.
+/// The known columns and their widths. The columns that Lote does not measure stay empty.
 const COLUMNS: Columns = &[
     ("AveCPU", 10),
     ("AveDiskRead", 12),

@@ -1,4 +1,4 @@
-//! Reads the options that most jobs lack: mail, priority, deadline, and the defaults for steps. Pure.
+//! Reads the rarely used options: mail, priority, deadline, and the defaults for steps. Pure.
 
 use crate::order::mail::{Event, Mail};
 use crate::order::{RareOptions, priority_of_nice};

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Builds the order from a command line, a script and variables.
+/// Builds the job's options from a command line, a script and variables.
 fn ordered(words: &str, script: &str, variables: &[(&str, &str)]) -> Result<(Order, Submit), String> {
     let said = |end| match end {
         End::Printed(text) | End::Failed(text) => text,

@@ -8,7 +8,7 @@ pub const COMMAND: Command = Command { name: "srun", options: OPTIONS, operands:
 
 const OF_JOB: &str = "outside a job, as for `sbatch`";
 
-/// The options that request resources apply when `srun` has to create a job.
+/// All options of `srun`. The options that request resources apply when `srun` has to create a job.
 const OPTIONS: &[OptionSpec] = &[
     works("account", 'A', Value, "kept and shown"),
     ignored("acctg-freq", ' ', Value, "usage is measured all the time"),

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 /// The job's script, which calls `srun` again to start the step.
 const STEP: &str = "exec \"$LOTE_PROGRAM\" slurm srun \"$@\"";
-/// Options that apply only to the step. The options in `OF_BOTH` also apply to the job.
+/// Options that apply only to the step.
 const OF_STEPS: [&str; 13] = [
     "disable-status",
     "error",
@@ -28,6 +28,7 @@ const OF_STEPS: [&str; 13] = [
     "pty",
     "wait",
 ];
+/// Options that apply to both the step and the job.
 const OF_BOTH: [&str; 4] = ["cpus-per-task", "gpus-per-task", "ntasks", "ntasks-per-node"];
 const VARIABLES: [(&str, &str); 5] = [
     ("SLURM_ACCOUNT", "account"),
@@ -53,7 +54,7 @@ pub fn run(mut call: Call, request: &Request) -> Result<ExitCode, End> {
     Allocation { command: "srun", call: call.only(|name| !OF_STEPS.contains(&name)), script, mode }.run()
 }
 
-/// Reads the input that is meant for the step. It travels with the job, so it outlasts a lost coordinator and a requeue.
+/// Reads the input that is meant for the step. The input is stored with the job, so it survives a lost coordinator and a requeue.
 pub fn take_input(is_asked_for: bool, command: &str, remedy: &str) -> anyhow::Result<Option<Vec<u8>>> {
     let why_not = match input::find() {
         _ if is_asked_for => return input::read().map(Some),

@@ -20,7 +20,7 @@ use lote_cli::submit::place::PlaceOptions;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
-/// Relays from another machine of the job, because the ledger of steps is on the first machine.
+/// Relays from another machine of the job, because the files that track the job's steps are on the first machine.
 pub fn to_first_machine(call: &Call, agent: &str) -> anyhow::Result<u8> {
     let launch = launch(call, std::env::vars_os().collect())?;
     let socket = hosts::connect(agent, &launch).context("reaching the job's first machine")?;
@@ -68,7 +68,7 @@ async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
         (_, None) => bail!(unknown()),
     };
     let path = guest_path(&job, &task);
-    // Send a voucher if available, and let the coordinator decide whether the job needs it.
+    // Send a local worker's proof of the user's identity if available, and let the coordinator decide whether the job needs the proof.
     Ok(match Person::find(client).await.ok().flatten() {
         // The client encodes the query, except for `&`.
         Some(person) => {

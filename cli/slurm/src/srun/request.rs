@@ -61,7 +61,7 @@ pub struct Request {
     pub is_multi_prog: bool,
     pub name: Option<String>,
     pub demand: Demand,
-    /// The tasks are bound to the cores of their claim.
+    /// Whether the tasks are bound to the cores that the step has reserved.
     pub is_exact: bool,
     /// How long the step waits for free resources.
     pub patience: Option<Duration>,
@@ -96,7 +96,7 @@ pub fn node_range(text: &str) -> Result<(u32, u32), String> {
     Ok((least.get(), most.max(least).get()))
 }
 
-/// The time of `--immediate`.
+/// How long `--immediate` allows the command to wait for resources.
 pub fn patience(call: &Call) -> Result<Option<Duration>, String> {
     let seconds = call
         .get("immediate")
@@ -105,7 +105,7 @@ pub fn patience(call: &Call) -> Result<Option<Duration>, String> {
 }
 
 impl Request {
-    /// `variable` reads the environment of `srun`.
+    /// Parses the step's options. `variable` reads the environment of `srun`.
     pub fn read(mut call: Call, variable: impl Fn(&str) -> Option<String>) -> Result<Request, String> {
         if call.operands.iter().any(|word| word == ":") {
             return Err(
@@ -189,7 +189,7 @@ fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<Dema
         gpus: gpus_of(call)?,
         binding: None,
         distribution: call.get("distribution").unwrap_or_default().parse()?,
-        // A step that another step starts runs on the cores of that step.
+        // A nested step runs on the cores of the step that started it.
         overlaps: call.has("overlap") || call.has("external-launcher") || variable("SLURM_STEP_ID").is_some(),
         overcommits: call.has("overcommit"),
     };

@@ -12,18 +12,18 @@ const AGAIN_WITHIN_MS: u64 = 1_000;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rules {
     pub ends_on_failure: bool,
-    /// The first Ctrl-C ends the step.
+    /// Whether the first Ctrl-C ends the step.
     pub ends_at_once: bool,
     pub limit_ms: Option<u64>,
     /// How long the other tasks may run after the first task has ended.
     pub patience_ms: Option<u64>,
-    /// The only task is another `srun`, which applies the rules and prints the messages.
+    /// Whether the only task is another `srun`, which applies the rules and prints the messages.
     pub is_relay: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sender {
-    /// The keeper has sent the signal to all of the job's processes on this machine.
+    /// The keeper (the worker's task supervisor process) has sent the signal to all of the job's processes on this machine.
     Keeper,
     /// `scancel` has sent the signal through the step's pipe.
     Cluster,
@@ -56,7 +56,7 @@ struct Task {
     exit: Option<Exit>,
 }
 
-/// Times are in milliseconds since the step's start.
+/// The state machine of a running step. Times are in milliseconds since the step's start.
 #[derive(Debug, Default)]
 pub struct Course {
     /// The step's id, such as `12.0`.
@@ -77,7 +77,7 @@ pub struct Course {
 }
 
 impl Course {
-    /// `hosts` has the host of each rank.
+    /// Creates the state of a new step. `hosts` has the host of each rank.
     pub fn new(id: String, rules: Rules, hosts: impl Iterator<Item = String>) -> Course {
         Course {
             id,

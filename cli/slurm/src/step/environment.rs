@@ -51,7 +51,7 @@ fn is_of_machine(name: &str) -> bool {
     name.starts_with("AZ_BATCH_") || OF_MACHINE.contains(&name)
 }
 
-/// A launch without tasks that has these variables, and the umask and limits of this process.
+/// Builds a `Launch` message with these variables, this process's umask and limits, and no tasks yet.
 pub fn capture(mut variables: Variables, folder: PathBuf) -> Launch {
     variables.retain(|name, _| {
         !name
@@ -83,7 +83,7 @@ pub fn exported(exports: &[String]) -> Variables {
     std::env::vars_os().filter(|(name, _)| passes(name)).chain(set).collect()
 }
 
-/// Applies a launch's process settings to this thread, for its tasks to inherit. Returns their variables.
+/// Applies the process settings of a `Launch` message to this thread, so that the tasks inherit them. Returns the tasks' variables.
 pub fn enter(launch: &Launch) -> Variables {
     umask(Mode::from_bits_truncate(launch.umask));
     for (limit, wanted) in &launch.limits {

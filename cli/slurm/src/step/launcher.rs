@@ -1,4 +1,4 @@
-//! Connects `srun` with the parts of its step, and carries out the decisions of the [`Course`].
+//! Connects `srun` with the parts of its step (one per machine), and carries out the decisions of the [`Course`] state machine.
 
 use super::course::{Course, Effect, Input, Sender};
 use super::mpi::{Exchange, Reply};
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 const EVENTS_MAX: usize = 1_024;
 
-/// A part that is connected and waits for its launch.
+/// A part (the step's task runner on one machine) that is connected and waits for its `Launch` message.
 pub struct Connected {
     pub host: String,
     pub is_local: bool,
@@ -119,7 +119,8 @@ pub fn terminal_size() -> Option<TerminalSize> {
     Here::look().ok().map(|Here { rows, columns, .. }| TerminalSize { rows, columns })
 }
 
-/// Reads the messages of one part. It writes their output itself, so that a slow reader delays no signal.
+/// Reads the messages from one machine of the step. The listener writes the tasks' output itself, so that a slow reader of that output
+/// delays no signal.
 struct Listener {
     index: usize,
     host: String,
@@ -191,7 +192,7 @@ fn keeper() -> Option<i32> {
     };
     let is_keeper = |process: &i32| {
         let words = std::fs::read(format!("/proc/{process}/cmdline"));
-        // With `hidepid` the keeper is the first ancestor that belongs to another user.
+        // With `hidepid` the `lote keeper` process is the first ancestor that belongs to another user.
         words.map_or(true, |words| words.split(|byte| *byte == 0).nth(1) == Some(b"keeper"))
     };
     std::iter::successors(Some(std::process::id().cast_signed()), parent)

@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
-/// Maximum number of tasks in a step, and on one machine.
+/// Maximum number of tasks in a step.
 const TASKS_MAX: u32 = 65_536;
+/// Maximum number of a step's tasks on one machine.
 const TASKS_PER_NODE_MAX: u32 = 4_096;
 const NO_NODES: &str = "Requested node configuration is not available";
 
@@ -49,7 +50,7 @@ pub enum Distribution {
 impl FromStr for Distribution {
     type Err = String;
 
-    /// Reads only the first level. The levels for sockets and cores affect only speed.
+    /// Parses only the first level of `--distribution`, which is for nodes. The levels for sockets and cores affect only speed.
     fn from_str(text: &str) -> Result<Distribution, String> {
         match text.to_lowercase().split([':', ',']).next().unwrap_or_default() {
             "" | "*" | "block" | "pack" | "nopack" => Some(Distribution::Block),
@@ -77,15 +78,16 @@ pub struct Demand {
     pub relative: usize,
     pub cores_per_task: Option<u32>,
     pub cores_per_gpu: Option<u32>,
-    /// The job's own values, which are the defaults.
+    /// The job's number of tasks, which is the step's default.
     pub job_tasks: Option<u32>,
+    /// The job's cores per task, which are the step's default.
     pub job_cores_per_task: Option<u32>,
     pub gpus: Gpus,
     pub binding: Option<Binding>,
     pub distribution: Distribution,
-    /// The step shares cores and GPUs with all other steps.
+    /// Whether the step shares cores and GPUs with all other steps.
     pub overlaps: bool,
-    /// The step shares cores with all other steps.
+    /// Whether the step shares cores with all other steps.
     pub overcommits: bool,
 }
 
@@ -110,12 +112,12 @@ pub struct Shape {
     pub parts: Vec<u32>,
     needs: Vec<Need>,
     candidates: Vec<usize>,
-    /// The tasks request more cores than the job has, so they share the job's cores.
+    /// Whether the tasks request more cores than the job has, and therefore share the job's cores.
     pub lacks_cores: bool,
 }
 
 impl Demand {
-    /// Refuses a step that the job could never run.
+    /// Divides the step's tasks into one part per node. Fails if the job could never run the step.
     pub fn shape(&self, nodes: &[Node]) -> Result<Shape, String> {
         let candidates = self.candidates(nodes)?;
         let parts = self.parts(nodes, &candidates)?;
@@ -213,7 +215,7 @@ impl Demand {
         }
     }
 
-    /// The GPUs that a step may use on a node; `None`: all of the job's.
+    /// The GPUs that a step may use on a node; `None` means all of the job's GPUs.
     pub fn gpus_of_part(&self, claim: &Claim) -> Option<Vec<u32>> {
         (self.gpus != Gpus::Shared || !claim.gpus.is_empty()).then(|| claim.gpus.clone())
     }

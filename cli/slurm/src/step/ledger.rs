@@ -1,6 +1,7 @@
 //! The files that the steps of a job share on its first machine: their numbers, claims, records and signal pipes.
 //!
-//! A step locks the file with its claims. The kernel releases the lock however the step ends, which frees the cores and GPUs.
+//! A step locks the file that lists its claims (reserved cores and GPUs). The kernel releases the lock however the step ends, which frees
+//! the cores and GPUs.
 
 use super::layout::{Claim, Node, Shape};
 use crate::order::steps::{self, StepRecord};
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 const CLAIMS: &str = "claims";
 
-/// A running step's place in the ledger, until it is dropped.
+/// A running step's registration in the files that the job's steps share. It lasts until this value is dropped.
 #[derive(Debug)]
 pub struct Entry {
     pub number: u64,

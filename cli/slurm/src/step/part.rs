@@ -25,19 +25,20 @@ use std::sync::mpsc::sync_channel;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// The most descriptors that this process holds for one task.
+/// Maximum number of file descriptors that this process holds for one task.
 const FILES_PER_TASK: u64 = 8;
 const KILLED: u8 = 128 + 9;
 const MARK_WITHIN: Duration = Duration::from_millis(300);
 
-/// `lote slurm part [HASH]`, whose standard input is the socket to the launcher. With a hash, it accepts only the matching launch.
+/// `lote slurm part [HASH]`, whose standard input is the socket to the launcher. With a hash, the command accepts only the `Launch` message
+/// that has this hash.
 pub fn main(hash: Option<&str>) -> anyhow::Result<()> {
     // The signal that ends a job must not end this process, which carries the last output of the tasks.
     Signals::hold();
     serve(io::stdin().as_fd().try_clone_to_owned()?, hash)
 }
 
-/// Returns when the launcher has closed the connection and the tasks have ended.
+/// Runs the tasks that the launcher requests. Returns when the launcher has closed the connection and the tasks have ended.
 pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
     let (launcher, mut messages) = wire::split(socket)?;
     let Some(ToPart::Launch(launch)) = messages.next() else { bail!("srun has sent no step") };
@@ -98,7 +99,8 @@ pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads the keeper's out-of-memory marker. After a kill by the kernel, the marker appears a moment later.
+/// Reads the out-of-memory marker that the task supervisor (`lote keeper`) writes. After a kill by the kernel, the marker appears a moment
+/// later.
 fn over_memory() -> Option<OverMemory> {
     thread::sleep(MARK_WITHIN);
     let mark = PathBuf::from(environment::variable(super::job::DIRECTORY)?).join(OverMemory::FILE);
@@ -111,7 +113,7 @@ struct Tasks {
     groups: Vec<Pid>,
     waiters: Vec<JoinHandle<()>>,
     copiers: Vec<JoinHandle<()>>,
-    /// The inputs that come from the launcher.
+    /// The tasks' standard inputs that receive data from the launcher.
     readers: Vec<File>,
     pmi: BTreeMap<u32, Arc<UnixStream>>,
     terminal: Option<Arc<OwnedFd>>,

@@ -1,4 +1,4 @@
-//! Builds the launch of each part of a step whose nodes are chosen. Pure.
+//! Builds the `Launch` message for each machine of a step, once the step's nodes are chosen. Pure.
 
 use super::job::{FIRST_AGENT, Job};
 use super::layout::{Claim, counts};
@@ -17,14 +17,15 @@ pub struct Plan<'a> {
     pub request: &'a Request,
     pub job: &'a Job,
     pub number: u64,
-    /// The part of each rank, and the claim of each part.
+    /// For each rank, the index of the part (the step's share of one node) that runs it.
     pub parts: &'a [u32],
+    /// The cores and GPUs that each part has reserved.
     pub claims: &'a [Claim],
-    /// The program and the words of each rank.
+    /// The program and the arguments of each rank.
     pub commands: Vec<(PathBuf, Vec<String>)>,
     /// The settings that all parts share.
     pub template: Launch,
-    /// The size of the launcher's terminal, if that is its input.
+    /// The size of the launcher's terminal, if the launcher's standard input is a terminal.
     pub terminal: Option<TerminalSize>,
     pub now: u64,
 }

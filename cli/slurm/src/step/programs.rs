@@ -1,4 +1,4 @@
-//! Finds the program and the words of each rank, also in the file of `--multi-prog`.
+//! Finds the program and the arguments of each rank, on the command line or in the `--multi-prog` file.
 
 use crate::srun::request::Request;
 use anyhow::{Context, anyhow};

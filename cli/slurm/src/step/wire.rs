@@ -23,22 +23,22 @@ pub const BLOCK_BYTES: usize = 64 * 1024;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Launch {
     pub tasks: Vec<Task>,
-    /// The part adds the variables that describe its machine.
+    /// The tasks' environment. The receiving machine adds the variables that describe that machine.
     pub environment: Vec<(OsString, OsString)>,
-    /// The launcher is outside the job, so the part adds the job's variables too.
+    /// Whether the launcher is outside the job. If so, the receiving machine also adds the job's variables.
     pub is_from_outside: bool,
     pub folder: PathBuf,
     pub umask: u32,
     pub limits: Vec<(Limit, Option<u64>)>,
-    /// Indexes into the job's cores on this machine; `None`: all of them.
+    /// The cores to use, as indexes into the job's cores on this machine; `None` means all of them.
     pub cores: Option<Vec<u32>>,
-    /// Each line of output begins with its task's rank, at this width.
+    /// If set, each line of output begins with its task's rank, padded to this width.
     pub label_width: Option<usize>,
     pub world: Option<World>,
 }
 
 impl Launch {
-    /// The value that a launcher signs.
+    /// The hash of this message, which the launcher signs.
     pub fn hash(&self) -> anyhow::Result<String> {
         Ok(blake3::hash(&encode(&[self])?).to_string())
     }
@@ -49,10 +49,10 @@ pub struct Task {
     pub rank: u32,
     /// The program to run; `None` means `lote` itself.
     pub program: Option<PathBuf>,
-    /// The first word is the program's name.
+    /// The command line, starting with the program's name.
     pub command: Vec<String>,
     pub variables: Vec<(String, String)>,
-    /// Indexes into the job's GPUs on this machine; `None`: all of them.
+    /// The GPUs to use, as indexes into the job's GPUs on this machine; `None` means all of them.
     pub gpus: Option<Vec<u32>>,
     /// If set, the task's three streams use a new terminal of this size, which is forwarded to the launcher.
     pub terminal: Option<TerminalSize>,
@@ -65,7 +65,7 @@ pub struct Task {
 pub enum Route {
     #[default]
     Null,
-    /// The stream of the part's own process.
+    /// The task inherits the stream of the process that starts it.
     Inherited,
     Launcher,
     File {

@@ -9,10 +9,11 @@ use futures::{StreamExt, stream};
 use lote_api::tasks::{TaskRow, TaskStatus};
 use std::io::{self, BufWriter, Write};
 
-/// How many outputs are prefetched, and the size limit of each. A longer output is streamed when its turn comes.
+/// Maximum number of outputs that are prefetched.
 const AHEAD: usize = 16;
+/// Maximum size of a prefetched output. A longer output is streamed after the preceding outputs have been printed.
 const AHEAD_BYTES: usize = 64 * 1_024;
-/// At most this many unreadable outputs get their own message.
+/// Maximum number of unreadable outputs that get their own message.
 const EXPLAINED_MAX: usize = 5;
 
 pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {

@@ -1,4 +1,5 @@
-//! Starts the parts of steps on one host of a job, each as a process that takes over the connection to its `srun`.
+//! The agent on one host of a job. For each step, it starts a process (a part) that runs the step's tasks on this host and takes over the
+//! connection to `srun`.
 
 use super::handshake;
 use crate::step::wire::Launch;
@@ -14,7 +15,7 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_secs(1);
 const CONNECT_WITHIN: Duration = Duration::from_secs(30);
 
-/// Asks an agent to start a part that accepts only this launch.
+/// Asks a host's agent to start a step process that accepts only this `Launch` message.
 pub fn connect(agent: impl ToSocketAddrs, launch: &Launch) -> anyhow::Result<OwnedFd> {
     let address = agent.to_socket_addrs()?.next().context("the machine has no address")?;
     let stream = TcpStream::connect_timeout(&address, CONNECT_WITHIN)

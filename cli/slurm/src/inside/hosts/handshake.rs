@@ -11,7 +11,7 @@ use std::time::Duration;
 const LINE_MAX: u64 = 4_096;
 /// Timeout of the handshake.
 const WITHIN: Duration = Duration::from_secs(30);
-/// The variable with the attempt's secret. All of the attempt's hosts have it, and readers of the job cannot see it.
+/// The variable with the attempt's secret. All of the attempt's hosts know the secret; users who can read the job do not.
 const TOKEN: &str = "AZ_BATCH_AUTHENTICATION_TOKEN";
 
 /// The key with which this job's hosts sign their requests.
@@ -24,7 +24,7 @@ fn sign(key: &[u8; 32], nonce: &str, body: &str) -> blake3::Hash {
     blake3::keyed_hash(key, format!("{nonce} {body}").as_bytes())
 }
 
-/// Reads byte by byte, because the rest of the stream is for another process.
+/// Reads one line byte by byte, because the rest of the stream is for another process.
 fn line(from: &TcpStream) -> anyhow::Result<String> {
     let mut line = String::new();
     BufReader::with_capacity(1, from.take(LINE_MAX)).read_line(&mut line)?;

@@ -1,4 +1,4 @@
-//! Multi-host jobs: each host runs an agent that starts parts of steps, and the first host knows the agents' addresses.
+//! Multi-host jobs: each host runs an agent that starts the tasks of steps there, and the first host knows the agents' addresses.
 //!
 //! `lote slurm gather` is the coordination command of such a job's task (`docs/development/decisions/0016`). Its background processes live
 //! until the task ends.
@@ -97,7 +97,7 @@ fn gather() -> anyhow::Result<()> {
     }
 }
 
-/// Waits for all hosts.
+/// Waits until all other hosts of the job have connected, and returns the list of hosts.
 fn meet(
     listener: &TcpListener,
     key: &[u8; 32],
@@ -138,7 +138,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let node = |host: &str| Node { host: host.to_owned(), ..Node::default() };
-        // The listener stops once all hosts have connected, so the stranger connects before the last host.
+        // The listener stops once all hosts have connected, so the host with the wrong key connects before the last host.
         let others = std::thread::spawn(move || {
             for (key, host, port) in [(1, "n3", 3_u16), (2, "stranger", 9), (1, "n1", 1)] {
                 handshake::ask(&TcpStream::connect(address).unwrap(), &[key; 32], &(node(host), port))

@@ -7,13 +7,14 @@ use super::wire::{Fence, FromPart, TaskEvent, ToPart};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// All ranks of a step, as one part sees them.
+/// All ranks of a step, as seen by one part (the step's share of one machine).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct World {
     /// A name that is unique to the step.
     pub name: String,
-    /// The part of each rank, and the host of each part.
+    /// For each rank, the index of the part that runs it.
     pub parts: Vec<u32>,
+    /// The host of each part.
     pub hosts: Vec<String>,
     pub own_part: u32,
 }

@@ -33,7 +33,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// `nodes` has the node of each rank. `name` differs between programs on one machine.
+    /// Creates the server. `nodes` has the node of each rank. `name` must differ between programs on one machine.
     pub fn new(name: &str, nodes: &[u32]) -> Server {
         // Omit a mapping that is too long; the ranks then compare their host names.
         let mapping = Some(mapping(nodes)).filter(|text| text.len() < VALUE_MAX);

@@ -106,7 +106,7 @@ pub struct Server {
     namespace: [u8; 256],
 }
 
-/// Prefers the library of the Open MPI on `path`, as conda and pip install one beside `mpirun`.
+/// Loads `libpmix`. Prefers the library of the Open MPI on `PATH`, because conda and pip install one along with `mpirun`.
 fn load(variable: impl Fn(&str) -> Option<PathBuf>) -> anyhow::Result<Option<Library>> {
     // SAFETY: the library is the job's own choice, and this process has the job's rights.
     let open = |path: &Path| unsafe { Library::open(Some(path), RTLD_NOW | RTLD_GLOBAL) };
@@ -123,7 +123,8 @@ fn load(variable: impl Fn(&str) -> Option<PathBuf>) -> anyhow::Result<Option<Lib
 }
 
 impl Server {
-    /// Returns `None` if the machine has no library. The library keeps its files in `folder`. `variable` reads the tasks' environment.
+    /// Starts the server. Returns `None` if the machine has no library. The library keeps its files in `folder`. `variable` reads the
+    /// tasks' environment.
     pub fn start(
         world: &World,
         folder: &Path,
@@ -164,7 +165,7 @@ impl Server {
         Ok(Some(server))
     }
 
-    /// Registers a rank, and returns the variables that lead it to this server.
+    /// Registers a rank, and returns the environment variables with which the rank connects to this server.
     pub fn admit(&self, rank: u32) -> anyhow::Result<Vec<(String, String)>> {
         type Register = unsafe extern "C" fn(&Process, u32, u32, Opaque, Completion, Opaque) -> Status;
         type SetUp = unsafe extern "C" fn(&Process, &mut *const *const c_char) -> Status;
