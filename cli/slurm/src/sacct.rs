@@ -65,7 +65,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("usage", ' ', Nothing, "names the options that work"),
     works("user", 'u', Value, "jobs of these users [default: yours; for root, of all]"),
     ignored("use-local-uid", ' ', Nothing, "users are those of this machine"),
-    ignored("verbose", 'v', Nothing, "errors have their reason"),
+    ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
     works("wckeys", 'W', Value, "jobs with these"),
     refused("json", ' ', Maybe, "`squeue --json` has it"),

@@ -41,7 +41,7 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("sibling", ' ', Nothing, "there is one cluster"),
     refused("uid", 'u', Value, "commands run as you"),
     works("usage", ' ', Nothing, "names the options that work"),
-    ignored("verbose", 'v', Nothing, "errors have their reason"),
+    ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
     refused("yaml", ' ', Maybe, "`squeue --yaml` has it"),
 ];

@@ -39,7 +39,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("summarize", 's', Nothing, "a line for each partition, with the numbers of its nodes"),
     refused("reservation", 'T', Nothing, "there are no named reservations"),
     works("usage", ' ', Nothing, "names the options that work"),
-    ignored("verbose", 'v', Nothing, "errors have their reason"),
+    ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
     refused("yaml", ' ', Maybe, "`lote status --output json` has it"),
 ];

@@ -68,7 +68,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("steps", 's', Maybe, "the running steps of jobs"),
     works("usage", ' ', Nothing, "names the options that work"),
     works("user", 'u', Value, "jobs of these users"),
-    ignored("verbose", 'v', Nothing, "errors have their reason"),
+    ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
     works("yaml", ' ', Maybe, "the same as --json, which YAML includes"),
 ];

@@ -70,7 +70,7 @@ fn the_manual_has_all_sizes() {
         ("waiting blocks of all uploads of a blob", number(state::blobs::STAGED_MAX as u64)),
     ];
     let mut page =
-        "# Sizes\n\nWritten by `cargo xtask docs`. Lote refuses more or larger ones with an error.\n\n\
+        "# Sizes\n\nWritten by `cargo xtask docs`. Lote refuses a request that exceeds one of these limits.\n\n\
                     | | at most |\n| --- | ---: |\n"
             .to_owned();
     rows.iter().for_each(|(what, most)| page.push_str(&format!("| {what} | {most} |\n")));

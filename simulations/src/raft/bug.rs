@@ -22,17 +22,17 @@ bugs! { Bug:
     VoteBeforeSync in "raft",
     /// After a restart a member knows nothing of the votes it gave.
     ForgetVote in "raft",
-    /// What a new leader has cut off goes but for its first entry.
+    /// Truncating the log keeps the first of the entries that it should remove.
     TruncateTooLittle in "raft",
     /// The last entry of the log is lost whenever it is opened.
     LoseTail in "raft",
-    /// Who thinks that it leads answers reads without asking anybody.
+    /// A leader answers reads without confirming its leadership with a quorum.
     ReadWithoutQuorum in "raft",
     /// Commands that are sent again are not recognised.
     ApplyTwice in "raft",
     /// The applied position is stored apart from the rows, and a crash may come in between.
     PositionApart in "raft",
-    /// Who thinks that it leads renews leases without asking anybody.
+    /// A leader renews leases without confirming its leadership with a quorum.
     LeaseWithoutQuorum in "raft",
     /// A new leader does not wait for the leases that the last one may have granted.
     TrustNoLease in "raft",

@@ -164,7 +164,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     refused("uid", ' ', Value, "the job runs as you"),
     works("usage", ' ', Nothing, "names this table"),
     ignored("use-min-nodes", ' ', Nothing, "it gets the smallest number of --nodes"),
-    ignored("verbose", 'v', Nothing, "errors have their reason"),
+    ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
     works("wait", 'W', Nothing, "ends with the job, and with its exit code"),
     ignored("wait-all-nodes", ' ', Value, "a job starts when all of its hosts are ready"),

@@ -129,7 +129,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("unbuffered", 'u', Nothing, "`srun` holds no output back; the program's own buffers stay"),
     works("usage", ' ', Nothing, "names this table"),
     ignored("use-min-nodes", ' ', Nothing, "it gets the smallest number of --nodes"),
-    ignored("verbose", 'v', Nothing, "errors have their reason"),
+    ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
     works("wait", 'W', Value, "ends the step so many seconds after its first task has ended"),
     works("wckey", ' ', Value, OF_JOB),
