@@ -22,7 +22,7 @@ const SCRIPT_MAX: u64 = 1024 * 1024;
 /// Directives that have no equivalent, and that cannot be ignored without changing the script's behaviour.
 const REFUSED: [(&str, &str); 6] = [
     ("begin", "take the line out, and use `lote job submit --begin`"),
-    ("container-image", "take the line out; pools of the Batch interface run containers"),
+    ("container-image", "take the line out, and use `lote job submit --image`"),
     ("hetjob", "submit a job for each part"),
     ("input", "have the script read the file"),
     ("nodes", "a task runs on one machine; --array and --each spread many"),
