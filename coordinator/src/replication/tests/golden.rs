@@ -12,28 +12,31 @@
 //! `coordinator/golden/release-COMMIT/` holds logs of real clusters that ran that release: of `lote up` killed and stopped, and of a
 //! coordinator with a worker. The release itself reported index and hash, in a backup.
 
-mod version_10;
+mod version_11;
 
 use crate::engine::Engine;
 use crate::replication::apply::applier::{Applier, MemoryHome};
 use crate::replication::apply::machine::{EngineMachine, load_cluster};
 use crate::replication::apply::snapshot::Snapshots;
-use crate::replication::log::{FolderDisk, Log, Options};
+use crate::replication::log::{EntryId, FolderDisk, Log, Options};
 use crate::replication::types::{self, TypeConfig};
-use crate::replication::{Config, open};
+use crate::replication::{Config, Payload, open};
 use crate::state::access::{AccessChange, AccessToken, Rights};
 use crate::state::blobs::{AccessPolicy, BlobAction, BlobExtra, Copied, Headers};
 use crate::state::certificates::CertificateChange;
 use crate::state::command::{CursorKey, KeyChange, PackageChange, SteppedRange, TaskArray};
-use crate::state::testing::{ACCOUNT, job_id, job_spec, random, task_add, task_id};
+use crate::state::keys::{self, Table};
+use crate::state::testing::{ACCOUNT, World, job_id, job_spec, random, task_add, task_id};
 use crate::state::version::OLDEST;
 use crate::state::{Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey};
-use crate::store::{MemoryStore, SwitchStore};
+use crate::store::{self, MemoryStore, SwitchStore};
 use lote_shared::chunks::{Manifest, Position, Tree, tree};
 use lote_shared::model::{
     ApplicationId, Attempt, AttemptFacts, AttemptRef, JobEnd, JobKey, Resources, TaskKey, Timestamp,
 };
 use lote_shared::versions::job::ResourceRequest;
+use openraft::EntryPayload;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,7 +45,7 @@ use std::sync::Arc;
 const TOGETHER: usize = 5;
 const ENTRY_BYTES: usize = 1024 * 1024;
 /// The newest version that has a recorded log.
-const RECORDED: ClusterVersion = ClusterVersion::V10;
+const RECORDED: ClusterVersion = ClusterVersion::V11;
 /// Commits of the builds that users have.
 const RELEASES: [&str; 3] = ["07d097f", "430dd06", "8974e15"];
 
@@ -60,6 +63,11 @@ fn copy(from: &Path, to: &Path) {
 
 /// Replays a log on an empty state, to its end or to `until`. Returns the index and state hash as text, and the state.
 fn replay(golden: &Path, until: Option<u64>) -> (String, Cluster) {
+    let (position, store) = replay_to_store(golden, until);
+    (position, load_cluster(&*store).unwrap())
+}
+
+fn replay_to_store(golden: &Path, until: Option<u64>) -> (String, Arc<SwitchStore>) {
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("log");
     copy(&golden.join("log"), &path);
@@ -67,7 +75,7 @@ fn replay(golden: &Path, until: Option<u64>) -> (String, Cluster) {
     let log = Log::open(Arc::new(FolderDisk::open(&path).unwrap()), &options).unwrap();
     let store = Arc::new(SwitchStore::new(Arc::new(MemoryStore::new())));
     let (engine, _queue) = Engine::new(Cluster::new(), store.clone());
-    let machine = Arc::new(EngineMachine::new(&engine, store));
+    let machine = Arc::new(EngineMachine::new(&engine, store.clone()));
     let snapshots = Snapshots::open(&scratch.path().join("snapshots")).unwrap();
     let mut applier = Applier::open(machine, Box::new(MemoryHome), snapshots).unwrap();
     let end = until.unwrap_or(log.state().last.unwrap().index) + 1;
@@ -82,7 +90,7 @@ fn replay(golden: &Path, until: Option<u64>) -> (String, Cluster) {
     }
     let applied = applier.applied();
     let hash: String = applied.hash.iter().map(|byte| format!("{byte:02x}")).collect();
-    (format!("{} {hash}\n", applied.index().unwrap()), load_cluster(&**engine.store()).unwrap())
+    (format!("{} {hash}\n", applied.index().unwrap()), store)
 }
 
 /// Returns commands that create and delete files, which random histories lack.
@@ -254,6 +262,8 @@ fn since_version_9() -> Vec<Command> {
 }
 
 async fn record(version: u32) {
+    record_history(&version_11::history(), &folder(version).join("new"));
+
     let scratch = tempfile::tempdir().unwrap();
     let (engine, replica) = open(Config::new(scratch.path())).await.unwrap();
     // The version is raised first. A cluster without coordinators needs no agreement for that.
@@ -275,12 +285,36 @@ async fn record(version: u32) {
     propose_each(&engine, since_version_9()).await;
     replica.shutdown().await;
     keep(scratch.path(), &folder(version));
+}
 
+/// Writes a scripted history as a log. A real member would stamp the entries with its own clock, and no timed rule would apply.
+fn record_history(world: &World, golden: &Path) {
+    let entry = |index, payload| {
+        let log_id = types::from_id(EntryId { term: 1, node: 1, index });
+        types::to_log::<TypeConfig>(&openraft::Entry { log_id, payload }).unwrap()
+    };
+    let mut entries = vec![entry(0, EntryPayload::Blank)];
+    for (stamp, command) in &world.log {
+        let bytes = command.encode(RECORDED).unwrap();
+        let payload = Payload::new(stamp.now, std::iter::once(bytes.as_slice()));
+        entries.push(entry(stamp.index, EntryPayload::Normal(payload)));
+    }
     let scratch = tempfile::tempdir().unwrap();
-    let (engine, replica) = open(Config::new(scratch.path())).await.unwrap();
-    propose_each(&engine, version_10::commands()).await;
-    replica.shutdown().await;
-    keep(scratch.path(), &folder(version).join("new"));
+    let path = scratch.path().join("raft/log");
+    fs::create_dir_all(&path).unwrap();
+    let options = Options { inline: true, may_create: true, ..Options::default() };
+    let log = Log::open(Arc::new(FolderDisk::open(&path).unwrap()), &options).unwrap();
+    log.append(entries, Box::new(Result::unwrap)).unwrap();
+    drop(log);
+    keep(scratch.path(), golden);
+
+    // The script's assertions hold for the log only if both lead to the same rows.
+    let (_, store) = replay_to_store(golden, None);
+    let mut rows: BTreeMap<_, _> = store::rows(&*store).map(Result::unwrap).collect();
+    rows.retain(|key, _| !matches!(keys::split(key), Some((_, Table::Applied, _))));
+    for key in rows.keys().chain(world.rows.keys()) {
+        assert_eq!(rows.get(key), world.rows.get(key), "row {:?}", keys::split(key));
+    }
 }
 
 /// Proposes commands one after the other. None may be refused.
