@@ -492,7 +492,7 @@ impl Coordinator {
         self.tree.inspect().await
     }
 
-    /// Access to the files on nodes, as the Batch interface serves them.
+    /// Access to the files on nodes, as the Azure Batch API serves them.
     pub fn files(&self) -> Arc<HostFiles> {
         Arc::clone(&self.files)
     }

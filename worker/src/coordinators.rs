@@ -192,7 +192,7 @@ mod tests {
         first.told(old, &both);
         first.told(new, &both[1..]);
         assert_eq!(first.peers(), [new], "who left is not admitted any more");
-        // The configuration adds the coordinator again at each start, and only a leader can remove it.
+        // `old` is in the configuration, so it is back after a restart, until the leader's next member list removes it.
         let again = open().await;
         let mut both = [old, new];
         both.sort();

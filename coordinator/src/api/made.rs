@@ -97,7 +97,7 @@ pub fn store_of(file: &Value, job: &str, task: &str) -> Option<(String, String)>
     Some((name.to_owned(), file["filePattern"].as_str()?.to_owned()))
 }
 
-/// Returns a placeholder VM configuration. The Batch interface requires an image, but nodes always run the host's own system.
+/// Returns a placeholder VM configuration. The Azure Batch API requires an image, but nodes always run the host's own system.
 pub fn machine() -> Value {
     json!({
         "imageReference": {

@@ -72,7 +72,7 @@ impl Pages {
         results::service(config);
         console::service(config, self.console.clone());
         management::service(config);
-        // Register the Batch interface last, because it matches every remaining path.
+        // Register the Azure Batch API last, because it matches every remaining path.
         batch::service(config, self.batch.clone());
     }
 }

@@ -23,7 +23,7 @@ const TAIL: u64 = 64 * 1024;
 const LENGTH: &str = "x-lote-length";
 /// The response header that explains why a log could not be read.
 const OBSTACLE: &str = "x-lote-obstacle";
-/// The page size of the Batch interface's file lists.
+/// The page size of the Azure Batch API's file lists.
 const PAGE: usize = 1_000;
 /// How long a link to a blob is valid.
 const LINK_MS: u64 = 10 * 60_000;

@@ -3,7 +3,7 @@
 //! ```text
 //! GET  ─► cookie (sign_in) ─► a page's sections (jobs, job, task, …) ─► a document (layout)
 //!                                                                    └► or a stream of the sections that change (live)
-//! POST ─► cookie, Origin ─► actions ─► operations of the Batch interface
+//! POST ─► cookie, Origin ─► actions ─► operations of the Azure Batch API
 //! ```
 //! Each view has a URL, and each page is complete without JavaScript. The script only adds live updates, draws maps and follows logs. The
 //! templates escape all text that comes from users and tasks.

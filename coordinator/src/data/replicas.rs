@@ -116,8 +116,8 @@ impl Replicas {
         }
     }
 
-    /// Copies locally durable content until each chunk is durable on `copies` coordinators, or on all staying coordinators if there are
-    /// fewer.
+    /// Replicates content from this coordinator's disk until `copies` coordinators hold each chunk, or all of them in a smaller cluster.
+    /// Coordinators that are leaving the cluster do not count.
     pub async fn secure(&self, store: &ChunkStore, content: &Manifest, copies: u8) -> Result<(), Error> {
         let known = (self.others)();
         let here = usize::from(!known.own_leaves);

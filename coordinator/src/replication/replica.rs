@@ -101,8 +101,8 @@ pub(super) fn halt(view: &View, stop: &watch::Sender<bool>, why: String) {
 }
 
 impl Replica {
-    /// Starts a member on a data folder; `queue` carries the engine's requests. Returns once the member runs. A sole voter also leads by
-    /// then and has applied its whole log. Without a network, the cluster has only this member.
+    /// Starts a member on a data folder; `queue` carries the engine's requests. Returns once the member runs. If the member is the only
+    /// voter, it is then the leader and has applied its whole log. If `network` is `None`, the cluster has only this member.
     pub async fn start<M: Machine>(
         config: Config,
         start: Start,

@@ -21,7 +21,7 @@ pub struct JobSummary {
     pub number: u32,
     pub is_retry: bool,
     pub owner: Option<String>,
-    /// The state in the Batch interface.
+    /// The state in the Azure Batch API.
     pub state: String,
     /// The name of a [`JobStatus`]. Early releases do not send it.
     pub standing: Option<String>,

@@ -90,9 +90,9 @@ pub struct Runs {
     pub retries: Vec<String>,
     /// The run that represents the job: the latest unfinished run, or the latest run if all have ended.
     pub current: String,
-    /// The state of the job as a whole, as the Batch interface names it.
+    /// The state of the job as a whole, as the Azure Batch API names it.
     pub state: String,
-    /// Why the job as a whole ended, as the Batch interface names it.
+    /// Why the job as a whole ended, as the Azure Batch API names it.
     pub terminate_reason: Option<String>,
     /// The number of tasks whose latest run is waiting to start.
     pub active: u64,

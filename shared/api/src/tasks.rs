@@ -53,7 +53,7 @@ pub enum TaskStatus {
 }
 
 impl TaskStatus {
-    /// Derives a task's status. `state` is the task's state in the Batch interface.
+    /// Derives a task's status. `state` is the task's state in the Azure Batch API.
     pub fn of(state: &str, has_failed: bool, job_has_ended: bool) -> TaskStatus {
         match state {
             "completed" if has_failed => TaskStatus::Failed,

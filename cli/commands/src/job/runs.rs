@@ -1,4 +1,4 @@
-//! A job with its retries. The Batch interface shows each retry as a job of its own, so commands look up where a task ran last.
+//! A job with its retries. The Azure Batch API shows each retry as a job of its own, so commands look up where a task ran last.
 
 use crate::client::{Client, code_of, part};
 use crate::output::cell;
@@ -67,7 +67,7 @@ impl Latest {
         &self.runs[self.retried.get(&task.to_lowercase()).copied().unwrap_or(0)]
     }
 
-    /// Up to `most` tasks as the Batch interface lists them for `query`, each from its latest run.
+    /// Up to `most` tasks as the Azure Batch API lists them for `query`, each from its latest run.
     pub async fn tasks(
         &self,
         client: &Client,

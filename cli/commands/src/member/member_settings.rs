@@ -35,7 +35,7 @@ pub struct CoordinatorArguments {
     /// Name of this coordinator when it joins [default: the machine's]
     #[arg(long, env = "LOTE_NAME")]
     pub name: Option<String>,
-    /// Address of the Batch interface [default: 127.0.0.1:11000]
+    /// Address of the Azure Batch API [default: 127.0.0.1:11000]
     #[arg(long, env = "LOTE_BATCH_BIND")]
     pub batch_bind: Option<SocketAddr>,
     /// Address of the Blob interface [default: 127.0.0.1:11001]
@@ -104,7 +104,7 @@ pub struct WorkerArguments {
     /// Address at which other workers fetch large files from this one [default: any free port of every interface]
     #[arg(long, env = "LOTE_P2P_BIND")]
     pub p2p_bind: Option<SocketAddr>,
-    /// IP address that the Batch interface shows for this worker's nodes [default: the address used to reach the coordinators]
+    /// IP address that the Azure Batch API shows for this worker's nodes [default: the address used to reach the coordinators]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
     /// Find other members on the local network by multicast, if addresses have changed

@@ -44,7 +44,7 @@ pub struct UpArguments {
     /// GPUs to offer [default: all GPUs found]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
     pub gpus: Option<u32>,
-    /// Port of the Batch interface, 0 = any free [default: 11000]
+    /// Port of the Azure Batch API, 0 = any free [default: 11000]
     #[arg(long, env = "LOTE_BATCH_PORT")]
     pub batch_port: Option<u16>,
     /// Port of the Blob interface, 0 = any free [default: 11001]

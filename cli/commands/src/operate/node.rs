@@ -80,7 +80,7 @@ pub enum Node {
     Deallocate(Ending),
     /// Start a deallocated node, on any machine with room for it.
     Start(One),
-    /// Allow programs to reimage nodes through the Batch interface; off in a new cluster, as in Azure.
+    /// Allow programs to reimage nodes through the Azure Batch API; off in a new cluster, as in Azure.
     AllowReimage {
         /// Whether to allow reimaging
         #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new(), value_name = "yes|no", hide_possible_values = true)]

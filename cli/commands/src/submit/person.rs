@@ -48,7 +48,7 @@ impl Person {
         Person::among(&hosts, rustix::process::geteuid().as_raw(), Path::new(SOCKETS))
     }
 
-    /// The user that tasks run as when no worker confirms the submitter's identity, if that is not the current user.
+    /// Returns the Unix user that tasks run as by default; `None` if that is the current user.
     pub async fn others(client: &Client) -> Option<String> {
         let hosts = status::hosts(client).await.ok()?;
         let own = rustix::process::geteuid().as_raw();

@@ -64,7 +64,7 @@ const BODY_WAIT: Duration = Duration::from_secs(60);
 /// Time limit for handling a request, in seconds (`batch-wire.md` §8: the default and the cap of `timeout`).
 const ANSWER_WAIT_S: u64 = 30;
 
-/// Shared state of the Batch interface; cheap to clone.
+/// Shared state of the Azure Batch API; cheap to clone.
 #[derive(Clone)]
 pub struct BatchApi {
     pub engine: Engine,
@@ -91,7 +91,7 @@ impl BatchApi {
     }
 }
 
-/// Registers the Batch interface as the default service, for every path that no other route matches.
+/// Registers the Azure Batch API as the default service, for every path that no other route matches.
 pub fn service(config: &mut web::ServiceConfig, state: BatchApi) {
     config.app_data(web::Data::new(state)).default_service(web::to(handle));
 }

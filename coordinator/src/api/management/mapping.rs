@@ -1,4 +1,4 @@
-//! Converts a pool between the JSON of the management interface and that of the Batch interface. Pure.
+//! Converts a pool between the JSON of the management interface and that of the Azure Batch API. Pure.
 
 use crate::api::batch::errors::Error;
 use crate::api::batch::requests::remove_secrets;
@@ -43,7 +43,7 @@ const NAMES: [(&str, &str, &str); 6] = [
     ("UserIdentity", "username", "userName"),
     ("VirtualMachineConfiguration", "nodeAgentSKUId", "nodeAgentSkuId"),
 ];
-/// Enum values that are capitalised differently in the Batch interface.
+/// Enum values that are capitalised differently in the Azure Batch API.
 const WORDS: [&str; 41] = [
     "Admin",
     "Allow",
@@ -139,7 +139,7 @@ fn rename(members: &mut Map<String, Value>, from: &str, to: &str) {
     }
 }
 
-/// Converts a management body into a Batch body. Unknown properties are passed on, so that the Batch interface refuses them by name.
+/// Converts a management body into a Batch body. Unknown properties are passed on, so that the Azure Batch API refuses them by name.
 pub fn to_batch(body: &Value) -> Result<Value, Error> {
     let mut given = match &body["properties"] {
         Value::Object(given) => given.clone(),
@@ -300,7 +300,7 @@ fn error_shown(error: &Value) -> Value {
     json!({ "code": error["code"], "message": error["message"], "details": [] })
 }
 
-/// Whether a pool property needs an update. Both values are in the Batch interface's format.
+/// Whether a pool property needs an update. Both values are in the Azure Batch API's format.
 pub fn differs(name: &str, wanted: &Value, known: &Value) -> bool {
     match name {
         // Compare these properties without their passwords, which are not stored.

@@ -5,7 +5,7 @@
 //! /subscriptions/{any}/resourceGroups/{any}/providers/Microsoft.Batch/batchAccounts/{account}/pools/{pool}
 //!                                                                     └─ accounts ──────────┘└─ pools ──┘
 //! ```
-//! This interface is a stateless adapter on the Batch interface: [`mapping`] translates bodies, and each action is an
+//! This interface is a stateless adapter on the Azure Batch API: [`mapping`] translates bodies, and each action is an
 //! operation of that interface. Any subscription and resource group will do. Accounts are made by the operator, never here.
 
 mod accounts;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const PAGES_MAX: usize = 100;
 /// The property that says what happens to tasks on removed nodes. Its value is not stored with the pool.
 const DEALLOCATION: &str = "nodeDeallocationOption";
-/// Properties that the Batch interface changes through separate resize and autoscale operations.
+/// Properties that the Azure Batch API changes through separate resize and autoscale operations.
 const SCALE: [&str; 7] = [
     "targetDedicatedNodes",
     "targetLowPriorityNodes",

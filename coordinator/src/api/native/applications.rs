@@ -1,4 +1,4 @@
-//! `/lote/applications`: manages application packages for the CLI; the Batch interface can only read them. Signed like a Batch request. The
+//! `/lote/applications`: manages application packages for the CLI; the Azure Batch API can only read them. Signed like a Batch request. The
 //! client uploads a package's zip as a blob first, then activates the package here.
 
 use super::refuse;

@@ -20,10 +20,10 @@ use std::ops::ControlFlow;
 /// Maximum number of jobs in one response.
 pub const SHOWN_MAX: usize = 10_000;
 
-/// The inputs for a job's one-word status (`JobStatus`). Clients can read all of them except `ended` through the Batch interface.
+/// The inputs for a job's one-word status (`JobStatus`). Clients can read all of them except `ended` through the Azure Batch API.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct JobStatusInputs<'a> {
-    /// The name of the job's state in the Batch interface.
+    /// The name of the job's state in the Azure Batch API.
     pub state: &'a str,
     pub terminate_reason: &'a str,
     /// Whether the disabled job will start automatically, after other jobs or at its begin time.

@@ -75,7 +75,7 @@ pub(crate) struct NewToken {
     pub note: String,
 }
 
-/// An error response in the Batch interface's format, which our client parses.
+/// An error response in the Azure Batch API's format, which our client parses.
 fn refuse(status: StatusCode, code: &str, message: &str) -> HttpResponse {
     HttpResponse::build(status)
         .json(json!({ "code": code, "message": { "lang": "en-US", "value": message } }))

@@ -38,7 +38,7 @@ struct TasksQuery {
     tasks: String,
 }
 
-/// Returns the user id of each given task that runs as its submitting user. The Batch interface shows only user names, and a pool's
+/// Returns the user id of each given task that runs as its submitting user. The Azure Batch API shows only user names, and a pool's
 /// user account may have any name.
 async fn whose(
     Caller { account, .. }: Caller,

@@ -1,4 +1,4 @@
-//! Converts a Slurm job to the format that release 8974e15 shows in the Batch interface and in `lote job list --output json`.
+//! Converts a Slurm job to the format that release 8974e15 shows in the Azure Batch API and in `lote job list --output json`.
 
 use crate::engine::Engine;
 use crate::state::JobRecord;

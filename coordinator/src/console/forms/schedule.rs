@@ -12,7 +12,7 @@ use lote_shared::typed::{moment, shell};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
-/// The duration fields, each with its names in the CLI and in the Batch interface.
+/// The duration fields, each with its names in the CLI and in the Azure Batch API.
 const SPANS: [(&str, &str, &str); 2] =
     [("every", "--every", "recurrenceInterval"), ("window", "--window", "startWindow")];
 const TIMES: [(&str, &str, &str); 2] =
@@ -36,7 +36,7 @@ pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
     }
 }
 
-/// Builds the schedule's timing in the Batch interface's format.
+/// Builds the schedule's timing in the Azure Batch API's format.
 fn times(typed: &mut Typed, now: Timestamp) -> Value {
     let mut times = json!({});
     for (name, _, member) in SPANS {

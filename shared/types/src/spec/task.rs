@@ -16,7 +16,7 @@ pub struct TaskSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub display_name: Option<String>,
     pub command_line: String,
-    /// Where and how the command starts; `None` for a task from the Batch interface, which starts in its working directory.
+    /// Where and how the command starts; `None` for a task from the Azure Batch API, which starts in its working directory.
     #[serde(default, skip_serializing_if = "is_default")]
     pub process: Option<Box<Process>>,
     /// The attempt's details, which the leader adds when it sends the task to a worker. They are never stored.

@@ -82,7 +82,7 @@ impl Cluster {
             record.version = version;
             record.spec = Arc::new(spec);
             if becomes_automatic && !automatic {
-                // If an update sets `terminatejob`, an empty job gets no grace period to wait for its first task.
+                // The job now ends when all its tasks have ended. Only a job that was created with that setting waits for its first task.
                 record.empty_grace_until = None;
             }
         });

@@ -1,6 +1,6 @@
 //! Turns a [`Submission`] into the specs of its job and its tasks. Pure.
 //!
-//! Fields that the Batch interface also has are validated by its parsers, once for the job and once for the task template.
+//! Fields that the Azure Batch API also has are validated by its parsers, once for the job and once for the task template.
 
 use crate::api::batch::access;
 use crate::api::batch::errors::{Code, Error};
@@ -187,7 +187,7 @@ impl<'a> Specs<'a> {
         })
     }
 
-    /// The tasks that are stored one by one.
+    /// The tasks that are not part of a task array.
     pub fn singles(&self) -> Box<dyn Iterator<Item = TaskAdd> + '_> {
         self.singles_and(false)
     }
@@ -340,7 +340,7 @@ fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<
     Ok((job, task))
 }
 
-/// The job and the template of its tasks as the Batch interface takes them, without the fields that only Lote has.
+/// The job and the template of its tasks as the Azure Batch API takes them, without the fields that only Lote has.
 fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
     let Submission { id, process, environment, .. } = submission;
     let metadata =
@@ -394,7 +394,7 @@ fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
     (job, task)
 }
 
-/// The `jobSpecification` of a schedule whose jobs run the submission's command. Schedules have only the Batch interface, so the process is
+/// The `jobSpecification` of a schedule whose jobs run the submission's command. Schedules have only the Azure Batch API, so the process is
 /// converted to a shell line.
 pub fn for_schedule(submission: &Submission) -> Value {
     let (job, mut task) = bodies(submission, false);
