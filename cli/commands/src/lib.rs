@@ -190,8 +190,10 @@ enum Command {
 /// Parses the arguments with clap, and adds a hint for users who forget the `--` before a command.
 fn parse() -> Arguments {
     let words: Vec<_> = std::env::args_os().collect();
-    let parsed = help::command()
+    // Laying out the help of all commands is slow, and only help and errors need it.
+    let parsed = help::parser()
         .try_get_matches_from(&words)
+        .or_else(|_| help::command().try_get_matches_from(&words))
         .and_then(|mut matches| Arguments::from_arg_matches_mut(&mut matches));
     parsed.unwrap_or_else(|error| {
         let takes_command =

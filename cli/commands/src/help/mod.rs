@@ -177,14 +177,18 @@ lote usage --by job --since 2026-12-01 --csv",
     ("restore", "lote restore /backups/monday --data-dir cluster"),
 ];
 
-/// The arguments of the program.
-pub fn command() -> Command {
+/// The arguments of the program, without the layout of the help.
+pub fn parser() -> Command {
     let help = Arg::new("help").short('h').long("help").action(ArgAction::Help).help("Print help");
     let version =
         Arg::new("version").short('V').long("version").action(ArgAction::Version).help("Print version");
     let root = crate::Arguments::command().disable_help_flag(true).disable_version_flag(true);
-    let root = root.args([help, version].map(|arg| arg.global(true)));
-    let root = root.mut_args(|arg| arg.help_heading(GENERAL).display_order(LAST));
+    root.args([help, version].map(|arg| arg.global(true)))
+}
+
+/// The arguments of the program, with their help.
+pub fn command() -> Command {
+    let root = parser().mut_args(|arg| arg.help_heading(GENERAL).display_order(LAST));
     let root = with_help(root, "");
     let template = template(&root);
     root.help_template(template)

@@ -541,7 +541,7 @@ async fn wait(client: &Client, number: u64) -> Result<u8, End> {
     let mut pause = LOOK_FIRST;
     loop {
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LOOK_EVERY);
+        pause = (pause + pause / 8).min(LOOK_EVERY);
         // Keep polling after an error, because the cluster may be back soon.
         let Ok(queue) = ask(client, JobQuery::numbers([number])).await else { continue };
         let rows = queue.rows(false);
