@@ -7,8 +7,9 @@
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::api::batch::{self, BatchApi, Caller, For, Pages, access};
 use crate::auth::bearer::{self, Claim, Door};
+use crate::auth::rights::Right;
 use crate::state::Action;
 use crate::state::access::{AccessChange, AccessToken, Rights};
 use actix_web::http::Method;
@@ -137,7 +138,8 @@ impl TokenRequest {
         }
     }
 
-    fn rights(&self, api: &BatchApi, account: AccountId) -> Result<Rights, Error> {
+    async fn rights(&self, api: &BatchApi, caller: &Caller) -> Result<Rights, Error> {
+        let account = caller.account;
         match (self.rights.as_str(), &self.job) {
             ("all", None) => Ok(Rights::All),
             ("read", None) => Ok(Rights::Read),
@@ -145,7 +147,11 @@ impl TokenRequest {
                 let unknown = || Error::new(Code::JobNotFound).because(format!("There is no job `{job}`."));
                 let id = JobId::new(job).map_err(|_| unknown())?;
                 let key = api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key));
-                key.map(Rights::Job).ok_or_else(unknown)
+                let key = key.ok_or_else(unknown)?;
+                // The token acts as the job's owner, so only a caller who may change the job may issue it.
+                let who = api.engine.read(|cluster| caller.who(cluster));
+                access::judge_job(api, (&who, account), Right::Change, job).await?;
+                Ok(Rights::Job(key))
             }
             _ => Err(Error::property("rights", &self.rights, "all, read, or job with the job's id")),
         }
@@ -153,7 +159,7 @@ impl TokenRequest {
 }
 
 async fn issue(
-    Caller { account, .. }: Caller,
+    caller: Caller,
     batch::SignedJson(wanted): batch::SignedJson<TokenRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
@@ -161,7 +167,8 @@ async fn issue(
         Ok(lasts_ms) => lasts_ms,
         Err(error) => return refuse(&error),
     };
-    let rights = match wanted.rights(&api, account) {
+    let account = caller.account;
+    let rights = match wanted.rights(&api, &caller).await {
         Ok(rights) => rights,
         Err(error) => return refuse(&error),
     };
