@@ -13,6 +13,7 @@ from harness.promises import RIGHTS_ARE_KEPT, promise
 from harness.unix_users import new_user_id
 from lote_cluster import wait_for
 from machine import Machine
+from typed import typed
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.getuid() != 0, reason="other users are root's to become")]
 
@@ -132,3 +133,21 @@ def test_the_users_of_its_machine_use_a_lote_up(machine, own_cluster, monkeypatc
     printed = subprocess.run(operator, capture_output=True, text=True, check=True).stdout
     assert machine.run("ann", "login", input=printed).returncode == 0
     assert whoami(machine.run("ann", *asks)) == ("bob", "login")
+
+
+def test_the_key_of_an_added_account_gets_no_token_for_the_job_of_a_person(machine, own_cluster, monkeypatch):
+    monkeypatch.setenv("LOTE_TASK_USERS", "own")
+    cluster = own_cluster("job-token", workers=1)
+    cluster.home.chmod(0o755)
+    cluster.start()
+    cluster.lote("account", "add", "team", "--to", str(cluster.home / "team"))
+    cluster.lote("account", "allow", "team", "ann")
+    team = typed(cluster.home / "team", cluster.home)
+    assert team("pool", "create", "p", "--nodes", "1")[0] == 0
+    assert team("job", "submit", "--id", "own", "--", "true")[0] == 0
+    submitted = machine.run("ann", "job", "submit", "--id", "anns", "--", "true", env={"LOTE_ACCOUNT": "team"})
+    assert submitted.returncode == 0, submitted.stderr
+    assert team("account", "token", "issue", "one", "--job", "own")[0] == 0
+    code, _, complaint = team("account", "token", "issue", "two", "--job", "anns")
+    with promise(RIGHTS_ARE_KEPT):
+        assert code == 1 and "belongs to `ann`" in complaint, complaint
