@@ -51,7 +51,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("parsable", 'p', Nothing, "`|` behind each column"),
     works("parsable2", 'P', Nothing, "`|` between columns"),
     works("partition", 'r', Value, "jobs of these partitions"),
-    works("qos", 'q', Value, "jobs with these"),
+    works("qos", 'q', Value, "jobs with these QOS names"),
     works(
         "starttime",
         'S',
@@ -67,7 +67,7 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("use-local-uid", ' ', Nothing, "users are those of this machine"),
     ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
-    works("wckeys", 'W', Value, "jobs with these"),
+    works("wckeys", 'W', Value, "jobs with these WCKeys"),
     refused("json", ' ', Maybe, "`squeue --json` has it"),
     refused("yaml", ' ', Maybe, "`squeue --yaml` has it"),
 ];

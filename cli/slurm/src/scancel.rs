@@ -33,7 +33,7 @@ const OPTIONS: &[OptionSpec] = &[
     lote_cli::submit::getopt::same("name", "jobname", Value),
     works("nodelist", 'w', Value, "jobs on these hosts"),
     works("partition", 'p', Value, "jobs of this partition"),
-    works("qos", 'q', Value, "jobs with this"),
+    works("qos", 'q', Value, "jobs with this QOS"),
     works("quiet", 'Q', Nothing, "says nothing of jobs that have ended"),
     refused("reservation", 'R', Value, "there are no named reservations"),
     ignored("sibling", ' ', Value, "there is one cluster"),
@@ -43,7 +43,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("user", 'u', Value, "jobs of this user"),
     works("verbose", 'v', Nothing, "names the jobs that it ends"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
-    works("wckey", ' ', Value, "jobs with this"),
+    works("wckey", ' ', Value, "jobs with this WCKey"),
 ];
 
 const KILL: u8 = 9;

@@ -49,7 +49,7 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("only-job-state", ' ', Nothing, "details are always shown"),
     works("partition", 'p', Value, "jobs of these partitions"),
     ignored("priority", 'P', Nothing, "a job has one line for all of its partitions"),
-    works("qos", 'q', Value, "jobs with these"),
+    works("qos", 'q', Value, "jobs with these QOS names"),
     refused("reservation", 'R', Value, "there are no named reservations"),
     ignored("sibling", ' ', Nothing, "there is one cluster"),
     works("sort", 'S', Value, "by these fields, as in `P,-i`; without it, by number"),

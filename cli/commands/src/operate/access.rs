@@ -22,7 +22,7 @@ pub enum Token {
         /// Allow access to this job, its tasks and their files only
         #[arg(long, value_name = "JOB")]
         job: Option<String>,
-        /// How long the token is valid, e.g. 12h, 30d. It ends earlier if the account's present newest key is removed
+        /// How long the token is valid, e.g. 12h, 30d. It ends earlier if the key that signed it is removed
         #[arg(long, default_value = "30d")]
         expires: Seconds,
         #[command(flatten)]

@@ -91,7 +91,7 @@ pub struct Submit {
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i32).range(-1..))]
     retries: i32,
-    /// End tasks that run longer, e.g. 90s, 10m, 1h30m or 01:30:00 [default: no limit]
+    /// End tasks that run longer, e.g. 90s, 10m, 1h30m or 01:30:00 [default: the pool's, or no limit]
     #[arg(long)]
     pub time_limit: Option<Seconds>,
     /// Start after this job: `JOB` or `JOB:ok` if it succeeds, `JOB:failed` if it fails, `JOB:any` in both cases, `JOB:started` once all its tasks have

@@ -42,7 +42,7 @@ pub struct Wants {
     /// Cores reserved for each task [default: 1 in a pool of machines; in a pool of slots, tasks share the cores]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub cores: Option<u32>,
-    /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is ended [default: no limit]
+    /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is ended [default: the pool's, or no limit]
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<Memory>,
     /// GPUs for each task, e.g. 2, or a100:2 for a type; their numbers are in CUDA_VISIBLE_DEVICES
