@@ -139,7 +139,7 @@ fn rename(members: &mut Map<String, Value>, from: &str, to: &str) {
     }
 }
 
-/// Converts a management body into a Batch body. Unknown properties are passed on, so that the Azure Batch API refuses them by name.
+/// Converts a management body into a Batch body. Unknown properties are passed on, so that the Batch API names them in its error.
 pub fn to_batch(body: &Value) -> Result<Value, Error> {
     let mut given = match &body["properties"] {
         Value::Object(given) => given.clone(),

@@ -1,11 +1,11 @@
-//! A container's blobs by name. Their total size is cached, so that a request need not read every blob to compute it.
+//! Maps the names in a container to blobs. Their total size is cached, so that a request need not read every blob to compute it.
 
 use super::Blob;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 
-/// A container's blobs by name, with their total size. Dereferences to a map for reading.
+/// A container's blobs and their total size. Dereferences to a map for reading.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct ByName {
     blobs: BTreeMap<Box<str>, Blob>,

@@ -249,7 +249,7 @@ pub(super) struct Space {
     copies: Option<u8>,
     service: BTreeMap<String, String>,
     containers: BTreeMap<u64, Container>,
-    /// The keys of the containers by name, without the containers that are being deleted.
+    /// Maps container names to keys. Containers that are being deleted are left out.
     names: BTreeMap<Box<str>, u64>,
     sets: BTreeMap<u64, BlockSet>,
     /// The block sets that are still attached to a blob name, sorted by the time of their latest block.
@@ -324,7 +324,7 @@ impl Blobs {
         self.spaces.get(&account).and_then(|space| space.copies).unwrap_or(COPIES_DEFAULT)
     }
 
-    /// Returns the Blob service properties that the account has set, by name.
+    /// Returns the Blob service properties that the account has set.
     pub fn service(&self, account: AccountId) -> BTreeMap<String, String> {
         self.spaces.get(&account).map(|space| space.service.clone()).unwrap_or_default()
     }
