@@ -17,10 +17,8 @@ pub mod data;
 pub mod directory;
 pub mod engine;
 pub mod folders;
-pub mod fragments;
 pub mod join;
 pub mod leadership;
-pub mod manual;
 pub mod members;
 pub mod node_files;
 pub mod passes;
@@ -34,4 +32,6 @@ pub mod tunnels;
 pub mod versions;
 mod web;
 
+pub use lote_api::fragments;
 pub use lote_core::{autoscale, leader, scheduling, state};
+pub use lote_shared::manual;

@@ -2,7 +2,7 @@
 //! issue such a token, and all coordinators accept it.
 
 use crate::audit;
-use crate::auth::bearer::Claim;
+use crate::auth::bearer::signed_token;
 use crate::auth::person::PersonToken;
 use crate::clock;
 use crate::engine::Engine;
@@ -168,7 +168,7 @@ let Some(wanted) = account else {
         let rights = Rights::Person(Box::new(user.clone()));
         let token = AccessToken { number, name: login_name(number), rights, expires };
         self.change(account, AccessChange::Issue(token)).await?;
-        self.pass(account, user, expires, |cluster, _| Claim::signed(cluster, account, number, expires))
+        self.pass(account, user, expires, |cluster, _| signed_token(cluster, account, number, expires))
     }
 
     async fn logout(&self, user: &User) -> Result<String, String> {

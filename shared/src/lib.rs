@@ -1,4 +1,4 @@
-//! Code that coordinators and workers share: domain types, wire messages, the network and the chunk store.
+//! Code that coordinators, workers and commands share: domain types, wire messages, the network and the chunk store.
 //!
 //! * [`model`], [`protocol`], [`software`], [`spec`], [`typed`], [`versions`] and [`words`]: re-exported from `lote-types`.
 //! * [`network`]: libp2p identity, admission, sessions and streams. Independent of batch computing.
@@ -11,12 +11,18 @@
 //! * [`voucher`]: a worker's signed statement of which user made a request.
 
 pub mod blob_list;
+pub mod c_library;
 pub mod chunks;
+pub mod clock;
+pub mod file_names;
+pub mod file_pattern;
 pub mod folders;
 pub mod large_files;
 pub mod machine;
+pub mod manual;
 pub mod network;
 pub mod open_files;
+pub mod package_zip;
 pub mod pass;
 pub mod protocol;
 pub mod sparse;

@@ -9,7 +9,9 @@
 //! For ownership and permissions, see [`crate::users::rights`].
 
 use lote_shared::model::{JobId, TaskId, task_directory};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
+
+pub use lote_shared::file_names::inside;
 
 /// Directories every node root has.
 pub const NODE_DIRECTORIES: [&str; 6] =
@@ -74,23 +76,6 @@ pub fn job_path(job_id: &str) -> Option<String> {
 /// The directory, beside the node's root, that holds task directories until they are deleted.
 pub fn removed(root: &Path) -> PathBuf {
     root.with_file_name("removed")
-}
-
-/// Turns a requested path or a blob's name into a safe relative path. Drops empty components and `.`, and leaves `\` alone. `None` if the
-/// path could leave its directory: if it is absolute or contains `..`.
-pub fn inside(path: &str) -> Option<PathBuf> {
-    if path.contains('\0') {
-        return None;
-    }
-    let mut clean = PathBuf::new();
-    for component in Path::new(path).components() {
-        match component {
-            Component::Normal(name) => clean.push(name),
-            Component::CurDir => {}
-            Component::ParentDir | Component::RootDir | Component::Prefix(_) => return None,
-        }
-    }
-    Some(clean)
 }
 
 #[cfg(test)]

@@ -35,7 +35,6 @@ mod load;
 pub mod logins;
 pub mod logs;
 pub mod machine;
-mod names;
 pub mod node;
 pub mod outgoing;
 pub mod reclaim;
@@ -51,6 +50,8 @@ pub mod terminals;
 pub mod tunnel;
 pub mod user_process;
 pub mod users;
+
+use lote_shared::file_names as names;
 
 pub use session::Coordinator;
 

@@ -1,12 +1,11 @@
 //! `lote app`: application packages, which pools and tasks request and nodes install.
 
-use crate::client::{Client, code_of};
-use crate::common::{Common, client, show};
-use crate::output::{Output, table};
 use anyhow::{Context, ensure};
-use lote_coordinator::api::blob::reserved::APPLICATIONS;
-use lote_coordinator::api::native::applications::blob_name;
+use lote_client::options::{ClientOptions, client, show};
+use lote_client::{Client, code_of};
+use lote_shared::model::application::{APPLICATIONS, blob_name};
 use lote_shared::model::{ApplicationId, PackageReference, PackageVersion};
+use lote_terminal::output::{Output, table};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -24,7 +23,7 @@ pub enum App {
     /// List the applications with their packages.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Change an application's settings.
     Set {
@@ -40,14 +39,14 @@ pub enum App {
         #[arg(long)]
         display_name: Option<String>,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Delete an application that has no packages.
     Delete {
         /// Id of the application
         name: ApplicationId,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
@@ -66,7 +65,7 @@ pub enum Package {
         #[arg(long)]
         default: bool,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Delete a version of an application; nodes keep their installed copies.
     Delete {
@@ -76,12 +75,12 @@ pub enum Package {
         #[arg(id = "package-version", value_name = "VERSION")]
         version: PackageVersion,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
 pub fn main(command: App) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         match command {
             App::Package(Package::Add { name, version, zip, default, common }) => {
                 let client = client(&common)?;
@@ -162,7 +161,7 @@ async fn upload(
     let mut file = std::fs::File::open(zip).with_context(at)?;
     let is_zip = std::io::Read::read_exact(&mut file, &mut start).is_ok() && ZIP_STARTS.contains(&&start[..]);
     ensure!(is_zip, "{} is no zip; a package is one, e.g. made with `zip -r app.zip bin lib`", zip.display());
-    lote_worker::attempt::packages::check(zip)
+    lote_shared::package_zip::check(zip)
         .with_context(|| format!("no node could unpack {}; make it with `zip -r`", zip.display()))?;
     let known = client.get("/lote/applications").await?;
     let container = known["container"].as_str().unwrap_or(APPLICATIONS);
@@ -184,7 +183,7 @@ async fn container_of(
     Ok(package.and_then(|package| package["container"].as_str()).unwrap_or(APPLICATIONS).to_owned())
 }
 
-fn say(common: &Common, value: Value, text: &str) -> anyhow::Result<()> {
+fn say(common: &ClientOptions, value: Value, text: &str) -> anyhow::Result<()> {
     match common.output {
         Output::Json => show(&value),
         Output::Text => {

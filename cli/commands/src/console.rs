@@ -1,8 +1,8 @@
 //! `lote console`: signs a browser in to the cluster's web console.
 
-use crate::common::{Common, client};
-use crate::output::{cell, say};
 use anyhow::Context;
+use lote_client::options::{ClientOptions, client};
+use lote_terminal::output::{cell, say};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -20,11 +20,11 @@ pub struct Arguments {
     #[arg(long)]
     print: bool,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    crate::block_on(async {
+    lote_client::runtime::block_on(async {
         let client = client(&arguments.common)?;
         let made = client.post("/lote/console", &json!({ "readOnly": arguments.read_only })).await?;
         let made: Value = serde_json::from_slice(&made)?;

@@ -1,13 +1,13 @@
 //! `lote login`, `lote logout` and `lote whoami`: the user's identity in the cluster.
 
-use crate::client::Client;
-use crate::client::pass::{self, Source};
-use crate::common::{Common, client, reworded};
-use crate::duration::Seconds;
-use crate::output;
 use anyhow::{Context, bail, ensure};
+use lote_client::Client;
+use lote_client::options::{ClientOptions, client, reworded};
+use lote_client::pass::{self, Source};
 use lote_shared::pass::{ANSWER_MAX, Pass, Wish};
 use lote_shared::voucher::SOCKETS;
+use lote_terminal::duration::Seconds;
+use lote_terminal::output;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ pub struct Login {
     #[arg(long, value_name = "TIME", default_value = "90d")]
     expires: Seconds,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 #[derive(Debug, clap::Args)]
@@ -36,13 +36,13 @@ pub struct Logout {
     #[arg(long)]
     everywhere: bool,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 #[derive(Debug, clap::Args)]
 pub struct Whoami {
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 pub fn login(login: Login) -> anyhow::Result<ExitCode> {
@@ -51,7 +51,7 @@ pub fn login(login: Login) -> anyhow::Result<ExitCode> {
         return take(&common);
     }
     let pass = match person {
-        Some(person) => crate::block_on(of_operator(&common, &person, expires.0))??,
+        Some(person) => lote_client::runtime::block_on(of_operator(&common, &person, expires.0))??,
         None => at_machine(&Wish::Login { account: pass::account(), seconds: expires.0 })?,
     };
     let text = pass::to_text(&pass)?;
@@ -65,7 +65,7 @@ pub fn login(login: Login) -> anyhow::Result<ExitCode> {
 }
 
 /// Reads a login from standard input and saves it.
-fn take(common: &Common) -> anyhow::Result<ExitCode> {
+fn take(common: &ClientOptions) -> anyhow::Result<ExitCode> {
     let text = if std::io::stdin().is_terminal() {
         eprintln!(
             "Paste the line that `lote login --token` printed on a machine of the cluster, and press Enter:"
@@ -80,11 +80,11 @@ fn take(common: &Common) -> anyhow::Result<ExitCode> {
         text
     };
     let pass = pass::from_text(&text)?;
-    ensure!(lote_coordinator::clock::wall() < pass.expires, "this login ended at {}", pass.expires);
+    ensure!(lote_shared::clock::wall() < pass.expires, "this login ended at {}", pass.expires);
     let (holder, interfaces) = pass::take(pass.clone())?;
     let client = Client::from_pass(holder, interfaces)?;
     // Check that the cluster accepts the login before saving it.
-    crate::block_on(async move { client.get("/lote/whoami").await })??;
+    lote_client::runtime::block_on(async move { client.get("/lote/whoami").await })??;
     let file = pass::set_login(&pass)?;
     let told = json!({ "person": pass.person, "expires": pass.expires.to_string(), "file": file });
     let text = format!("you are {} until {}; `lote logout` forgets it", pass.person, pass.expires);
@@ -122,7 +122,7 @@ fn at_machine<T: DeserializeOwned>(wish: &Wish) -> anyhow::Result<T> {
     }
 }
 
-async fn of_operator(common: &Common, person: &str, seconds: u64) -> anyhow::Result<Pass> {
+async fn of_operator(common: &ClientOptions, person: &str, seconds: u64) -> anyhow::Result<Pass> {
     let found = Command::new("getent").args(["passwd", "--", person]).output().context("running getent")?;
     let line = String::from_utf8_lossy(&found.stdout).into_owned();
     let user = line.split(':').nth(2).and_then(|id| id.parse::<u32>().ok()).with_context(|| {
@@ -150,7 +150,7 @@ pub fn logout(logout: &Logout) -> anyhow::Result<ExitCode> {
 pub fn whoami(whoami: &Whoami) -> anyhow::Result<ExitCode> {
     let common = &whoami.common;
     let client = client(common)?;
-    let mut told = crate::block_on(async { client.get("/lote/whoami").await })??;
+    let mut told = lote_client::runtime::block_on(async { client.get("/lote/whoami").await })??;
     let at = client.batch_endpoint.clone();
     let (by, how) = match client.holder().map(|holder| (holder.pass().expires, &holder.source)) {
         None => ("key", format!("the key in {}", common.data_dir.join("lote.env").display())),

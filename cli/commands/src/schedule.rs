@@ -1,12 +1,13 @@
 //! `lote schedule`: jobs that are created at set times.
 
-use crate::client::{Client, code_of, part};
-use crate::common::{Common, client, show};
-use crate::duration::Seconds;
-use crate::output::{self, Column, Output, cell};
-use crate::submit::{Submit, files, repeated};
 use crate::times::{self, Coming};
 use anyhow::{Context, ensure};
+use lote_client::options::{ClientOptions, client, show};
+use lote_client::{Client, code_of, part};
+use lote_jobs::files;
+use lote_jobs::submit::{Submit, repeated};
+use lote_terminal::duration::Seconds;
+use lote_terminal::output::{self, Column, Output, cell};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -27,7 +28,7 @@ pub enum Schedule {
     /// List the schedules, and when each creates its next job.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Show a schedule and its latest jobs.
     Show(One),
@@ -38,7 +39,7 @@ pub enum Schedule {
         #[command(flatten)]
         times: Times,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Create no more jobs until `lote schedule enable`; a running job continues.
     Disable(One),
@@ -55,7 +56,7 @@ pub struct One {
     /// Id of the schedule
     schedule: String,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 #[derive(Debug, Clone, Copy, clap::Args)]
@@ -105,7 +106,7 @@ impl Times {
 }
 
 pub fn main(command: Schedule) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         match command {
             Schedule::Create(create) => self::create(*create).await?,
             Schedule::List { common } => {

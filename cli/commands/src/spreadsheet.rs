@@ -1,6 +1,6 @@
 //! CSV output that keeps spreadsheets from running users' text as formulas.
 
-use crate::output::plain;
+use lote_terminal::output::plain;
 use std::io::Write;
 
 pub fn write(

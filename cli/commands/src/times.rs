@@ -1,10 +1,9 @@
 //! Formats times and durations for people. Output for programs has absolute times in UTC.
 
-use crate::duration::Seconds;
-use lote_coordinator::clock;
 use lote_shared::model::{Span, Timestamp};
 use lote_shared::typed::moment;
-use lote_shared::words;
+use lote_shared::{clock, words};
+use lote_terminal::duration::Seconds;
 use serde_json::Value;
 use std::str::FromStr;
 

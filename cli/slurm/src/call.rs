@@ -2,8 +2,8 @@
 
 use crate::VERSION;
 use anyhow::anyhow;
-use lote_cli::client::{Client, Silence, refused, silence};
-use lote_cli::submit::getopt::{self, Does, OptionSpec, Part, Takes};
+use lote_client::{Client, Silence, refused, silence};
+use lote_jobs::submit::getopt::{self, Does, OptionSpec, Part, Takes};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
@@ -189,12 +189,12 @@ impl Call {
 
 /// A client for the default cluster, for commands that have no `--data-dir`.
 pub fn client() -> anyhow::Result<Client> {
-    lote_cli::submit::batch::client().map_err(|error| anyhow!("{SILENT}: {error:#}"))
+    lote_jobs::submit::batch::client().map_err(|error| anyhow!("{SILENT}: {error:#}"))
 }
 
 /// Runs a command's async requests to completion.
 pub fn talk<T>(work: impl Future<Output = Result<T, End>>) -> Result<T, End> {
-    lote_cli::block_on_one(work).unwrap_or_else(|error| Err(error.into()))
+    lote_client::runtime::block_on_one(work).unwrap_or_else(|error| Err(error.into()))
 }
 
 /// Prints a command's output or error, and returns its exit code.

@@ -1,7 +1,7 @@
 //! `--dependency`: reads and shows the dependencies of a job in Slurm's words. Pure.
 
 use crate::squeue::number;
-use lote_cli::submit::after::SLURM_KINDS as KINDS;
+use lote_jobs::submit::after::SLURM_KINDS as KINDS;
 use lote_shared::model::{JobKey, TaskId};
 use lote_shared::spec::{JobDependency, OtherJob, StartConditions, Until};
 use lote_shared::typed::numbers::Numbers;

@@ -1,7 +1,7 @@
 //! Resolves the job number of an array task, such as its `SLURM_JOB_ID`, to its array and index. Only the cluster knows the mapping.
 
 use lote_api::filter::{JobFilter, TaskDetail};
-use lote_cli::client::Client;
+use lote_client::Client;
 use lote_shared::model::{JobKey, TaskId};
 use lote_shared::spec::slurm::ELEMENT_NUMBERS;
 use lote_shared::spec::{JobDependency, OtherJob};

@@ -1,7 +1,7 @@
 //! Presents pools and their machines as the partitions and nodes of `sinfo` and `scontrol show`. Pure, except for one request.
 
 use lote_api::partitions::{Host, PATH, Partitions, PersonLimits};
-use lote_cli::client::Client;
+use lote_client::Client;
 use lote_shared::model::{Demand, HostChoice, Resources, is_gpu_type};
 
 /// The limits in Slurm's TRES format: `cpu=8,gres/gpu=2`.

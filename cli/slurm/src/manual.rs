@@ -3,7 +3,7 @@
 use crate::call::{Command, written};
 use crate::reports::{sacctmgr, seff, sprio, sshare, sstat};
 use crate::{VERSION, interactive, sacct, sbatch, scancel, scontrol, sinfo, squeue, srun};
-use lote_cli::submit::getopt::Does;
+use lote_jobs::submit::getopt::Does;
 use std::fmt::Write;
 
 pub const COMMANDS: [&Command; 13] = [

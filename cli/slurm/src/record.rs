@@ -5,7 +5,7 @@ use crate::order::Order;
 use crate::order::steps::Exit;
 use crate::state::{Reason, State};
 use lote_api::views::{JobList, JobView, WaitCause, WaitingTasks};
-use lote_cli::client::part;
+use lote_client::part;
 use lote_shared::model::{JobState, Resources};
 use std::ops::Deref;
 use std::rc::Rc;

@@ -2,7 +2,7 @@
 
 use crate::call::{Command, End};
 use crate::manual::COMMANDS;
-use lote_cli::submit::getopt::Takes;
+use lote_jobs::submit::getopt::Takes;
 
 const RELEASES: [&str; 2] = [
     include_str!("../../tests/release-8974e15-slurm.txt"),

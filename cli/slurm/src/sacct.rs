@@ -7,13 +7,12 @@ use crate::squeue::{Style, features, tres, uid};
 use crate::state::State;
 use crate::steps::{self, Step};
 use crate::table::{self, Columns, Table};
-use crate::times;
-use crate::user;
+use crate::{times, user};
 use anyhow::Context;
 use lote_api::filter::TaskDetail;
-use lote_cli::clock;
-use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
-use lote_cli::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
+use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
+use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
+use lote_shared::clock;
 use std::process::ExitCode;
 
 pub const COMMAND: Command = Command { name: "sacct", options: OPTIONS, operands: "" };

@@ -8,11 +8,11 @@ use crate::user;
 use anyhow::{anyhow, bail, ensure};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::running::Signal;
-use lote_cli::client::{Client, code_of, part};
-use lote_cli::job::runs::Latest;
-use lote_cli::job::signal;
-use lote_cli::submit::getopt::Takes::{Nothing, Value};
-use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_client::jobs::runs::Latest;
+use lote_client::jobs::signal;
+use lote_client::{Client, code_of, part};
+use lote_jobs::submit::getopt::Takes::{Nothing, Value};
+use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_shared::model::SignalTarget;
 use serde_json::json;
 use std::process::ExitCode;
@@ -30,7 +30,7 @@ const OPTIONS: &[OptionSpec] = &[
     refused("interactive", 'i', Nothing, "name the jobs, and look at them with squeue"),
     works("jobname", 'n', Value, "jobs with this name"),
     works("me", ' ', Nothing, "your jobs"),
-    lote_cli::submit::getopt::same("name", "jobname", Value),
+    lote_jobs::submit::getopt::same("name", "jobname", Value),
     works("nodelist", 'w', Value, "jobs on these hosts"),
     works("partition", 'p', Value, "jobs of this partition"),
     works("qos", 'q', Value, "jobs with this QOS"),

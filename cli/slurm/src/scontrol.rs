@@ -1,23 +1,18 @@
 //! `scontrol`: details of jobs, partitions and nodes; holds, releases and restarts jobs.
 
-use crate::VERSION;
 use crate::call::{self, Call, Command, End};
-use crate::dependency;
-use crate::elements;
-use crate::hostlist;
 use crate::machines::{self, SlurmNode};
 use crate::record::{Part, Row};
 use crate::selection::{Selection, split};
 use crate::squeue::{JOB_AGE_MS, Style, ask, covers, features, number, tres, uid, value};
 use crate::times::{self, Clock};
-use crate::update;
+use crate::{VERSION, dependency, elements, hostlist, update};
 use lote_api::filter::{JobQuery, TaskDetail};
 use lote_api::retry::{Retry, Which};
-use lote_cli::client::{Client, code_of, part};
-use lote_cli::job;
-use lote_cli::job::runs::Latest;
-use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
-use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_client::jobs::runs::Latest;
+use lote_client::{Client, code_of, jobs, part};
+use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
+use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_shared::model::HostChoice;
 use lote_shared::spec::StartChange;
 use lote_terminal::output::one_line;
@@ -423,7 +418,7 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
         let Some(first) = rows.first() else { return Err(unknown(&text)) };
         let refuse = |error: anyhow::Error| End::Failed(format!("{} for job {text}", call::said(&error)));
         if verb == "requeuehold" {
-            job::start::change(&client, &first.job.id, &StartChange::Hold(tasks.clone()))
+            jobs::start::change(&client, &first.job.id, &StartChange::Hold(tasks.clone()))
                 .await
                 .map_err(refuse)?;
         }
@@ -449,14 +444,14 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
                 if !ended.is_empty() {
                     let request =
                         Retry { job: first.job.id.clone(), which: Which::Tasks(ended), ..Retry::default() };
-                    let plan = job::retry::plan(&client, &request).await.map_err(refuse)?;
-                    job::retry::run(&client, &request, &plan).await.map_err(refuse)?;
+                    let plan = jobs::retry::plan(&client, &request).await.map_err(refuse)?;
+                    jobs::retry::run(&client, &request, &plan).await.map_err(refuse)?;
                 }
             }
             _ => {
                 let change =
                     if verb == "release" { StartChange::Release(tasks) } else { StartChange::Hold(tasks) };
-                job::start::change(&client, &first.job.id, &change).await.map_err(refuse)?;
+                jobs::start::change(&client, &first.job.id, &change).await.map_err(refuse)?;
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::{elements, hostlist};
 use anyhow::{Context, anyhow};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::views::JobView;
-use lote_cli::client::Client;
+use lote_client::Client;
 use lote_shared::typed::numbers::Range;
 
 /// The part after the dot in `12.0` and `12.batch`.

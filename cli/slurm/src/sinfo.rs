@@ -6,8 +6,8 @@ use crate::hostlist;
 use crate::machines::{self, SlurmNode};
 use crate::times::{self, Clock};
 use lote_api::partitions::{Host, Partition, Partitions};
-use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
-use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
+use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 

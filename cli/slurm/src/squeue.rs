@@ -13,10 +13,10 @@ use crate::table::Units;
 use crate::times::{self, Clock};
 use crate::user;
 use lote_api::filter::{JobQuery, TaskDetail};
-use lote_cli::client::Client;
-use lote_cli::clock;
-use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
-use lote_cli::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_client::Client;
+use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
+use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_shared::clock;
 use serde_json::json;
 use std::process::ExitCode;
 

@@ -6,7 +6,7 @@ use crate::record::Row;
 use crate::selection::StepId;
 use crate::state::State;
 use futures::{StreamExt, stream};
-use lote_cli::client::{Client, code_of, part};
+use lote_client::{Client, code_of, part};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;

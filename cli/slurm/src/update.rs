@@ -1,19 +1,15 @@
 //! `scontrol update JobId=N NAME=VALUE…`: changes a job that waits or runs. With `NodeName=` it drains or resumes hosts.
 
 use crate::call::End;
-use crate::choice;
-use crate::dependency;
-use crate::elements;
 use crate::record::{Part, Row};
 use crate::squeue::{ask, covers, number};
 use crate::state::State;
-use crate::times;
+use crate::{choice, dependency, elements, times};
 use lote_api::filter::JobQuery;
 use lote_api::labels::{self, Label};
-use lote_cli::client::{Client, part};
-use lote_cli::clock;
-use lote_cli::job;
-use lote_cli::submit::sbatch::seconds;
+use lote_client::{Client, jobs, part};
+use lote_jobs::submit::sbatch::seconds;
+use lote_shared::clock;
 use lote_shared::model::{HostChoice, Timestamp};
 use lote_shared::spec::StartChange;
 use lote_shared::typed::Memory;
@@ -147,7 +143,9 @@ async fn update_nodes(words: &[&str]) -> Result<(), End> {
     };
     let hosts = crate::hostlist::expand(list).filter(|hosts| !hosts.is_empty());
     for host in hosts.ok_or_else(|| failed(format!("Invalid node name specified: {list}")))? {
-        lote_cli::set_drain(&host, reason).await.map_err(|error| failed(crate::call::said(&error)))?;
+        lote_client::members::set_drain(&host, reason)
+            .await
+            .map_err(|error| failed(crate::call::said(&error)))?;
     }
     Ok(())
 }
@@ -239,7 +237,7 @@ async fn of_job(client: &Client, rows: &[Row], change: Change, hosts: &mut HostC
             if let StartChange::After { jobs, .. } = &mut change {
                 elements::resolve_dependencies(client, jobs).await?;
             }
-            return job::start::change(client, &job.id, &change).await.map(drop).map_err(End::from);
+            return jobs::start::change(client, &job.id, &change).await.map(drop).map_err(End::from);
         }
         Change::Features(text) => {
             hosts.labels = choose(Some(&text), None, None)?.labels;
@@ -283,7 +281,7 @@ async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
     // Pause the job with a begin time, which leaves its hold and dependencies unchanged and expires if this command is interrupted.
     let pauses = !job.start.blocks_job();
     if pauses {
-        job::start::change(client, &job.id, &StartChange::NotBefore(Some(clock::wall().plus_ms(PAUSE_MS))))
+        jobs::start::change(client, &job.id, &StartChange::NotBefore(Some(clock::wall().plus_ms(PAUSE_MS))))
             .await?;
     }
     let moved = async {
@@ -300,7 +298,7 @@ async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
     };
     let moved = moved.await;
     if pauses {
-        job::start::change(client, &job.id, &StartChange::NotBefore(None)).await?;
+        jobs::start::change(client, &job.id, &StartChange::NotBefore(None)).await?;
     }
     moved
 }

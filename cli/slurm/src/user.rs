@@ -1,6 +1,6 @@
 //! Looks up this machine's users by their ids.
 
-use lote_cli::client::Client;
+use lote_client::Client;
 use std::fs;
 
 fn users() -> String {

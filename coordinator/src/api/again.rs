@@ -262,7 +262,7 @@ impl Retrier<'_> {
         while let Some(reply) = replies.next().await {
             match reply? {
                 // `TaskNotCompleted` is harmless: another request has reactivated the task first.
-                Err(refusal) if Code::from(refusal.code) != Code::TaskNotCompleted => {
+                Err(refusal) if refusal.code != crate::state::RefusalCode::TaskNotCompleted => {
                     return Err(refusal.into());
                 }
                 _ => {}

@@ -2,13 +2,11 @@
 
 use crate::api::blob::people::policy_of;
 use crate::auth::blob::sas::{ContainerSas, sign_container, sign_under_policy};
-use crate::scheduling::Catalogue;
-use crate::scheduling::catalogue::of_cores;
-use crate::state::machines::WHOLE_MACHINE;
-use lote_shared::model::Owner;
-use lote_shared::model::Timestamp;
-use lote_shared::typed::shell;
+use lote_shared::model::{Owner, Timestamp};
 use serde_json::{Value, json};
+
+pub use lote_api::azure_pool::{machine, pool_of_machines, set_cores, start_task};
+pub use lote_shared::model::file::FILES_PREFIX;
 
 /// The task properties that are copied to a manager task.
 const OF_TASK: [&str; 5] =
@@ -33,8 +31,6 @@ pub fn specification(job: &Value, task: &Value) -> Value {
     specification
 }
 
-/// Name prefix of the containers that hold files sent with a job. Such a container is deleted with the last job that names it.
-pub const FILES_PREFIX: &str = "lote-files-";
 /// Lifetime of the signature with which tasks store their results; tasks may wait for a long time.
 const STORE_MS: u64 = 400 * 24 * 60 * 60 * 1_000;
 /// The placeholder that is replaced by each task's own number or input line.
@@ -95,33 +91,6 @@ pub fn store_of(file: &Value, job: &str, task: &str) -> Option<(String, String)>
     let is_ours = container["path"] == format!("{job}/{task}/") && container["uploadHeaders"].is_null();
     let name = url.rsplit('/').next().filter(|_| is_ours)?;
     Some((name.to_owned(), file["filePattern"].as_str()?.to_owned()))
-}
-
-/// Returns a placeholder VM configuration. The Azure Batch API requires an image, but nodes always run the host's own system.
-pub fn machine() -> Value {
-    json!({
-        "imageReference": {
-            "publisher": "canonical", "offer": "0001-com-ubuntu-server-jammy", "sku": "22_04-lts"
-        },
-        "nodeAgentSKUId": "batch.node.ubuntu 22.04",
-    })
-}
-
-/// A pool with one node on each machine.
-pub fn pool_of_machines(id: &str) -> Value {
-    json!({ "id": id, "vmSize": WHOLE_MACHINE, "virtualMachineConfiguration": machine() })
-}
-
-/// Gives each node of a pool `cores` cores, and one slot per core up to the slot limit.
-pub fn set_cores(pool: &mut Value, cores: u32) {
-    let size = of_cores(cores);
-    pool["taskSlotsPerNode"] = json!(cores.min(Catalogue::default().slots_max(&size).into()));
-    pool["vmSize"] = json!(size);
-}
-
-/// Builds the start task, which each node of a pool runs before it takes tasks.
-pub fn start_task(command: &str) -> Value {
-    json!({ "commandLine": shell::line(command), "waitForSuccess": true })
 }
 
 #[cfg(test)]

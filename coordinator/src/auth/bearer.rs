@@ -1,10 +1,6 @@
 //! Authentication by bearer token. The caller is a task with a token for its job ([`JobToken`]), a person whose machine has confirmed their
 //! identity ([`PersonToken`]), or a program with an access token of the account ([`crate::state::access`]).
 //!
-//! `lote2.<account>.<number>.<expires>.<MAC>`: the account's name, the token's number, the expiry in seconds since 1970, and the
-//! HMAC-SHA256 of the preceding text in URL-safe base64. Number 0 stands for the holder of the account's key; that token's expiry may be 0,
-//! which means never.
-//!
 //! Programs that use `DefaultAzureCredential` do not send their configured token with requests. They exchange it for a token that is valid
 //! for up to a day ([`exchange`]), and send the new token.
 //!
@@ -14,21 +10,17 @@
 use super::jwt;
 use super::person::PersonToken;
 use super::token::JobToken;
-use super::{sign, verifies};
+use super::verifies;
 use crate::state::Cluster;
 use crate::state::access::{AccessToken, Rights};
 use crate::state::audit::Agent;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lote_shared::model::{AccountId, JobKey, MetadataItem, Owner, Timestamp};
 
-const PREFIX: &str = "lote2";
-/// Maximum length of a token in bytes; longer texts are rejected.
-const LENGTH_MAX: usize = 256;
+pub use lote_api::credentials::access_token::Claim;
+pub use lote_shared::model::pool::CONTAINERS;
+
 /// Lifetime of a token returned by [`exchange`]: one day, as with an Azure managed identity.
 const EXCHANGED_S: u64 = 24 * 60 * 60;
-/// The pool metadata key that lists the containers that the pool's tasks may use: `NAME` or `NAME:read`, separated by commas.
-pub const CONTAINERS: &str = "lote-containers";
 
 /// Where an access token is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,74 +52,35 @@ impl Door {
     }
 }
 
-/// The claims of an access token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claim {
-    pub account: String,
-    /// The token's number; 0: the holder of the account's key.
-    pub number: u64,
-    /// Expiry in seconds since 1970; 0: never.
-    pub expires: u64,
+/// Returns the text of the token with this number, signed with the account's newest key.
+pub fn signed_token(
+    cluster: &Cluster,
+    account: AccountId,
+    number: u64,
+    expires: Timestamp,
+) -> Option<String> {
+    let record = cluster.account(account)?;
+    let claim = Claim { account: record.name.clone(), number, expires: expires.0 / 1000 };
+    Some(claim.sign(record.keys.first()?))
 }
 
-impl Claim {
-    /// Returns a claim that never expires, for the holder of the account's key.
-    pub fn of_key_holder(account: &str) -> Claim {
-        Claim { account: account.to_owned(), number: 0, expires: 0 }
-    }
-
-    /// Returns the text of the token with this number, signed with the account's newest key.
-    pub fn signed(cluster: &Cluster, account: AccountId, number: u64, expires: Timestamp) -> Option<String> {
-        let record = cluster.account(account)?;
-        let claim = Claim { account: record.name.clone(), number, expires: expires.0 / 1000 };
-        Some(claim.sign(record.keys.first()?))
-    }
-
-    fn text(&self) -> String {
-        format!("{PREFIX}.{}.{}.{}", self.account, self.number, self.expires)
-    }
-
-    /// Returns the token's text, signed with one of the account's keys.
-    pub fn sign(&self, key: &[u8]) -> String {
-        let text = self.text();
-        format!("{text}.{}", URL_SAFE_NO_PAD.encode(sign(key, &text)))
-    }
-
-    /// Parses a token into its claims and its MAC, without verifying it.
-    pub fn parse(text: &str) -> Option<(Claim, [u8; 32])> {
-        if text.len() > LENGTH_MAX {
-            return None;
-        }
-        let (said, mac) = text.rsplit_once('.')?;
-        let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
-        let [PREFIX, account, number, expires] = said.split('.').collect::<Vec<_>>()[..] else { return None };
-        let claim = Claim {
-            account: account.to_owned(),
-            number: number.parse().ok()?,
-            expires: expires.parse().ok()?,
-        };
-        // Accept only the canonical spelling of the token.
-        (claim.text() == said).then_some((claim, mac))
-    }
-
-    /// Returns the token's claims, account and rights if it is valid at `door` (the APIs, the console or a sign-in link), is signed with an
-    /// account key and has not expired.
-    fn check(
-        text: &str,
-        cluster: &Cluster,
-        now: Timestamp,
-        door: Door,
-    ) -> Option<(Claim, AccountId, Rights)> {
-        let (claim, mac) = Claim::parse(text)?;
-        let (account, record) = cluster.account_by_name(&claim.account)?;
-        let is_signed = record.keys.iter().any(|key| verifies(key, &claim.text(), &mac));
-        let goes_on = claim.expires == 0 || now.0 / 1000 < claim.expires;
-        let rights = match claim.number {
-            0 => (door == Door::Interfaces).then_some(Rights::All),
-            number => token_of(cluster, account, number, now, door).map(|token| token.rights.clone()),
-        }?;
-        (is_signed && goes_on).then_some((claim, account, rights))
-    }
+/// Returns the token's claims, account and rights if it is valid at `door` (the APIs, the console or a sign-in link), is signed with an
+/// account key and has not expired.
+fn check_claim(
+    text: &str,
+    cluster: &Cluster,
+    now: Timestamp,
+    door: Door,
+) -> Option<(Claim, AccountId, Rights)> {
+    let (claim, mac) = Claim::parse(text)?;
+    let (account, record) = cluster.account_by_name(&claim.account)?;
+    let is_signed = record.keys.iter().any(|key| verifies(key, &claim.text(), &mac));
+    let goes_on = claim.expires == 0 || now.0 / 1000 < claim.expires;
+    let rights = match claim.number {
+        0 => (door == Door::Interfaces).then_some(Rights::All),
+        number => token_of(cluster, account, number, now, door).map(|token| token.rights.clone()),
+    }?;
+    (is_signed && goes_on).then_some((claim, account, rights))
 }
 
 fn token_of(
@@ -179,7 +132,7 @@ pub struct Bearer {
 impl Bearer {
     /// Returns the caller if `text` is an access token that is valid at `now` for `door` (the APIs, the console or a sign-in link).
     pub fn at(door: Door, text: &str, cluster: &Cluster, now: Timestamp) -> Option<Bearer> {
-        let (claim, account, rights) = Claim::check(text, cluster, now, door)?;
+        let (claim, account, rights) = check_claim(text, cluster, now, door)?;
         let Claim { account: name, number, .. } = claim;
         let token = cluster.access_token(account, number, now).filter(|_| door == Door::Interfaces);
         let agent = match (rights.person(), token) {
@@ -239,7 +192,7 @@ pub fn containers_in(metadata: &[MetadataItem]) -> Vec<Container> {
 /// at most a day from now, except that a person token keeps its own expiry.
 pub fn exchange(text: &str, cluster: &Cluster, now: Timestamp) -> Option<(String, u64)> {
     let day = now.0 / 1000 + EXCHANGED_S;
-    let (account, token, who, expires) = match Claim::check(text, cluster, now, Door::Interfaces) {
+    let (account, token, who, expires) = match check_claim(text, cluster, now, Door::Interfaces) {
         Some((claim, account, _)) => {
             let expires = if claim.expires == 0 { day } else { day.min(claim.expires) };
             let key = cluster.account(account)?.keys.first()?;

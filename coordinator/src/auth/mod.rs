@@ -11,31 +11,12 @@ pub mod token;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hmac::{Hmac, Mac};
 use lote_shared::model::Timestamp;
-use sha2::Sha256;
+
+pub use lote_api::credentials::{sign, verifies};
 
 /// Maximum difference between a request's date and the server's clock (`batch-wire.md` §3.1).
 pub const CLOCK_SKEW_MAX_MS: u64 = 15 * 60 * 1000;
-
-/// Returns the HMAC-SHA256 of `text`. The key may have any length.
-pub fn sign(key: &[u8], text: &str) -> [u8; 32] {
-    let mut mac = mac(key);
-    mac.update(text.as_bytes());
-    mac.finalize().into_bytes().into()
-}
-
-/// Returns whether `signature` is the signature of `text`. Compares in constant time.
-pub fn verifies(key: &[u8], text: &str, signature: &[u8; 32]) -> bool {
-    let mut mac = mac(key);
-    mac.update(text.as_bytes());
-    mac.verify_slice(signature).is_ok()
-}
-
-fn mac(key: &[u8]) -> Hmac<Sha256> {
-    // HMAC hashes longer keys and pads shorter ones, so this never fails.
-    Hmac::<Sha256>::new_from_slice(key).unwrap_or_else(|_| Hmac::<Sha256>::new(&Default::default()))
-}
 
 /// Encodes a signature in base64, as used in headers and queries.
 pub fn encode_signature(signature: &[u8; 32]) -> String {

@@ -136,7 +136,7 @@ mod tests {
     /// Every link between manual pages points to an existing page and heading.
     #[test]
     fn links_between_pages_hold() {
-        let manual = of_this_checkout();
+        let manual = of_this_checkout().unwrap();
         let drawn: BTreeMap<&str, String> =
             manual.pages().map(|(path, text)| (path, drawn(text).into_string())).collect();
         let mut broken = Vec::new();

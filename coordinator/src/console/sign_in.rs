@@ -10,7 +10,7 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller};
 use crate::api::is_secure;
 use crate::api::native::refuse;
-use crate::auth::bearer::{Bearer, Claim, Door};
+use crate::auth::bearer::{Bearer, Door, signed_token};
 use crate::auth::percent_decode;
 use crate::state::Action;
 use crate::state::access::{AccessChange, AccessToken, Rights, TOKENS_MAX};
@@ -45,7 +45,7 @@ async fn issue(
     let expires = Timestamp(now.plus_ms(lasts_ms).0 / 1000 * 1000);
     let token = AccessToken { number, name: door.name(number), rights, expires };
     api.engine.propose(account, Action::AccessChange { change: AccessChange::Issue(token) }).await??;
-    let signed = api.engine.read(|cluster| Claim::signed(cluster, account, number, expires));
+    let signed = api.engine.read(|cluster| signed_token(cluster, account, number, expires));
     Ok(signed.ok_or(Code::InternalError)?)
 }
 

@@ -10,9 +10,10 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use std::time::Duration;
+
+pub use super::pin::{fingerprint, hex};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const AUTHORITY_DAYS: u64 = 30 * 365;
@@ -76,16 +77,6 @@ impl ServerCertificate {
             && self.from.is_some_and(|from| from <= now && self.until.since_ms(from) <= days)
             && self.until.0 > now.plus_ms(RENEW_DAYS * DAY_MS).0
     }
-}
-
-/// SHA-256 over a certificate.
-pub fn fingerprint(certificate: &CertificateDer<'_>) -> [u8; 32] {
-    Sha256::digest(certificate.as_ref()).into()
-}
-
-/// Formats a hash as 64 hexadecimal digits.
-pub fn hex(bytes: &[u8; 32]) -> String {
-    blake3::Hash::from(*bytes).to_hex().to_string()
 }
 
 fn parameters((from, until): (Timestamp, Timestamp), names: &[String]) -> Result<CertificateParams, Error> {

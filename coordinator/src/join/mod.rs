@@ -14,10 +14,10 @@ pub mod authority;
 pub mod client;
 pub(crate) mod embedded;
 pub mod message;
-pub mod pin;
 pub mod server;
 pub mod throttle;
-pub mod token;
+
+pub use lote_api::credentials::{join_token as token, pin};
 
 use crate::state::ClusterSettings;
 use authority::Authority;

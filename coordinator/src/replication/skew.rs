@@ -19,8 +19,8 @@ use super::types::MemberId;
 use lote_shared::model::Timestamp;
 use std::collections::BTreeMap;
 
-/// A member whose clock is further than this from the median may not lead.
-pub const OFF_MS: u64 = 5_000;
+pub use lote_shared::model::member::CLOCK_OFF_MS as OFF_MS;
+
 /// A wrong clock counts as right again within this distance of the median.
 const BACK_MS: u64 = 4_000;
 /// A member that knows no other clock yet waits this long for the first answers before it stands for election.

@@ -1,7 +1,11 @@
-//! The requests and answers of Lote's own interface, which coordinators and the CLI share. Plain data, sent as JSON.
+//! What coordinators and their clients agree on: the requests and answers of Lote's own routes, error codes and credentials.
 
+pub mod azure_pool;
+pub mod credentials;
+pub mod errors;
 pub mod filter;
 pub mod folder;
+pub mod fragments;
 pub mod inspect;
 pub mod jobs;
 pub mod labels;

@@ -235,7 +235,7 @@ impl<D: Destination> Courier<'_, D> {
     /// Appends to a file that is the beginning of the task's version, so that `tail -f` and TensorBoard keep reading it.
     fn grow_in_place(&mut self, change: &PlannedChange) -> io::Result<bool> {
         let entry = &change.entry;
-        let is_output = entry.log_from.is_some() && !self.arrival.kind().is_round();
+        let is_output = entry.is_output(self.arrival.kind());
         let may_grow = match (change.verdict, &change.untouched) {
             (Verdict::Apply | Verdict::Displace(_), Some(record)) if record.is_of_round => true,
             (Verdict::Apply | Verdict::Displace(_), _) => is_output,

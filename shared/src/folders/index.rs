@@ -1,6 +1,7 @@
 //! The list of a tree's entries. An index that [`Index::decode`] accepts names nothing outside its folder.
 
 use crate::protocol::codec;
+use crate::protocol::results::ResultKind;
 use rustix::fs::{Mode, Timespec, Timestamps, fchmod, futimens};
 use rustix::io::Errno;
 use serde::de::{SeqAccess, Visitor};
@@ -140,6 +141,11 @@ impl Content {
 }
 
 impl Entry {
+    /// Whether this entry, in a result of that kind, is the task's standard output or error.
+    pub fn is_output(&self, kind: ResultKind) -> bool {
+        self.log_from.is_some() && !kind.is_round()
+    }
+
     /// Creates an entry, with a modification time only for a file. Each submission writes a marker file into the folder, so a folder's time
     /// would make every snapshot differ.
     pub fn new(path: Vec<u8>, content: Content, found: &Metadata) -> Entry {

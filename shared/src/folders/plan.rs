@@ -156,10 +156,9 @@ impl<D: Destination> Planner<'_, D> {
             }
         }
 
-        let is_round = self.arrival.kind().is_round();
+        let kind = self.arrival.kind();
         for (path, change) in &mut self.changes {
-            let is_output = change.entry.log_from.is_some() && !is_round;
-            if !is_output && lineage(path).any(|above| lost.contains(above)) {
+            if !change.entry.is_output(kind) && lineage(path).any(|above| lost.contains(above)) {
                 change.verdict = Verdict::KeepAside(None);
             }
         }

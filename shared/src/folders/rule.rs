@@ -122,7 +122,7 @@ impl Case<'_> {
             return other.attempt < author.attempt;
         }
 
-        let is_output = self.entry.log_from.is_some() && !facts.kind.is_round();
+        let is_output = self.entry.is_output(facts.kind);
         other.is_of_earlier_job(author) && (facts.kind == ResultKind::Succeeded || is_output)
     }
 

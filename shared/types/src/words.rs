@@ -1,4 +1,4 @@
-//! Formats numbers for display in the console and in a terminal.
+//! Formats numbers and text for display in the console and in a terminal.
 
 /// Formats a size, such as `312 bytes` or `1.4 MiB`.
 pub fn size(bytes: u64) -> String {
@@ -35,6 +35,11 @@ pub fn age(ms: u64) -> String {
         seconds @ 3_600..172_800 => format!("{} h", seconds / 3_600),
         seconds => format!("{} days", seconds / 86_400),
     }
+}
+
+/// The beginning of a text from outside, without control characters.
+pub fn printable(text: &str, characters_max: usize) -> String {
+    text.chars().filter(|character| !character.is_control()).take(characters_max).collect()
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_cli::{env_file, text};
+use lote_jobs::submit::env_file;
+use lote_client::text;
 use lote_fuzz::bounded;
 
 fuzz_target!(|data: &[u8]| {

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_cli::lists::of_words;
+use lote_jobs::submit::lists::of_words;
 use lote_fuzz::bounded;
 
 fuzz_target!(|text: &str| {

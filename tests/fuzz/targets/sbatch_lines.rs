@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_cli::submit::sbatch::{directives, of_others, seconds};
+use lote_jobs::submit::sbatch::{directives, of_others, seconds};
 
 fuzz_target!(|text: &str| {
     let found = directives(&format!("\n{text}"));

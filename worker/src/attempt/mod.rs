@@ -24,7 +24,6 @@ mod notices;
 pub(crate) mod output;
 pub mod own;
 pub mod packages;
-pub mod pattern;
 mod process;
 mod reason;
 mod traces;
@@ -32,3 +31,5 @@ pub mod transfer;
 mod unpack;
 pub mod upload;
 mod words;
+
+pub use lote_shared::file_pattern as pattern;

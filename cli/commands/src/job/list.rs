@@ -1,15 +1,16 @@
 //! `lote job list`: the status of jobs, newest first.
 
-use crate::client::{Client, code_of, part};
-use crate::common::{Common, client};
-use crate::output::{self, Column, Output, cell, one_line, or_dash};
 use crate::times::{self, Since};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, stream};
-use lote_api::jobs::{JobSummary, NewestJobs, QueuePosition, TaskCounts};
-use lote_coordinator::api::native::jobs::{JobStatus, JobStatusInputs, SHOWN_MAX};
+use lote_api::jobs::{JobStatusInputs, JobSummary, NewestJobs, QueuePosition, SHOWN_MAX, TaskCounts};
+use lote_api::views::JobStatus;
+use lote_client::options::{ClientOptions, client};
+use lote_client::{Client, code_of, part};
+use lote_jobs::follow::progress::batch_counts;
 use lote_shared::model::Timestamp;
 use lote_shared::words;
+use lote_terminal::output::{self, Column, Output, cell, one_line, or_dash};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
@@ -100,7 +101,7 @@ pub struct List {
     #[command(flatten)]
     filter: Filter,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 pub async fn main(list: &List) -> anyhow::Result<()> {
@@ -197,13 +198,6 @@ fn stood(job: &Value, counts: &Value, awaits: &Value) -> JobSummary {
         ended: text(&info["endTime"]),
         ..JobSummary::default()
     }
-}
-
-/// Task counts in the format of the Batch API.
-pub fn batch_counts(counts: TaskCounts) -> Value {
-    let mut shown = json!(counts);
-    shown["completed"] = json!(counts.succeeded + counts.failed);
-    shown
 }
 
 /// The jobs in the format and order of the Batch API, with their task counts added.
@@ -322,7 +316,7 @@ mod tests {
     #[tokio::test]
     async fn a_coordinator_of_an_earlier_build_is_asked_for_each_job() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = crate::client::tests::client_of(&listener);
+        let client = lote_client::testing::client_of(&listener).unwrap();
         let made = |id: &str, second: u32| json!({ "id": id, "state": "active", "creationTime": format!("2026-12-22T18:46:{second}Z") });
         let jobs = json!({ "value": [made("a", 10), made("b", 12), made("c", 11)] });
         let serve = async {

@@ -1,11 +1,11 @@
 //! `lote job retention`: how long jobs are kept after their end.
 
-use crate::common::{Common, client};
-use crate::duration::Seconds;
-use crate::output::{self, one_line};
 use anyhow::{Context, bail};
 use lote_api::jobs::JobRetention;
+use lote_client::options::{ClientOptions, client};
 use lote_shared::words;
+use lote_terminal::duration::Seconds;
+use lote_terminal::output::{self, one_line};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -35,7 +35,7 @@ pub struct Retention {
     #[arg(long, requires = "keep")]
     yes: bool,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 pub async fn main(retention: &Retention) -> anyhow::Result<()> {

@@ -1,24 +1,20 @@
 //! `lote job retry`: runs a job's failed or named tasks again, with the current versions of its files. The coordinator creates the retry;
 //! the CLI sends the changed files and a voucher (a local worker's confirmation of the caller's identity).
 
-use crate::client::{Client, code_of, part, refused};
-use crate::common::{Common, client};
-use crate::job;
-use crate::member::temporary;
-use crate::numbers::Numbers;
-use crate::output;
-use crate::submit::files;
-use crate::submit::person::Person;
-use crate::submit::sent::{Changes, Collected};
-use anyhow::{Context, anyhow, ensure};
+use anyhow::ensure;
 use lote_api::retry::{Retried, Retry as Request, Which};
+use lote_client::jobs::retry::{plan, run};
+use lote_client::options::{ClientOptions, client};
+use lote_client::{Client, hints, part};
+use lote_jobs::files::sent::{Changes, Collected};
+use lote_jobs::{files, follow};
+use lote_shared::typed::numbers::Numbers;
+use lote_terminal::output;
 use serde_json::json;
 use std::process::ExitCode;
 
 /// Maximum number of tasks in `--tasks`.
 const CHOSEN_MAX: u64 = 10_000;
-/// Error codes whose detail is a complete message.
-const TOLD_IN_FULL: [&str; 3] = ["TaskNotFound", "TaskNotCompleted", "OperationInvalidForCurrentState"];
 
 #[derive(Debug, clap::Args)]
 pub struct Retry {
@@ -40,7 +36,7 @@ pub struct Retry {
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
@@ -66,9 +62,9 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
         eprintln!("lote: a retry does not repeat --collect; when it has ended, `{command}` brings its files");
     }
     if retry.wait {
-        return job::wait(&client, &job, output).await;
+        return follow::progress::wait(&client, &job, output).await;
     }
-    let next = temporary::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
+    let next = hints::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
     let text = format!("job {job}: {tasks} task(s) run again; {next}");
     output::say(output, &json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }), &text)?;
     Ok(ExitCode::SUCCESS)
@@ -112,7 +108,7 @@ async fn with_new_files(client: &Client, mut request: Request, plan: &Retried) -
     if let Some(changes) = changes.as_mut().filter(|changes| !changes.is_empty()) {
         request.files = Some(changes.send(client).await?);
     }
-    request.snapshot = crate::folder::renew(client, &name).await?;
+    request.snapshot = lote_jobs::folder::renew(client, &name).await?;
     let retried = run(client, &request, plan).await?;
     if let Some(changes) = &changes {
         changes.remember(
@@ -134,42 +130,4 @@ fn ids(wanted: &str) -> anyhow::Result<Vec<String>> {
     };
     ensure!(numbers.count() <= CHOSEN_MAX, "--tasks: at most {CHOSEN_MAX} tasks at a time");
     Ok(numbers.texts(numbers.ranges()).collect())
-}
-
-/// Asks the cluster which tasks a retry would run.
-pub async fn plan(client: &Client, request: &Request) -> anyhow::Result<Retried> {
-    post(client, None, &Request { dry_run: true, ..request.clone() }).await
-}
-
-/// Runs the tasks again. Tasks that ran as a person now run as the caller.
-pub async fn run(client: &Client, request: &Request, plan: &Retried) -> anyhow::Result<Retried> {
-    let person = match Person::find(client).await {
-        // Continue without a worker's proof of the caller's identity: only dependent jobs may need that proof, and the answer lists the
-        // jobs that stay skipped.
-        Err(_) if !plan.runs_as_person => return post(client, None, request).await,
-        found => found?,
-    };
-    let user = Some(rustix::process::geteuid().as_raw());
-    match post(client, person.as_ref(), &Request { user, ..request.clone() }).await {
-        Err(error) if !plan.runs_as_person && code_of(&error) == "AuthenticationFailed" => {
-            post(client, None, request).await
-        }
-        answer => answer,
-    }
-}
-
-async fn post(client: &Client, person: Option<&Person>, request: &Request) -> anyhow::Result<Retried> {
-    let body = crate::submit::send::body(person, request).await?;
-    let path = format!("/lote/jobs/{}/retry", part(&request.job));
-    let answer = client.make(&path, &body, request.id.as_deref().unwrap_or_default()).await;
-    let answer = answer.map_err(|error| match code_of(&error) {
-        "InvalidUri" | "UnsupportedHttpVerb" => anyhow!(
-            "the coordinator is older than this `lote` and cannot make the retry; upgrade the coordinator, or use the `lote` of its build"
-        ),
-        code if TOLD_IN_FULL.contains(&code) && !refused::detail_of(&error).is_empty() => {
-            anyhow!(output::plain(refused::detail_of(&error)))
-        }
-        _ => error,
-    })?;
-    serde_json::from_slice(&answer).context("reading the cluster's answer")
 }

@@ -1,17 +1,16 @@
 //! `lote job cancel`, `delete`, `hold` and `release`: acts on one or more jobs, and reports the outcome for each.
 
-use crate::client::{Client, code_of, part, refused};
-use crate::common::{Common, client};
-use crate::job;
 use crate::job::list::{CALLS_AT_ONCE, Filter, newest};
-use crate::job::runs::Latest;
-use crate::output::{self, Output};
-use crate::submit::files;
 use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
-use lote_api::jobs::{JobSummary, RELEASE_RESTORED_PATH, ReleasedJobs};
-use lote_coordinator::api::native::jobs::{JobStatus, SHOWN_MAX};
+use lote_api::jobs::{JobSummary, RELEASE_RESTORED_PATH, ReleasedJobs, SHOWN_MAX};
+use lote_api::views::JobStatus;
+use lote_client::jobs::runs::Latest;
+use lote_client::options::{ClientOptions, client};
+use lote_client::{Client, code_of, part, refused};
+use lote_jobs::files;
 use lote_shared::spec::StartChange;
+use lote_terminal::output::{self, Output};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -32,7 +31,7 @@ pub struct Cancel {
     #[arg(long, conflicts_with_all = ["job", "all"])]
     mine: bool,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 #[derive(Debug, clap::Args)]
@@ -41,7 +40,7 @@ pub struct Jobs {
     #[arg(required = true)]
     job: Vec<String>,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 #[derive(Debug, clap::Args)]
@@ -53,7 +52,7 @@ pub struct Release {
     #[arg(long, conflicts_with = "job")]
     restored: bool,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -71,7 +70,10 @@ impl JobAction {
         match self {
             JobAction::Cancel => {
                 let mut outcome = "had ended already";
-                for run in [job.to_owned()].into_iter().chain(job::runs::of(client, job).await?.retries) {
+                for run in [job.to_owned()]
+                    .into_iter()
+                    .chain(lote_client::jobs::runs::of(client, job).await?.retries)
+                {
                     match client.post(&format!("/jobs/{}/terminate", part(&run)), &json!({})).await {
                         Err(error) if ["JobCompleted", "JobBeingTerminated"].contains(&code_of(&error)) => {}
                         ends => outcome = ends.map(|_| "ends")?,
@@ -81,7 +83,7 @@ impl JobAction {
             }
             JobAction::Delete => {
                 let found = client.get(&path).await.unwrap_or_default();
-                let details = job::details(client, job).await.ok();
+                let details = lote_client::jobs::details(client, job).await.ok();
                 client.delete(&path).await?;
                 if let Some(container) = files::of_job(&found) {
                     let cleaned = files::clean_up(client, container).await;
@@ -97,12 +99,12 @@ impl JobAction {
                 Ok("is being removed".to_owned())
             }
             JobAction::Hold => {
-                job::start::change(client, job, &StartChange::Hold(Vec::new())).await?;
+                lote_client::jobs::start::change(client, job, &StartChange::Hold(Vec::new())).await?;
                 Ok("starts no more tasks; `lote job release` lets it continue".to_owned())
             }
-            JobAction::Release => {
-                Ok(job::start::released(&job::start::change(client, job, &StartChange::Proceed).await?))
-            }
+            JobAction::Release => Ok(lote_client::jobs::start::released(
+                &lote_client::jobs::start::change(client, job, &StartChange::Proceed).await?,
+            )),
         }
     }
 
@@ -202,7 +204,7 @@ async fn is_task(client: &Client, job: &str, word: &str) -> anyhow::Result<bool>
         Err(error) if ["TaskNotFound", "JobNotFound"].contains(&code_of(&error)) => Ok(false),
         found => found.map(|_| true),
     };
-    let run = job::runs::of_task(client, job, word).await?;
+    let run = lote_client::jobs::runs::of_task(client, job, word).await?;
     if found(client.get(&format!("/jobs/{}/tasks/{}", part(&run), part(word))).await)? {
         return Ok(true);
     }

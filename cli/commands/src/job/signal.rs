@@ -1,17 +1,14 @@
 //! `lote job signal`: sends a signal to the running tasks of a job.
 
-use crate::client::{Client, code_of, part};
-use crate::common::{Common, client};
-use crate::output;
 use anyhow::{Context, ensure};
-use futures::{StreamExt, stream};
+use futures::StreamExt;
 use lote_api::filter::{JobFilter, TaskDetail};
-use lote_api::running::{self, Signalled, signal_path};
-use lote_api::views::{JobView, TaskView};
-use lote_shared::model::{SignalTarget, TaskState, signal_number};
+use lote_api::running;
+use lote_client::jobs::signal::{parse, send};
+use lote_client::options::{ClientOptions, client};
+use lote_shared::model::{SignalTarget, TaskState};
+use lote_terminal::output;
 use serde_json::json;
-
-const TASKS_AT_ONCE: usize = 16;
 
 #[derive(Debug, clap::Args)]
 pub struct Signal {
@@ -27,12 +24,7 @@ pub struct Signal {
     #[arg(long)]
     main: bool,
     #[command(flatten)]
-    common: Common,
-}
-
-pub fn parse(text: &str) -> Result<u8, String> {
-    let number = signal_number(text).and_then(|number| number.try_into().ok());
-    number.ok_or_else(|| format!("there is no signal `{text}`; `kill -l` names the signals 1 to 31"))
+    common: ClientOptions,
 }
 
 pub async fn main(options: &Signal) -> anyhow::Result<()> {
@@ -56,22 +48,4 @@ pub async fn main(options: &Signal) -> anyhow::Result<()> {
         &json!({ "tasks": count }),
         &format!("{count} of the tasks of job {id} got the signal"),
     )
-}
-
-/// Sends the signal to the tasks. Returns how many tasks got the signal. A failure for one task does not stop the others.
-pub async fn send<'a>(
-    client: &Client,
-    tasks: impl Iterator<Item = (&'a JobView, &'a TaskView)>,
-    signal: running::Signal,
-) -> anyhow::Result<usize> {
-    let one = async |(job, task): (&JobView, &TaskView)| {
-        let path = signal_path(&part(task.retry.as_ref().unwrap_or(&job.id)), &part(&task.task));
-        match client.post(&path, &json!(signal)).await {
-            Err(error) if code_of(&error) == "TaskCompleted" => Ok(0),
-            answer => Ok(usize::from(serde_json::from_slice::<Signalled>(&answer?)?.is_sent)),
-        }
-    };
-    let results: Vec<anyhow::Result<usize>> =
-        stream::iter(tasks).map(one).buffered(TASKS_AT_ONCE).collect().await;
-    results.into_iter().sum()
 }

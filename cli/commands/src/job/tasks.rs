@@ -1,14 +1,13 @@
 //! `lote job tasks`: the tasks of a job, where they ran and how they ended.
 
-use crate::client::Client;
-use crate::common::{Common, client};
-use crate::job::runs::{self, Latest};
 use crate::operate::node;
-use crate::output::{self, Column, Output, cell};
 use crate::{spreadsheet, times};
 use lote_api::tasks::{TaskRow, TaskStatus};
+use lote_client::Client;
+use lote_client::jobs::runs::{self, Latest, by_number};
+use lote_client::options::{ClientOptions, client};
+use lote_terminal::output::{self, Column, Output, cell};
 use serde_json::{Value, json};
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -53,7 +52,7 @@ pub struct Tasks {
     #[arg(long, conflicts_with = "output")]
     csv: bool,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
@@ -110,17 +109,6 @@ async fn print_csv(tasks: &Tasks) -> anyhow::Result<()> {
         ]
     };
     spreadsheet::write(std::io::stdout(), &CSV_COLUMNS, rows.into_iter().map(cells))
-}
-
-/// Natural order: numeric ids by value (1, 2, 10), then names.
-pub(super) fn by_number(one: &str, other: &str) -> Ordering {
-    match (one.parse::<u64>(), other.parse::<u64>()) {
-        (Ok(first), Ok(second)) => first.cmp(&second),
-        (Ok(_), Err(_)) => Ordering::Less,
-        (Err(_), Ok(_)) => Ordering::Greater,
-        (Err(_), Err(_)) => Ordering::Equal,
-    }
-    .then_with(|| one.cmp(other))
 }
 
 /// Maps the nodes of these tasks to their machines. Removed nodes are left out.

@@ -1,9 +1,9 @@
 //! `lote account token`: access tokens, which programs use instead of the account's key.
 
-use crate::client::part;
-use crate::common::{Common, client};
-use crate::duration::Seconds;
-use crate::output::{self, cell};
+use lote_client::options::{ClientOptions, client};
+use lote_client::part;
+use lote_terminal::duration::Seconds;
+use lote_terminal::output::{self, cell};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -26,19 +26,19 @@ pub enum Token {
         #[arg(long, default_value = "30d")]
         expires: Seconds,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// List the valid tokens, without their secrets.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Revoke a token.
     Revoke {
         /// Name of the token
         name: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 

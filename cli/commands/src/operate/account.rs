@@ -1,13 +1,13 @@
 //! `lote account`: accounts and their keys.
 
-use crate::client::Client;
-use crate::common::{Common, client, show};
-use crate::member::announce::{self, Endpoints};
-use crate::member::cluster::CA_FILE;
-use crate::member::folder::{self, ENV_FILE, env_text, keep_out_of_git, write_private};
 use crate::operate::access::{self, Token};
-use crate::output::{self, Output, cell, say, table};
 use anyhow::{Context, ensure};
+use lote_client::Client;
+use lote_client::data_dir::{self, CA_FILE, keep_out_of_git};
+use lote_client::env_file::{self, ENV_FILE, Endpoints, env_text};
+use lote_client::options::{ClientOptions, client, show};
+use lote_client::private_file::write_private;
+use lote_terminal::output::{self, Output, cell, say, table};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -22,12 +22,12 @@ pub enum Account {
         #[arg(long, value_name = "FOLDER")]
         to: Option<PathBuf>,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// List the accounts.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Let a user of the machines use an account. They choose it with `LOTE_ACCOUNT=NAME`; the first account is for all.
     Allow {
@@ -36,7 +36,7 @@ pub enum Account {
         /// Name of the user
         user: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Stop letting a user of the machines use an account.
     Disallow {
@@ -45,14 +45,14 @@ pub enum Account {
         /// Name of the user
         user: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Remove an account that has no pools, jobs or files.
     Remove {
         /// Name of the account
         name: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Manage the account's one or two keys.
     #[command(subcommand)]
@@ -67,28 +67,28 @@ pub enum Key {
     /// Create a second key and print it. Coordinators write it into their `lote.env`.
     Add {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// List the ids of the keys, newest first.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Remove a key. Programs that use it are refused, and so are signed URLs and task tokens made with it.
     Remove {
         /// Id of the key, from `lote account key list`
         id: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
 fn users_path(account: &str, user: &str) -> String {
-    format!("/lote/accounts/{}/users/{}", crate::client::part(account), crate::client::part(user))
+    format!("/lote/accounts/{}/users/{}", lote_client::part(account), lote_client::part(user))
 }
 
 pub fn main(command: Account) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         let command = match command {
             Account::Key(command) => command,
             Account::Token(command) => return access::main(command).await,
@@ -124,7 +124,7 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::SUCCESS);
             }
             Account::Remove { name, common } => {
-                client(&common)?.delete(&format!("/lote/accounts/{}", crate::client::part(&name))).await?;
+                client(&common)?.delete(&format!("/lote/accounts/{}", lote_client::part(&name))).await?;
                 say(common.output, &json!({ "removed": name }), &format!("account {name} is removed"))?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -154,7 +154,7 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
                 }
             }
             Key::Remove { id, common } => {
-                client(&common)?.delete(&format!("/lote/account/keys/{}", crate::client::part(&id))).await?;
+                client(&common)?.delete(&format!("/lote/account/keys/{}", lote_client::part(&id))).await?;
                 say(common.output, &json!({ "removed": id }), &format!("key {id} is removed"))?;
             }
         }
@@ -163,7 +163,7 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
 }
 
 /// Creates an account, and the folder with its client settings.
-async fn add(name: &str, folder: &Path, common: &Common) -> anyhow::Result<()> {
+async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Result<()> {
     let client = client(common)?;
     ensure!(!folder.exists(), "{} is there already; choose another folder with --to", folder.display());
     let is_https = client.batch_endpoint.starts_with("https:");
@@ -176,7 +176,7 @@ async fn add(name: &str, folder: &Path, common: &Common) -> anyhow::Result<()> {
         .and_then(|()| std::fs::create_dir(folder))
         .with_context(|| format!("making {}", folder.display()))?;
     let folder = std::fs::canonicalize(folder)?;
-    let path = format!("/lote/accounts/{}", crate::client::part(name));
+    let path = format!("/lote/accounts/{}", lote_client::part(name));
     let made = async {
         keep_out_of_git(&folder)?;
         let made = client.post(&path, &json!({})).await?;
@@ -207,7 +207,7 @@ fn write_settings(
 ) -> anyhow::Result<PathBuf> {
     let made: Value = serde_json::from_slice(made)?;
     let key = made["key"].as_str().context("the coordinator's answer has no key")?.to_owned();
-    let account = folder::Account { name: name.to_owned(), key };
+    let account = data_dir::Account { name: name.to_owned(), key };
     let ca_file = authority.map(|_| folder.join(CA_FILE));
     if let Some((file, authority)) = ca_file.as_ref().zip(authority) {
         std::fs::write(file, authority).with_context(|| format!("writing {}", file.display()))?;
@@ -218,7 +218,7 @@ fn write_settings(
         ca_file,
         others: client.others(),
     };
-    let pairs = announce::settings(folder, &account, &endpoints)?;
+    let pairs = env_file::settings(folder, &account, &endpoints)?;
     let file = folder.join(ENV_FILE);
     write_private(&file, env_text(&pairs).as_bytes())?;
     Ok(file)

@@ -1,8 +1,8 @@
 //! `lote events`: prints task events as they happen.
 
-use crate::client::{Client, is_passing};
-use crate::common::{Common, client};
-use crate::output::{Output, cell};
+use lote_client::options::{ClientOptions, client};
+use lote_client::{Client, is_passing};
+use lote_terminal::output::{Output, cell};
 use serde_json::Value;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -34,11 +34,11 @@ pub struct Arguments {
     #[arg(long, conflicts_with_all = ["follow", "after"])]
     audit: bool,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         let client = client(&arguments.common)?;
         if arguments.audit {
             return audit(&client, &arguments).await;

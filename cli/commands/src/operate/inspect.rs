@@ -1,13 +1,13 @@
 //! `lote inspect`: shows why a task waits, how its attempts ended, and the state of a pool or node.
 
-use crate::client::{Client, part};
-use crate::common::Common;
-use crate::job::{details, runs};
-use crate::output::{Output, cell, one_line, or_dash, plain, table};
 use anyhow::Context;
 use lote_api::inspect::{JobDetails, TaskDetails};
 use lote_api::measured::{JobUse, MachineUse};
 use lote_api::tasks::TaskStatus;
+use lote_client::jobs::{details, runs};
+use lote_client::options::ClientOptions;
+use lote_client::{Client, part};
+use lote_terminal::output::{Output, cell, one_line, or_dash, plain, table};
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ const FAILURES_SHOWN: usize = 3;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Data folder of the cluster
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = crate::member::folder::parser(), global = true)]
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser(), global = true)]
     data_dir: PathBuf,
     #[arg(long, value_enum, default_value_t, global = true)]
     output: Output,
@@ -56,10 +56,10 @@ enum What {
 }
 
 pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
-    crate::block_on(show(arguments))?.map(|()| ExitCode::SUCCESS)
+    lote_client::runtime::block_on(show(arguments))?.map(|()| ExitCode::SUCCESS)
 }
 
-pub async fn show_job(job: String, Common { data_dir, output }: Common) -> anyhow::Result<()> {
+pub async fn show_job(job: String, ClientOptions { data_dir, output }: ClientOptions) -> anyhow::Result<()> {
     show(Arguments { data_dir, output, what: What::Job { job } }).await
 }
 

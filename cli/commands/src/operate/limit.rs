@@ -1,13 +1,12 @@
 //! `lote limit`: limits on resources that all jobs share, such as licences, and per-person quotas.
 
-use crate::client::part;
-use crate::common::{Common, client};
-use crate::output::{self, Column, one_line, or_dash};
 use lote_api::usage::{LimitUse, Limits};
-use lote_coordinator::state::people::quotas::Quota;
-use lote_coordinator::state::people::shares::MEMORY;
+use lote_client::options::{ClientOptions, client};
+use lote_client::part;
 use lote_shared::model::Mib;
+use lote_shared::model::demand::{MEMORY_LIMIT, STORAGE_QUOTA};
 use lote_shared::typed::Memory;
+use lote_terminal::output::{self, Column, one_line, or_dash};
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -27,19 +26,19 @@ pub enum Limit {
         #[arg(long, value_name = "N", value_parser = read_each)]
         each: Option<Each>,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// List the limits and how much of each is in use.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Remove a limit; jobs that ask for it no longer wait.
     Remove {
         /// Name of the limit
         name: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
@@ -62,7 +61,7 @@ impl Each {
 }
 
 fn counts_mib(limit: &str) -> bool {
-    [MEMORY, Quota::Storage.name()].contains(&limit)
+    [MEMORY_LIMIT, STORAGE_QUOTA].contains(&limit)
 }
 
 fn read_each(text: &str) -> Result<Each, String> {
@@ -92,7 +91,7 @@ fn told(name: &str, most: Option<u32>, each: Option<Each>) -> String {
 }
 
 pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         match command {
             Limit::Set { name, most, each, common } => {
                 let (mut asked, mut shown) = (json!({}), json!({ "name": name }));
@@ -101,7 +100,7 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
                 }
                 anyhow::ensure!(
                     counts_mib(&name) || !matches!(each, Some(Each::Memory(_))),
-                    "--each of `{name}` is a number; only `{MEMORY}` and `storage` take a size"
+                    "--each of `{name}` is a number; only `{MEMORY_LIMIT}` and `storage` take a size"
                 );
                 if let Some(each) = each.map(Each::number) {
                     (asked["each"], shown["each"]) =

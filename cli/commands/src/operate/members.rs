@@ -1,44 +1,24 @@
 //! `lote token` and `lote host`: join tokens, and listing, draining and removing members.
 
-use crate::client::Client;
-use crate::common::{Common, client, show};
-use crate::duration::Seconds;
-use crate::output::{self, Column, Output, one_line, or_dash};
 use crate::times;
-use anyhow::{Context, bail};
+use anyhow::Context;
 use lote_api::members::{
     ANY_SIZE, Clock, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members, Removal,
     TokenView, Tokens,
 };
 use lote_api::status::shared_mark;
+use lote_client::Client;
+use lote_client::members::{DRAIN_LOOK, find, keep_workers, maintain, members, role_and_state};
+use lote_client::options::{ClientOptions, client, show};
 use lote_shared::model::{MemberRole, TokenId};
+use lote_terminal::duration::Seconds;
+use lote_terminal::output::{self, Column, Output, one_line, or_dash};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
-use std::time::Duration;
 
-impl Common {
-    /// Builds a `lote host` command line for this member, to suggest to the user.
-    fn command(&self, verb: &str, host: &str) -> String {
-        let mut words = vec!["lote", "host", verb, host];
-        let folder = self.data_dir.to_string_lossy();
-        let is_usual = match std::env::var_os("LOTE_DATA_DIR") {
-            Some(usual) => usual == self.data_dir.as_os_str(),
-            None => folder == ".lote",
-        };
-        if !is_usual {
-            words.extend(["--data-dir", &folder]);
-        }
-        shell_words::join(words)
-    }
-}
-
-/// Poll interval while a host drains.
-const DRAIN_LOOK: Duration = Duration::from_millis(300);
 /// How many polls in a row may fail.
 const DRAIN_FAILS_MAX: u32 = 20;
-/// How many times to poll for a worker that has just started and not yet reported its capacity.
-const JOIN_LOOKS: u32 = 30;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Token {
@@ -57,19 +37,19 @@ pub enum Token {
         #[arg(long, default_value = "")]
         note: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// List the join tokens, without their secrets.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Revoke a join token.
     Revoke {
         /// Id of the token, from `lote token list`
         id: TokenId,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
@@ -78,7 +58,7 @@ pub enum Host {
     /// List coordinators and workers with their state.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Assign no more tasks to a worker, e.g. before its machine is serviced; running tasks finish.
     Drain {
@@ -94,14 +74,14 @@ pub enum Host {
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Assign tasks to a drained worker again.
     Resume {
         /// Name or peer id of the host.
         host: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Compare the cluster's time with the coordinator's clock.
     Clock {
@@ -109,14 +89,14 @@ pub enum Host {
         #[arg(long)]
         set: bool,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Show or change the lease: how long a worker may be cut off before it ends tasks that have `--if-cut-off stop`.
     Lease {
         /// The new lease, 2s to 1h
-        time: Option<crate::duration::Seconds>,
+        time: Option<lote_terminal::duration::Seconds>,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Allow logins from a worker's machine: its Unix users use the cluster under their own names, without a key.
     #[command(visible_alias = "allow-logins")]
@@ -124,7 +104,7 @@ pub enum Host {
         /// Name or peer id of the host.
         host: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Refuse logins from a worker's machine, and end the logins that were made there.
     #[command(visible_alias = "refuse-logins")]
@@ -132,7 +112,7 @@ pub enum Host {
         /// Name or peer id of the host.
         host: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Remove a host from the cluster; its tasks are requeued on other workers first.
     Remove {
@@ -142,12 +122,12 @@ pub enum Host {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
 pub fn token(command: Token) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         match command {
             Token::Create { role, uses, expires, note, common } => {
                 let body = json!({ "role": role, "uses": uses, "expiresSeconds": expires.0, "note": note });
@@ -200,14 +180,14 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
 }
 
 pub fn host(command: Host) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         match command {
             Host::List { common } => {
                 let client = client(&common)?;
                 // Only operators see addresses and ids.
                 let found = match client.get("/lote/members").await {
                     Ok(found) => found,
-                    Err(error) if crate::client::is_passing(&error) => return Err(error),
+                    Err(error) if lote_client::is_passing(&error) => return Err(error),
                     Err(error) => client.get("/lote/machines").await.map_err(|_| error)?,
                 };
                 output::say(common.output, &found, &listing(&Members::deserialize(&found)?.members))?;
@@ -225,7 +205,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                         format!(
                             "{host} is drained at {}; `{}` takes that back",
                             at.0,
-                            common.command("resume", &host)
+                            common.host_command("resume", &host)
                         )
                     }
                     busy if busy > 0 && !wait => format!(
@@ -233,7 +213,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                     ),
                     _ => format!(
                         "{host} is drained; `{}` gives it tasks again",
-                        common.command("resume", &host)
+                        common.host_command("resume", &host)
                     ),
                 };
                 output::say(common.output, &answer, &text)?;
@@ -251,7 +231,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
             Host::Remove { host, force, common } => {
                 let client = client(&common)?;
                 let found = members(&client).await?;
-                let peer = find(&found, &host, |peer| common.command("remove", peer))?;
+                let peer = find(&found, &host, |peer| common.host_command("remove", peer))?;
                 let query = if force { "?force=true" } else { "" };
                 let answer = client.delete(&format!("/lote/members/{peer}{query}")).await?;
                 let mut answer: Value = serde_json::from_slice(&answer)?;
@@ -293,12 +273,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
     })?
 }
 
-async fn members(client: &Client) -> anyhow::Result<Vec<Member>> {
-    let found = client.get("/lote/members").await?;
-    Ok(Members::deserialize(&found).context("reading the coordinator's list of members")?.members)
-}
-
-async fn clock(common: &Common, sets: bool) -> anyhow::Result<()> {
+async fn clock(common: &ClientOptions, sets: bool) -> anyhow::Result<()> {
     let client = client(common)?;
     let answer = match sets {
         true => serde_json::from_slice(&client.post("/lote/clock", &json!({})).await?)?,
@@ -316,7 +291,7 @@ async fn clock(common: &Common, sets: bool) -> anyhow::Result<()> {
     )
 }
 
-async fn lease(common: &Common, lease_ms: Option<u64>) -> anyhow::Result<()> {
+async fn lease(common: &ClientOptions, lease_ms: Option<u64>) -> anyhow::Result<()> {
     let client = client(common)?;
     let answer = match lease_ms {
         Some(lease_ms) => {
@@ -333,12 +308,12 @@ async fn lease(common: &Common, lease_ms: Option<u64>) -> anyhow::Result<()> {
     output::say(common.output, &answer, &text)
 }
 
-async fn trust(common: &Common, host: &str, is_trusted: bool) -> anyhow::Result<()> {
+async fn trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyhow::Result<()> {
     let client = client(common)?;
     let mut found = members(&client).await?;
     keep_workers(&mut found, host);
     let verb = if is_trusted { "trust" } else { "distrust" };
-    let peer = find(&found, host, |peer| common.command(verb, peer))?;
+    let peer = find(&found, host, |peer| common.host_command(verb, peer))?;
     let answer =
         client.post(&format!("/lote/members/{peer}/trust"), &json!({ "isTrusted": is_trusted })).await?;
     let text = match is_trusted {
@@ -348,7 +323,7 @@ async fn trust(common: &Common, host: &str, is_trusted: bool) -> anyhow::Result<
         false => format!("users of {host} can no longer use the cluster without a key or a token"),
     };
     output::say(common.output, &serde_json::from_slice::<Value>(&answer)?, &text)?;
-    let hosts = super::status::hosts(&client).await?;
+    let hosts = lote_client::members::hosts(&client).await?;
     let of_root = hosts.iter().filter(|host| matches!(host.user(), Some((0, _))));
     let of_root: Vec<String> = of_root.map(|host| one_line(&host.name)).collect();
     if is_trusted && !of_root.is_empty() {
@@ -359,34 +334,6 @@ async fn trust(common: &Common, host: &str, is_trusted: bool) -> anyhow::Result<
         );
     }
     Ok(())
-}
-
-/// Drains a host of the default cluster for this reason; `None` resumes it.
-pub async fn set_drain(host: &str, reason: Option<&str>) -> anyhow::Result<()> {
-    let body = Maintenance { begins: reason.is_some(), at: None, reason: reason.map(str::to_owned) };
-    maintain(&crate::submit::batch::usual(), host, &body).await.map(drop)
-}
-
-async fn maintain(
-    common: &Common,
-    host: &str,
-    body: &Maintenance,
-) -> anyhow::Result<(Client, String, Value)> {
-    let client = client(common)?;
-    let mut found = members(&client).await?;
-    keep_workers(&mut found, host);
-    let verb = if body.begins { "drain" } else { "resume" };
-    let peer = find(&found, host, |peer| common.command(verb, peer))?;
-    for _ in 0..JOIN_LOOKS {
-        let is_new = |member: &Member| member.public.is_worker() && member.public.state.is_none();
-        if !found.iter().filter(|member| member.peer == peer).any(is_new) {
-            break;
-        }
-        tokio::time::sleep(DRAIN_LOOK).await;
-        found = members(&client).await?;
-    }
-    let answer = client.post(&format!("/lote/members/{peer}/maintenance"), &json!(body)).await?;
-    Ok((client, peer, serde_json::from_slice(&answer)?))
 }
 
 /// Waits while the host gives up its nodes, at most until its lease expires. The removal continues if the command is interrupted.
@@ -438,47 +385,6 @@ async fn wait_until(
         if is_done(members.iter().find(|member| member.peer == peer)) {
             return Ok(());
         }
-    }
-}
-
-/// Narrows down an ambiguous name for commands that apply only to workers. A machine's coordinator and worker usually have the same name,
-/// and so do a lost worker and its replacement.
-fn keep_workers(members: &mut Vec<Member>, name: &str) {
-    let is_worker = |member: &Member| member.public.name == name && member.public.is_worker();
-    let lives = |member: &Member| is_worker(member) && !member.public.is_in("lost");
-    for is_meant in [&is_worker as &dyn Fn(&Member) -> bool, &lives] {
-        if members.iter().any(is_meant) {
-            members.retain(|member| member.public.name != name || is_meant(member));
-        }
-    }
-}
-
-/// The peer id of the member with this name or id. If the name is ambiguous, `again` builds the suggested command for a peer id.
-fn find(members: &[Member], wanted: &str, again: impl Fn(&str) -> String) -> anyhow::Result<String> {
-    let named = members.iter().filter(|member| member.peer == wanted || member.public.name == wanted);
-    let named: Vec<&Member> = named.collect();
-    match named.as_slice() {
-        [member] => Ok(member.peer.clone()),
-        [] => bail!("no member is called `{wanted}`; `lote host list` shows them"),
-        _ => {
-            let line = |member: &&Member| {
-                let what = format!(
-                    "{}, a member since {}",
-                    role_and_state(&member.public),
-                    one_line(&member.admitted)
-                );
-                format!("\n  {what}:\n    {}", again(&member.peer))
-            };
-            let lines: String = named.iter().map(line).collect();
-            bail!("{} members are called `{wanted}`. Say which one:{lines}", named.len())
-        }
-    }
-}
-
-fn role_and_state(member: &Machine) -> String {
-    match &member.state {
-        Some(state) => one_line(&format!("{}, {state}", member.role)),
-        None => one_line(&member.role),
     }
 }
 

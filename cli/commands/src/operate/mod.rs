@@ -2,15 +2,12 @@
 
 pub mod access;
 pub mod account;
-pub mod backup;
-pub mod disk;
 pub mod events;
 pub mod inspect;
 pub mod limit;
 pub mod members;
 pub mod node;
 pub mod person;
-pub mod recover;
 pub mod status;
 pub mod turn;
 pub mod upgrade;

@@ -1,9 +1,9 @@
 //! `lote node`: operator actions on single nodes.
 
-use crate::client::{Client, code_of, part};
-use crate::common::{Common, client};
 use crate::operate::inspect;
-use crate::output::{self, Column, Output, cell, say};
+use lote_client::options::{ClientOptions, client};
+use lote_client::{Client, code_of, part};
+use lote_terminal::output::{self, Column, Output, cell, say};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -38,7 +38,7 @@ pub struct One {
     /// Id of the node, from `lote node list`
     node: String,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 /// The arguments of an action that affects a node's running tasks.
@@ -58,7 +58,7 @@ pub enum Node {
         /// Id of the pool
         pool: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Print a file from a node.
     Cat {
@@ -86,12 +86,12 @@ pub enum Node {
         #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new(), value_name = "yes|no", hide_possible_values = true)]
         allow: bool,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
 pub fn main(command: Node) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         match command {
             Node::List { pool, common } => list(&common, &pool).await?,
             Node::Cat { one, file } => {
@@ -144,7 +144,7 @@ fn machines_in(inspected: &Value) -> BTreeMap<String, String> {
     nodes.map(|node| (cell(&node["node"]), cell(&node["host"]))).collect()
 }
 
-async fn list(common: &Common, pool: &str) -> anyhow::Result<()> {
+async fn list(common: &ClientOptions, pool: &str) -> anyhow::Result<()> {
     let client = client(common)?;
     let nodes = client.list(&format!("/pools/{}/nodes", part(pool)), usize::MAX).await?;
     let inspected = match common.output {

@@ -1,10 +1,10 @@
 //! `lote person`: the people who use the cluster.
 
-use crate::client::part;
-use crate::common::{Common, client};
-use crate::output::{self, plain};
 use lote_api::people::{PATH, PersonView, Removal};
+use lote_client::options::{ClientOptions, client};
+use lote_client::part;
 use lote_shared::words::size;
+use lote_terminal::output::{self, plain};
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -13,26 +13,26 @@ pub enum Person {
     /// List the people who have signed in, with their open jobs, waiting tasks and stored files.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Shut out a person who has left: end their logins, links, schedules and jobs. Their files stay.
     Remove {
         /// User name of the person
         user: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Let a removed user name sign in again.
     Allow {
         /// User name of the person
         user: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
 pub fn main(command: Person) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         match command {
             Person::List { common } => {
                 let people: Vec<PersonView> = serde_json::from_value(client(&common)?.get(PATH).await?)?;

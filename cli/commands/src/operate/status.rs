@@ -1,13 +1,13 @@
 //! `lote status`: what a running cluster consists of and is doing.
 
-use crate::client::Client;
-use crate::duration::Seconds;
 use crate::job;
-use crate::output::{Column, Output, one_line, or_dash, table};
 use anyhow::{Context, bail};
 use lote_api::status::{Coordinator, Host, Member, PATH, Pool, Status};
-use lote_coordinator::replication::CLOCK_OFF_MS;
+use lote_client::Client;
+use lote_shared::model::member::CLOCK_OFF_MS;
 use lote_shared::words;
+use lote_terminal::duration::Seconds;
+use lote_terminal::output::{Column, Output, one_line, or_dash, table};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Data folder of the cluster
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = crate::member::folder::parser())]
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser())]
     data_dir: PathBuf,
     #[arg(long, value_enum, default_value_t)]
     output: Output,
@@ -36,7 +36,7 @@ pub struct Arguments {
 
 pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let Arguments { data_dir, output, check, wait, time_limit } = arguments;
-    let status = crate::block_on(async move {
+    let status = lote_client::runtime::block_on(async move {
         if wait { until_safe(&data_dir, time_limit).await } else { gather(&data_dir).await }
     })?;
     let Answer { client, mut json, status } = match status {
@@ -50,7 +50,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Output::Json => {
             json["endpoints"] = json!({ "batch": client.batch_endpoint, "blob": client.blob_endpoint });
             json["account"] = json!(client.account);
-            crate::common::show(&json)?;
+            lote_client::options::show(&json)?;
         }
         Output::Text if check => println!("{}", health(&status)),
         Output::Text if wait => println!("the next coordinator can be stopped or replaced"),
@@ -69,7 +69,7 @@ fn health(status: &Status) -> String {
 /// Polls until maintenance is safe, and prints the reason for waiting whenever it changes.
 async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<Answer> {
     // Fail early only if there is no data folder. A starting coordinator has a folder but has not yet written its addresses.
-    if !data_dir.exists() || crate::member::folder::is_none(data_dir) {
+    if !data_dir.exists() || lote_client::data_dir::is_none(data_dir) {
         Client::of_one(data_dir)?;
     }
     let mut said = String::new();
@@ -113,11 +113,6 @@ struct Answer {
     /// The raw response, so that `--output json` keeps the fields of other builds.
     json: Value,
     status: Status,
-}
-
-/// Fetches the workers of a cluster.
-pub(crate) async fn hosts(client: &Client) -> anyhow::Result<Vec<Host>> {
-    Ok(Status::deserialize(&client.get(PATH).await?)?.hosts)
 }
 
 async fn gather(data_dir: &Path) -> anyhow::Result<Answer> {

@@ -1,10 +1,10 @@
 //! `lote fairshare`: the recent usage that orders the queue, and its settings.
 
-use crate::common::{Common, client};
-use crate::duration::Seconds;
-use crate::output::{self, Column, cell};
 use anyhow::ensure;
 use lote_api::usage::{FairShare, Share};
+use lote_client::options::{ClientOptions, client};
+use lote_terminal::duration::Seconds;
+use lote_terminal::output::{self, Column, cell};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -15,7 +15,7 @@ pub enum Turn {
     /// List each user's recent usage and current cores and GPUs, in fair-share order.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Set the half-life of past usage and the weight of a GPU.
     Set {
@@ -26,7 +26,7 @@ pub enum Turn {
         #[arg(long, value_name = "N")]
         gpu_cores: Option<u32>,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
@@ -38,7 +38,7 @@ fn of_person(share: &Share) -> Vec<String> {
 }
 
 pub fn main(command: Turn) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         match command {
             Turn::List { common } => {
                 let found = client(&common)?.get("/lote/turns").await?;

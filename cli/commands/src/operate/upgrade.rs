@@ -1,9 +1,9 @@
 //! `lote upgrade`: holds and releases the cluster version. While the version is held, a downgrade to the older build stays possible.
 
-use crate::common::{Common, client, show};
-use crate::output::Output;
 use lote_api::status::{PATH, Status};
 use lote_api::upgrade::{Awaited, Version};
+use lote_client::options::{ClientOptions, client, show};
+use lote_terminal::output::Output;
 use serde::Deserialize;
 use serde_json::json;
 use std::process::ExitCode;
@@ -13,22 +13,22 @@ pub enum Upgrade {
     /// Show the cluster version, whether it is held, and what the next one waits for.
     Status {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Keep the cluster version, so that you can go back to the present build.
     Hold {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Raise the cluster version as soon as every coordinator supports the next. This cannot be undone.
     Release {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
 pub fn main(command: Upgrade) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         let (common, order) = match &command {
             Upgrade::Status { common } => (common, None),
             Upgrade::Hold { common } => (common, Some("/lote/upgrade/hold")),

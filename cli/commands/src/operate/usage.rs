@@ -1,10 +1,10 @@
 //! `lote usage`: compares used and requested resources.
 
-use crate::common::{Common, client};
-use crate::output::{self, Column, Output, cell};
 use crate::times::Since;
 use anyhow::Context;
+use lote_client::options::{ClientOptions, client};
 use lote_shared::model::Mib;
+use lote_terminal::output::{self, Column, Output, cell};
 use serde_json::Value;
 use std::process::ExitCode;
 
@@ -28,7 +28,7 @@ pub struct Arguments {
     #[arg(long, conflicts_with = "output")]
     csv: bool,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 /// The numeric fields of a response row, which become CSV columns.
@@ -54,7 +54,8 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         path.push_str(&format!("&since={at}"));
     }
     let client = client(common)?;
-    let found = crate::block_on(async move { client.get(&path).await })?.context("asking who used what")?;
+    let found = lote_client::runtime::block_on(async move { client.get(&path).await })?
+        .context("asking who used what")?;
     let lines = found["usage"].as_array().cloned().unwrap_or_default();
     if *csv {
         write_csv(std::io::stdout(), names, &lines)?;

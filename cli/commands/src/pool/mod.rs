@@ -2,21 +2,16 @@
 
 pub mod rules;
 
-use crate::client::{Client, code_of, part};
-use crate::common::{Common, client};
-use crate::member::folder;
-use crate::member::temporary;
 use crate::operate::node::Tasks;
-use crate::output::{self, Output, cell, say};
-use crate::submit::place::HERE;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
-use lote_coordinator::api::made;
-pub use lote_coordinator::api::made::machine;
-use lote_coordinator::auth::bearer::CONTAINERS;
-use lote_coordinator::scheduling::catalogue::named_cores;
-use lote_coordinator::scheduling::{Catalogue, GIVES_WAY};
-use lote_coordinator::state::machines::WHOLE_MACHINE;
+use lote_api::azure_pool::{self, machine};
+use lote_client::options::{ClientOptions, client};
+use lote_client::{Client, code_of, data_dir, hints, part};
+use lote_jobs::local_pool::{HERE, cores_here, of_machine};
+use lote_shared::model::catalogue::{Catalogue, named_cores};
+use lote_shared::model::pool::{CONTAINERS, GIVES_WAY, WHOLE_MACHINE};
+use lote_terminal::output::{self, Output, cell, say};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -36,7 +31,7 @@ pub enum Pool {
     /// List the pools with their numbers of nodes.
     List {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Change a pool's rules: whether it is the default, time limits, default memory. Without options it shows them.
     Set(rules::Set),
@@ -53,14 +48,14 @@ pub enum Pool {
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Delete a pool, its nodes and their task files. Its jobs stay and wait for a new pool with the same name.
     Delete {
         /// Id of the pool
         pool: String,
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
@@ -132,11 +127,11 @@ pub struct Create {
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         match command {
             Pool::Create(create) => self::create(&create).await?,
             Pool::Set(set) => rules::main(set).await?,
@@ -146,7 +141,7 @@ pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
                 let mut body = json!({ "nodeDeallocationOption": tasks.as_str() });
                 nodes.ask(&mut body);
                 let client = client(&common)?;
-                if folder::is_up(&common.data_dir) {
+                if data_dir::is_up(&common.data_dir) {
                     let size = &client.get(&format!("/pools/{}", part(&pool))).await?["vmSize"];
                     have_cores(&cell(size), nodes.sum(), cores_here())?;
                 }
@@ -158,7 +153,7 @@ pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
                     Err(error) if code_of(&error) == "PoolBeingDeleted" => {}
                     deleted => drop(deleted?),
                 }
-                let state = crate::common::reworded("being deleted", "given up");
+                let state = lote_client::options::reworded("being deleted", "given up");
                 say(common.output, &json!({ "deleting": pool }), &format!("pool {pool} is {state}"))?;
             }
         }
@@ -180,10 +175,6 @@ async fn resize(client: &Client, pool: &str, body: &Value) -> anyhow::Result<()>
     bail!("the pool `{pool}` is still being resized; `lote inspect pool {pool}` shows what it waits for")
 }
 
-fn cores_here() -> u64 {
-    std::thread::available_parallelism().map_or(1, usize::from) as u64
-}
-
 /// Checks `--cores` against this machine's real cores, because `lote up` offers more than exist so that cloud sizes fit.
 fn have_cores(size: &str, nodes: u64, cores_here: u64) -> anyhow::Result<()> {
     let Some(cores) = named_cores(size).map(u64::from) else { return Ok(()) };
@@ -200,32 +191,11 @@ fn have_cores(size: &str, nodes: u64, cores_here: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A pool of one node with a slot for each core of this machine. It uses the smallest cloud size that allows that many slots.
-pub fn of_machine(name: &str) -> Value {
-    let sizes = Catalogue::default();
-    let most = sizes.names().map(|size| sizes.slots_max(size)).max().unwrap_or(1);
-    let slots = u16::try_from(cores_here()).unwrap_or(u16::MAX).min(most);
-    let fitting = sizes.names().filter(|size| sizes.slots_max(size) >= slots);
-    let size = fitting.min_by_key(|size| (sizes.size(size).cores, sizes.size(size).memory_mib));
-    json!({
-        "id": name,
-        "vmSize": size.unwrap_or_default(),
-        "virtualMachineConfiguration": machine(),
-        "taskSlotsPerNode": slots,
-        "targetDedicatedNodes": 1,
-    })
-}
-
-/// Makes the pool's jobs run in the folder from which they are submitted.
-pub fn run_here(pool: &mut Value) {
-    pool["metadata"] = json!([{ "name": HERE, "value": "true" }]);
-}
-
 async fn create(create: &Create) -> anyhow::Result<()> {
     let sizes = Catalogue::default();
-    let is_up = folder::is_up(&create.common.data_dir);
+    let is_up = data_dir::is_up(&create.common.data_dir);
     let mut pool = if create.machines {
-        made::pool_of_machines(&create.pool)
+        azure_pool::pool_of_machines(&create.pool)
     } else if create.nodes.is_nothing() {
         ensure!(is_up, "how many nodes? --machines makes one on each machine, --nodes N makes N");
         of_machine(&create.pool)
@@ -243,7 +213,7 @@ async fn create(create: &Create) -> anyhow::Result<()> {
         pool["vmSize"] = json!(name);
     }
     if let Some(cores) = create.cores {
-        made::set_cores(&mut pool, cores);
+        azure_pool::set_cores(&mut pool, cores);
     }
     if let Some(slots) = create.slots.or(create.multi_node.then_some(1)) {
         pool["taskSlotsPerNode"] = json!(slots);
@@ -273,7 +243,7 @@ async fn create(create: &Create) -> anyhow::Result<()> {
         );
     }
     if let Some(command) = &create.start {
-        pool["startTask"] = made::start_task(command);
+        pool["startTask"] = azure_pool::start_task(command);
     }
     let here = create.here.then(|| (HERE, "true".to_owned()));
     let containers = (!create.containers.is_empty()).then(|| (CONTAINERS, create.containers.join(",")));
@@ -344,7 +314,7 @@ async fn be_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
             let error = &node["errors"][0]["code"];
             let why = if error.is_null() { &info["failureInfo"]["code"] } else { error };
             let next = format!("`lote node cat {pool} {id}` shows what its start task wrote to stderr");
-            let next = temporary::next_step(next, &format!("nodes/{id}"));
+            let next = hints::next_step(next, &format!("nodes/{id}"));
             bail!(
                 "node {id} is {}: {}, exit code {}; {next}",
                 cell(&node["state"]),
@@ -362,7 +332,7 @@ async fn be_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
     }
 }
 
-async fn list(common: &Common) -> anyhow::Result<()> {
+async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     let pools = client(common)?.list("/pools", usize::MAX).await.context("listing pools")?;
     let of = |pool: &Value, kind: &str| {
         format!("{} of {}", pool[format!("current{kind}Nodes")], pool[format!("target{kind}Nodes")])

@@ -1,14 +1,14 @@
 //! `lote pool set`: the scheduling rules of a pool.
 
-use crate::client::part;
-use crate::common::{Common, client};
-use crate::duration::Seconds;
-use crate::output::say;
 use lote_api::pools::{PATH, PoolView};
+use lote_client::options::{ClientOptions, client};
+use lote_client::part;
 use lote_shared::model::{IfCutOff, Mib, PoolRules};
 use lote_shared::spec::PoolRulesPatch;
 use lote_shared::typed::Memory;
 use lote_shared::words::duration;
+use lote_terminal::duration::Seconds;
+use lote_terminal::output::say;
 
 /// The value of a rule; `None` removes the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub struct Set {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     private_tmp: Option<bool>,
     #[command(flatten)]
-    common: Common,
+    common: ClientOptions,
 }
 
 pub async fn main(set: Set) -> anyhow::Result<()> {

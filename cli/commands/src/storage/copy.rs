@@ -1,12 +1,11 @@
 //! `lote storage cp`: uploads and downloads files and folders. It skips unchanged files and resumes interrupted transfers.
 
 use super::place::{Copy, Remote, decide};
-use crate::client::{Client, Listed};
-use crate::submit::files::sum;
-use crate::{replacing, secrets};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use lote_client::{Client, Listed, secrets};
+use lote_jobs::files::{replacing, sum};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

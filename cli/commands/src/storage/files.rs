@@ -2,12 +2,12 @@
 
 use super::copy::below;
 use super::place::{Remote, remote};
-use crate::client::{Client, path};
-use crate::duration::Seconds;
-use crate::output::{self, Column, Output};
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
+use lote_client::{Client, path};
+use lote_terminal::duration::Seconds;
+use lote_terminal::output::{self, Column, Output};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};

@@ -4,13 +4,13 @@ mod copy;
 mod files;
 mod place;
 
-use crate::client::Client;
-use crate::common::{Common, client, show};
-use crate::duration::Seconds;
-use crate::output::{Output, table};
 use anyhow::{Context, ensure};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
-use lote_coordinator::state::blobs::COPIES_MAX;
+use lote_client::Client;
+use lote_client::options::{ClientOptions, client, show};
+use lote_shared::model::file::COPIES_MAX;
+use lote_terminal::duration::Seconds;
+use lote_terminal::output::{Output, table};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub enum Storage {
     /// List containers, or the files and folders in one.
     Ls {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
         /// Path on the cluster, e.g. `box/results`
         #[arg(value_name = "CONTAINER[/PATH]")]
         place: Option<String>,
@@ -35,7 +35,7 @@ pub enum Storage {
     /// Paths on the cluster begin with a container: `lote storage cp results box/run-1`, `lote storage cp box/run-1 ./results`.
     Cp {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
         /// Source. Write `./NAME` to force a local path, or `lote:NAME` for a path on the cluster
         from: String,
         /// Destination, in the same form. It receives the content of a source folder
@@ -44,7 +44,7 @@ pub enum Storage {
     /// Delete a file, a folder or a container.
     Rm {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
         /// Path on the cluster, e.g. `box/results`
         #[arg(value_name = "CONTAINER[/PATH]")]
         place: String,
@@ -56,7 +56,7 @@ pub enum Storage {
     #[command(alias = "url")]
     Link {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
         /// File on the cluster, e.g. `box/picture.png`
         #[arg(value_name = "CONTAINER/FILE")]
         place: String,
@@ -70,18 +70,18 @@ pub enum Storage {
     /// Show stored content, its number of copies, content awaiting deletion, and running maintenance.
     Status {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Read all content on every coordinator and replace damaged parts from another copy.
     Verify {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Set the number of coordinators that store each file. Writes wait until they have it; missing copies are made at
     /// once.
     Copies {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
         /// 1 to 9. Where there are fewer coordinators, each stores every file; a cluster has at most 5
         #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(COPIES_MAX)))]
         copies: u8,
@@ -89,18 +89,20 @@ pub enum Storage {
     /// Find content with too few copies and make the missing ones.
     Repair {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
     /// Free the space of deleted files now, which takes about half a minute; by itself it takes one to three hours.
     Free {
         #[command(flatten)]
-        common: Common,
+        common: ClientOptions,
     },
 }
 
 /// Runs a command that works on files; returns `false` for any other command.
 async fn of_files(command: &Storage) -> anyhow::Result<bool> {
-    let done = |common: &Common, told: Value, text: String| crate::output::say(common.output, &told, &text);
+    let done = |common: &ClientOptions, told: Value, text: String| {
+        lote_terminal::output::say(common.output, &told, &text)
+    };
     match command {
         Storage::Ls { common, place } => {
             files::list(&client(common)?, place.as_deref(), common.output).await?
@@ -128,7 +130,7 @@ async fn of_files(command: &Storage) -> anyhow::Result<bool> {
 }
 
 pub fn main(command: Storage) -> anyhow::Result<ExitCode> {
-    crate::block_on(async move {
+    lote_client::runtime::block_on(async move {
         if of_files(&command).await? {
             return Ok(ExitCode::SUCCESS);
         }

@@ -7,7 +7,7 @@ use crate::order::{self, Order};
 use crate::step::environment::variable;
 use crate::step::{job, sys};
 use anyhow::{Context, bail};
-use lote_cli::clock;
+use lote_shared::clock;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};

@@ -7,9 +7,9 @@ pub mod sshare;
 pub mod sstat;
 
 use lote_api::usage::{FairShare, Share};
-use lote_cli::client::Client;
-use lote_cli::submit::getopt::Takes::{Nothing, Value};
-use lote_cli::submit::getopt::{OptionSpec, works};
+use lote_client::Client;
+use lote_jobs::submit::getopt::Takes::{Nothing, Value};
+use lote_jobs::submit::getopt::{OptionSpec, works};
 
 const FORMAT: OptionSpec = works("format", 'o', Value, "the columns");
 const HELP: OptionSpec = works("help", ' ', Nothing, "names the options that work");

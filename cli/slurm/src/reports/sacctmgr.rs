@@ -2,16 +2,15 @@
 
 use super::{HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
 use crate::call::{self, Call, Command};
-use crate::machines;
 use crate::selection::admits;
 use crate::step::environment::variable;
 use crate::table::{Columns, Table};
-use crate::user;
+use crate::{machines, user};
 use anyhow::{Context, bail};
 use lote_api::filter::{JobFilter, TaskDetail};
-use lote_cli::client::Client;
-use lote_cli::submit::getopt::Takes::Nothing;
-use lote_cli::submit::getopt::{ignored, works};
+use lote_client::Client;
+use lote_jobs::submit::getopt::Takes::Nothing;
+use lote_jobs::submit::getopt::{ignored, works};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 

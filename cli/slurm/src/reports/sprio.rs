@@ -9,8 +9,8 @@ use crate::squeue::{Style, value};
 use crate::state::State;
 use anyhow::anyhow;
 use lote_api::filter::TaskDetail;
-use lote_cli::submit::getopt::Takes::{Nothing, Value};
-use lote_cli::submit::getopt::{refused, works};
+use lote_jobs::submit::getopt::Takes::{Nothing, Value};
+use lote_jobs::submit::getopt::{refused, works};
 use std::process::ExitCode;
 
 pub const COMMAND: Command = Command {

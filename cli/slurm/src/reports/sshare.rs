@@ -4,8 +4,8 @@ use super::{FORMAT, HELP, NO_HEADER, PARSABLE, PARSABLE_2, Shares, VERSION};
 use crate::call::{self, Call, Command};
 use crate::table::{Columns, Table};
 use crate::user;
-use lote_cli::submit::getopt::Takes::{Nothing, Value};
-use lote_cli::submit::getopt::{ignored, refused, works};
+use lote_jobs::submit::getopt::Takes::{Nothing, Value};
+use lote_jobs::submit::getopt::{ignored, refused, works};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 

@@ -9,8 +9,8 @@ use crate::times;
 use anyhow::{Context, ensure};
 use lote_api::filter::TaskDetail;
 use lote_api::measured::MachineUse;
-use lote_cli::submit::getopt::Takes::{Nothing, Value};
-use lote_cli::submit::getopt::{same, works};
+use lote_jobs::submit::getopt::Takes::{Nothing, Value};
+use lote_jobs::submit::getopt::{same, works};
 use std::process::ExitCode;
 
 pub const COMMAND: Command = Command {

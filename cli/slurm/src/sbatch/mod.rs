@@ -6,25 +6,23 @@ mod script;
 pub use script::Script;
 
 use crate::call::{self, Call, Command, End};
-use crate::dependency;
-use crate::machines;
 use crate::order::mail::Event;
 use crate::order::{Array, Order, RareOptions};
 use crate::squeue::ask;
 use crate::srun::request::node_range;
 use crate::state::State;
-use crate::{choice, times, user};
+use crate::{choice, dependency, machines, times, user};
 use lote_api::filter::JobQuery;
-use lote_cli::client::{Client, code_of};
-use lote_cli::clock;
-use lote_cli::submit::batch::Batch;
-use lote_cli::submit::getopt::pasted_letter;
-use lote_cli::submit::output::Warning;
-use lote_cli::submit::place::PlaceOptions;
-use lote_cli::submit::sbatch::{Directive, OPTIONS, directives, of_others};
-use lote_cli::submit::send::Unconfirmed;
-use lote_cli::submit::slurm::Lines;
-use lote_cli::submit::{self, Submit};
+use lote_client::{Client, code_of};
+use lote_jobs::submit::batch::Batch;
+use lote_jobs::submit::getopt::pasted_letter;
+use lote_jobs::submit::output::Warning;
+use lote_jobs::submit::place::PlaceOptions;
+use lote_jobs::submit::sbatch::{Directive, OPTIONS, directives, of_others};
+use lote_jobs::submit::send::Unconfirmed;
+use lote_jobs::submit::slurm::Lines;
+use lote_jobs::submit::{self, Submit};
+use lote_shared::clock;
 use lote_shared::model::{HostChoice, OutputTo, Timestamp};
 use lote_shared::spec::process::Limit;
 use lote_shared::spec::{Hold, IfNever, StartConditions};
@@ -72,7 +70,7 @@ pub fn refused(error: &anyhow::Error) -> End {
         "JobNotFound" | "TaskNotFound" => dependency_problem(call::said(error)),
         "PoolNotFound" => failed(format!(
             "invalid partition specified: {}\nBatch job submission failed: Invalid partition name specified",
-            lote_cli::client::refused::text(error)
+            lote_client::refused::text(error)
         )),
         _ => failed(format!("Batch job submission failed: {}", call::said(error))),
     }
@@ -440,7 +438,7 @@ async fn run(call: Call) -> Result<u8, End> {
         return Ok(0);
     }
     let code = wait(&client, number).await?;
-    lote_cli::folder::pull::finish(&client, &id, true).await?;
+    lote_jobs::folder::pull::finish(&client, &id, true).await?;
     Ok(code)
 }
 

@@ -5,8 +5,8 @@ use crate::order::{RareOptions, priority_of_nice};
 use crate::step::layout::Distribution;
 use crate::times;
 use crate::update::PRIORITY_BASE;
-use lote_cli::submit::sbatch::seconds;
-use lote_cli::submit::slurm::Lines;
+use lote_jobs::submit::sbatch::seconds;
+use lote_jobs::submit::slurm::Lines;
 use lote_shared::typed::Memory;
 
 pub fn read(lines: &Lines, user: &str, warnings: &mut Vec<String>) -> Result<RareOptions, String> {

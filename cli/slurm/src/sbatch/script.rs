@@ -3,8 +3,8 @@
 use super::failed;
 use crate::call::{Call, End};
 use lote_api::sizes::SCRIPT_BYTES_MAX;
-use lote_cli::submit::getopt::pasted_letter;
-use lote_cli::submit::text;
+use lote_client::text;
+use lote_jobs::submit::getopt::pasted_letter;
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@ use crate::columns::{self, Piece};
 use crate::record::Row;
 use crate::selection::Selection;
 use crate::{steps, times};
-use lote_cli::client::Client;
+use lote_client::Client;
 
 pub const USUAL: &str = "%.15i %.8j %.9P %.8u %.9M %N";
 

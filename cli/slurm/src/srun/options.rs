@@ -1,8 +1,8 @@
 //! The options of `srun`.
 
 use crate::call::Command;
-use lote_cli::submit::getopt::Takes::{Maybe, Nothing, Value};
-use lote_cli::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
+use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
+use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
 
 pub const COMMAND: Command = Command { name: "srun", options: OPTIONS, operands: "PROGRAM [ARGUMENT…]" };
 

@@ -7,7 +7,7 @@ use crate::interactive::{Allocation, Mode};
 use crate::sbatch::Script;
 use crate::step::environment::variable;
 use crate::step::launcher::terminal_size;
-use lote_cli::submit::input::{self, Input};
+use lote_jobs::submit::input::{self, Input};
 use std::process::ExitCode;
 
 /// The job's script, which calls `srun` again to start the step.

@@ -13,10 +13,10 @@ use crate::step::wire::{Launch, Route, Task};
 use anyhow::{Context, anyhow, bail};
 use lote_api::filter::TaskDetail;
 use lote_api::running::guest_path;
-use lote_cli::client::Client;
-use lote_cli::shell::forward::carry;
-use lote_cli::submit::person::Person;
-use lote_cli::submit::place::PlaceOptions;
+use lote_client::Client;
+use lote_client::person::Person;
+use lote_jobs::shell::forward::carry;
+use lote_jobs::submit::place::PlaceOptions;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
@@ -29,7 +29,7 @@ pub fn to_first_machine(call: &Call, agent: &str) -> anyhow::Result<u8> {
 
 /// Relays from outside the job, through a coordinator.
 pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
-    let (path, variables) = lote_cli::block_on_one(async {
+    let (path, variables) = lote_client::runtime::block_on_one(async {
         let client = call::client()?;
         // As with `sbatch`, the cluster's keys are left out of the environment.
         let variables =
@@ -39,7 +39,7 @@ pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
     let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     let launch = Launch { is_from_outside: true, ..launch(call, variables)? };
     let (signals, host) = (Signals::hold(), format!("job {id}"));
-    lote_cli::block_on_one(async {
+    lote_client::runtime::block_on_one(async {
         let socket = call::client()?.socket(&path).await?;
         let (ours, theirs) = UnixStream::pair()?;
         theirs.set_nonblocking(true)?;

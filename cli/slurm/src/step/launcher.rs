@@ -5,7 +5,7 @@ use super::mpi::{Exchange, Reply};
 use super::sys::Signals;
 use super::wire::{self, BLOCK_BYTES, FromPart, Launch, Outbox, Route, TaskEvent, ToPart};
 use crate::order::steps::StepEnd;
-use lote_cli::shell::{Here, Raw};
+use lote_jobs::shell::{Here, Raw};
 use lote_shared::model::TerminalSize;
 use parking_lot::Mutex;
 use std::fs::File;

@@ -27,7 +27,7 @@ use course::Course;
 use job::Job;
 use launcher::{Connected, Launcher, terminal_size};
 use ledger::Entry;
-use lote_cli::clock;
+use lote_shared::clock;
 use plan::Plan;
 use std::os::unix::net::UnixStream;
 use sys::Signals;

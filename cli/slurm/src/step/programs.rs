@@ -15,7 +15,7 @@ pub fn of_ranks(
         return Ok(vec![with_program(request.command.clone()); tasks]);
     }
     let (file, more) = (&request.command[0], &request.command[1..]);
-    let commands = read(&lote_cli::submit::text::read(file.as_ref())?, tasks)
+    let commands = read(&lote_client::text::read(file.as_ref())?, tasks)
         .with_context(|| format!("--multi-prog {file}"))?;
     Ok(commands.into_iter().map(|words| with_program([&words, more].concat())).collect())
 }

@@ -6,6 +6,7 @@ use lote_types::protocol::host::{HostMessage, LeaderMessage};
 use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::slurm::steps;
 use lote_types::versions::host::FactList;
+use lote_types::words::printable;
 
 /// Maximum number of attempts in one command. A command touches at most 1 000 records, and a report touches a few per attempt.
 pub(super) const ATTEMPTS_PER_COMMAND: usize = 300;
@@ -144,7 +145,7 @@ fn lasting_drain(cluster: &Cluster, host: HostKey, reason: &str) -> Option<Actio
 }
 
 fn one_line(reason: &str) -> String {
-    reason.chars().filter(|letter| !letter.is_control()).take(RESULT_BYTES_MAX).collect()
+    printable(reason, RESULT_BYTES_MAX)
 }
 
 fn of_hook(cluster: &Cluster, host: HostKey, mut report: HookReport) -> Option<Action> {

@@ -14,7 +14,6 @@
 //! they can be dropped and rebuilt at any time: they keep only unanswered proposals and data that can be collected again.
 
 mod allocator;
-pub mod catalogue;
 mod dispatcher;
 mod footprint;
 pub mod locality;
@@ -29,8 +28,8 @@ mod victims;
 pub use allocator::machines::cores_of;
 pub use allocator::sharing::{GIVES_WAY, is_any_without_nodes};
 pub use allocator::{Allocation, Allocator, gives_up, no_room, node_name, room};
-pub use catalogue::{Catalogue, Size};
 pub use dispatcher::{CHUNK_MAX, Decision, Dispatcher, IN_FLIGHT_MAX};
+pub use lote_types::model::catalogue::{self, Catalogue, Size};
 pub use member::GangMember;
 pub use order::places::{explain_turn, places};
 pub use parcel::LaunchBatch;

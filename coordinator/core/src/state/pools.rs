@@ -31,8 +31,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum pools per account, including those being deleted.
-pub const POOLS_MAX: usize = 500;
+pub use lote_types::model::pool::POOLS_MAX;
 
 impl Cluster {
     pub(super) fn add_pool(&mut self, step: &mut Step, spec: &PoolSpec) -> Reply {

@@ -1,123 +1,11 @@
-//! Errors of the Batch API. One table maps each code to its HTTP status and message. Every refusal is an [`Error`], with a body as in
-//! `batch-wire.md` §11.
+//! Errors of the Batch API. Every refusal is an [`Error`], with a body as in `batch-wire.md` §11.
 
 use super::json::Object;
 use crate::engine::Unavailable;
 use crate::state::{Refusal, RefusalCode};
 use lote_shared::model::Timestamp;
 
-macro_rules! codes {
-    ($($code:ident $status:literal $sentence:literal)*) => {
-        /// Every error code that this service sends. A code is sent as its variant's name.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum Code { $($code,)* }
-
-        impl Code {
-            pub const ALL: &[Code] = &[$(Code::$code,)*];
-
-            /// The code's name on the wire.
-            pub fn as_str(self) -> &'static str {
-                match self { $(Code::$code => stringify!($code),)* }
-            }
-
-            /// HTTP status.
-            pub fn status(self) -> u16 {
-                match self { $(Code::$code => $status,)* }
-            }
-
-            /// The first sentence of the error message.
-            pub fn sentence(self) -> &'static str {
-                match self { $(Code::$code => $sentence,)* }
-            }
-        }
-    };
-}
-
-codes! {
-    MissingRequiredHeader 400 "A required HTTP header was not specified."
-    MissingRequiredProperty 400 "A required property was not specified in the request body."
-    MissingRequiredQueryParameter 400 "A query parameter that's mandatory for this request is not specified."
-    UnsupportedProperty 400 "A property in the request body is not supported."
-    UnsupportedRequestVersion 400 "The api-version of the request is not supported."
-    InvalidHeaderValue 400 "The value for one of the HTTP headers is not in the correct format."
-    InvalidPropertyValue 400 "The value provided for one of the properties in the request body is invalid."
-    InvalidQueryParameterValue 400 "Value for one of the query parameters specified in the request URI is invalid."
-    OutOfRangeQueryParameterValue 400 "A query parameter specified in the request URI is outside the permissible range."
-    InvalidUri 400 "The requested URI does not represent any resource on the server."
-    InvalidRequestBody 400 "The specified Request Body is not syntactically valid."
-    InvalidAuthenticationInfo 400 "The authentication information was not provided in the correct format."
-    InvalidConstraintValue 400 "The value provided for one of the constraints is invalid."
-    OutOfRangePriority 400 "The priority must be between -1000 and 1000."
-    EmptyMetadataKey 400 "The name of a metadata item is empty."
-    InvalidMetadata 400 "The metadata specified is invalid. It has characters that are not permitted."
-    MetadataTooLarge 400 "The size of the specified metadata exceeds the maximum size permitted."
-    MultipleConditionHeadersNotSupported 400 "Multiple condition headers are not supported."
-    InvalidAutoScalingSettings 400 "The automatic scaling settings are invalid."
-    AutoScalingFormulaSyntaxError 400 "The automatic scaling formula has a syntax error."
-    AutoScaleFormulaTooLong 400 "The automatic scaling formula is too long."
-    AuthenticationFailed 403 "Server failed to authenticate the request. Make sure the value of Authorization header is formed correctly including the signature."
-    ResourceNotFound 404 "The specified resource does not exist."
-    PoolNotFound 404 "The specified pool does not exist."
-    NodeNotFound 404 "The specified node does not exist."
-    NodeUserNotFound 404 "The specified node user does not exist."
-    JobNotFound 404 "The specified job does not exist."
-    InsufficientAccountPermissions 403 "The account does not have sufficient permissions to execute this operation."
-    CertificateNotFound 404 "The specified certificate does not exist."
-    TaskNotFound 404 "The specified task does not exist."
-    FileNotFound 404 "The specified file does not exist."
-    UnsupportedHttpVerb 405 "The resource doesn't support the specified HTTP verb."
-    PoolExists 409 "The specified pool already exists."
-    NodeUserExists 409 "The specified node user already exists."
-    JobExists 409 "The specified job already exists."
-    CertificateExists 409 "The specified certificate already exists."
-    JobDependencyFailed 409 "A job that this one was to wait for did not end as it needs it."
-    CertificateStateActive 409 "The specified certificate is active, and its deletion has not failed."
-    InvalidCertificateReferences 409 "A reference to a certificate cannot be satisfied."
-    TaskExists 409 "The specified task already exists."
-    PoolBeingDeleted 409 "The specified pool is being deleted."
-    PoolBeingResized 409 "The specified pool is being resized."
-    OperationNotValidOnPool 409 "The specified operation is not valid on the pool in its current state."
-    OperationInvalidForCurrentState 409 "The specified operation is not valid for the current state of the resource."
-    OperationNotValidOnNode 409 "The specified operation is not valid on the node in its current state."
-    NodeAlreadyInTargetSchedulingState 409 "The specified node is already in the target scheduling state."
-    NodeBeingCreated 409 "The specified node is being created."
-    NodeBeingStarted 409 "The specified node is being started."
-    NodeBeingRebooted 409 "The specified node is being rebooted."
-    NodeBeingReimaged 409 "The specified node is being reimaged."
-    NodeStateUnusable 409 "The specified node is unusable."
-    JobBeingDeleted 409 "The specified job is being deleted."
-    JobBeingTerminated 409 "The specified job is being terminated."
-    JobCompleted 409 "The specified job has already completed."
-    JobScheduleNotFound 404 "The specified job schedule does not exist."
-    JobScheduleExists 409 "The specified job schedule already exists."
-    JobScheduleBeingTerminated 409 "The specified job schedule is being terminated."
-    JobScheduleBeingDeleted 409 "The specified job schedule is being deleted."
-    JobScheduleCompleted 409 "The specified job schedule has already completed."
-    JobScheduleWithSameIdExists 409 "A job schedule with the specified id already exists."
-    JobWithSameIdExists 409 "A job with the specified id already exists."
-    ApplicationNotFound 404 "The specified application does not exist."
-    InvalidApplicationPackageReferences 409 "A reference to an application package cannot be satisfied."
-    JobPreparationTaskNotSpecified 409 "The specified job has no job preparation task."
-    TaskIdSameAsJobPreparationTask 409 "The job's preparation task has the specified task id."
-    TaskIdSameAsJobReleaseTask 409 "The job's release task has the specified task id."
-    TaskDependenciesNotSpecifiedOnJob 400 "The job does not use task dependencies; it has to be added with usesTaskDependencies = true."
-    TaskDependencyListTooLong 400 "The ids of the tasks that a task depends on are too long together."
-    TaskDependencyRangesTooLong 400 "A task depends on too many ranges of tasks."
-    TaskCompleted 409 "The specified task has already completed."
-    TaskNotCompleted 409 "The specified task has not completed."
-    TaskSucceeded 409 "The specified task has already succeeded."
-    TaskFilesUnavailable 409 "The task files are unavailable because the node where the task ran is unavailable."
-    TaskFilesCleanedup 409 "The task files have been cleaned up."
-    PoolQuotaReached 409 "The pool quota for the account has been reached."
-    ActiveJobAndScheduleQuotaReached 409 "The active job and job schedule quota for the account has been reached."
-    ConditionNotMet 412 "The condition specified in the conditional header(s) was not met for a write operation."
-    RequestBodyTooLarge 413 "The request body is too large and exceeds the maximum permissible limit."
-    InvalidRange 416 "The range specified is invalid for the current size of the resource."
-    InternalError 500 "Server encountered an internal error. Please try again after some time."
-    NotImplemented 501 "The requested operation is not implemented by this service."
-    TooManyEnableAutoScaleRequests 503 "Automatic scaling of the pool was enabled or changed less than 30 seconds ago."
-    ServerBusy 503 "Server is currently unable to receive requests. Please retry your request."
-}
+pub use lote_api::errors::Code;
 
 /// An error to send to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -281,77 +169,76 @@ impl From<crate::store::Error> for Error {
 
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Error {
-        let mut error = Error::new(refusal.code.into());
+        let mut error = Error::new(code_of(refusal.code));
         error.detail = refusal.detail;
         error.values = refusal.values;
         error
     }
 }
 
-impl From<RefusalCode> for Code {
-    fn from(code: RefusalCode) -> Code {
-        match code {
-            RefusalCode::AccountNotFound => Code::AuthenticationFailed,
-            RefusalCode::PoolNotFound => Code::PoolNotFound,
-            RefusalCode::PoolExists => Code::PoolExists,
-            RefusalCode::PoolBeingDeleted => Code::PoolBeingDeleted,
-            RefusalCode::PoolBeingResized => Code::PoolBeingResized,
-            RefusalCode::OperationNotValidOnPool => Code::OperationNotValidOnPool,
-            RefusalCode::OperationInvalidForCurrentState => Code::OperationInvalidForCurrentState,
-            RefusalCode::NodeNotFound => Code::NodeNotFound,
-            RefusalCode::OperationNotValidOnNode => Code::OperationNotValidOnNode,
-            RefusalCode::NodeAlreadyInTargetSchedulingState => Code::NodeAlreadyInTargetSchedulingState,
-            RefusalCode::NodeBeingCreated => Code::NodeBeingCreated,
-            RefusalCode::NodeBeingStarted => Code::NodeBeingStarted,
-            RefusalCode::NodeBeingRebooted => Code::NodeBeingRebooted,
-            RefusalCode::NodeBeingReimaged => Code::NodeBeingReimaged,
-            RefusalCode::NodeStateUnusable => Code::NodeStateUnusable,
-            RefusalCode::InvalidAutoScalingSettings => Code::InvalidAutoScalingSettings,
-            RefusalCode::TooManyEnableAutoScaleRequests => Code::TooManyEnableAutoScaleRequests,
-            RefusalCode::JobNotFound => Code::JobNotFound,
-            RefusalCode::JobExists => Code::JobExists,
-            RefusalCode::JobBeingDeleted => Code::JobBeingDeleted,
-            RefusalCode::JobBeingTerminated => Code::JobBeingTerminated,
-            RefusalCode::JobCompleted => Code::JobCompleted,
-            RefusalCode::TaskNotFound => Code::TaskNotFound,
-            RefusalCode::TaskExists => Code::TaskExists,
-            RefusalCode::TaskCompleted => Code::TaskCompleted,
-            RefusalCode::TaskNotCompleted => Code::TaskNotCompleted,
-            RefusalCode::TaskDependenciesNotSpecifiedOnJob => Code::TaskDependenciesNotSpecifiedOnJob,
-            RefusalCode::ApplicationNotFound => Code::ApplicationNotFound,
-            RefusalCode::InvalidApplicationPackageReferences => Code::InvalidApplicationPackageReferences,
-            RefusalCode::TaskIdSameAsJobPreparationTask => Code::TaskIdSameAsJobPreparationTask,
-            RefusalCode::TaskIdSameAsJobReleaseTask => Code::TaskIdSameAsJobReleaseTask,
-            RefusalCode::JobScheduleNotFound => Code::JobScheduleNotFound,
-            RefusalCode::JobScheduleExists => Code::JobScheduleExists,
-            RefusalCode::JobScheduleBeingTerminated => Code::JobScheduleBeingTerminated,
-            RefusalCode::JobScheduleBeingDeleted => Code::JobScheduleBeingDeleted,
-            RefusalCode::JobScheduleCompleted => Code::JobScheduleCompleted,
-            RefusalCode::JobScheduleWithSameIdExists => Code::JobScheduleWithSameIdExists,
-            RefusalCode::JobWithSameIdExists => Code::JobWithSameIdExists,
-            RefusalCode::TaskSucceeded => Code::TaskSucceeded,
-            RefusalCode::CertificateExists => Code::CertificateExists,
-            RefusalCode::CertificateNotFound => Code::CertificateNotFound,
-            RefusalCode::CertificateStateActive => Code::CertificateStateActive,
-            RefusalCode::JobDependencyFailed => Code::JobDependencyFailed,
-            RefusalCode::InvalidPropertyValue => Code::InvalidPropertyValue,
-            RefusalCode::ConditionNotMet => Code::ConditionNotMet,
-            RefusalCode::PersonalLimitReached => Code::InsufficientAccountPermissions,
-            RefusalCode::PoolQuotaReached => Code::PoolQuotaReached,
-            RefusalCode::ActiveJobAndScheduleQuotaReached => Code::ActiveJobAndScheduleQuotaReached,
-            // These refusals concern blobs, hosts and members, so on this interface they indicate a bug in Lote.
-            RefusalCode::Fenced
-            | RefusalCode::ContainerNotFound
-            | RefusalCode::ContainerAlreadyExists
-            | RefusalCode::BlobNotFound
-            | RefusalCode::BlobAlreadyExists
-            | RefusalCode::InvalidBlockList
-            | RefusalCode::InvalidBlobOrBlock
-            | RefusalCode::Membership(_)
-            | RefusalCode::Lease(_)
-            | RefusalCode::OtherTerm
-            | RefusalCode::InternalError => Code::InternalError,
-        }
+/// The code that clients get for a refusal of the state machine.
+pub fn code_of(code: RefusalCode) -> Code {
+    match code {
+        RefusalCode::AccountNotFound => Code::AuthenticationFailed,
+        RefusalCode::PoolNotFound => Code::PoolNotFound,
+        RefusalCode::PoolExists => Code::PoolExists,
+        RefusalCode::PoolBeingDeleted => Code::PoolBeingDeleted,
+        RefusalCode::PoolBeingResized => Code::PoolBeingResized,
+        RefusalCode::OperationNotValidOnPool => Code::OperationNotValidOnPool,
+        RefusalCode::OperationInvalidForCurrentState => Code::OperationInvalidForCurrentState,
+        RefusalCode::NodeNotFound => Code::NodeNotFound,
+        RefusalCode::OperationNotValidOnNode => Code::OperationNotValidOnNode,
+        RefusalCode::NodeAlreadyInTargetSchedulingState => Code::NodeAlreadyInTargetSchedulingState,
+        RefusalCode::NodeBeingCreated => Code::NodeBeingCreated,
+        RefusalCode::NodeBeingStarted => Code::NodeBeingStarted,
+        RefusalCode::NodeBeingRebooted => Code::NodeBeingRebooted,
+        RefusalCode::NodeBeingReimaged => Code::NodeBeingReimaged,
+        RefusalCode::NodeStateUnusable => Code::NodeStateUnusable,
+        RefusalCode::InvalidAutoScalingSettings => Code::InvalidAutoScalingSettings,
+        RefusalCode::TooManyEnableAutoScaleRequests => Code::TooManyEnableAutoScaleRequests,
+        RefusalCode::JobNotFound => Code::JobNotFound,
+        RefusalCode::JobExists => Code::JobExists,
+        RefusalCode::JobBeingDeleted => Code::JobBeingDeleted,
+        RefusalCode::JobBeingTerminated => Code::JobBeingTerminated,
+        RefusalCode::JobCompleted => Code::JobCompleted,
+        RefusalCode::TaskNotFound => Code::TaskNotFound,
+        RefusalCode::TaskExists => Code::TaskExists,
+        RefusalCode::TaskCompleted => Code::TaskCompleted,
+        RefusalCode::TaskNotCompleted => Code::TaskNotCompleted,
+        RefusalCode::TaskDependenciesNotSpecifiedOnJob => Code::TaskDependenciesNotSpecifiedOnJob,
+        RefusalCode::ApplicationNotFound => Code::ApplicationNotFound,
+        RefusalCode::InvalidApplicationPackageReferences => Code::InvalidApplicationPackageReferences,
+        RefusalCode::TaskIdSameAsJobPreparationTask => Code::TaskIdSameAsJobPreparationTask,
+        RefusalCode::TaskIdSameAsJobReleaseTask => Code::TaskIdSameAsJobReleaseTask,
+        RefusalCode::JobScheduleNotFound => Code::JobScheduleNotFound,
+        RefusalCode::JobScheduleExists => Code::JobScheduleExists,
+        RefusalCode::JobScheduleBeingTerminated => Code::JobScheduleBeingTerminated,
+        RefusalCode::JobScheduleBeingDeleted => Code::JobScheduleBeingDeleted,
+        RefusalCode::JobScheduleCompleted => Code::JobScheduleCompleted,
+        RefusalCode::JobScheduleWithSameIdExists => Code::JobScheduleWithSameIdExists,
+        RefusalCode::JobWithSameIdExists => Code::JobWithSameIdExists,
+        RefusalCode::TaskSucceeded => Code::TaskSucceeded,
+        RefusalCode::CertificateExists => Code::CertificateExists,
+        RefusalCode::CertificateNotFound => Code::CertificateNotFound,
+        RefusalCode::CertificateStateActive => Code::CertificateStateActive,
+        RefusalCode::JobDependencyFailed => Code::JobDependencyFailed,
+        RefusalCode::InvalidPropertyValue => Code::InvalidPropertyValue,
+        RefusalCode::ConditionNotMet => Code::ConditionNotMet,
+        RefusalCode::PersonalLimitReached => Code::InsufficientAccountPermissions,
+        RefusalCode::PoolQuotaReached => Code::PoolQuotaReached,
+        RefusalCode::ActiveJobAndScheduleQuotaReached => Code::ActiveJobAndScheduleQuotaReached,
+        // These refusals concern blobs, hosts and members, so on this interface they indicate a bug in Lote.
+        RefusalCode::Fenced
+        | RefusalCode::ContainerNotFound
+        | RefusalCode::ContainerAlreadyExists
+        | RefusalCode::BlobNotFound
+        | RefusalCode::BlobAlreadyExists
+        | RefusalCode::InvalidBlockList
+        | RefusalCode::InvalidBlobOrBlock
+        | RefusalCode::Membership(_)
+        | RefusalCode::Lease(_)
+        | RefusalCode::OtherTerm
+        | RefusalCode::InternalError => Code::InternalError,
     }
 }
 

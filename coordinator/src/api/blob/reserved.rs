@@ -5,9 +5,9 @@
 use crate::api::made::{FILES_PREFIX, RESULTS};
 pub use crate::state::blobs::owners::SNAPSHOTS;
 
+pub use lote_shared::model::application::APPLICATIONS;
+
 const PREFIX: &str = "lote-";
-/// The container for the account's package zips.
-pub const APPLICATIONS: &str = "lote-applications";
 
 /// The default container for the results of the person with this user id, or of the account.
 pub fn results_of(user: Option<u32>) -> String {

@@ -16,6 +16,8 @@ use lote_shared::model::{AccountId, ApplicationId, PackageVersion};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+pub use lote_shared::model::application::blob_name;
+
 /// The container for this caller's package zips.
 fn container_of(caller: &Caller) -> String {
     reserved::applications_of(caller.rights.user().map(|user| user.id))
@@ -25,11 +27,6 @@ fn container_of(caller: &Caller) -> String {
 fn owner(cluster: &Cluster, account: AccountId, record: &ApplicationRecord) -> Option<Owner> {
     let container = &record.packages.first()?.container;
     cluster.blobs().container(account, container).ok()?.owner()
-}
-
-/// The blob name of a package's zip.
-pub fn blob_name(application: &ApplicationId, version: &PackageVersion) -> String {
-    format!("{}/{}.zip", application.folded(), version.folded())
 }
 
 /// Registers the routes. Call this before registering a catch-all route.

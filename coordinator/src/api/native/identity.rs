@@ -8,7 +8,7 @@
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, access};
-use crate::auth::bearer::{self, Claim, Door};
+use crate::auth::bearer::{self, Door, signed_token};
 use crate::auth::rights::Right;
 use crate::state::Action;
 use crate::state::access::{AccessChange, AccessToken, Rights};
@@ -176,7 +176,7 @@ async fn issue(
     // Number 0 is reserved for the holder of the account's key.
     let number = rand::rng().next_u64().max(1);
     let token = AccessToken { number, name: wanted.name.clone(), rights, expires };
-    let text = api.engine.read(|cluster| Claim::signed(cluster, account, number, expires));
+    let text = api.engine.read(|cluster| signed_token(cluster, account, number, expires));
     let Some(text) = text else { return refuse(&Code::InternalError.into()) };
     let change = AccessChange::Issue(token);
     let made = json!({ "name": wanted.name, "token": text, "expires": expires.to_string() });

@@ -17,43 +17,7 @@ use serde::Deserialize;
 use std::iter;
 use std::ops::ControlFlow;
 
-/// Maximum number of jobs in one response.
-pub const SHOWN_MAX: usize = 10_000;
-
-/// The inputs for a job's one-word status (`JobStatus`). Clients can read all of them except `ended` through the Azure Batch API.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct JobStatusInputs<'a> {
-    /// The name of the job's state in the Azure Batch API.
-    pub state: &'a str,
-    pub terminate_reason: &'a str,
-    /// Whether the disabled job will start automatically, after other jobs or at its begin time.
-    pub waits_for_jobs: bool,
-    pub active: u64,
-    pub running: u64,
-    pub failed: u64,
-    /// The number of failed tasks that a user or a program terminated.
-    pub ended: u64,
-}
-
-impl JobStatusInputs<'_> {
-    pub fn standing(&self) -> JobStatus {
-        match (self.state, self.terminate_reason) {
-            ("deleting", _) => JobStatus::Deleting,
-            ("terminating", _) => JobStatus::Ending,
-            ("disabled" | "disabling", _) if self.waits_for_jobs => JobStatus::Waiting,
-            ("disabled" | "disabling", _) => JobStatus::Disabled,
-            ("completed", "JobDependencyFailed") => JobStatus::Skipped,
-            ("completed", "MaxWallClockTimeExpiry") => JobStatus::TimedOut,
-            // Programs also terminate jobs that have nothing left to do; those jobs do not count as cancelled.
-            ("completed", "UserTerminate") if self.active > 0 || self.ended > 0 => JobStatus::Cancelled,
-            ("completed", _) if self.failed > 0 => JobStatus::Failed,
-            ("completed", _) => JobStatus::Done,
-            _ if self.running > 0 => JobStatus::Running,
-            _ if self.active > 0 => JobStatus::Waiting,
-            _ => JobStatus::Idle,
-        }
-    }
-}
+pub use lote_api::jobs::{JobStatusInputs, SHOWN_MAX};
 
 /// Names the unfinished jobs that this job waits for: `align`, `align and 3 more`.
 fn awaited(cluster: &Cluster, job: &JobRecord) -> Option<String> {

@@ -4,6 +4,9 @@ use super::ids::{ApplicationId, PackageVersion};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+/// The container for the account's package zips.
+pub const APPLICATIONS: &str = "lote-applications";
+
 /// A reference to a package that a pool or task needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PackageReference {
@@ -41,6 +44,11 @@ impl PackageReference {
 /// The directory of an application version, relative to a node's root.
 pub fn package_directory(application: &ApplicationId, version: &PackageVersion) -> String {
     format!("applications/{}/{}", application.folded(), version.folded())
+}
+
+/// The blob name of a package's zip.
+pub fn blob_name(application: &ApplicationId, version: &PackageVersion) -> String {
+    format!("{}/{}.zip", application.folded(), version.folded())
 }
 
 #[cfg(test)]

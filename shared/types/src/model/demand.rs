@@ -4,6 +4,12 @@ use super::resources::Resources;
 use crate::spec::is_default;
 use serde::{Deserialize, Serialize};
 
+/// The name of the quota on stored files, in MiB.
+pub const STORAGE_QUOTA: &str = "storage";
+
+/// The built-in memory limit, in MiB. An existing named limit called `memory` takes precedence, because older releases allowed that name.
+pub const MEMORY_LIMIT: &str = "memory";
+
 /// The resources that each task of a job requests. For a multi-node task the amounts are per machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Demand {

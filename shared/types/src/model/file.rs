@@ -4,6 +4,12 @@ use super::application::PackageReference;
 use super::ids::{ApplicationId, PackageVersion};
 use serde::{Deserialize, Serialize};
 
+/// Name prefix of the containers that hold files sent with a job. Such a container is deleted with the last job that names it.
+pub const FILES_PREFIX: &str = "lote-files-";
+
+/// Maximum number of copies that an account may request.
+pub const COPIES_MAX: u8 = 9;
+
 /// Where a resource file's content comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ResourceSource {

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
+/// A member whose clock is further than this from the median may not lead.
+pub const CLOCK_OFF_MS: u64 = 5_000;
+
 /// A member's role: a coordinator keeps the state, and a worker runs tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

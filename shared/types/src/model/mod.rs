@@ -4,6 +4,7 @@
 //! send these types with bincode, so their fields must not change: copy a type to [`crate::versions`] before you change it.
 
 pub mod application;
+pub mod catalogue;
 mod choice;
 pub mod container;
 pub mod demand;

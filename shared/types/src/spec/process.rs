@@ -7,6 +7,7 @@ use super::folder::SameFolder;
 use super::is_default;
 use super::slurm::{self, Order};
 use crate::model::{EnvironmentSetting, OutputTo};
+use rustix::process::Resource;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -205,6 +206,24 @@ impl Process {
 
 /// The name prefix of the variables in which bash exports functions.
 pub const FUNCTION_PREFIX: &str = "BASH_FUNC_";
+
+impl Limit {
+    /// The kernel's resource for this limit.
+    pub fn resource(self) -> Resource {
+        match self {
+            Limit::As => Resource::As,
+            Limit::Core => Resource::Core,
+            Limit::Cpu => Resource::Cpu,
+            Limit::Data => Resource::Data,
+            Limit::Fsize => Resource::Fsize,
+            Limit::Memlock => Resource::Memlock,
+            Limit::Nofile => Resource::Nofile,
+            Limit::Nproc => Resource::Nproc,
+            Limit::Rss => Resource::Rss,
+            Limit::Stack => Resource::Stack,
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -80,6 +80,28 @@ impl TryFrom<String> for Seconds {
     }
 }
 
+/// Parses `MINUTES[:SECONDS]`, `HOURS:MINUTES:SECONDS` or `DAYS-HOURS[:MINUTES[:SECONDS]]` into seconds; 0 means no limit.
+pub fn slurm_seconds(text: &str) -> Option<u64> {
+    if ["UNLIMITED", "INFINITE", "-1"].iter().any(|none| text.eq_ignore_ascii_case(none)) {
+        return Some(0);
+    }
+    let number = |text: &str| text.parse::<u64>().ok().filter(|number| *number < 1 << 32);
+    let (days, rest) = match text.split_once('-') {
+        Some((days, rest)) => (Some(number(days)?), rest),
+        None => (None, text),
+    };
+    let parts = rest.split(':').map(number).collect::<Option<Vec<u64>>>()?;
+    let time = match (days, &parts[..]) {
+        (None, [minutes]) => minutes * 60,
+        (None, [minutes, seconds]) => minutes * 60 + seconds,
+        (Some(_), [hours]) => hours * 3_600,
+        (Some(_), [hours, minutes]) => hours * 3_600 + minutes * 60,
+        (_, [hours, minutes, seconds]) => hours * 3_600 + minutes * 60 + seconds,
+        _ => return None,
+    };
+    Some(days.unwrap_or(0) * 86_400 + time)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

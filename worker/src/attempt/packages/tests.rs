@@ -1,10 +1,13 @@
 use super::super::transfer::{Error as TransferError, FileToFetch, Page};
 use super::*;
 use futures::future::BoxFuture;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
+use zip::{CompressionMethod, System};
 
 fn zipped(fill: impl FnOnce(&mut ZipWriter<io::Cursor<Vec<u8>>>)) -> Vec<u8> {
     let mut writer = ZipWriter::new(io::Cursor::new(Vec::new()));
@@ -168,22 +171,5 @@ fn what_no_node_could_unpack_is_known_before() {
                 "{said:?}"
             );
         }
-    }
-}
-
-#[test]
-fn links_inside_are_told_from_those_that_lead_out() {
-    for (place, to, inside) in [
-        ("a/b", "c", true),
-        ("a/b", "../c", true),
-        ("a/b", "../../c", false),
-        ("b", "..", false),
-        ("b", "/c", false),
-        ("a/b", "./../y", true),
-        // `x` could be a symlink, so its parent is unknown.
-        ("a/b", "x/../y", false),
-        ("b", "", false),
-    ] {
-        assert_eq!(stays_inside(Path::new(place), to), inside, "{place} -> {to}");
     }
 }

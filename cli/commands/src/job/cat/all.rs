@@ -1,12 +1,12 @@
 //! `lote job cat --all` and `--tag`: the output of a job's tasks, one task after the other.
 
 use super::{Cat, Source};
-use crate::client::{Client, refused};
-use crate::job::runs;
-use crate::output::one_line;
 use anyhow::{bail, ensure};
 use futures::{StreamExt, stream};
 use lote_api::tasks::{TaskRow, TaskStatus};
+use lote_client::jobs::runs;
+use lote_client::{Client, refused};
+use lote_terminal::output::one_line;
 use std::io::{self, BufWriter, Write};
 
 /// Maximum number of outputs that are prefetched.
@@ -90,7 +90,7 @@ struct Tagged<W> {
 }
 
 impl<W: Write> Tagged<W> {
-    /// Ends an open line, so that the next task's tag starts a line.
+    /// Interrupts an open line, so that the next task's tag starts a line.
     fn finish(mut self) -> io::Result<()> {
         if self.is_mid_line {
             self.out.write_all(b"\n")?;

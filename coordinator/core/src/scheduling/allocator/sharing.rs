@@ -9,8 +9,7 @@ use lote_types::model::{AccountId, AllocationState, HostKey, MetadataItem, NodeS
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Name of the pool metadata item that lets the pool's idle nodes share their machine with another account's empty pool.
-pub const GIVES_WAY: &str = "lote-gives-way";
+pub use lote_types::model::pool::GIVES_WAY;
 
 fn has_none(cluster: &Cluster, pool: &PoolRecord) -> bool {
     pool.state == PoolState::Active

@@ -45,6 +45,8 @@ use records::{BlobRow, BlockRow, ContainerRow, ExtrasRow, SetRow};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use lote_types::model::file::COPIES_MAX;
+
 /// Maximum number of rows that one sweep removes.
 pub const SWEEP_MAX: usize = 900;
 /// A blob's staged blocks are deleted if no block has been added for this long (7 days).
@@ -53,8 +55,6 @@ pub const STAGED_MAX_AGE_MS: u64 = 7 * 24 * 3600 * 1000;
 pub const STAGED_MAX: usize = 100_000;
 /// Default number of coordinators that store an account's content, if the cluster has that many.
 pub const COPIES_DEFAULT: u8 = 2;
-/// Maximum number of copies that an account may request.
-pub const COPIES_MAX: u8 = 9;
 
 /// The key suffix of the row with the account's number of copies.
 const ACCOUNT_ROW: u8 = 1;

@@ -11,6 +11,7 @@ use crate::state::step::Step;
 use crate::state::tasks::task_set::TaskSet;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{AccountId, AttemptOutcome, AttemptRef, JobKey, TaskKey, TaskResult};
+use lote_types::words::printable;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -102,7 +103,7 @@ impl Cluster {
         let group = FailureGroup {
             exit_code: task.exit_code,
             code: failure.code.clone(),
-            line: line.chars().filter(|character| !character.is_control()).take(LINE_MAX).collect(),
+            line: printable(line, LINE_MAX),
         };
         self.enter_failure(step, (task.account, task.job, task.key), group);
     }

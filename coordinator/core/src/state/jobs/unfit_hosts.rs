@@ -11,6 +11,7 @@ use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{AttemptOutcome, HostKey, JobKey, NodeKey, SetupLack, TaskKey, Timestamp};
+use lote_types::words::printable;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +54,7 @@ fn lack_of(outcome: &AttemptOutcome) -> Option<(SetupLack, &str)> {
 }
 
 fn one_line(reason: &str) -> String {
-    reason.chars().filter(|letter| !letter.is_control()).take(REASON_MAX).collect()
+    printable(reason, REASON_MAX)
 }
 
 impl Cluster {

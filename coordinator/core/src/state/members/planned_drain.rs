@@ -8,6 +8,7 @@ use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{HostKey, Timestamp};
+use lote_types::words::printable;
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of a drain's reason, in characters.
@@ -26,7 +27,7 @@ pub struct PlannedDrain {
 
 impl PlannedDrain {
     pub(super) fn for_fault(now: Timestamp, reason: &str) -> PlannedDrain {
-        let reason = reason.chars().filter(|letter| !letter.is_control()).take(REASON_MAX).collect();
+        let reason = printable(reason, REASON_MAX);
         PlannedDrain { at: now, reason, has_begun: true, is_fault: true }
     }
 }

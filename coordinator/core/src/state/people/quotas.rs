@@ -11,6 +11,7 @@ use crate::state::reply::{Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use crate::state::{ARRAY_MAX, JOBS_ACTIVE_MAX};
+use lote_types::model::demand::STORAGE_QUOTA;
 use lote_types::model::{AccountId, JobState, Mib};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +34,7 @@ impl Quota {
         match self {
             Quota::OpenJobs => "open-jobs",
             Quota::WaitingTasks => "waiting-tasks",
-            Quota::Storage => "storage",
+            Quota::Storage => STORAGE_QUOTA,
             Quota::Shells => "shells",
             Quota::Connections => "connections",
         }

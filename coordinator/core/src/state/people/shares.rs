@@ -13,12 +13,12 @@ use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 
+pub use lote_types::model::demand::MEMORY_LIMIT as MEMORY;
+
 /// The name of the built-in limit on cores.
 pub const CORES: &str = "cores";
 /// The name of the built-in limit on GPUs.
 pub const GPUS: &str = "gpus";
-/// The built-in memory limit, in MiB. An existing named limit called `memory` takes precedence, because older releases allowed that name.
-pub const MEMORY: &str = "memory";
 /// Maximum number of per-user limits.
 const SHARES_MAX: usize = 1_000;
 

@@ -19,8 +19,8 @@ use lote_types::model::{
 };
 use std::collections::BTreeSet;
 
-/// The node size that the API shows for per-machine pools.
-pub const WHOLE_MACHINE: &str = "whole_machine";
+pub use lote_types::model::pool::WHOLE_MACHINE;
+
 /// Maximum slots per node in a per-machine pool.
 pub const SLOTS_MAX: u16 = 256;
 

@@ -13,9 +13,7 @@ use lote_types::spec::{JobSpec, PoolRulesPatch};
 use lote_types::words::duration;
 use std::sync::Arc;
 
-/// The name of the pool that the first command creates on a cluster started with `lote up`. This pool is the default only while no other
-/// pool exists.
-pub const FIRST_POOL: &str = "machine";
+pub use lote_types::model::pool::FIRST_POOL;
 
 fn invalid(why: String) -> Refusal {
     Refusal::new(RefusalCode::InvalidPropertyValue).because(why)

@@ -1,0 +1,40 @@
+//! The options and helpers that all client commands share: the cluster's data folder, and JSON output.
+
+use crate::{Client, data_dir};
+use lote_terminal::output::Output;
+use serde_json::Value;
+use std::io::IsTerminal;
+use std::path::PathBuf;
+
+#[derive(Debug, clap::Args)]
+pub struct ClientOptions {
+    /// Data folder of a running coordinator
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = data_dir::parser())]
+    pub data_dir: PathBuf,
+    /// Output format: text for people, or JSON for programs
+    #[arg(long, value_enum, default_value_t)]
+    pub output: Output,
+}
+
+pub fn client(common: &ClientOptions) -> anyhow::Result<Client> {
+    Client::of(&common.data_dir)
+}
+
+/// Chooses the wording of a line that scripts match: `plain` for a terminal, and the wording of earlier releases for a pipe.
+pub fn reworded<T>(plain: T, released: T) -> T {
+    if std::io::stdout().is_terminal() { plain } else { released }
+}
+
+pub fn show(value: &Value) -> anyhow::Result<()> {
+    println!("{}", serde_json::to_string_pretty(value)?);
+    Ok(())
+}
+
+impl ClientOptions {
+    /// The default options, for Slurm's commands, which have no `--data-dir`.
+    pub fn from_environment() -> ClientOptions {
+        let named = std::env::var_os("LOTE_DATA_DIR").filter(|named| !named.is_empty());
+        let data_dir = data_dir::find(named.map_or_else(|| data_dir::NEAREST.into(), PathBuf::from));
+        ClientOptions { data_dir, output: Output::default() }
+    }
+}

@@ -1,0 +1,259 @@
+//! Downloads files of a job's tasks. Local files that changed after the job was submitted are kept.
+
+use crate::files::{self, replacing};
+use anyhow::{Context, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
+use lote_client::jobs::runs::Latest;
+use lote_client::{Client, part, path};
+use lote_shared::clock;
+use lote_shared::file_pattern::{Pattern, fits};
+use lote_shared::model::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, FileTimes, Metadata, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const AT_ONCE: usize = 8;
+/// The working directory, relative to the task's directory.
+const WORKING: &str = "wd/";
+/// A message lists at most this many files by name.
+const NAMED_MAX: usize = 5;
+/// The nanosecond part of a downloaded file's modification time. An edit changes the time, so a file that still has this value is unedited.
+const BROUGHT_NS: u32 = 107_430_941;
+
+/// The settings for downloading a job's files.
+#[derive(Debug)]
+struct Collect<'a> {
+    client: &'a Client,
+    job: &'a str,
+    patterns: &'a [String],
+    /// The files that were sent with the job.
+    sent: BTreeMap<String, files::SentFile>,
+    /// Local files that changed after this time are not overwritten.
+    since: Timestamp,
+}
+
+/// The result of downloading one task's files.
+#[derive(Debug, Default)]
+struct Brought {
+    files: usize,
+    kept: Vec<PathBuf>,
+    /// The patterns that matched at least one file.
+    matched: BTreeSet<String>,
+}
+
+/// Downloads all files that match a pattern. If the job has several tasks, each gets a subfolder. `since` is the submission time by this
+/// machine's clock, if known.
+pub async fn all(
+    client: &Client,
+    job: &str,
+    patterns: &[String],
+    into: &Path,
+    since: Option<Timestamp>,
+) -> anyhow::Result<()> {
+    if patterns.is_empty() {
+        return Ok(());
+    }
+    let found = client.get(&format!("/jobs/{}", part(job))).await?;
+    let latest = Latest::of(client, job).await?;
+    let mut sent = BTreeMap::new();
+    for run in latest.runs() {
+        let found =
+            if run == job { found.clone() } else { client.get(&format!("/jobs/{}", part(run))).await? };
+        let files = match files::of_job(&found) {
+            Some(container) => files::sent_in(client, container).await.unwrap_or_default(),
+            None => BTreeMap::new(),
+        };
+        sent.insert(run.as_str(), files);
+    }
+    let made = || found["creationTime"].as_str().and_then(Timestamp::parse);
+    let since = since.or_else(made).context("the answer does not say when the job was made")?;
+    let of_run = |(job, sent)| (job, Collect { client, job, patterns, sent, since });
+    let (runs, latest): (&BTreeMap<&str, Collect>, _) = (&sent.into_iter().map(of_run).collect(), &latest);
+    let tasks = latest.tasks(client, "?$select=id", usize::MAX).await?;
+    let tasks: Vec<&str> = tasks.iter().filter_map(|task| task["id"].as_str()).collect();
+    let is_one = tasks.len() == 1;
+    let brought = stream::iter(&tasks).map(|task| async move {
+        let into = if is_one { into.to_owned() } else { into.join(task) };
+        runs[latest.run(task)]
+            .of_task(task, &into)
+            .await
+            .with_context(|| format!("bringing files of task {task}"))
+    });
+    let brought: Vec<Brought> = brought.buffer_unordered(AT_ONCE).try_collect().await?;
+    let count: usize = brought.iter().map(|brought| brought.files).sum();
+    eprintln!("lote: {count} file(s) brought to {}", into.display());
+    for pattern in patterns.iter().filter(|pattern| !brought.iter().any(|one| one.matched.contains(*pattern)))
+    {
+        eprintln!(
+            "lote: no file matches `{pattern}`; `lote job files {job} TASK` lists what there is in wd/"
+        );
+    }
+    let kept: Vec<String> =
+        brought.iter().flat_map(|brought| &brought.kept).map(|path| path.display().to_string()).collect();
+    if !kept.is_empty() {
+        let more = if kept.len() > NAMED_MAX { ", …" } else { "" };
+        eprintln!(
+            "lote: {} file(s) stay as they are, for they were changed here after the job was submitted: {}{more}; \
+             `lote job collect {job} PATTERN --to FOLDER` brings what the task has",
+            kept.len(),
+            kept[..kept.len().min(NAMED_MAX)].join(", ")
+        );
+    }
+    Ok(())
+}
+
+impl Collect<'_> {
+    async fn of_task(&self, task: &str, into: &Path) -> anyhow::Result<Brought> {
+        let files = format!("/jobs/{}/tasks/{}/files", part(self.job), part(task));
+        let listed = self
+            .client
+            .list(&format!("{files}?recursive=true&$filter=startswith(name,'{WORKING}')"), usize::MAX)
+            .await?;
+        let mut brought = Brought::default();
+        for file in listed.iter().filter(|file| file["isDirectory"] != true) {
+            let Some(name) = file["name"].as_str().and_then(|name| name.strip_prefix(WORKING)) else {
+                continue;
+            };
+            let matching: Vec<&String> =
+                self.patterns.iter().filter(|pattern| is_wanted(pattern, name)).collect();
+            if matching.is_empty() {
+                continue;
+            }
+            brought.matched.extend(matching.into_iter().cloned());
+            let is_inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+            ensure!(is_inside, "`{name}` would not be below {}", into.display());
+            let target = into.join(name);
+            match self.bring(&format!("{files}/{WORKING}{}", path(name)), name, &target).await? {
+                Outcome::Brought => brought.files += 1,
+                Outcome::AsSent => {}
+                Outcome::Kept => brought.kept.push(target),
+            }
+        }
+        Ok(brought)
+    }
+
+    /// Downloads a task's file, and replaces the local file once the download is complete.
+    async fn bring(&self, url: &str, name: &str, target: &Path) -> anyhow::Result<Outcome> {
+        let at = || format!("writing {}", target.display());
+        // If the target is a symbolic link, the file that it points to is replaced.
+        let target = &fs::canonicalize(target).unwrap_or_else(|_| target.to_owned());
+        let folder = target.parent().with_context(at)?;
+        fs::create_dir_all(folder).with_context(at)?;
+        let mut new = tempfile::Builder::new()
+            .prefix(".lote-")
+            .permissions(Permissions::from_mode(0o666))
+            .tempfile_in(folder)
+            .with_context(at)?;
+        self.client.get_after(url, &mut 0, &mut new).await?;
+        let sent = self.sent.get(name);
+        let is_as_sent = |file: &Path| sent.map_or(Ok(false), |sent| sent.is_same(file));
+        if is_as_sent(new.path())? {
+            return Ok(Outcome::AsSent);
+        }
+        if let Ok(here) = fs::metadata(target) {
+            ensure!(here.is_file(), "{} is there and is no file", target.display());
+            if !is_untouched(&here, self.since) && !is_as_sent(target)? {
+                let is_same = files::sum(target)? == files::sum(new.path())?;
+                return Ok(if is_same { Outcome::AsSent } else { Outcome::Kept });
+            }
+            replacing::inherit(new.as_file(), &here).with_context(at)?;
+        }
+        new.as_file().set_times(FileTimes::new().set_modified(mark(clock::wall()))).with_context(at)?;
+        new.persist(target).with_context(at)?;
+        Ok(Outcome::Brought)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Brought,
+    /// The task's file equals the file that was sent, or the local file.
+    AsSent,
+    Kept,
+}
+
+/// Whether the pattern matches this file or a folder that contains it.
+pub fn is_wanted(pattern: &str, name: &str) -> bool {
+    let working = Path::new("/wd");
+    let folder = Pattern::parse(pattern, working);
+    let is_in_folder =
+        || !pattern.is_empty() && !folder.has_wildcard() && working.join(name).starts_with(&folder.base);
+    fits(pattern, name) || is_in_folder()
+}
+
+/// The modification time for a downloaded file: the previous second, with the nanoseconds that mark a download.
+fn mark(now: Timestamp) -> SystemTime {
+    UNIX_EPOCH + Duration::new((now.0 / 1000).saturating_sub(1), BROUGHT_NS)
+}
+
+/// Whether a local file is unchanged since the time `since`, or since it was downloaded.
+fn is_untouched(file: &Metadata, since: Timestamp) -> bool {
+    // Check ctime too: a file that was moved here may have an old mtime.
+    let changed = (file.mtime(), file.mtime_nsec()).max((file.ctime(), file.ctime_nsec()));
+    let since = Duration::from_millis(since.0);
+    let is_older = changed < (since.as_secs().cast_signed(), since.subsec_nanos().into());
+    is_older || file.mtime_nsec() == i64::from(BROUGHT_NS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    #[test]
+    fn folders_are_meant_by_their_names() {
+        for (pattern, name, expected) in [
+            ("results", "results/deep/.a", true),
+            ("./results/", "results/a", true),
+            ("results", "results.txt", false),
+            (".", "a/b", true),
+            ("", "a", false),
+            ("*", "a/b", false),
+            ("*", "a", true),
+            ("a/*.txt", "a/b.txt", true),
+            ("../a", "a", false),
+        ] {
+            assert_eq!(is_wanted(pattern, name), expected, "{pattern} {name}");
+        }
+    }
+
+    #[test]
+    fn what_was_changed_here_is_known() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let is_untouched = |since| is_untouched(&file.as_file().metadata().unwrap(), since);
+        let now = clock::wall();
+        assert!(is_untouched(now.plus_ms(1_000)), "it is older");
+        assert!(!is_untouched(Timestamp(now.0 - 60_000)));
+        let set = |time| file.as_file().set_times(FileTimes::new().set_modified(time)).unwrap();
+        set(UNIX_EPOCH);
+        assert!(!is_untouched(Timestamp(now.0 - 60_000)), "an old file that was moved here a moment ago");
+        set(mark(now));
+        assert!(is_untouched(Timestamp(now.0 - 60_000)), "we have brought it");
+        std::fs::write(file.path(), "changed").unwrap();
+        assert!(!is_untouched(Timestamp(now.0 - 60_000)));
+    }
+
+    #[tokio::test]
+    async fn a_download_that_breaks_off_leaves_the_file_here() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = lote_client::testing::client_of(&listener).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let target = folder.path().join("result");
+        fs::write(&target, "of yesterday").unwrap();
+        let since = clock::wall().plus_ms(1_000);
+        let collect = Collect { client: &client, job: "j", patterns: &[], sent: BTreeMap::new(), since };
+        let serve = async {
+            let (mut connection, _) = listener.accept().await.unwrap();
+            let _ = connection.read(&mut [0; 4_096]).await.unwrap();
+            connection.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\nhalf").await.unwrap();
+        };
+        let (brought, ()) =
+            tokio::join!(collect.bring("/jobs/j/tasks/1/files/wd/result", "result", &target), serve);
+        assert!(brought.is_err());
+        assert_eq!(fs::read_to_string(&target).unwrap(), "of yesterday");
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+}

@@ -1,0 +1,6 @@
+//! Follows a job after its submission.
+
+pub mod failures;
+pub mod progress;
+pub mod task;
+pub mod used;

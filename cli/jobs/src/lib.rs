@@ -1,0 +1,15 @@
+//! Submits jobs and follows them, for `lote` and for Slurm's commands. Each module uses only those below it.
+//!
+//! * [`submit`]: turns options and a command into a submission, and sends it.
+//! * [`shell`]: terminals and forwarded ports.
+//! * [`follow`]: progress, output and the exit code.
+//! * [`files`]: the files that a job takes along by name, and those that it collects.
+//! * [`folder`]: snapshots of the user's folder, and their results.
+
+pub mod files;
+pub mod folder;
+pub mod follow;
+pub mod local_pool;
+mod script;
+pub mod shell;
+pub mod submit;

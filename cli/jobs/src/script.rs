@@ -1,0 +1,22 @@
+//! Finds the script that a command runs.
+
+use std::path::Path;
+
+/// Programs that take a script as an argument. Their names may end in a version, as in `python3.13`.
+pub const INTERPRETERS: [&str; 14] = [
+    "Rscript", "bash", "dash", "fish", "julia", "ksh", "lua", "node", "octave", "perl", "php", "ruby", "sh",
+    "zsh",
+];
+pub const PYTHON: &str = "python";
+
+/// The script that a command runs, as its program or by an interpreter.
+pub fn script(command: &[String]) -> Option<&Path> {
+    let (program, words) = command.split_first()?;
+    let name = Path::new(program).file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let is_interpreter = INTERPRETERS.contains(&name) || name.starts_with(PYTHON);
+    let script = match is_interpreter {
+        true => words.iter().find(|word| !word.starts_with('-')),
+        false => Some(program).filter(|program| program.contains('/')),
+    };
+    script.map(Path::new)
+}

@@ -1,0 +1,96 @@
+//! Support for jobs that commands such as `sbatch` submit, rather than `lote job submit`.
+
+use super::Submit;
+use super::place::PlaceOptions;
+use lote_api::submission::{Notification, Submission};
+use lote_client::Client;
+use lote_client::options::ClientOptions;
+use lote_shared::model::{EnvironmentSetting, HostChoice, OutputTo, WarnBefore};
+use lote_shared::spec::StartConditions;
+use lote_shared::spec::process::Limit;
+use lote_shared::spec::slurm::Order;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+/// The variable that names the folder with a cluster's settings.
+const CLUSTER: &str = "LOTE_DATA_DIR";
+
+/// The settings of a job from Slurm's commands that `lote job submit` has no options for.
+#[derive(Debug, Default)]
+pub struct Batch {
+    pub order: Order,
+    /// The script's name and its arguments.
+    pub command: Vec<String>,
+    /// The output files, which may contain Slurm's patterns. With `None`, the cluster keeps the output.
+    pub output: Option<OutputTo>,
+    /// The resource limits that the job takes from this process.
+    pub limits: Vec<Limit>,
+    pub warning: Option<WarnBefore>,
+    pub start: StartConditions,
+    pub hosts: Option<HostChoice>,
+    /// The number of slots per node in the job's pool, if the command has already found that pool.
+    pub pool_slots: Option<u32>,
+    /// Whether each task has a node to itself.
+    pub takes_node: bool,
+    /// Whether the job is only checked, and not submitted.
+    pub is_test: bool,
+    /// The standard input of `srun`, which the task receives as a file.
+    pub input: Option<Vec<u8>>,
+    pub priority: i16,
+    /// How long the command waits for the job to start before ending the job.
+    pub patience: Option<std::time::Duration>,
+    /// See [`Submission::deadline_s`].
+    pub deadline_s: Option<u64>,
+    /// Whether a separate job sends the mail about the end of this array.
+    pub mails_summary: bool,
+    /// The job's number, set once the job is created.
+    pub number: OnceLock<u64>,
+}
+
+impl Submit {
+    /// A submission of this script with default options, for the caller to fill in.
+    pub fn of_batch(script: Vec<u8>, place: PlaceOptions) -> Submit {
+        let mut submit = usual::<Submit>();
+        submit.input = Some(script);
+        submit.place = place;
+        submit
+    }
+}
+
+/// Returns the arguments with all their defaults.
+pub(crate) fn usual<A: clap::Args>() -> A {
+    let typed = A::augment_args(clap::Command::new("lote")).get_matches_from(["lote"]);
+    A::from_arg_matches(&typed).unwrap_or_else(|error| error.exit())
+}
+
+/// A client for the default cluster, for commands that have no `--data-dir`.
+pub fn client() -> anyhow::Result<Client> {
+    Client::of(&ClientOptions::from_environment().data_dir)
+}
+
+/// The default cluster's settings folder, if it is on this machine. Jobs need it to submit further jobs.
+fn folder() -> Option<PathBuf> {
+    std::path::absolute(ClientOptions::from_environment().data_dir).ok().filter(|folder| folder.is_dir())
+}
+
+impl Batch {
+    pub(super) fn complete(&self, submission: &mut Submission) {
+        let own = |limit: &Limit| (*limit, rustix::process::getrlimit(limit.resource()).current);
+        submission.process.limits = self.limits.iter().map(own).collect();
+        submission.process.output.clone_from(&self.output);
+        submission.process.slurm = Some(Box::new(self.order.clone()));
+        if let Some(folder) = folder() {
+            submission.environment.retain(|setting| setting.name != CLUSTER);
+            let value = folder.to_string_lossy().into_owned();
+            submission.environment.push(EnvironmentSetting { name: CLUSTER.to_owned(), value });
+        }
+        submission.warning.clone_from(&self.warning);
+        submission.hosts.clone_from(&self.hosts);
+        submission.start = self.start.clone();
+        (submission.priority, submission.deadline_s) = (self.priority, self.deadline_s);
+        let mail =
+            || Notification { command: vec!["/bin/true".to_owned()], environment: Vec::new(), is_mail: true };
+        submission.notification = self.mails_summary.then(mail);
+        submission.dry_run = self.is_test;
+    }
+}

@@ -1,0 +1,187 @@
+//! The inputs of a list of tasks: the lines of `--each FILE`, or the arguments after `:::`, by the rules of GNU parallel.
+
+use super::input;
+use super::table::{self, Header};
+use anyhow::{Context, ensure};
+use lote_api::sizes::{LIST_FILE_BYTES_MAX, LIST_TASKS_MAX};
+use lote_client::text;
+pub use lote_shared::typed::lists::List;
+use lote_terminal::output::one_line;
+use std::path::Path;
+
+/// Maximum total number of values in all tasks.
+const VALUES_MAX: usize = 20_000_000;
+/// GNU parallel has its own `:::` lists, so its command line is passed on unchanged.
+const PARALLEL: &str = "parallel";
+
+/// The lines of a file; `-` is standard input. With a separator they have columns.
+pub fn of_lines(
+    file: &Path,
+    separator: Option<&str>,
+    header: Header,
+    command: &[String],
+) -> anyhow::Result<List> {
+    let text = text_of(file).context("--each")?;
+    let option = format!("--each {}", file.display());
+    let (list, warnings) = table::read(&text, separator, header, command).context(option.clone())?;
+    for warning in warnings {
+        eprintln!("lote: {option}: {}", one_line(&warning));
+    }
+    Ok(list)
+}
+
+fn text_of(file: &Path) -> anyhow::Result<String> {
+    match file == Path::new("-") {
+        true => text::decoded(&input::read()?).context("reading standard input"),
+        false => text::read_up_to(file, LIST_FILE_BYTES_MAX),
+    }
+}
+
+fn lines(file: &Path) -> anyhow::Result<Vec<String>> {
+    let text = text_of(file)?;
+    let lines: Vec<String> = text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
+    ensure!(!lines.is_empty(), "{} has no lines", file.display());
+    Ok(lines)
+}
+
+/// Reads the lists after `:::` (words) and `::::` (files with one value per line). A list with a `+` is paired with the list just before
+/// it; all other lists are combined in every possible way. `None`: the command has no list.
+pub fn of_words(command: &[String]) -> anyhow::Result<Option<List>> {
+    let is_mark = |word: &String| [":::", ":::+", "::::", "::::+"].iter().any(|mark| word == mark);
+    let is_parallel = |word: &String| Path::new(word).file_name().is_some_and(|name| name == PARALLEL);
+    let Some(first) = command.iter().position(is_mark) else { return Ok(None) };
+    let (command, mut rest) = command.split_at(first);
+    if command.iter().any(is_parallel) {
+        return Ok(None);
+    }
+    // A group is a list with the lists that are paired with it: one row of values for each position.
+    let mut groups: Vec<Vec<Vec<String>>> = Vec::new();
+    while let Some((mark, behind)) = rest.split_first() {
+        let end = behind.iter().position(is_mark).unwrap_or(behind.len());
+        let words = behind[..end].to_vec();
+        ensure!(!words.is_empty(), "`{mark}` needs at least one argument after it");
+        rest = &behind[end..];
+        let sources = match mark.starts_with("::::") {
+            true => words
+                .iter()
+                .map(|file| lines(Path::new(file)))
+                .collect::<anyhow::Result<Vec<_>>>()
+                .context("::::")?,
+            false => vec![words],
+        };
+        for source in sources {
+            let group = match groups.pop_if(|_| mark.ends_with('+')) {
+                Some(before) => linked(before, source),
+                None => source.into_iter().map(|value| vec![value]).collect(),
+            };
+            groups.push(group);
+        }
+    }
+    Ok(Some(List { command: command.to_vec(), entries: combined(&groups)?, is_plain: false }))
+}
+
+/// Combines each row of each group with all rows of the others. The last group changes fastest. No group is empty.
+fn combined(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<String>>> {
+    let count = groups.iter().map(Vec::len).fold(1, usize::saturating_mul);
+    ensure!(count <= LIST_TASKS_MAX, "these are {count} tasks; at most {LIST_TASKS_MAX}");
+    let values = count * groups.iter().map(|rows| rows[0].len()).sum::<usize>();
+    ensure!(values <= VALUES_MAX, "these tasks have {values} values together; at most {VALUES_MAX}");
+    let entry = |number: usize| {
+        let mut repeats = count;
+        let rows = groups.iter().map(|rows| {
+            repeats /= rows.len();
+            &rows[number / repeats % rows.len()]
+        });
+        rows.flatten().cloned().collect()
+    };
+    Ok((0..count).map(entry).collect())
+}
+
+/// Appends each value to the row with the same index. The result is as long as the shorter list.
+fn linked(entries: Vec<Vec<String>>, source: Vec<String>) -> Vec<Vec<String>> {
+    entries
+        .into_iter()
+        .zip(source)
+        .map(|(mut entry, value)| {
+            entry.push(value);
+            entry
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_shared::typed::lists::Entry;
+
+    fn all(line: &str) -> Vec<String> {
+        let command: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let list = of_words(&command).unwrap().unwrap();
+        list.entries().map(|entry| entry.command.join("|")).collect()
+    }
+
+    proptest::proptest! {
+        /// `:::` multiplies the tasks, and `:::+` pairs its list with the one before it.
+        #[test]
+        fn lists_lose_no_task(lists in proptest::collection::vec((1..4_usize, proptest::bool::ANY), 1..5)) {
+            let (mut line, mut groups) = ("run".to_owned(), Vec::new());
+            for (at, (length, pairs)) in lists.iter().enumerate() {
+                match groups.last_mut().filter(|_| *pairs) {
+                    Some(shortest) => *shortest = usize::min(*length, *shortest),
+                    None => groups.push(*length),
+                }
+                line += if *pairs && at > 0 { " :::+" } else { " :::" };
+                line.extend((0..*length).map(|number| format!(" {at}.{number}")));
+            }
+            let tasks: std::collections::BTreeSet<String> = all(&line).into_iter().collect();
+            proptest::prop_assert_eq!(tasks.len(), groups.iter().product::<usize>(), "{}", line);
+            proptest::prop_assert!(tasks.iter().all(|task| task.split('|').count() == 1 + lists.len()));
+        }
+    }
+
+    #[test]
+    fn words_behind_colons_are_as_with_parallel() {
+        for (line, expected) in [
+            ("gzip ::: a.txt b", &["gzip|a.txt", "gzip|b"][..]),
+            ("convert {} {.}.png ::: in/a.x.jpg", &["convert|in/a.x.jpg|in/a.x.png"]),
+            ("x {/} {//} {/.} ::: in/a.jpg b /c", &["x|a.jpg|in|a", "x|b|.|b", "x|c|/|c"]),
+            ("x {.} ::: a.b/c", &["x|a.b/c"]),
+            ("x {2}-{1} ::: a b ::: 1 2", &["x|1-a", "x|2-a", "x|1-b", "x|2-b"]),
+            ("x ::: a b ::: 1", &["x|a|1", "x|b|1"]),
+            ("x {} -{}- ::: a ::: 1", &["x|a|1|-a 1-"]),
+            ("x {1} {2/.} ::: a b c :::+ 1/x.y 2", &["x|a|x", "x|b|2"]),
+            ("x {#} {3} ${HOME} {a} ::: a", &["x|1||${HOME}|{a}"]),
+            ("x {#} ::: a", &["x|1"]),
+            ("x ::: a b ::: 1 2 :::+ p q", &["x|a|1|p", "x|a|2|q", "x|b|1|p", "x|b|2|q"]),
+            ("x ::: a b :::+ 1 2 3 ::: y z", &["x|a|1|y", "x|a|1|z", "x|b|2|y", "x|b|2|z"]),
+            ("x :::+ a b", &["x|a", "x|b"]),
+            ("x {-1} {0} ::: a ::: b", &["x|b|"]),
+            ("x {.} {/} {//} ::: .rc d/ a.", &["x||.rc|.", "x|d/||.", "x|a|a.|."]),
+        ] {
+            assert_eq!(all(line), expected, "{line}");
+        }
+        let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        assert_eq!(of_words(&words("nice /usr/bin/parallel x ::: a")).unwrap(), None, "that is its own list");
+        assert!(of_words(&words("x :::")).unwrap_err().to_string().contains("at least one argument"));
+        let wide = format!("x{}{}", " ::: 0 1 2 3 4 5 6 7 8 9".repeat(6), " ::: a".repeat(200));
+        assert!(of_words(&words(&wide)).unwrap_err().to_string().contains("values together"));
+    }
+
+    #[test]
+    fn lines_of_a_file_are_whole_unless_they_have_columns() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "0.1 42\n\n0.2 43\n").unwrap();
+        let command = ["x", "{}", "{.}", "{2}"].map(str::to_owned);
+        let list = |separator| of_lines(file.path(), separator, Header::Absent, &command).unwrap();
+        let first = |list: &List| list.entries().next().unwrap();
+        assert_eq!(
+            first(&list(None)),
+            Entry {
+                command: ["x", "0.1 42", "{.}", "{2}"].map(str::to_owned).into(),
+                name: "0.1 42".to_owned()
+            }
+        );
+        assert_eq!(first(&list(Some(" "))).command, ["x", "0.1", "42", "0", "42", "42"]);
+        assert_eq!(list(None).count(), 2);
+    }
+}

@@ -1,0 +1,202 @@
+//! The options for a task's output files, and for the warning signal before its time limit.
+
+use super::place::PlaceOptions;
+use anyhow::{Context, bail, ensure};
+use lote_client::Client;
+use lote_client::person::Person;
+use lote_shared::model::{OutputTo, WarnBefore, signal_number};
+use lote_shared::typed::patterns;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+/// The default lead time of `--signal`, as in Slurm.
+const SECONDS: u32 = 60;
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct Streams {
+    /// Write standard output to this file; the tasks must run as your user. `{}` is the task's number, `%N` its machine
+    #[arg(long, value_name = "PATH")]
+    stdout: Option<String>,
+    /// Write standard error to this file, which may be the file of --stdout
+    #[arg(long, value_name = "PATH")]
+    stderr: Option<String>,
+    /// Append to the files of --stdout and --stderr instead of replacing them
+    #[arg(long)]
+    append: bool,
+    /// Send a signal before --time-limit or a preemption ends the task: `USR1@120` is 120 seconds before [default: 60]. With `B:`, only the
+    /// main process gets it
+    #[arg(long, value_name = "[B:]SIGNAL[@SECONDS]")]
+    signal: Option<Warning>,
+    /// The `#SBATCH` line that names the files, unless the command line named them.
+    #[arg(skip)]
+    line: Option<String>,
+}
+
+/// The values that replace the patterns in a script's output paths.
+#[derive(Debug)]
+pub struct Names<'a> {
+    pub job: &'a str,
+    pub name: Option<&'a str>,
+    pub is_many: bool,
+}
+
+impl Names<'_> {
+    /// Expands Slurm's patterns. As in the script's Slurm variables, the job's id stands in for its number.
+    fn fill(&self, path: &str) -> String {
+        let Names { job, name, is_many } = self;
+        patterns::fill(path, |letter| {
+            Some(match letter {
+                'j' | 'J' if *is_many => format!("{job}_{{}}"),
+                'j' | 'J' | 'A' => (*job).to_owned(),
+                'a' => "{}".to_owned(),
+                'x' => name.unwrap_or(job).to_owned(),
+                'u' => std::env::var("USER").ok()?,
+                'n' | 's' | 't' => "0".to_owned(),
+                _ => return None,
+            })
+        })
+    }
+}
+
+/// The parsed value of `--signal`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Warning(WarnBefore);
+
+impl FromStr for Warning {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Warning, String> {
+        let (who, rest) = text.split_once(':').unwrap_or(("", text));
+        let (signal, seconds) =
+            rest.split_once('@').map_or((rest, None), |(signal, time)| (signal, Some(time)));
+        let seconds = seconds.map_or(Ok(SECONDS), str::parse);
+        match seconds {
+            Ok(seconds)
+                if ["", "B", "R", "BR", "RB"].contains(&who)
+                    && signal_number(signal).is_some()
+                    && seconds <= WarnBefore::SECONDS_MAX =>
+            {
+                let signal = signal.to_owned();
+                Ok(Warning(WarnBefore { signal, seconds, shell_only: who.contains('B') }))
+            }
+            _ => Err(format!("`{text}` is no signal with seconds; write it like USR1@120 or B:TERM@60")),
+        }
+    }
+}
+
+impl Warning {
+    /// The value for the task's spec.
+    pub fn member(&self) -> &WarnBefore {
+        &self.0
+    }
+
+    pub fn is_for_shell(&self) -> bool {
+        self.0.shell_only
+    }
+}
+
+impl Streams {
+    pub fn is_typed(&self) -> bool {
+        self.stdout.is_some() || self.stderr.is_some()
+    }
+
+    /// Adopts the output files that a script names. Without an error file, stderr goes to the output file.
+    pub fn follow(&mut self, line: String, stdout: Option<String>, stderr: Option<String>, append: bool) {
+        let stderr = stderr.or_else(|| stdout.clone());
+        let append = self.append || append;
+        *self = Streams { stdout, stderr, append, line: Some(line), ..self.clone() };
+    }
+
+    /// Sets the warning signal, unless the command line has set it.
+    pub fn warn(&mut self, warning: Warning) {
+        self.signal.get_or_insert(warning);
+    }
+
+    pub fn warning(&self, has_end: bool) -> anyhow::Result<Option<&WarnBefore>> {
+        ensure!(
+            has_end || self.signal.is_none(),
+            "--signal comes before the end of --time-limit, which is not given; add that or --preemptible"
+        );
+        Ok(self.signal.as_ref().map(|Warning(warning)| warning))
+    }
+
+    /// The output files, relative to the task's working directory. A script's files are ignored if tasks run as another user, who should
+    /// not write to the submitter's folders.
+    pub async fn files(
+        &self,
+        client: &Client,
+        place: &PlaceOptions,
+        person: Option<&Person>,
+        names: &Names<'_>,
+    ) -> anyhow::Result<Option<OutputTo>> {
+        if !self.is_typed() {
+            ensure!(!self.append, "--append adds to the files of --stdout and --stderr, which are not given");
+            return Ok(None);
+        }
+        if let Some(line) = self.line.as_ref().filter(|_| person.is_some() && !place.is_shared()) {
+            eprintln!(
+                "lote: `{line}` is not followed without --here; `lote job cat` shows what the tasks write"
+            );
+            return Ok(None);
+        }
+        if person.is_none()
+            && let Some(others) = Person::others(client).await
+        {
+            match &self.line {
+                Some(line) => {
+                    eprintln!(
+                        "lote: `{line}` is not followed, as tasks run as {others}; `lote job cat` shows what they write, and --here has them run as you"
+                    );
+                    return Ok(None);
+                }
+                None => bail!(
+                    "--stdout and --stderr name files of yours, and tasks run as {others}; --here has them run as you where workers allow it, \
+                     and `lote job cat` shows what others write"
+                ),
+            }
+        }
+        let folder: PathBuf = match place.folder()? {
+            Some(folder) => folder.into(),
+            None => std::env::current_dir().context("looking for the current folder")?,
+        };
+        let whole = |path: &String| {
+            let path = if self.line.is_some() { names.fill(path) } else { path.clone() };
+            let path = std::path::absolute(folder.join(path))?;
+            path.into_os_string()
+                .into_string()
+                .ok()
+                .context("the path of --stdout and --stderr has to be UTF-8")
+        };
+        let [stdout, stderr] = [&self.stdout, &self.stderr].map(|path| path.as_ref().map(whole).transpose());
+        Ok(Some(OutputTo { stdout: stdout?, stderr: stderr?, append: self.append }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_of_scripts_are_ids() {
+        let fill = |is_many, path: &str| Names { job: "fit-1", name: Some("fit"), is_many }.fill(path);
+        assert_eq!(fill(false, "slurm-%j.%N"), "slurm-fit-1.%N");
+        assert_eq!(fill(true, "%x_%A_%a|%j"), "fit_fit-1_{}|fit-1_{}");
+    }
+
+    #[test]
+    fn signals_are_written_as_for_slurm() {
+        let of = |signal: &str, seconds, shell_only| {
+            Ok(Warning(WarnBefore { signal: signal.to_owned(), seconds, shell_only }))
+        };
+        for (text, expected) in [
+            ("USR1", of("USR1", 60, false)),
+            ("SIGUSR2@90", of("SIGUSR2", 90, false)),
+            ("B:10@5", of("10", 5, true)),
+        ] {
+            assert_eq!(text.parse(), expected, "{text}");
+        }
+        for wrong in ["", "USR9", "USR1@", "USR1@1m", "X:USR1", "USR1@70000"] {
+            assert!(wrong.parse::<Warning>().unwrap_err().contains("like USR1@120"), "{wrong}");
+        }
+    }
+}

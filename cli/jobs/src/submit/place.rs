@@ -1,0 +1,206 @@
+//! Where the tasks of a submitted command run, and with which variables.
+
+use super::env_file;
+use crate::local_pool::HERE;
+use anyhow::{Context, ensure};
+use lote_client::{secrets, text};
+use lote_shared::spec::process::{FUNCTION_PREFIX as FUNCTION, Process};
+use rustix::fs::Mode;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct PlaceOptions {
+    /// Run in the current folder, with your PATH and HOME. If the machines lack the folder, a snapshot is sent and results come back (`lote
+    /// docs folder`)
+    #[arg(long)]
+    here: bool,
+    /// Run in this folder of the worker's machine
+    #[arg(long, value_name = "FOLDER", conflicts_with = "here")]
+    cwd: Option<PathBuf>,
+    /// Set a variable for the tasks; without a value, it is copied from here
+    #[arg(long = "env", value_name = "NAME[=VALUE]")]
+    variables: Vec<String>,
+    /// Set variables from a file with NAME=VALUE on each line, as `.env` files have them
+    #[arg(long, value_name = "FILE")]
+    env_file: Option<PathBuf>,
+    /// Copy all variables from here, except those that give access to the cluster
+    #[arg(long)]
+    export_all: bool,
+    /// Set for `sbatch`, which prints no extra notes because programs parse its output.
+    #[arg(skip)]
+    is_batch: bool,
+}
+
+impl PlaceOptions {
+    /// Options to run in `folder` as the submitter. `exports` has the items of `sbatch --export`.
+    pub fn of_batch<'a>(folder: PathBuf, exports: impl Iterator<Item = &'a str>) -> PlaceOptions {
+        let mut place =
+            PlaceOptions { here: true, cwd: Some(folder), is_batch: true, ..PlaceOptions::default() };
+        place.export(exports);
+        place
+    }
+
+    /// Applies the pool's `--here` default, unless the options name another folder.
+    #[must_use]
+    pub fn on(&self, pool: &Value) -> PlaceOptions {
+        let is_here = |item: &Value| item["name"] == HERE;
+        let runs_here = pool["metadata"].as_array().is_some_and(|items| items.iter().any(is_here));
+        PlaceOptions { here: self.here || (runs_here && self.cwd.is_none()), ..self.clone() }
+    }
+
+    /// Whether tasks run in the submitter's folder, and thus as the submitter.
+    pub fn is_here(&self) -> bool {
+        self.here
+    }
+
+    /// Whether tasks see local files at their own paths.
+    pub fn is_shared(&self) -> bool {
+        self.here || self.cwd.is_some()
+    }
+
+    /// Sets the working directory, unless the command line has set it.
+    pub fn enter(&mut self, folder: &str) {
+        if !self.is_shared() {
+            self.cwd = Some(folder.into());
+        }
+    }
+
+    /// Applies the items of `sbatch --export`: `ALL`, `NONE`, `NAME` and `NAME=VALUE`. The command line takes precedence.
+    pub fn export<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
+        for name in names {
+            match name.to_uppercase().as_str() {
+                "ALL" => self.export_all = true,
+                "" | "NONE" | "NIL" => {}
+                _ => self.variables.insert(0, name.to_owned()),
+            }
+        }
+    }
+
+    /// The working directory of a task's process. With `--here`, the process also inherits our umask.
+    pub fn process(&self) -> anyhow::Result<Process> {
+        Ok(Process {
+            folder: self.folder()?,
+            umask: self.here.then(own_umask),
+            checks_tmpdir: self.export_all && std::env::var_os("TMPDIR").is_some(),
+            ..Process::default()
+        })
+    }
+
+    /// Merges the tasks' variables; later sources win: `--export-all`, `--here`, `--env-file`, single variables. `key` is the account key,
+    /// which is withheld.
+    pub fn environment(&self, key: &str) -> anyhow::Result<BTreeMap<String, String>> {
+        let mut found = BTreeMap::new();
+        if self.export_all {
+            let own = exported().filter(|(name, _)| is_exported(name) || name.starts_with(FUNCTION));
+            let (secret, own): (Vec<_>, Vec<_>) =
+                own.partition(|(name, value)| secrets::is_variable(name, value, key));
+            found.extend(own);
+            let names = secret.into_iter().map(|(name, _)| name);
+            // Lote's own variables are withheld without a note.
+            let names: Vec<String> = names.filter(|name| !name.starts_with("LOTE_")).collect();
+            if !names.is_empty() && !self.is_batch {
+                eprintln!(
+                    "lote: --export-all leaves out what gives access to the cluster: {}",
+                    names.join(", ")
+                );
+            }
+        }
+        if self.here {
+            found.extend(exported().filter(|(name, _)| ["HOME", "PATH"].contains(&name.as_str())));
+        }
+        if let Some(file) = &self.env_file {
+            let read = env_file::read(&text::read(file)?, |name| std::env::var(name).ok());
+            for (name, value) in read.with_context(|| format!("--env-file {}", file.display()))? {
+                found.insert(as_name(&name)?, value);
+            }
+        }
+        for variable in &self.variables {
+            let (name, value) = match variable.split_once('=') {
+                Some((name, value)) => (name, value.to_owned()),
+                None => (
+                    variable.as_str(),
+                    std::env::var(variable)
+                        .with_context(|| format!("--env {variable}: it is not set here"))?,
+                ),
+            };
+            found.insert(as_name(name)?, value);
+        }
+        Ok(found)
+    }
+
+    pub fn folder(&self) -> anyhow::Result<Option<String>> {
+        let folder = match &self.cwd {
+            Some(folder) => std::path::absolute(folder)?,
+            None if self.here => std::env::current_dir().context("--here")?,
+            None => return Ok(None),
+        };
+        let name = folder.to_str().with_context(|| format!("{} is not UTF-8", folder.display()))?;
+        Ok(Some(name.to_owned()))
+    }
+}
+
+/// Returns this process's umask, which can be read only by setting it.
+fn own_umask() -> u32 {
+    let own = rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    rustix::process::umask(own);
+    own.bits()
+}
+
+/// The variables of this process that are valid UTF-8.
+fn exported() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+}
+
+fn is_name(name: &str) -> bool {
+    let mut letters = name.bytes();
+    let begins = letters.next().is_some_and(|first| first.is_ascii_alphabetic() || first == b'_');
+    begins && letters.all(|letter| letter.is_ascii_alphanumeric() || letter == b'_')
+}
+
+fn as_name(name: &str) -> anyhow::Result<String> {
+    ensure!(is_name(name), "`{name}` cannot be the name of a variable");
+    Ok(name.to_owned())
+}
+
+/// Whether a variable is copied to tasks. Variables that nodes set, or that describe this shell, are not.
+fn is_exported(name: &str) -> bool {
+    const OF_THE_SHELL: [&str; 4] = ["_", "OLDPWD", "PWD", "SHLVL"];
+    is_name(name) && !OF_THE_SHELL.contains(&name) && !name.starts_with("AZ_BATCH_")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_come_from_where_they_are_named() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}# of the studio\r\nexport LICENCE='a b'\r\n\r\nCORES=4\n").unwrap();
+        let place = PlaceOptions {
+            env_file: Some(file.path().to_owned()),
+            variables: vec!["CORES=8".to_owned(), "EMPTY=".to_owned()],
+            cwd: Some("/a b".into()),
+            ..PlaceOptions::default()
+        };
+        let found = place.environment("").unwrap();
+        let expected = [("CORES", "8"), ("EMPTY", ""), ("LICENCE", "a b")];
+        assert_eq!(found, expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+        let wrong = |variable: &str| {
+            PlaceOptions { variables: vec![variable.to_owned()], ..PlaceOptions::default() }.environment("")
+        };
+        assert!(wrong("a-b=1").unwrap_err().to_string().contains("`a-b` cannot be the name"));
+        assert!(wrong("LOTE_SURELY_NOT_SET").unwrap_err().to_string().contains("not set here"));
+        assert!(!is_exported("AZ_BATCH_TASK_ID") && !is_exported("BASH_FUNC_x%%"));
+        assert!(is_exported("VIRTUAL_ENV"));
+    }
+
+    #[test]
+    fn a_plain_command_needs_no_process() {
+        assert_eq!(PlaceOptions::default().process().unwrap(), Process::default());
+        let there = PlaceOptions { cwd: Some("/x".into()), ..PlaceOptions::default() }.process().unwrap();
+        assert_eq!(there, Process { folder: Some("/x".to_owned()), ..Process::default() });
+    }
+}

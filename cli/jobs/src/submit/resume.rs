@@ -1,0 +1,153 @@
+//! `--resume`: compares a submission's commands with the job's existing tasks, and keeps only the commands that still have to run.
+
+use super::Many;
+use anyhow::{Context, ensure};
+use lote_api::submission::{NextRun, Resume, Submission, Tasks};
+use lote_api::tasks::{TaskRow, TaskStatus};
+use lote_client::jobs::runs;
+use lote_client::{Client, code_of, part};
+use lote_shared::spec::process::SCRIPT_FILE;
+use lote_shared::typed::lists::Entry;
+use lote_shared::typed::numbers::Range;
+use lote_shared::typed::shell;
+use std::collections::{BTreeMap, VecDeque};
+
+/// An additional run of an existing job.
+#[derive(Debug)]
+pub(super) struct Resumed {
+    run: NextRun,
+    resume: Resume,
+}
+
+impl Resumed {
+    /// Removes the tasks that need not run from `many`. `None`: the job is new.
+    pub(super) async fn find(client: &Client, job: &str, many: &mut Many) -> anyhow::Result<Option<Resumed>> {
+        // Get the new run's id before listing the tasks, so that a concurrent run that the list misses causes an id conflict.
+        let run = match client.get(&format!("/lote/jobs/{}/resume", part(job))).await {
+            Err(error) if code_of(&error) == "JobNotFound" => return Ok(None),
+            answer => serde_json::from_value(answer?).context("reading the cluster's answer")?,
+        };
+        let (rows, all) = (runs::rows(client, job).await?, many.tasks.count());
+        let mut earlier = Earlier::of(&rows);
+        let ids = earlier.narrow(many).with_context(|| format!("resuming the job `{job}`"))?;
+        let (done, left) = (earlier.done, many.tasks.count());
+        eprintln!(
+            "lote: resuming {job}: {done} done, {} waiting or running, {left} to run",
+            all - done - left
+        );
+        let others = earlier.unmatched.values().filter(|row| must_run(row)).count();
+        if others > 0 {
+            eprintln!(
+                "lote: the job still counts {others} task(s) that did not succeed and are not among these commands"
+            );
+        }
+        Ok(Some(Resumed { run, resume: Resume { job: job.to_owned(), ids } }))
+    }
+
+    pub(super) fn apply(self, submission: &mut Submission) {
+        (submission.id, submission.resumes) = (self.run.id, Some(self.resume));
+    }
+}
+
+fn must_run(row: &TaskRow) -> bool {
+    matches!(row.status, TaskStatus::Failed | TaskStatus::NotRun)
+}
+
+fn words(row: &TaskRow) -> Vec<String> {
+    shell::split(&row.command).unwrap_or_default()
+}
+
+/// Matches commands against the job's existing tasks. Pure.
+struct Earlier<'a> {
+    rows: &'a [TaskRow],
+    unmatched: BTreeMap<&'a str, &'a TaskRow>,
+    /// The number of commands that have succeeded.
+    done: u64,
+}
+
+impl<'a> Earlier<'a> {
+    fn of(rows: &'a [TaskRow]) -> Earlier<'a> {
+        Earlier { rows, unmatched: rows.iter().map(|row| (row.id.as_str(), row)).collect(), done: 0 }
+    }
+
+    /// Keeps only the tasks that have to run. Returns their ids if the tasks come from a list of inputs.
+    fn narrow(&mut self, many: &mut Many) -> anyhow::Result<Vec<u64>> {
+        let script = if many.command.is_empty() { vec![SCRIPT_FILE.to_owned()] } else { Vec::new() };
+        let command = [&script[..], &many.command].concat();
+        match &mut many.tasks {
+            Tasks::List { entries, .. } => return Ok(self.narrow_list(entries, &script)),
+            Tasks::One if self.runs_as("1", &command)? => {}
+            Tasks::One => many.tasks = Tasks::List { first: 1, entries: Vec::new() },
+            Tasks::Numbers { ranges, width } => {
+                for range in std::mem::take(ranges) {
+                    for number in range.numbers() {
+                        let id = format!("{number:0width$}", width = *width);
+                        let command: Vec<String> =
+                            command.iter().map(|word| word.replace("{}", &id)).collect();
+                        if self.runs_as(&id, &command)? {
+                            append(ranges, number);
+                        }
+                    }
+                }
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Whether a command with a fixed task id has to run.
+    fn runs_as(&mut self, id: &str, command: &[String]) -> anyhow::Result<bool> {
+        let Some(row) = self.unmatched.remove(id) else { return Ok(true) };
+        if words(row) == command {
+            self.done += u64::from(row.status == TaskStatus::Done);
+            return Ok(must_run(row));
+        }
+        ensure!(
+            row.input.is_none(),
+            "task {id} comes from a list; resume with --each or `:::`, or choose another --id"
+        );
+        ensure!(
+            !row.status.is_open(),
+            "task {id} is {} with another command; cancel it, or wait for its end",
+            row.status.word()
+        );
+        Ok(true)
+    }
+
+    /// Keeps the entries that have to run; a duplicate entry needs its own task. `script` has the words that precede each entry's command.
+    fn narrow_list(&mut self, entries: &mut Vec<Entry>, script: &[String]) -> Vec<u64> {
+        let mut settled: BTreeMap<_, Vec<&TaskRow>> = BTreeMap::new();
+        let mut failed: BTreeMap<&str, VecDeque<&TaskRow>> = BTreeMap::new();
+        for row in self.rows {
+            match must_run(row) {
+                true => failed.entry(row.input_or_id()).or_default().push_back(row),
+                false => settled.entry((row.input_or_id().to_owned(), words(row))).or_default().push(row),
+            }
+        }
+        let mut highest = self.rows.iter().filter_map(|row| row.id.parse::<u64>().ok()).max().unwrap_or(0);
+        let mut ids = Vec::new();
+        entries.retain(|entry| {
+            let key = (entry.name.clone(), [script, &entry.command].concat());
+            if let Some(row) = settled.get_mut(&key).and_then(Vec::pop) {
+                self.done += u64::from(row.status == TaskStatus::Done);
+                return false;
+            }
+            // A corrected command replaces the failed task with the same input, so that the job can succeed.
+            let replaced = failed.get_mut(entry.name.as_str()).and_then(VecDeque::pop_front);
+            let id = replaced.and_then(|row| self.unmatched.remove(row.id.as_str())?.id.parse().ok());
+            highest += u64::from(id.is_none());
+            ids.push(id.unwrap_or(highest));
+            true
+        });
+        ids
+    }
+}
+
+/// Adds a number to the ranges. Extends the last range if possible, because a range takes the same space whatever its length.
+fn append(ranges: &mut Vec<Range>, number: u64) {
+    match ranges.last_mut() {
+        Some(range) if number > range.last && (range.count() == 1 || number - range.last == range.step) => {
+            (range.step, range.last) = (number - range.last, number);
+        }
+        _ => ranges.push(Range { first: number, last: number, step: 1 }),
+    }
+}

@@ -1,0 +1,135 @@
+//! `lote up --allow-join`: opens an embedded cluster to workers on other machines.
+//!
+//! The data folder keeps the layout of `lote up`. The folder stores the cluster's id and certificate authority, by which joined workers
+//! recognise the cluster after a restart and after `lote init`.
+
+use super::cluster::{self, SavedCoordinator};
+use super::folder::Folder;
+use super::https;
+use super::settings::{JoinSettings, UpSettings};
+use anyhow::{Context, ensure};
+use lote_api::members::MadeToken;
+use lote_client::Client;
+use lote_client::data_dir::JOINABLE_FILE;
+use lote_coordinator::join::Joinable;
+use lote_coordinator::state::Cluster;
+use lote_shared::model::MemberRole;
+use lote_shared::network::PeerId;
+use lote_shared::voucher::{SOCKETS, socket_of_root};
+use lote_worker::users::TaskUsers;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+
+const TOKEN_SECONDS: u64 = 60 * 60;
+
+/// The settings that must survive a restart.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Saved {
+    pub coordinator: SavedCoordinator,
+    /// The port that joined workers dial. It is saved so that `--p2p-port 0` chooses a port only once.
+    p2p_port: u16,
+}
+
+/// Reads the saved settings; `None` if the folder was never started with `--allow-join`.
+pub fn saved(data_dir: &Path) -> anyhow::Result<Option<Saved>> {
+    cluster::read(data_dir, JOINABLE_FILE)
+}
+
+/// The addresses and keys with which other machines reach this one.
+#[derive(Debug)]
+pub struct Opening {
+    pub joinable: Joinable,
+    pub p2p_bind: SocketAddr,
+    /// The name or address of this machine.
+    pub host: String,
+}
+
+impl Opening {
+    pub fn prepare(folder: &Folder, settings: &UpSettings, join: &JoinSettings) -> anyhow::Result<Opening> {
+        let host = join.advertise.clone().map_or_else(outward_host, Ok)?;
+        let any = match host.parse() {
+            Ok(IpAddr::V6(_)) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+            _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        };
+        let earlier = saved(folder.path())?;
+        let p2p_port = match (settings.p2p_port, &earlier) {
+            (0, Some(earlier)) => earlier.p2p_port,
+            (0, None) => {
+                std::net::TcpListener::bind((any, 0)).context("finding a free port")?.local_addr()?.port()
+            }
+            (port, _) => port,
+        };
+        let coordinator = SavedCoordinator::founder(folder, "coordinator".to_owned(), settings.lease_ms)?;
+        let bind = SocketAddr::new(any, join.port);
+        let domain = settings.domain.as_deref().unwrap_or(https::DOMAIN);
+        let names =
+            cluster::certificate_names(Some(&host), Some(domain), &[bind], &settings.certificate_names);
+        let joinable = Joinable {
+            settings: coordinator.settings(),
+            name: coordinator.name.clone(),
+            authority: Arc::new(coordinator.authority.clone()),
+            tls: coordinator.tls(folder, &names)?,
+            bind,
+            advertise: Some(host.clone()),
+            peers: Vec::new(),
+            is_embedded: true,
+        };
+        cluster::write(folder, JOINABLE_FILE, &Saved { coordinator, p2p_port })?;
+        Ok(Opening { joinable, p2p_bind: SocketAddr::new(any, p2p_port), host })
+    }
+}
+
+fn outward_host() -> anyhow::Result<String> {
+    let address = cluster::outward_address();
+    ensure!(
+        !address.is_loopback(),
+        "--allow-join: this machine has no IPv4 address besides {address}; connect it to a network, or give its address with --advertise"
+    );
+    Ok(address.to_string())
+}
+
+/// Removes the socket at which an embedded worker confirms that a request comes from root, because the coordinator now refuses such
+/// confirmations. The worker still runs the tasks that root submitted earlier.
+pub fn stop_vouching_for_root(worker: PeerId) -> anyhow::Result<()> {
+    let socket = Path::new(SOCKETS).join(socket_of_root(&worker.to_string()));
+    if socket.exists() { super::folder::remove(&socket) } else { Ok(()) }
+}
+
+/// The notice for root that names the user that new tasks run as.
+pub fn root_notice(users: TaskUsers) -> &'static str {
+    match users {
+        TaskUsers::Worker => "tasks on this machine run as root, because of --task-users worker",
+        TaskUsers::Machine => {
+            "tasks that ask for an administrator run as root on this machine, because of --task-users machine"
+        }
+        TaskUsers::Own | TaskUsers::People => {
+            "with --allow-join no new task runs as root, so tasks cannot write to root's folders; --task-users worker runs them as root"
+        }
+    }
+}
+
+/// Makes a token for one worker, and returns the command that uses it.
+pub async fn line(env: &BTreeMap<String, String>) -> anyhow::Result<String> {
+    let wanted = json!({ "role": MemberRole::Worker, "uses": 1, "expiresSeconds": TOKEN_SECONDS, "note": "lote up --allow-join" });
+    let made: MadeToken =
+        serde_json::from_slice(&Client::from_env(env)?.post("/lote/tokens", &wanted).await?)?;
+    Ok(format!("lote worker --join {}", made.token))
+}
+
+/// The reason why other machines will get no work, if there is one.
+pub fn warning(cluster: &Cluster, allows_join: bool) -> Option<String> {
+    if allows_join {
+        let pool = cluster.default_pool(cluster.operator()?).filter(|pool| !pool.spec.follows_machines)?;
+        return Some(format!(
+            "the pool `{}` does not grow when a machine joins; `lote pool create NAME --machines --here` makes one that does",
+            pool.id
+        ));
+    }
+    let joined = cluster.members().filter(|member| member.token.is_some());
+    let names: Vec<&str> = joined.map(|member| member.name.as_str()).collect();
+    (!names.is_empty()).then(|| format!("{} cannot connect without --allow-join", names.join(", ")))
+}

@@ -1,0 +1,443 @@
+//! Settings of `lote coordinator` and `lote worker`. Flags override the environment, which overrides the file.
+
+use crate::folder;
+use crate::settings::{self, read_file};
+use anyhow::{Context, bail, ensure};
+use lote_client::data_dir;
+use lote_coordinator::data::upkeep;
+use lote_shared::network::{Multiaddr, multiaddr};
+use lote_shared::spec::slurm;
+use lote_worker::hooks::Hooks;
+use lote_worker::users::TaskUsers;
+use serde::Deserialize;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const BATCH_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 11_000);
+const BLOB_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 11_001);
+pub(super) const P2P_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 11_010);
+pub(super) const JOIN_PORT: u16 = 11_012;
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct CoordinatorArguments {
+    /// Settings file (TOML); the keys are the long flags with `_`.
+    #[arg(long, env = "LOTE_CONFIG")]
+    pub config: Option<PathBuf>,
+    /// Data folder, created by `lote init` or `--join` [default: .lote]
+    #[arg(long, env = "LOTE_DATA_DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Join the cluster of this token (`lote token create --role coordinator`).
+    #[arg(long, env = "LOTE_JOIN")]
+    pub join: Option<String>,
+    /// Replace this coordinator, by name, number or peer id.
+    #[arg(long, requires = "join")]
+    pub replace: Option<String>,
+    /// Name of this coordinator when it joins [default: the machine's]
+    #[arg(long, env = "LOTE_NAME")]
+    pub name: Option<String>,
+    /// Address of the Azure Batch API [default: 127.0.0.1:11000]
+    #[arg(long, env = "LOTE_BATCH_BIND")]
+    pub batch_bind: Option<SocketAddr>,
+    /// Address of the Blob interface [default: 127.0.0.1:11001]
+    #[arg(long, env = "LOTE_BLOB_BIND")]
+    pub blob_bind: Option<SocketAddr>,
+    /// Address for other members of the cluster [default: 0.0.0.0:11010]
+    #[arg(long, env = "LOTE_P2P_BIND")]
+    pub p2p_bind: Option<SocketAddr>,
+    /// Address for machines that join [default: the IP address of --p2p-bind, port 11012]
+    #[arg(long, env = "LOTE_JOIN_BIND")]
+    pub join_bind: Option<SocketAddr>,
+    /// Name or address by which others reach this machine [default: the bound address, or that of the default route]
+    #[arg(long, env = "LOTE_ADVERTISE")]
+    pub advertise: Option<String>,
+    /// Domain for names as in Azure: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN. Some clients find the account
+    /// only if it begins with core., as core.lote.example does
+    #[arg(long, env = "LOTE_DOMAIN")]
+    pub domain: Option<String>,
+    /// Allow web pages of this origin to use Batch and Blob (CORS): https://dashboard.example, or * for any; may be
+    /// repeated
+    #[arg(long, env = "LOTE_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
+    pub allow_origin: Vec<String>,
+    /// Further name or address for the certificate of HTTPS, such as that of a load balancer; may be repeated
+    #[arg(long, env = "LOTE_CERTIFICATE_NAME", value_name = "NAME", value_delimiter = ',')]
+    pub certificate_name: Vec<String>,
+    /// Present address of another coordinator, if all have moved: 10.0.0.7, b.example:11010; may be repeated
+    #[arg(long, env = "LOTE_PEER", value_delimiter = ',')]
+    pub peer: Vec<String>,
+    /// Find other members on the local network by multicast, if addresses have changed
+    #[arg(long, env = "LOTE_DISCOVER", value_parser = clap::builder::BoolishValueParser::new())]
+    pub discover: bool,
+    /// Serve Batch and Blob to other machines over plain HTTP.
+    #[arg(long, env = "LOTE_INSECURE_HTTP", value_parser = clap::builder::BoolishValueParser::new())]
+    pub insecure_http: bool,
+    /// Seconds before the content of deleted files is removed from disk; use less than 600 only for tests [default: 3600]
+    #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
+    pub storage_grace_seconds: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct WorkerArguments {
+    /// Settings file (TOML); the keys are the long flags with `_`.
+    #[arg(long, env = "LOTE_CONFIG")]
+    pub config: Option<PathBuf>,
+    /// Data folder: identity, nodes, files of tasks [default: ~/.local/state/lote/worker-HOSTNAME; for root /var/lib/lote-worker]
+    #[arg(long, env = "LOTE_DATA_DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Join the cluster of this token (`lote up --allow-join`, `lote token create`); needed once.
+    #[arg(long, env = "LOTE_JOIN")]
+    pub join: Option<String>,
+    /// Name of this host [default: the machine's]
+    #[arg(long, env = "LOTE_NAME")]
+    pub name: Option<String>,
+    /// Cores to offer [default: all]
+    #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
+    pub cores: Option<u32>,
+    /// Memory to offer, in MiB [default: all]
+    #[arg(long, env = "LOTE_MEMORY")]
+    pub memory: Option<u64>,
+    /// GPUs to offer [default: all GPUs found]
+    #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_GPUS"))]
+    pub gpus: Option<u32>,
+    /// Label by which jobs can choose this host: fast, or gpu=a100; may be repeated
+    #[arg(long, env = "LOTE_LABEL", value_delimiter = ',')]
+    pub label: Vec<String>,
+    /// Address at which other workers fetch large files from this one [default: any free port of every interface]
+    #[arg(long, env = "LOTE_P2P_BIND")]
+    pub p2p_bind: Option<SocketAddr>,
+    /// IP address that the Azure Batch API shows for this worker's nodes [default: the address used to reach the coordinators]
+    #[arg(long, env = "LOTE_ADVERTISE")]
+    pub advertise: Option<String>,
+    /// Find other members on the local network by multicast, if addresses have changed
+    #[arg(long, env = "LOTE_DISCOVER", value_parser = clap::builder::BoolishValueParser::new())]
+    pub discover: bool,
+    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for jobs from Slurm's commands]
+    #[arg(long, env = "LOTE_GRACE_SECONDS")]
+    pub grace_seconds: Option<u64>,
+    /// Size of the cache of downloaded files, in MiB [default: a tenth of the disk, 1024 to 20480]
+    #[arg(long, env = "LOTE_CACHE_SIZE")]
+    pub cache_size: Option<u64>,
+    /// Limit for uploads of large files to other workers, in Mbit/s [default: no limit]
+    #[arg(long, env = "LOTE_UPLOAD_MBIT", value_parser = clap::value_parser!(u64).range(1..))]
+    pub upload_mbit: Option<u64>,
+    /// Limit for downloads of large files, in Mbit/s [default: no limit]
+    #[arg(long, env = "LOTE_DOWNLOAD_MBIT", value_parser = clap::value_parser!(u64).range(1..))]
+    pub download_mbit: Option<u64>,
+    /// Users that tasks run as. `own`: separate unprivileged users for each pool. `worker`: the worker's user. `people`: the submitter, for
+    /// jobs from a trusted machine (`lote docs security`), otherwise as `own`. `machine`: pools may name users of the machine, and
+    /// administrators are root [default: own if the worker is root, else worker]
+    #[arg(long, env = "LOTE_TASK_USERS")]
+    pub task_users: Option<TaskUsers>,
+    /// Allow programs to create users who may log in to nodes, through the machine's SSH server at this port [default: off;
+    /// port 22 if none is given]
+    #[arg(long, env = "LOTE_NODE_USERS", value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "22")]
+    pub node_users: Option<u16>,
+    /// Shell command that checks this machine; if it fails, the machine is drained until it has passed three times in a row
+    #[arg(long, env = "LOTE_HEALTH_CHECK", value_name = "COMMAND")]
+    pub health_check: Option<String>,
+    /// Seconds between two health checks [default: 60]
+    #[arg(long, env = "LOTE_HEALTH_CHECK_SECONDS", value_name = "SECONDS")]
+    pub health_check_seconds: Option<NonZeroU32>,
+    /// Shell command that runs before each task, with LOTE_JOB_NUMBER and LOTE_JOB_OWNER; if it fails, the machine is drained and the
+    /// task starts elsewhere
+    #[arg(long, env = "LOTE_PROLOG", value_name = "COMMAND")]
+    pub prolog: Option<String>,
+    /// Shell command that runs after each task, with the same variables; if it fails, the machine is drained
+    #[arg(long, env = "LOTE_EPILOG", value_name = "COMMAND")]
+    pub epilog: Option<String>,
+}
+
+/// The settings file, which a coordinator and a worker may share.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    data_dir: Option<PathBuf>,
+    join: Option<String>,
+    name: Option<String>,
+    batch_bind: Option<SocketAddr>,
+    blob_bind: Option<SocketAddr>,
+    p2p_bind: Option<SocketAddr>,
+    join_bind: Option<SocketAddr>,
+    advertise: Option<String>,
+    peer: Option<Vec<String>>,
+    insecure_http: Option<bool>,
+    domain: Option<String>,
+    allow_origin: Option<Vec<String>>,
+    certificate_name: Option<Vec<String>>,
+    discover: Option<bool>,
+    cores: Option<u32>,
+    memory: Option<u64>,
+    gpus: Option<u32>,
+    label: Option<Vec<String>>,
+    grace_seconds: Option<u64>,
+    storage_grace_seconds: Option<u64>,
+    cache_size: Option<u64>,
+    upload_mbit: Option<u64>,
+    download_mbit: Option<u64>,
+    task_users: Option<TaskUsers>,
+    node_users: Option<u16>,
+    health_check: Option<String>,
+    health_check_seconds: Option<NonZeroU32>,
+    prolog: Option<String>,
+    epilog: Option<String>,
+}
+
+/// The resolved settings of a coordinator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CoordinatorSettings {
+    pub data_dir: PathBuf,
+    pub join: Option<String>,
+    pub replace: Option<String>,
+    pub name: Option<String>,
+    pub batch_bind: SocketAddr,
+    pub blob_bind: SocketAddr,
+    pub p2p_bind: SocketAddr,
+    pub join_bind: SocketAddr,
+    pub advertise: Option<String>,
+    /// Addresses to try for other coordinators, in addition to their last known ones.
+    pub peers: Vec<Multiaddr>,
+    /// Whether to discover other members on the local network.
+    pub discover: bool,
+    /// The domain under which each account has a host name.
+    pub domain: Option<String>,
+    /// The origins whose web pages may use the interfaces.
+    pub origins: Vec<String>,
+    /// Further names for the server certificate.
+    pub certificate_names: Vec<String>,
+    /// Whether Batch and Blob use HTTPS. That is the default unless they listen only on loopback.
+    pub https: bool,
+    /// The settings for the background maintenance of stored file chunks.
+    pub storage: upkeep::Settings,
+}
+
+/// The resolved settings of a worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkerSettings {
+    pub data_dir: PathBuf,
+    pub join: Option<String>,
+    pub name: Option<String>,
+    pub cores: Option<u32>,
+    pub memory_mib: Option<u64>,
+    pub gpus: Option<u32>,
+    pub labels: Vec<String>,
+    pub p2p_bind: Option<SocketAddr>,
+    pub advertise: Option<String>,
+    pub discover: bool,
+    pub grace_ms: u64,
+    pub slurm_grace_ms: u64,
+    pub cache_mib: Option<u64>,
+    pub upload_mbit: Option<u64>,
+    pub download_mbit: Option<u64>,
+    pub task_users: Option<TaskUsers>,
+    /// The port of the SSH server by which people may log in to nodes.
+    pub node_users: Option<u16>,
+    pub hooks: Hooks,
+}
+
+impl CoordinatorSettings {
+    /// Fails if one of the ports is in use.
+    pub fn check_ports(&self) -> anyhow::Result<()> {
+        let ports = [
+            (self.batch_bind, "--batch-bind"),
+            (self.blob_bind, "--blob-bind"),
+            (self.p2p_bind, "--p2p-bind"),
+            (self.join_bind, "--join-bind"),
+        ];
+        for (address, flag) in ports {
+            TcpListener::bind(address).with_context(|| {
+                format!("nobody can listen at {address}; choose another address with {flag}")
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// The settings for chunk maintenance with this grace period.
+pub fn storage(grace_seconds: Option<u64>) -> anyhow::Result<upkeep::Settings> {
+    let seconds = grace_seconds.unwrap_or(upkeep::GRACE.as_secs());
+    ensure!((1..=31_536_000).contains(&seconds), "--storage-grace-seconds {seconds} must be 1 to 31536000");
+    Ok(upkeep::Settings::of_grace(Duration::from_secs(seconds)))
+}
+
+/// Parses a `--peer` address, whose port is optional.
+fn peer_address(text: &str) -> anyhow::Result<Multiaddr> {
+    if text.parse::<IpAddr>().is_ok() {
+        return Ok(multiaddr(text, P2P_BIND.port()));
+    }
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) => (host, port.parse().ok()),
+        None => (text, Some(P2P_BIND.port())),
+    };
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    match port {
+        Some(port) if settings::is_host(host) => Ok(multiaddr(host, port)),
+        _ => bail!("--peer {text} is no address; give HOST or HOST:PORT, e.g. 10.0.0.7:{}", P2P_BIND.port()),
+    }
+}
+
+/// The default data folder of a coordinator. A joining coordinator never uses a folder that `lote up` created, because joining would
+/// replace that folder's account.
+fn nearest_cluster() -> Option<PathBuf> {
+    Some(data_dir::find(data_dir::NEAREST.into())).filter(|folder| data_dir::is_member(folder))
+}
+
+/// The default data folder of a worker. Fails unless the worker has joined or is joining, so that a mistaken start creates no folder.
+fn worker_folder(joins: bool) -> anyhow::Result<PathBuf> {
+    let folder = folder::of_worker().context("HOME is not set; choose a data folder with --data-dir")?;
+    ensure!(
+        joins || data_dir::is_member(&folder),
+        "{} belongs to no cluster; join one with --join TOKEN, or choose another folder with --data-dir",
+        folder.display()
+    );
+    Ok(folder)
+}
+
+impl CoordinatorArguments {
+    pub fn resolve(self) -> anyhow::Result<CoordinatorSettings> {
+        let file: File = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
+        let p2p_bind = self.p2p_bind.or(file.p2p_bind).unwrap_or(P2P_BIND);
+        let batch_bind = self.batch_bind.or(file.batch_bind).unwrap_or(BATCH_BIND);
+        let blob_bind = self.blob_bind.or(file.blob_bind).unwrap_or(BLOB_BIND);
+        let on_this_machine = batch_bind.ip().is_loopback() && blob_bind.ip().is_loopback();
+        let insecure = self.insecure_http || file.insecure_http.unwrap_or(false);
+        let peers = if self.peer.is_empty() { file.peer.unwrap_or_default() } else { self.peer };
+        let data_dir = self.data_dir.or(file.data_dir).or_else(nearest_cluster);
+        let data_dir = data_dir.context(
+            "no .lote here belongs to a cluster; run `lote init`, or choose a folder with --data-dir",
+        )?;
+        let settings = CoordinatorSettings {
+            data_dir,
+            join: self.join.or(file.join),
+            replace: self.replace,
+            name: self.name.or(file.name),
+            batch_bind,
+            blob_bind,
+            p2p_bind,
+            join_bind: self.join_bind.or(file.join_bind).unwrap_or(SocketAddr::new(p2p_bind.ip(), JOIN_PORT)),
+            advertise: self.advertise.or(file.advertise),
+            domain: self.domain.or(file.domain),
+            origins: settings::origins(self.allow_origin, file.allow_origin)?,
+            certificate_names: settings::certificate_names(self.certificate_name, file.certificate_name)?,
+            peers: peers.iter().map(|peer| peer_address(peer)).collect::<anyhow::Result<_>>()?,
+            discover: self.discover || file.discover.unwrap_or(false),
+            https: !on_this_machine && !insecure,
+            storage: storage(self.storage_grace_seconds.or(file.storage_grace_seconds))?,
+        };
+        let binds = [batch_bind, blob_bind, p2p_bind, settings.join_bind];
+        let fixed = binds.iter().filter(|bind| bind.port() != 0);
+        let distinct: std::collections::BTreeSet<u16> = fixed.clone().map(SocketAddr::port).collect();
+        ensure!(distinct.len() == fixed.count(), "the four ports must differ: {binds:?}");
+        Ok(settings)
+    }
+}
+
+impl WorkerArguments {
+    pub fn resolve(self) -> anyhow::Result<WorkerSettings> {
+        let file: File = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
+        let joins = self.join.is_some() || file.join.is_some();
+        let data_dir = self.data_dir.or(file.data_dir).map_or_else(|| worker_folder(joins), Ok)?;
+        let settings = WorkerSettings {
+            data_dir,
+            join: self.join.or(file.join),
+            name: self.name.or(file.name),
+            cores: self.cores.or(file.cores),
+            memory_mib: self.memory.or(file.memory),
+            gpus: self.gpus.or(file.gpus),
+            labels: if self.label.is_empty() { file.label.unwrap_or_default() } else { self.label },
+            p2p_bind: self.p2p_bind.or(file.p2p_bind),
+            advertise: self.advertise.or(file.advertise),
+            discover: self.discover || file.discover.unwrap_or(false),
+            slurm_grace_ms: self
+                .grace_seconds
+                .or(file.grace_seconds)
+                .map_or(slurm::GRACE_MS, |seconds| seconds.saturating_mul(1000)),
+            grace_ms: self.grace_seconds.or(file.grace_seconds).unwrap_or(5).saturating_mul(1000),
+            cache_mib: self.cache_size.or(file.cache_size),
+            upload_mbit: self.upload_mbit.or(file.upload_mbit),
+            download_mbit: self.download_mbit.or(file.download_mbit),
+            task_users: self.task_users.or(file.task_users),
+            node_users: self.node_users.or(file.node_users),
+            hooks: Hooks {
+                health_check: self.health_check.or(file.health_check),
+                health_check_every: self
+                    .health_check_seconds
+                    .or(file.health_check_seconds)
+                    .map(|seconds| Duration::from_secs(seconds.get().into())),
+                prolog: self.prolog.or(file.prolog),
+                epilog: self.epilog.or(file.epilog),
+            },
+        };
+        let cores = settings.cores.unwrap_or(1);
+        ensure!((1..=65_536).contains(&cores), "--cores {cores} must be 1 to 65536");
+        for (option, mbit) in [("upload", settings.upload_mbit), ("download", settings.download_mbit)] {
+            ensure!(mbit != Some(0), "--{option}-mbit 0 would let nothing pass; leave it out for no limit");
+        }
+        ensure!(settings.memory_mib != Some(0), "--memory 0 leaves nothing for tasks; it is in MiB");
+        ensure!(settings.grace_ms <= 60_000, "--grace-seconds {} must be 0 to 60", settings.grace_ms / 1000);
+        Ok(settings)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn arguments() -> CoordinatorArguments {
+        CoordinatorArguments { data_dir: Some("d".into()), ..CoordinatorArguments::default() }
+    }
+
+    #[test]
+    fn beyond_this_machine_it_is_https_unless_told_otherwise() {
+        let outside: SocketAddr = "10.0.0.1:443".parse().unwrap();
+        assert!(!arguments().resolve().unwrap().https);
+        let open = CoordinatorArguments { batch_bind: Some(outside), ..arguments() };
+        assert!(open.clone().resolve().unwrap().https);
+        assert!(!CoordinatorArguments { insecure_http: true, ..open }.resolve().unwrap().https);
+    }
+
+    #[test]
+    fn flags_beat_the_file_and_the_join_port_follows() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lote.toml");
+        std::fs::write(&path, "name = 'n'\np2p_bind = '10.0.0.1:7'\nadvertise = 'a.example'\n").unwrap();
+        let given = CoordinatorArguments { config: Some(path), name: Some("m".to_owned()), ..arguments() };
+        let settings = given.resolve().unwrap();
+        assert_eq!((settings.name.as_deref(), settings.advertise.as_deref()), (Some("m"), Some("a.example")));
+        assert_eq!(settings.join_bind, "10.0.0.1:11012".parse().unwrap());
+    }
+
+    #[test]
+    fn a_peer_is_a_host_with_or_without_a_port() {
+        for (given, expected) in [
+            ("10.0.0.7", Some("/ip4/10.0.0.7/tcp/11010")),
+            ("10.0.0.7:9", Some("/ip4/10.0.0.7/tcp/9")),
+            ("fd00::7", Some("/ip6/fd00::7/tcp/11010")),
+            ("[fd00::7]:9", Some("/ip6/fd00::7/tcp/9")),
+            ("b.example", Some("/dns/b.example/tcp/11010")),
+            ("b.example:9", Some("/dns/b.example/tcp/9")),
+            ("b.example:http", None),
+            ("http://b.example", None),
+            ("", None),
+        ] {
+            let settings = CoordinatorArguments { peer: vec![given.to_owned()], ..arguments() }.resolve();
+            let peers = settings.map(|settings| settings.peers);
+            match expected {
+                Some(expected) => assert_eq!(peers.unwrap(), [expected.parse().unwrap()], "{given}"),
+                None => assert!(peers.unwrap_err().to_string().contains("HOST:PORT"), "{given}"),
+            }
+        }
+    }
+
+    #[test]
+    fn nonsense_is_named() {
+        let twice =
+            CoordinatorArguments { join_bind: Some("127.0.0.1:11000".parse().unwrap()), ..arguments() };
+        assert!(twice.resolve().unwrap_err().to_string().contains("must differ"));
+        assert!(CoordinatorArguments::default().resolve().unwrap_err().to_string().contains("--data-dir"));
+        let worker = WorkerArguments { data_dir: Some("d".into()), ..WorkerArguments::default() };
+        assert!(worker.clone().resolve().is_ok());
+        let none = WorkerArguments { cores: Some(0), ..worker };
+        assert!(none.resolve().unwrap_err().to_string().contains("--cores 0"));
+    }
+}

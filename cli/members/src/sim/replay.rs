@@ -1,0 +1,155 @@
+//! `lote sim replay FILE`: runs the scheduler on a job log, on machines that the user names.
+
+use super::log::{Log, Marks};
+use super::page;
+use super::summary::{Ran, Skipped, Summary};
+use anyhow::{Context, ensure};
+use lote_coordinator::scheduling::replay::{Policy, replay};
+use lote_shared::model::Resources;
+use lote_shared::spec::PoolRulesPatch;
+use lote_shared::typed::Memory;
+use lote_terminal::duration::Seconds;
+use lote_terminal::output;
+use lote_terminal::sim::{LogReplay, WhatIf};
+use std::io::Read;
+use std::path::Path;
+use std::process::ExitCode;
+
+const FILE_MAX: u64 = 1 << 30;
+const MACHINES_MAX: usize = 10_000;
+
+/// Parses `8,32,2x64:512G:8`. If a machine's memory is omitted, it is 0 and the replay ignores the memory requests of jobs.
+fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
+    let mut machines = Vec::new();
+    for part in text.split(',').map(str::trim) {
+        let read = || {
+            let (count, size) = part.split_once('x').unwrap_or(("1", part));
+            let mut amounts = size.split(':');
+            let cores = amounts.next()?.parse().ok().filter(|cores| *cores > 0)?;
+            let memory = amounts
+                .next()
+                .filter(|memory| !memory.is_empty())
+                .map(str::parse::<Memory>)
+                .transpose()
+                .ok()?;
+            let gpus = amounts.next().map_or(Some(0), |gpus| gpus.parse().ok())?;
+            let count = count.parse::<usize>().ok().filter(|count| *count > 0 && amounts.next().is_none())?;
+            Some((count, Resources { cores, memory_mib: memory.map_or(0, Memory::mib), gpus }))
+        };
+        let (count, machine) = read().with_context(|| {
+            format!("--machines: `{part}` is no machine; write it like 32, 4x32 or 2x64:512G:8")
+        })?;
+        ensure!(
+            count <= MACHINES_MAX - machines.len(),
+            "--machines: a replay has at most {MACHINES_MAX} machines"
+        );
+        machines.extend(std::iter::repeat_n(machine, count));
+    }
+    let with_memory = machines.iter().filter(|machine| machine.memory_mib > 0).count();
+    ensure!(
+        with_memory == 0 || with_memory == machines.len(),
+        "--machines: name the memory of all machines, or of none"
+    );
+    Ok(machines)
+}
+
+fn read(path: &Path, marks: Marks) -> anyhow::Result<Log> {
+    let mut bytes = Vec::new();
+    let file = std::fs::File::open(path).context("it cannot be opened (a scenario needs --seed)")?;
+    file.take(FILE_MAX + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= FILE_MAX, "it is larger than 1 GiB; replay a part of it");
+    ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "it is compressed; `gunzip` unpacks it");
+    // Tolerate invalid UTF-8, because the headers of old logs have names in Latin-1.
+    let is_utf16 = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
+    let text = if is_utf16 {
+        lote_client::text::decoded(&bytes)?
+    } else {
+        String::from_utf8_lossy(&bytes).into_owned()
+    };
+    Log::read(&text, marks)
+}
+
+fn policy(what_if: &WhatIf) -> Policy {
+    let time =
+        |rule: Option<Seconds>| rule.map(|Seconds(seconds)| Some(u32::try_from(seconds).unwrap_or(u32::MAX)));
+    let rules = PoolRulesPatch {
+        default_time_s: time(what_if.default_time),
+        max_time_s: time(what_if.max_time),
+        overdue_s: time(what_if.overdue),
+        memory_per_core_mib: what_if.memory_per_core.map(|memory| Some(memory.mib())),
+        keep_cores_per_gpu: what_if.keep_cores_per_gpu.map(Some),
+        ..PoolRulesPatch::default()
+    };
+    Policy { rules, limits: what_if.each.clone() }
+}
+
+pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Result<ExitCode> {
+    let marks = Marks { preemptible: &what_if.preemptible, interactive: &what_if.interactive };
+    let mut log = read(path, marks).with_context(|| format!("the job log {}", path.display()))?;
+    if !log.ignored.is_empty() {
+        eprintln!("lote: the replay ignores these columns: {}", output::one_line(&log.ignored.join(", ")));
+    }
+    if what_if.no_time_limits {
+        log.jobs.iter_mut().for_each(|job| job.limit_ms = None);
+    }
+
+    let machines = match (&options.machines, log.cores) {
+        (Some(text), _) => machines(text)?,
+        (None, Some(cores @ 1..)) => vec![Resources { cores, ..Resources::default() }],
+        (None, _) => anyhow::bail!(
+            "the log does not say how large its cluster was; name the machines, like --machines 4x32:256G:2"
+        ),
+    };
+    let has_memory = machines.iter().any(|machine| machine.memory_mib > 0);
+    let needs_memory =
+        what_if.memory_per_core.is_some() || what_if.each.iter().any(|(name, _)| name == "memory");
+    ensure!(
+        has_memory || !needs_memory,
+        "a rule for memory needs the memory of the machines, like --machines 4x32:256G"
+    );
+    if !has_memory && log.jobs.iter().any(|job| job.resources.memory_mib > 0) {
+        eprintln!("lote: the memory that jobs asked for is left out, because --machines names none");
+        log.jobs.iter_mut().for_each(|job| job.resources.memory_mib = 0);
+    }
+
+    let results = replay(&machines, &policy(what_if), &log.jobs)?;
+    let skipped = Skipped::of(log.never_ran, &results);
+    let ran: Vec<Ran> = log
+        .jobs
+        .iter()
+        .zip(results)
+        .filter_map(|(logged, replayed)| Some(Ran { logged, replayed: replayed.ok()? }))
+        .collect();
+    ensure!(
+        !ran.is_empty(),
+        "none of the log's {} jobs can run. {}",
+        log.jobs.len(),
+        skipped.sentences().join(" ")
+    );
+
+    let summary = Summary::of(&machines, &ran, skipped);
+    if let Some(file) = &options.html {
+        std::fs::write(file, page::of(&summary, &ran))
+            .with_context(|| format!("could not write {}", file.display()))?;
+    }
+    output::say(options.output, &serde_json::to_value(&summary)?, &summary.text())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machines_have_cores_and_may_have_memory_and_gpus() {
+        let large = Resources { cores: 64, memory_mib: 512 << 10, gpus: 8 };
+        assert_eq!(
+            machines("8:1G, 2x64:512G:8").unwrap(),
+            [Resources { cores: 8, memory_mib: 1_024, gpus: 0 }, large, large]
+        );
+        assert_eq!(machines("4::1").unwrap(), [Resources { cores: 4, memory_mib: 0, gpus: 1 }]);
+        for wrong in ["", "0", "0x4", "x", "4:much", "4:1G:2:3", "8,8:1G", "10001x1"] {
+            assert!(machines(wrong).is_err(), "{wrong}");
+        }
+    }
+}

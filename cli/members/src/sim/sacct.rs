@@ -1,0 +1,173 @@
+//! Reads the header and the lines of `sacct -P`.
+
+use super::log::TIME_MAX_S;
+use anyhow::{Context, ensure};
+use lote_coordinator::scheduling::replay::LoggedJob;
+use lote_shared::model::{Resources, Timestamp};
+use lote_shared::typed::Memory;
+use lote_shared::typed::duration::slurm_seconds as seconds;
+
+// The names of the columns that can hold each fact, best first.
+const ID: &[&str] = &["JobID", "JobIDRaw"];
+const USER: &[&str] = &["User", "UID"];
+const SUBMIT: &[&str] = &["Submit"];
+const ELIGIBLE: &[&str] = &["Eligible"];
+const ELAPSED: &[&str] = &["Elapsed"];
+const LIMIT: &[&str] = &["Timelimit"];
+const CORES: &[&str] = &["AllocCPUS", "NCPUS", "ReqCPUS"];
+const NODES: &[&str] = &["AllocNodes", "NNodes", "ReqNodes"];
+const MEMORY: &[&str] = &["ReqMem"];
+const GRES: &[&str] = &["AllocGRES"];
+const GRES_PER_NODE: &[&str] = &["ReqGRES"];
+const TRES: &[&str] = &["AllocTRES", "ReqTRES"];
+const KNOWN: [&[&str]; 12] =
+    [ID, USER, SUBMIT, ELIGIBLE, ELAPSED, LIMIT, CORES, NODES, MEMORY, GRES, GRES_PER_NODE, TRES];
+
+/// Old versions of Slurm print the number of the GPU plugin in place of its name.
+const GPU_NAMES: [&str; 2] = ["gpu", "7696487"];
+
+/// The names in the header.
+pub struct Columns {
+    names: Vec<String>,
+    separator: char,
+}
+
+impl Columns {
+    pub fn read(header: &str) -> anyhow::Result<Columns> {
+        let separator = ['|', '\t', ';'].into_iter().find(|separator| header.contains(*separator));
+        let separator = separator.context(
+            "the first line has no `|`, tab or `;` between the names of columns; `sacct -P` prints `|`",
+        )?;
+        let columns = Columns { names: cells(header, separator).map(str::to_owned).collect(), separator };
+
+        for names in [SUBMIT, ELAPSED, &[TRES, CORES].concat()] {
+            ensure!(
+                columns.find(names).is_some(),
+                "the first line names no column `{}`; `sacct -aXP -o JobID,User,Submit,Eligible,Elapsed,Timelimit,AllocTRES` prints all \
+                 that a replay needs",
+                names[0]
+            );
+        }
+        Ok(columns)
+    }
+
+    pub fn find(&self, names: &[&str]) -> Option<usize> {
+        names.iter().find_map(|name| self.names.iter().position(|column| column.eq_ignore_ascii_case(name)))
+    }
+
+    /// The indexes and names of the columns that [`Columns::job`] does not read.
+    pub fn unread(&self) -> impl Iterator<Item = (usize, &str)> {
+        let read = KNOWN.map(|names| self.find(names));
+        let all = self.names.iter().map(String::as_str).enumerate();
+        all.filter(move |(index, name)| !name.is_empty() && !read.contains(&Some(*index)))
+    }
+
+    pub fn split<'a>(&self, line: &'a str) -> Vec<&'a str> {
+        cells(line, self.separator).collect()
+    }
+
+    fn field<'a>(&self, fields: &[&'a str], names: &[&str]) -> Option<&'a str> {
+        fields.get(self.find(names)?).copied().filter(|field| !field.is_empty())
+    }
+
+    /// Returns `None` for a job step, because its job has its own line.
+    pub fn job(&self, fields: &[&str]) -> anyhow::Result<Option<LoggedJob>> {
+        ensure!(
+            fields.len() == self.names.len(),
+            "the header has {} fields, and this line has {}; leave out columns with free text, such as JobName",
+            self.names.len(),
+            fields.len()
+        );
+        let field = |names| self.field(fields, names);
+        let id = field(ID).unwrap_or_default();
+        if id.contains('.') {
+            return Ok(None);
+        }
+
+        // Until a job is eligible, it waits for another job or a begin time, and more machines would not help.
+        let eligible = field(ELIGIBLE).filter(|time| !["Unknown", "None"].contains(time));
+        let submit = time(field(SUBMIT).unwrap_or_default())?;
+        let ready = eligible.map(time).transpose()?.unwrap_or(submit).max(submit);
+
+        let limit = field(LIMIT).filter(|limit| !["UNLIMITED", "Partition_Limit", "INVALID"].contains(limit));
+        let (resources, machines) = self.resources(fields)?;
+        Ok(Some(LoggedJob {
+            user: field(USER).unwrap_or("unknown").to_owned(),
+            submit_ms: ready.0,
+            run_ms: field(ELAPSED).map(duration_ms).transpose()?.unwrap_or(0),
+            limit_ms: limit.map(duration_ms).transpose()?.filter(|ms| *ms > 0),
+            resources,
+            machines,
+            array: id.split_once('_').and_then(|(array, _)| array.parse().ok()),
+            ..LoggedJob::default()
+        }))
+    }
+
+    /// Returns a job's total resources and its number of machines.
+    fn resources(&self, fields: &[&str]) -> anyhow::Result<(Resources, Option<u32>)> {
+        let field = |names| self.field(fields, names);
+        // For example `cpu=4,gres/gpu:a100=1,gres/gpu=1,mem=16G,node=1`.
+        let all_tres = || field(TRES).unwrap_or_default().split(',').filter_map(|part| part.split_once('='));
+        let tres = |wanted: &str| all_tres().find(|(name, _)| *name == wanted).map(|(_, value)| value);
+
+        let cores = field(CORES).or(tres("cpu")).map(count).transpose()?.unwrap_or(0);
+        let machines = tres("node").or(field(NODES)).map(count).transpose()?.filter(|nodes| *nodes > 0);
+        let nodes = machines.unwrap_or(1);
+        let memory_mib = memory_mib(tres("mem").or(field(MEMORY)).unwrap_or("0"), cores, nodes)?;
+
+        // Each source that a log has counts the same GPUs.
+        let mut typed = 0_u32;
+        for (_, value) in all_tres().filter(|(name, _)| name.starts_with("gres/gpu:")) {
+            typed = typed.saturating_add(count(value)?);
+        }
+        let untyped = tres("gres/gpu").map(count).transpose()?.unwrap_or(0);
+        let requested = field(GRES_PER_NODE).map_or(0, gpus_of_gres).saturating_mul(nodes);
+        let sources = [untyped, typed, field(GRES).map_or(0, gpus_of_gres), requested];
+        let gpus = sources.into_iter().find(|gpus| *gpus > 0).unwrap_or(0);
+
+        Ok((Resources { cores, memory_mib, gpus }, machines))
+    }
+}
+
+/// Splits a line into cells, and strips any quotes that a spreadsheet has added.
+fn cells(line: &str, separator: char) -> impl Iterator<Item = &str> {
+    line.split(separator).map(|cell| cell.trim().trim_matches('"'))
+}
+
+fn time(text: &str) -> anyhow::Result<Timestamp> {
+    Timestamp::parse(&format!("{text}Z"))
+        .with_context(|| format!("`{text}` is no time like 2026-01-31T08:00:00"))
+}
+
+fn duration_ms(text: &str) -> anyhow::Result<u64> {
+    let seconds = seconds(text).filter(|seconds| (*seconds as f64) < TIME_MAX_S);
+    Ok(seconds.with_context(|| format!("`{text}` is no duration like 1-02:03:04"))? * 1_000)
+}
+
+/// Reads a number, which `sacct` may shorten from 2048 to `2K`.
+fn count(text: &str) -> anyhow::Result<u32> {
+    let (digits, unit) = text.strip_suffix('K').map_or((text, 1), |digits| (digits, 1_024));
+    let count = digits.parse::<u32>().ok().and_then(|count| count.checked_mul(unit));
+    count.with_context(|| format!("`{text}` is no number of cores, GPUs or nodes"))
+}
+
+/// Reads `16G` as a job's total, `4Gc` for each core, and `8Gn` for each node.
+fn memory_mib(text: &str, cores: u32, nodes: u32) -> anyhow::Result<u64> {
+    let times = match text.chars().last() {
+        Some('c') => cores,
+        Some('n') => nodes,
+        _ => 1,
+    };
+    match text.trim_end_matches(['c', 'n', '?']) {
+        "0" => Ok(0),
+        size => Ok(size.parse::<Memory>().map_err(anyhow::Error::msg)?.mib().saturating_mul(times.into())),
+    }
+}
+
+/// Counts the GPUs in a list like `gpu:a100:2,mic:1`. An entry without a number means one.
+fn gpus_of_gres(text: &str) -> u32 {
+    let entries = text.split(',').filter(|entry| entry.split(':').any(|word| GPU_NAMES.contains(&word)));
+    let counts =
+        entries.map(|entry| entry.rsplit_once(':').and_then(|(_, last)| last.parse().ok()).unwrap_or(1));
+    counts.fold(0, u32::saturating_add)
+}

@@ -1,0 +1,169 @@
+//! Data folders of temporary clusters.
+//!
+//! A killed process leaves its folder behind, with a key in it. The user's next run recognises such a folder by its unlocked marker file,
+//! and removes it.
+
+use anyhow::{Context, anyhow, bail};
+use lote_worker::removal::remove_tree;
+use rustix::fs::{FlockOperation, flock};
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+/// The name prefix of temporary folders.
+const PREFIX: &str = "lote-";
+/// The marker file that the owning process locks. A folder without this file is never removed.
+const MARK: &str = "temporary";
+/// Poll interval while the keeper (task supervisor process) of a killed cluster ends its tasks.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// Maximum number of polls while waiting for that process to exit.
+const LOOKS: u32 = 400;
+
+/// A folder that is removed on drop.
+#[derive(Debug)]
+pub struct Temporary {
+    path: PathBuf,
+    _lock: File,
+    /// The background thread that removes abandoned folders of earlier runs.
+    sweeper: Option<JoinHandle<()>>,
+}
+
+impl Temporary {
+    pub fn create() -> anyhow::Result<Temporary> {
+        let place = std::env::temp_dir();
+        let folder = tempfile::Builder::new().prefix(PREFIX).tempdir_in(&place);
+        let folder =
+            folder.with_context(|| format!("making a folder for the cluster in {}", place.display()))?;
+        // Lock the marker before giving it its final name, so that no other run mistakes this folder for abandoned.
+        let (new, mark) = (folder.path().join("temporary.new"), folder.path().join(MARK));
+        let lock = lock_new(&new).and_then(|lock| fs::rename(&new, &mark).map(|()| lock));
+        let lock = lock.with_context(|| format!("locking {}", mark.display()))?;
+        let sweeper = thread::Builder::new().name("sweeper".to_owned()).spawn(move || sweep(&place));
+        Ok(Temporary { path: folder.keep(), _lock: lock, sweeper: sweeper.ok() })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        // Tasks may have left files that a plain recursive delete cannot remove.
+        if let Err(error) = remove_tree(&self.path) {
+            eprintln!("lote: warning: {} could not be removed: {error}", self.path.display());
+        }
+        if let Some(sweeper) = self.sweeper.take() {
+            let _ = sweeper.join();
+        }
+    }
+}
+
+fn lock_new(path: &Path) -> io::Result<File> {
+    let lock = File::create_new(path)?;
+    flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
+    Ok(lock)
+}
+
+/// Removes the folders in `place` whose owning processes were killed.
+fn sweep(place: &Path) {
+    let user = rustix::process::geteuid().as_raw();
+    for entry in fs::read_dir(place).into_iter().flatten().flatten() {
+        let is_ours = || {
+            let facts = fs::symlink_metadata(entry.path());
+            facts.is_ok_and(|facts| facts.is_dir() && facts.uid() == user)
+        };
+        if entry.file_name().to_string_lossy().starts_with(PREFIX)
+            && is_ours()
+            && let Err(error) = remove_abandoned(&entry.path())
+        {
+            let folder = entry.path();
+            eprintln!(
+                "lote: warning: {}, of an earlier cluster, is not removed: {error:#}",
+                folder.display()
+            );
+        }
+    }
+}
+
+fn remove_abandoned(folder: &Path) -> anyhow::Result<()> {
+    let Ok(mark) = OpenOptions::new().write(true).open(folder.join(MARK)) else { return Ok(()) };
+    if flock(&mark, FlockOperation::NonBlockingLockExclusive).is_err() {
+        return Ok(());
+    }
+    for worker in fs::read_dir(folder.join("workers")).into_iter().flatten().flatten() {
+        end_keeper(&worker.path().join("keeper/lock"))?;
+    }
+    Ok(remove_tree(folder)?)
+}
+
+/// Deletes the lock file of a keeper (task supervisor process), which makes the keeper end its tasks and exit. The keeper holds the lock
+/// until it exits.
+fn end_keeper(lock: &Path) -> anyhow::Result<()> {
+    let Ok(file) = OpenOptions::new().write(true).open(lock) else { return Ok(()) };
+    fs::remove_file(lock)?;
+    for _ in 0..LOOKS {
+        if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
+            return Ok(());
+        }
+        thread::sleep(LOOK_AGAIN);
+    }
+    bail!("its tasks still run")
+}
+
+/// Prepares the log folder: replaces the logs of an earlier run, and keeps all other files.
+pub fn open_logs(folder: &Path) -> anyhow::Result<File> {
+    let log = folder.join("lote.log");
+    let open = || -> anyhow::Result<File> {
+        fs::create_dir_all(folder)?;
+        if log.exists() {
+            for name in ["tasks", "nodes"] {
+                remove_tree(&folder.join(name))?;
+            }
+        }
+        Ok(File::create(&log)?)
+    };
+    open().map_err(|error| anyhow!("--keep-logs {}: {error:#}", folder.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_marked_folders_that_no_process_has_locked_are_swept() {
+        let place = tempfile::tempdir().unwrap();
+        let make = |name: &str| {
+            let folder = place.path().join(name);
+            fs::create_dir_all(folder.join("workers/0/keeper")).unwrap();
+            fs::write(folder.join("workers/0/keeper/lock"), "").unwrap();
+            folder
+        };
+        let (abandoned, running, foreign) = (make("lote-a"), make("lote-b"), make("lote-c"));
+        drop(lock_new(&abandoned.join(MARK)).unwrap());
+        let _lock = lock_new(&running.join(MARK)).unwrap();
+        let other = make("other");
+        fs::write(other.join(MARK), "").unwrap();
+        sweep(place.path());
+        let is_there = [&abandoned, &running, &foreign, &other].map(|folder| folder.exists());
+        assert_eq!(is_there, [false, true, true, true]);
+        assert!(running.join("workers/0/keeper/lock").exists());
+    }
+
+    #[test]
+    fn a_place_for_logs_loses_only_what_an_earlier_run_has_written() {
+        let base = tempfile::tempdir().unwrap();
+        let folder = base.path().join("new/logs");
+        fs::create_dir_all(folder.join("tasks/mine")).unwrap();
+        open_logs(&folder).unwrap();
+        assert!(folder.join("tasks/mine").exists(), "there was no log beside it");
+        open_logs(&folder).unwrap();
+        assert!(!folder.join("tasks").exists());
+        fs::write(base.path().join("file"), "").unwrap();
+        let refused = open_logs(&base.path().join("file/logs")).unwrap_err().to_string();
+        assert!(refused.starts_with("--keep-logs ") && refused.contains("file/logs"), "{refused}");
+    }
+}

@@ -1,0 +1,33 @@
+//! Builds the Batch API's request for a new pool, for commands and the console.
+
+use lote_types::model::catalogue::{Catalogue, of_cores};
+use lote_types::model::pool::WHOLE_MACHINE;
+use lote_types::typed::shell;
+use serde_json::{Value, json};
+
+/// Returns a placeholder VM configuration. The Azure Batch API requires an image, but nodes always run the host's own system.
+pub fn machine() -> Value {
+    json!({
+        "imageReference": {
+            "publisher": "canonical", "offer": "0001-com-ubuntu-server-jammy", "sku": "22_04-lts"
+        },
+        "nodeAgentSKUId": "batch.node.ubuntu 22.04",
+    })
+}
+
+/// A pool with one node on each machine.
+pub fn pool_of_machines(id: &str) -> Value {
+    json!({ "id": id, "vmSize": WHOLE_MACHINE, "virtualMachineConfiguration": machine() })
+}
+
+/// Gives each node of a pool `cores` cores, and one slot per core up to the slot limit.
+pub fn set_cores(pool: &mut Value, cores: u32) {
+    let size = of_cores(cores);
+    pool["taskSlotsPerNode"] = json!(cores.min(Catalogue::default().slots_max(&size).into()));
+    pool["vmSize"] = json!(size);
+}
+
+/// Builds the start task, which each node of a pool runs before it takes tasks.
+pub fn start_task(command: &str) -> Value {
+    json!({ "commandLine": shell::line(command), "waitForSuccess": true })
+}

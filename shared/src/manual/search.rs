@@ -1,0 +1,183 @@
+//! Finds the sections of the manual that answer a question.
+
+use super::Manual;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// Maximum number of sections in a search result.
+const SHOWN_MAX: usize = 12;
+/// Maximum length of a search query.
+const QUESTION_MAX: usize = 200;
+/// Maximum number of search words. Anyone may search, and each word costs time.
+const WORDS_MAX: usize = 12;
+/// Stop words, which the search ignores.
+const COMMON: [&str; 41] = [
+    "a", "an", "and", "are", "as", "at", "be", "by", "can", "do", "does", "for", "from", "get", "have",
+    "how", "i", "if", "in", "is", "it", "me", "my", "of", "on", "or", "so", "that", "the", "there", "this",
+    "to", "use", "what", "when", "where", "which", "who", "why", "will", "with",
+];
+
+/// A section that matches a query.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SearchHit<'a> {
+    pub path: &'a str,
+    /// The page's title.
+    pub title: &'static str,
+    pub heading: &'static str,
+    /// The best matching line.
+    pub line: &'static str,
+}
+
+struct Section<'a> {
+    path: &'a str,
+    title: &'static str,
+    heading: &'static str,
+    lines: Vec<&'static str>,
+}
+
+/// Strips the ending of a word: `upgrades`, `upgrading` and `upgraded` are `upgrad`.
+fn stem(word: &str) -> String {
+    let word = word.to_lowercase();
+    let singular =
+        word.strip_suffix('s').filter(|word| word.len() > 2 && !word.ends_with('s')).unwrap_or(&word);
+    let stem = ["ing", "ed", "e"].iter().find_map(|ending| singular.strip_suffix(ending));
+    stem.filter(|stem| stem.len() > 2).unwrap_or(singular).to_owned()
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|letter: char| !letter.is_alphanumeric()).filter(|word| !word.is_empty())
+}
+
+fn sections<'a>(path: &'a str, text: &'static str) -> Vec<Section<'a>> {
+    let title = text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or_default();
+    let mut sections = vec![Section { path, title, heading: title, lines: Vec::new() }];
+    let mut is_code = false;
+    for line in text.lines() {
+        is_code ^= line.starts_with("```");
+        let heading =
+            line.strip_prefix("##").filter(|_| !is_code).map(|rest| rest.trim_start_matches('#').trim());
+        if let Some(heading) = heading {
+            sections.push(Section { path, title, heading, lines: Vec::new() });
+        } else if let Some(section) = sections.last_mut().filter(|_| !line.starts_with("# ")) {
+            section.lines.push(line);
+        }
+    }
+    sections
+}
+
+/// A search word and its weight. Rare words weigh most.
+struct Word {
+    stem: String,
+    weight: u32,
+}
+
+/// Sums the weights of the search words that occur in `text`.
+fn fits(wanted: &[Word], text: &str) -> u32 {
+    let found: BTreeSet<String> = words(text).map(stem).collect();
+    wanted.iter().filter(|word| found.contains(&word.stem)).map(|word| word.weight).sum()
+}
+
+impl Section<'_> {
+    /// Returns the section's score and its best matching line; `None` if the section does not match.
+    fn rank(&self, wanted: &[Word]) -> Option<(u32, &'static str)> {
+        let body = self.lines.join("\n");
+        let all = fits(wanted, &format!("{} {} {body}", self.title, self.heading));
+        if all == 0 {
+            return None;
+        }
+        let line = self.lines.iter().copied().max_by_key(|line| (fits(wanted, line), Reverse(line.len())));
+        let line = line.unwrap_or_default();
+        let place = 2 * fits(wanted, self.heading) + fits(wanted, self.title) + fits(wanted, line);
+        // Rank guides above the detailed behaviour reference.
+        let is_guide = !self.path.contains("/behaviour/");
+        Some(((3 * all + place) * if is_guide { 3 } else { 2 }, line))
+    }
+}
+
+/// Whether the search covers this page. Developers' notes are left out: they use words such as "sweep" and "pipeline" in other senses.
+fn is_for_users(path: &str) -> bool {
+    !path.starts_with("docs/development/") && path != "ARCHITECTURE.md"
+}
+
+impl Manual {
+    /// Returns the sections that match a query, the best match first.
+    pub fn search(&self, question: &str) -> Vec<SearchHit<'_>> {
+        let question = question.chars().take(QUESTION_MAX).collect::<String>().to_lowercase();
+        let stems: BTreeSet<String> =
+            words(&question).filter(|word| !COMMON.contains(word)).take(WORDS_MAX).map(stem).collect();
+        let pages = self.pages().filter(|(path, _)| is_for_users(path));
+        let all: Vec<Section> = pages.flat_map(|(path, text)| sections(path, text)).collect();
+        let stems_of = |section: &Section| -> BTreeSet<String> {
+            let lines = section.lines.iter().chain([&section.heading, &section.title]);
+            lines.flat_map(|line| words(line)).map(stem).collect()
+        };
+        let known: Vec<BTreeSet<String>> = all.iter().map(stems_of).collect();
+        let weigh = |stem: String| {
+            let having = known.iter().filter(|section| section.contains(&stem)).count();
+            Word { stem, weight: (all.len() / having.max(1)).max(1).ilog2() + 1 }
+        };
+        let wanted: Vec<Word> = stems.into_iter().map(weigh).collect();
+        let mut found: Vec<_> = all
+            .into_iter()
+            .filter_map(|section| section.rank(&wanted).map(|(rank, line)| (rank, line, section)))
+            .collect();
+        found.sort_by_key(|(rank, ..)| Reverse(*rank));
+        let shown = found.into_iter().take(SHOWN_MAX);
+        shown
+            .map(|(_, line, Section { path, title, heading, .. })| SearchHit {
+                path,
+                title,
+                heading,
+                line: line.trim(),
+            })
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::of_this_checkout;
+
+    /// Questions of users and operators, each with the page that answers it.
+    const QUESTIONS: [(&str, &str); 23] = [
+        ("which ports", "requirements.md"),
+        ("how do I remove a dead coordinator", "cluster.md"),
+        ("why 503", "troubleshooting.md"),
+        ("virtualenv", "examples/sweep.md"),
+        ("pipeline", "examples/pipeline.md"),
+        ("docker", "examples/containers.md"),
+        ("jupyter", "shell.md"),
+        ("why does my task wait", "troubleshooting.md"),
+        ("run failed tasks again", "starting.md"),
+        ("sbatch", "coming-from.md"),
+        ("use a cluster from another machine", "remote.md"),
+        ("backup and restore", "cluster.md"),
+        ("upgrading the coordinators", "cluster.md"),
+        ("uninstall", "install.md"),
+        ("prometheus alerts", "monitoring.md"),
+        ("certificate authority not trusted", "azure-batch.md"),
+        ("what can tasks of others read", "security.md"),
+        ("sizes", "reference/sizes.md"),
+        ("list jobs with curl", "rest.md"),
+        ("should I use Slurm or Nomad", "comparison.md"),
+        ("what changed in the last release", "changelog.md"),
+        ("how fast are short tasks", "reference/performance.md"),
+        ("how long does output stay", "examples/output.md"),
+    ];
+
+    #[test]
+    fn questions_lead_to_the_page_with_the_answer() {
+        let manual = of_this_checkout().unwrap();
+        let mut missed = Vec::new();
+        for (question, page) in QUESTIONS {
+            let found: Vec<&str> = manual.search(question).iter().take(5).map(|found| found.path).collect();
+            if !found.contains(&format!("docs/{page}").as_str()) {
+                missed.push(format!("{question}: {found:?}, not {page}"));
+            }
+        }
+        assert!(missed.is_empty(), "{missed:#?}");
+        assert!(manual.search("").is_empty());
+        assert!(manual.search("xyzzy").is_empty());
+        assert!(manual.search("openraft").is_empty(), "only the notes for developers have this word");
+    }
+}
