@@ -219,7 +219,7 @@ impl Cluster {
     }
 
     /// Validates a resource request and returns the normalised form that the job stores.
-    pub(in crate::state) fn read_request(&self, request: &Demand) -> Result<Box<Demand>, Refusal> {
+    pub fn read_request(&self, request: &Demand) -> Result<Box<Demand>, Refusal> {
         let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         if let Some(missing) = request.limits.iter().find(|name| !self.supplies.limits.contains_key(*name)) {
             return refuse(format!("There is no limit `{missing}`; `lote limit set {missing} N` makes it."));
