@@ -7,12 +7,11 @@
 //! disk. [`pools`] holds only data that can be rebuilt, and [`api`] owns no data.
 
 pub mod api;
-mod audit;
+pub mod audit;
 pub mod auth;
 mod background;
 pub mod clock;
 pub mod conditions;
-pub mod console;
 pub mod data;
 pub mod directory;
 pub mod engine;

@@ -6,8 +6,11 @@
 //! A request for a disconnected host fails at once: the cluster state records that the host is disconnected, and opening a stream has its
 //! own timeout.
 
-use crate::api::batch::files::{Content, Listing, Logs, NodeFiles};
-use crate::api::native::tunnels::OpenTunnels;
+pub mod interface;
+mod open_tunnels;
+
+pub use open_tunnels::OpenTunnels;
+
 use crate::auth::bearer;
 use crate::engine::Engine;
 use crate::leadership::Leadership;
@@ -17,6 +20,7 @@ use crate::state::HostState;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
+use interface::{Content, Listing, Logs, NodeFiles};
 use lote_shared::model::{AttemptRef, HostKey, LiveUse, NodeKey, TaskKey};
 use lote_shared::network::{Incoming, Network, PeerId, Protocol, Stream, StreamError};
 use lote_shared::protocol::files::{Entry, Error, Login, Operation, Properties, Request, Response};

@@ -2,14 +2,16 @@
 
 use crate::api::batch::BatchApi;
 use crate::api::blob::BlobApi;
+use crate::api::console_tokens;
 use crate::api::content::{Caller, conversation};
+use crate::api::native::monitoring::Monitoring;
 use crate::api::native::status::StatusSources;
-use crate::api::native::{Metrics, Ops, backup, events, storage};
+use crate::api::native::{Metrics, backup, events, storage};
+pub use crate::api::pages::Configure;
 use crate::api::pages::Pages;
 use crate::background::BackgroundTasks;
 use crate::clock;
 use crate::conditions;
-use crate::console::{Console, sign_in};
 use crate::data::copies::CopiesStatus;
 use crate::data::others::Farewells;
 use crate::data::replicas::Replicas;
@@ -31,7 +33,7 @@ use crate::replication::{self, Replica};
 use crate::state::access::Rights;
 use crate::state::{Admission, Endpoints};
 use crate::versions::{self, Versions};
-use crate::web::{Configure, bind, serve};
+use crate::web::{bind, serve};
 use actix_web::dev::ServerHandle;
 use futures::future::LocalBoxFuture;
 use libp2p::{Multiaddr, PeerId};
@@ -101,6 +103,18 @@ impl CoordinatorConfig {
         }
     }
 }
+
+/// What the console's pages read from, and act through.
+pub struct ConsoleSources {
+    pub batch: BatchApi,
+    pub blobs: BlobApi,
+    /// Base URL of the Blob interface, without an account name.
+    pub blob_url: String,
+    pub status: StatusSources,
+}
+
+/// Starts the console. The caller supplies it, because the console's crate depends on this one.
+pub type StartConsole = fn(ConsoleSources) -> Arc<Configure>;
 
 /// Test overrides for values that a coordinator normally gets from its replica and configuration.
 #[derive(Debug, Default)]
@@ -176,6 +190,14 @@ impl Coordinator {
         Coordinator::start_with(config, TestOverrides::default())
     }
 
+    /// Like [`Coordinator::start`], and also serves the web console on the Batch port.
+    pub fn start_with_console(
+        console: StartConsole,
+        config: CoordinatorConfig,
+    ) -> LocalBoxFuture<'static, Result<Coordinator, Error>> {
+        Box::pin(Coordinator::open(config, Some(console), TestOverrides::default()))
+    }
+
     /// Like [`Coordinator::start`], with test overrides for the layers above replication.
     ///
     /// The future is boxed so that the servers are compiled only here, not again in every crate that starts a coordinator.
@@ -183,10 +205,14 @@ impl Coordinator {
         config: CoordinatorConfig,
         seams: TestOverrides,
     ) -> LocalBoxFuture<'static, Result<Coordinator, Error>> {
-        Box::pin(Coordinator::open(config, seams))
+        Box::pin(Coordinator::open(config, None, seams))
     }
 
-    async fn open(config: CoordinatorConfig, seams: TestOverrides) -> Result<Coordinator, Error> {
+    async fn open(
+        config: CoordinatorConfig,
+        console: Option<StartConsole>,
+        seams: TestOverrides,
+    ) -> Result<Coordinator, Error> {
         let Listeners { batch, blob, join: join_port } = Listeners::bind(&config)?;
         let folder = |source| Error::Folder { path: config.data_dir.clone(), source };
         std::fs::create_dir_all(&config.data_dir).map_err(folder)?;
@@ -317,8 +343,11 @@ impl Coordinator {
         background
             .spawn("letting people in", passes::serve(network.accept(Protocol::People)?, passes.clone()));
         let metrics = Arc::new(Metrics::default());
-        let ops =
-            Ops { engine: engine.clone(), metrics: Arc::clone(&metrics), leadership: leadership.clone() };
+        let monitoring = Monitoring {
+            engine: engine.clone(),
+            metrics: Arc::clone(&metrics),
+            leadership: leadership.clone(),
+        };
         let batch_api = BatchApi {
             is_alone: config.joinable.is_none(),
             domain: config.front.domain.clone(),
@@ -393,12 +422,19 @@ impl Coordinator {
             peer: network.peer().to_string(),
             farewells,
         };
+        let console_sources = ConsoleSources {
+            batch: batch_api.clone(),
+            blobs: blob_api.clone(),
+            blob_url,
+            status: watch.clone(),
+        };
         let pages = Pages {
-            console: Console::new(batch_api.clone(), watch.clone(), blob_api.clone(), &blob_url),
+            console: console.map(|start| start(console_sources)),
+            storage: blob_api.storage.clone(),
             batch: batch_api.clone(),
             task_events: events::TaskEvents::start(&engine),
             hosts: Arc::clone(&files),
-            ops,
+            monitoring,
             watch,
             sources,
             admin,
@@ -485,7 +521,7 @@ impl Coordinator {
     /// Creates a single-use link that signs a browser in to the console with the rights of this account's key. Returns the link's URL path.
     pub async fn console_link(&self, account: &str) -> Option<String> {
         let account = self.engine.read(|cluster| Some(cluster.account_by_name(account)?.0))?;
-        sign_in::link(&self.batch_api, account, Rights::All, LINK_MS).await.ok()
+        console_tokens::link(&self.batch_api, account, Rights::All, LINK_MS).await.ok()
     }
 
     /// The status of the pools' actors.

@@ -1,5 +1,6 @@
 //! How the HTTP interfaces listen, and how long they wait for clients.
 
+use crate::api::pages::Configure;
 use crate::service::Error;
 use actix_cors::Cors;
 use actix_web::dev::ServerHandle;
@@ -27,9 +28,6 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a browser may cache the result of a CORS preflight request.
 const PREFLIGHT_S: usize = 60 * 60;
-
-/// Registers an interface's routes. All interfaces share this type, so that the HTTP server is compiled only once.
-pub type Configure = dyn Fn(&mut actix_web::web::ServiceConfig) + Send + Sync;
 
 pub fn bind(address: SocketAddr, flag: &'static str) -> Result<TcpListener, Error> {
     TcpListener::bind(address).map_err(|source| match source.kind() {

@@ -160,11 +160,12 @@ def test_a_preparation_and_a_package_are_closed_to_other_peoples_tasks(shared):
 
 def routes() -> set[str]:
     """Every path that the coordinator's code registers, so that a new route is searched without a change here."""
-    files = [*ROOT.glob("coordinator/src/**/*.rs"), *ROOT.glob("shared/api/src/*.rs")]
+    crates = ("coordinator", "coordinator/console", "shared/api")
+    files = [file for crate in crates for file in ROOT.glob(f"{crate}/src/**/*.rs")]
     code = {file: file.read_text().partition("#[cfg(test)]\nmod tests")[0] for file in files}
     found = {path for text in code.values() for path in re.findall(r'"(/(?:lote/|metrics)[\w/{}:.*-]*)"', text)}
     found |= set(re.findall(r"GET (/\S+)", (ROOT / "coordinator/src/api/batch/operations.txt").read_text()))
-    pages = code[ROOT / "coordinator/src/console/mod.rs"].partition("match parts[..]")[2]
+    pages = code[ROOT / "coordinator/console/src/lib.rs"].partition("match parts[..]")[2]
     for parts in re.findall(r"^ +\[(.*)\] =>", pages, re.MULTILINE):
         words = [part.split('"')[1] if '"' in part else "{}" for part in parts.split(", ") if part]
         found.add("/".join(["/lote/ui", *words]))

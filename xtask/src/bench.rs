@@ -146,7 +146,9 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
     };
     if let Some(example) = example {
         steps.run(&format!("bench {example}"), || {
-            let example = ["--package", "lote-coordinator", "--example", example];
+            // The bench of the lock also requests the console's pages.
+            let package = if matches!(bench, Bench::Lock) { "lote-console" } else { "lote-coordinator" };
+            let example = ["--package", package, "--example", example];
             workspace::run(cargo().args(["run", "--release", "--quiet"]).args(example).arg("--").args(more))
         });
         return;

@@ -74,7 +74,7 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     let account = folder.account()?;
     let joinable = joinable(&settings, &folder, &facts)?;
     let kept = KeptWorkers::find(folder.path())?;
-    let coordinator = Coordinator::start(CoordinatorConfig {
+    let config = CoordinatorConfig {
         data_dir: folder.path().join("coordinator"),
         account_name: account.name.clone(),
         account_key: account.key_bytes()?,
@@ -96,8 +96,8 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         lease_ms: facts.lease_ms,
         storage: settings.storage,
         faults: Default::default(),
-    })
-    .await?;
+    };
+    let coordinator = Coordinator::start_with_console(lote_console::routes, config).await?;
     kept.introduce(&coordinator, &facts)?;
     let endpoints = Endpoints {
         batch: base_url(Some(&joinable), settings.https, coordinator.batch_address()),

@@ -128,7 +128,7 @@ impl Cluster {
         let opening =
             settings.join.as_ref().map(|join| Opening::prepare(&folder, settings, join)).transpose()?;
         let p2p_bind = opening.as_ref().map_or(loopback(settings.p2p_port), |opening| opening.p2p_bind);
-        let coordinator = Coordinator::start(CoordinatorConfig {
+        let config = CoordinatorConfig {
             data_dir: folder.path().join("coordinator"),
             account_name: account.name.clone(),
             account_key: account.key_bytes()?,
@@ -143,8 +143,8 @@ impl Cluster {
             lease_ms: settings.lease_ms,
             storage: settings.storage,
             faults: Default::default(),
-        })
-        .await?;
+        };
+        let coordinator = Coordinator::start_with_console(lote_console::routes, config).await?;
         let mut cluster = Cluster {
             batch_endpoint: base_url(None, settings.tls, coordinator.batch_address()),
             blob_endpoint: blob_endpoint(settings, &account.name, coordinator.blob_address()),

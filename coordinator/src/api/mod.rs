@@ -1,8 +1,8 @@
 //! The REST interfaces: Azure Batch, Azure Blob, and Lote's own (`native`).
 
-pub mod again;
 pub mod batch;
 pub mod blob;
+pub mod console_tokens;
 pub mod content;
 pub mod made;
 pub mod management;
@@ -11,11 +11,15 @@ mod manual;
 pub mod native;
 pub mod odata;
 pub(crate) mod pages;
+pub mod retries;
 mod versions;
+
+#[doc(hidden)]
+pub use retries as again;
 
 /// Whether the client uses HTTPS, directly or through a reverse proxy. A client that lies harms only itself: the result affects only the
 /// links in its own responses, and HTTPS-only signatures.
-pub(crate) fn is_secure(request: &actix_web::HttpRequest) -> bool {
+pub fn is_secure(request: &actix_web::HttpRequest) -> bool {
     let forwarded = request.headers().get("x-forwarded-proto").and_then(|value| value.to_str().ok());
     request.app_config().secure() || forwarded.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
 }

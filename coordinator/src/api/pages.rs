@@ -3,23 +3,27 @@
 use super::batch::{self, BatchApi};
 use super::management;
 use super::native::{
-    self, Ops, account, applications, arrays, audit, backup, events, failures, following, identity, inspect,
-    jobs, labels, links, logins, measured, members, nodes, partitions, people, pool_rules, queue, resources,
-    results, retention, retry, roster, signals, start, status, storage, submission, submit, tunnels, upgrade,
-    usage,
+    self, account, applications, arrays, audit, backup, events, failures, following, identity, inspect, jobs,
+    labels, links, logins, measured, members, monitoring, nodes, partitions, people, pool_rules, queue,
+    resources, results, retention, retry, roster, signals, start, status, storage, submission, submit,
+    tunnels, upgrade, usage,
 };
 use super::versions;
-use crate::console::{self, Console};
+use crate::data::storage::Storage;
 use crate::node_files::HostFiles;
 use crate::passes::Passes;
 use actix_web::web::ServiceConfig;
 use std::sync::Arc;
 
+/// Registers an interface's routes. All interfaces share this type, so that the HTTP server is compiled only once.
+pub type Configure = dyn Fn(&mut ServiceConfig) + Send + Sync;
+
 /// Shared data of the routes.
 pub struct Pages {
     pub batch: BatchApi,
-    pub console: Console,
-    pub ops: Ops,
+    pub console: Option<Arc<Configure>>,
+    pub storage: Storage,
+    pub monitoring: monitoring::Monitoring,
     pub watch: status::StatusSources,
     pub sources: backup::Sources,
     pub admin: members::Admin,
@@ -31,7 +35,7 @@ pub struct Pages {
 
 impl Pages {
     pub fn register(&self, config: &mut ServiceConfig) {
-        native::service(config, self.ops.clone());
+        monitoring::service(config, self.monitoring.clone());
         status::service(config, self.watch.clone());
         inspect::service(config);
         backup::service(config, self.sources.clone());
@@ -56,7 +60,7 @@ impl Pages {
         retention::service(config);
         failures::service(config);
         people::service(config);
-        roster::service(config, self.console.blobs.storage.clone());
+        roster::service(config, self.storage.clone());
         measured::service(config);
         native::task_table::service(config);
         signals::service(config);
@@ -71,7 +75,9 @@ impl Pages {
         storage::service(config, self.stores.clone());
         links::service(config);
         results::service(config);
-        console::service(config, self.console.clone());
+        if let Some(console) = &self.console {
+            console(config);
+        }
         management::service(config);
         // Register the Azure Batch API last, because it matches every remaining path.
         batch::service(config, self.batch.clone());

@@ -16,7 +16,9 @@
 pub mod address;
 pub mod backend;
 pub mod collect;
+pub mod container_rights;
 pub mod copies;
+pub mod identity_url;
 pub mod others;
 pub mod plan;
 pub mod quota;

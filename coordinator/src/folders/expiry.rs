@@ -1,10 +1,10 @@
 //! Deletes folder snapshots (trees) a week after their last job, and task results a week after their delivery. Undelivered results are
 //! deleted a week after their job.
 
-use crate::api::blob::reserved::SNAPSHOTS;
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
 use crate::state::blobs::BlobAction;
+use crate::state::blobs::owners::SNAPSHOTS;
 use crate::state::folders::{CONTAINERS, StoredResult};
 use crate::state::{Cluster, Condition, JobFilter, NOT_YET};
 use lote_shared::model::{AccountId, Timestamp};

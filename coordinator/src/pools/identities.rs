@@ -1,11 +1,11 @@
 //! Signs the URLs of files that a task accesses with its own identity: unsigned URLs in containers that the pool's tasks may use.
 
 use super::messages::MessageBuilder;
-use crate::api::batch::identity;
-use crate::api::blob::people;
 use crate::auth::bearer::Container;
 use crate::auth::rights::Right;
 use crate::data::address::{self, Hints};
+use crate::data::container_rights;
+use crate::data::identity_url;
 use crate::engine::Engine;
 use lote_shared::model::{AccountId, OutputFile, Owner, ResourceFile, ResourceSource};
 
@@ -40,11 +40,12 @@ impl Identity<'_> {
 
     /// Whether the job is owned by a user who has `right` on this container.
     pub fn owns(self, engine: &Engine, container: &str, right: Right) -> bool {
-        self.person.is_some_and(|person| people::has_right(engine, self.account, container, right, person))
+        self.person
+            .is_some_and(|person| container_rights::has_right(engine, self.account, container, right, person))
     }
 
     pub fn sign_url(self, builder: &MessageBuilder, engine: &Engine, url: &mut String, permissions: &str) {
-        if let (plain, Some(_)) = identity::split(url) {
+        if let (plain, Some(_)) = identity_url::split(url) {
             *url = self.signed(builder, engine, plain, permissions).unwrap_or_else(|| plain.to_owned());
         }
     }

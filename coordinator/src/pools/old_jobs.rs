@@ -1,10 +1,10 @@
 //! Deletes ended jobs that are past their account's retention period, together with the files that were uploaded for them.
 
-use crate::api::made::FILES_PREFIX;
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
 use crate::state::blobs::BlobAction;
 use crate::state::{Action, Cluster, JobRecord};
+use lote_shared::model::file::FILES_PREFIX;
 use lote_shared::model::{AccountId, FILES_METADATA, JobId, JobState, MetadataItem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -1,8 +1,8 @@
 //! Prepares application packages for a node (`files-and-storage.md` §8.2). Resolves the package references of a pool and a task to current
 //! versions, and turns them into files to install and environment variables that hold the install paths.
 
-use crate::api::blob::people;
 use crate::auth::rights::Right;
+use crate::data::container_rights;
 use crate::state::{ApplicationRecord, Cluster};
 use lote_shared::model::{
     EnvironmentSetting, FAULTS_PROTOCOL, NodeKey, Owner, PackageReference, PackageVersion, ResourceFile,
@@ -40,7 +40,7 @@ pub(super) fn meant(
         let may_use = |container: &str| {
             let container = cluster.blobs().container(record.account, container);
             container.map_or(true, |container| {
-                let allows = |person| people::allows(container, Right::Read, person);
+                let allows = |person| container_rights::allows(container, Right::Read, person);
                 container.owner().is_none() || person.is_none_or(allows)
             })
         };

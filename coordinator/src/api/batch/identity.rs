@@ -1,44 +1,14 @@
-//! Handles the `identityReference` of files. Such a URL is accessed with the pool's identity and needs no signature.
-//!
-//! The reference is stored as the URL's fragment, which HTTP clients never send. In messages to hosts, a signature replaces it.
+//! Reads the `identityReference` of files.
 
 use super::requests::Members;
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-
-const MARK: &str = "#identity=";
+use crate::data::identity_url;
+pub use crate::data::identity_url::split;
 
 /// Returns the stored form of a URL, which includes the `identityReference` from the same object.
 pub fn keep(url: String, beside: &mut Members) -> String {
     let resource = beside.object("identityReference").and_then(|mut reference| reference.text("resourceId"));
     match resource {
         None => url,
-        Some(resource) => {
-            let plain = url.split('#').next().unwrap_or_default();
-            format!("{plain}{MARK}{}", utf8_percent_encode(&resource, NON_ALPHANUMERIC))
-        }
-    }
-}
-
-/// Splits a stored URL into the original URL and the identity's resource id.
-pub fn split(url: &str) -> (&str, Option<String>) {
-    match url.split_once(MARK) {
-        None => (url, None),
-        Some((plain, resource)) => {
-            (plain, Some(percent_decode_str(resource).decode_utf8_lossy().into_owned()))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_has_no_identity_stays_as_it_is() {
-        for url in ["https://h/c/b?sig=x", "https://h/c/b#part", ""] {
-            assert_eq!(split(url), (url, None));
-        }
-        let kept = "https://h/c/b#identity=%2Fsubscriptions%2Fs";
-        assert_eq!(split(kept), ("https://h/c/b", Some("/subscriptions/s".to_owned())));
+        Some(resource) => identity_url::join(&url, &resource),
     }
 }

@@ -15,7 +15,6 @@ pub mod access;
 pub mod answers;
 pub mod call;
 pub mod errors;
-pub mod files;
 pub mod identity;
 pub mod json;
 pub mod lookup;
@@ -28,7 +27,8 @@ mod routes;
 pub mod schema;
 pub mod views;
 
-pub(crate) use pages::{For, Pages, SignedJson, is_revoked};
+pub use crate::node_files::interface as files;
+pub use pages::{For, Pages, SignedJson, is_revoked};
 
 use super::is_secure;
 use super::native::Metrics;
@@ -161,7 +161,7 @@ async fn answer(
 
 /// The authenticated sender of a request.
 #[derive(Clone)]
-pub(crate) struct Caller {
+pub struct Caller {
     pub account: AccountId,
     /// The account's name as written.
     pub name: String,
@@ -196,7 +196,7 @@ pub(crate) async fn caller(request: &HttpRequest, api: &BatchApi) -> Result<Call
 }
 
 /// Runs a Batch operation on behalf of another API, such as the management API, which has already made its own checks.
-pub(crate) async fn perform(
+pub async fn perform(
     request: &HttpRequest,
     api: &BatchApi,
     caller: &Caller,
@@ -312,7 +312,7 @@ fn route<'p>(
 }
 
 /// The scheme, host and port that the client used. An invalid host is never echoed; `localhost` replaces it.
-pub(crate) fn base(request: &HttpRequest) -> String {
+pub fn base(request: &HttpRequest) -> String {
     let scheme = if is_secure(request) { "https" } else { "http" };
     let text = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     let host = text("x-forwarded-host").or_else(|| text("host"));

@@ -17,13 +17,13 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::error::InternalError;
 use actix_web::http::Method;
 use actix_web::middleware::{Next, from_fn};
-use actix_web::{FromRequest, Handler, HttpMessage, HttpRequest, Responder, dev, guard, web};
+use actix_web::{FromRequest, Handler, HttpMessage, HttpRequest, Responder, Route, dev, guard, web};
 use futures::future::{LocalBoxFuture, Ready, ready};
 use lote_shared::model::Timestamp;
 
 /// Who may call a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum For {
+pub enum For {
     /// Every authenticated caller, including a task with its job's token.
     Everyone,
     /// Callers with this right on the job named by `{job}` in the path, or on the cluster if the path names no job. Read-only access tokens
@@ -36,7 +36,7 @@ pub(crate) enum For {
 }
 
 /// Registers a route together with its access rule.
-pub(crate) trait Pages {
+pub trait Pages {
     fn page<F, Args>(&mut self, who: For, method: Method, path: &str, handler: F) -> &mut Self
     where
         F: Handler<Args>,
@@ -51,9 +51,15 @@ impl Pages for web::ServiceConfig {
         Args: FromRequest + 'static,
         F::Output: Responder + 'static,
     {
-        let page = web::resource(path).guard(guard::Method(method));
-        self.service(page.wrap(from_fn(move |request, next| guard_page(who, request, next))).to(handler))
+        register_guarded(self, who, method, path, web::to(handler));
+        self
     }
+}
+
+/// Not generic, so that the middleware and the resource are compiled once instead of once for each handler.
+fn register_guarded(config: &mut web::ServiceConfig, who: For, method: Method, path: &str, route: Route) {
+    let page = web::resource(path).guard(guard::Method(method));
+    config.service(page.wrap(from_fn(move |request, next| guard_page(who, request, next))).route(route));
 }
 
 /// Middleware for these routes. It refuses callers whom the access rule excludes, and names the caller in the audit log.
@@ -150,12 +156,12 @@ fn judge(request: &HttpRequest, api: &BatchApi, page: For, caller: &Caller) -> R
 
 /// Whether the key or token of a request that was admitted at `then` has been revoked since. An expired token counts as revoked only
 /// once the account has deleted it.
-pub(crate) fn is_revoked(request: &HttpRequest, api: &BatchApi, then: Timestamp) -> bool {
+pub fn is_revoked(request: &HttpRequest, api: &BatchApi, then: Timestamp) -> bool {
     authenticate(request, api, then).is_err()
 }
 
 /// Extracts the JSON body of an authorized request.
-pub(crate) struct SignedJson<T>(pub T);
+pub struct SignedJson<T>(pub T);
 
 impl<T: serde::de::DeserializeOwned + 'static> FromRequest for SignedJson<T> {
     type Error = actix_web::Error;

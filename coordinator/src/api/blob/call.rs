@@ -5,15 +5,15 @@ use super::error::{Code, Error};
 use super::labels::Labels;
 use super::named::Named;
 use super::operation::{Operation, Shape};
-use super::{BlobApi, people, respond, structured, unusable, xml};
+use super::{BlobApi, respond, structured, unusable, xml};
 use crate::api::is_secure;
 use crate::audit;
 use crate::auth::blob::sas::Overrides;
 use crate::auth::blob::{self as auth, Access, Verdict};
 use crate::auth::query_pairs;
 use crate::auth::rights::Right;
-use crate::data::address;
 use crate::data::backend::AccountAccess;
+use crate::data::{address, container_rights};
 use crate::state::audit::Agent;
 use crate::state::blobs::{BlobAction, Headers, Metadata};
 use crate::state::reply::Version;
@@ -155,7 +155,13 @@ impl<'a> Call<'a> {
     /// Whether the caller needs no signature to read a container of the account.
     pub fn may_read(&self, container: &str) -> bool {
         let has_right = |person| {
-            people::has_right(&*self.api.storage.backend, self.account.id, container, Right::Read, person)
+            container_rights::has_right(
+                &*self.api.storage.backend,
+                self.account.id,
+                container,
+                Right::Read,
+                person,
+            )
         };
         self.is_owner() || self.person().is_some_and(has_right)
     }

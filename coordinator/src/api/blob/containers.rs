@@ -7,6 +7,7 @@ use super::respond::{self, BlobFacts};
 use super::xml::{self, ContainerEntry, ListQuery};
 use super::{lease, people};
 use crate::auth::rights::Right;
+use crate::data::container_rights;
 use crate::state::Outcome;
 use crate::state::blobs::owners;
 use crate::state::blobs::{BlobAction, Container, Item};
@@ -98,7 +99,7 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
             lease: container.lease,
         };
         let is_seen = |container: &&&Container| {
-            call.person().is_none_or(|person| people::allows(container, Right::Read, person))
+            call.person().is_none_or(|person| container_rights::allows(container, Right::Read, person))
         };
         (page.items.iter().filter(is_seen).map(entry).collect::<Vec<_>>(), page.next)
     });

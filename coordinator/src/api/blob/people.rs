@@ -2,38 +2,15 @@
 
 use super::{BlobApi, reserved};
 use crate::auth::blob::{Access, Denied};
-use crate::auth::rights::{Right, SHARE_CONTAINER, Thing, Who, may, refusal};
-use crate::data::backend::Backend;
+use crate::auth::rights::{Right, Thing, Who, refusal};
+use crate::data::container_rights::allows;
 use crate::engine::Unavailable;
-use crate::state::blobs::{Blobs, Container};
 use lote_shared::model::{AccountId, Owner};
 
 /// Returns the name of an implicit access policy that all containers of `owner` have. A signature with this policy stops working if another
 /// owner recreates the container.
 pub fn policy_of(owner: &Owner) -> String {
     format!("lote-{}", owner.tag())
-}
-
-/// Whether a person has a right to a container.
-pub fn allows(container: &Container, right: Right, person: &Owner) -> bool {
-    let shares =
-        |(name, value): &(String, String)| name == SHARE_CONTAINER && value.eq_ignore_ascii_case("true");
-    let is_shared = container.metadata.iter().any(shares);
-    may(&Who::Person(person.clone()), right, container.owner().as_ref(), is_shared)
-}
-
-/// As [`allows`], by the container's name; false if the container does not exist.
-pub fn has_right(
-    backend: &dyn Backend,
-    account: AccountId,
-    name: &str,
-    right: Right,
-    person: &Owner,
-) -> bool {
-    let look = |blobs: &Blobs| {
-        blobs.container(account, name).is_ok_and(|container| allows(container, right, person))
-    };
-    backend.read(look).unwrap_or(false)
 }
 
 /// A person's permissions on a container, or on the list of containers.

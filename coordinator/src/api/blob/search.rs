@@ -5,8 +5,9 @@ use super::conditions::Expression;
 use super::containers::{list_query, page_of, xml_body};
 use super::error::{Code, Error};
 use super::labels::{Labels, Tags};
-use super::{people, xml};
+use super::xml;
 use crate::auth::rights::Right;
+use crate::data::container_rights;
 use crate::engine::Turn;
 use crate::state::blobs::{Blob, Container};
 use actix_web::HttpResponse;
@@ -31,7 +32,7 @@ pub async fn run(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let from = marker.split_once('/').unwrap_or_default();
     let only = Some(call.container.as_str()).filter(|name| !name.is_empty());
     let is_seen = |container: &Container| {
-        call.person().is_none_or(|person| people::allows(container, Right::Read, person))
+        call.person().is_none_or(|person| container_rights::allows(container, Right::Read, person))
     };
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {

@@ -66,7 +66,7 @@ async fn task(
 }
 
 /// Returns why a task waits and how its attempts ended; `None` if the task does not exist.
-pub(crate) async fn whole_task(
+pub async fn whole_task(
     watch: &StatusSources,
     caller: &Caller,
     job: &str,
@@ -134,12 +134,7 @@ fn said(error: &ResizeError) -> String {
 }
 
 /// Formats a wait reason with the node's name instead of its number, and adds why a pool has no nodes or no working ones.
-pub(crate) fn reason(
-    cluster: &Cluster,
-    caller: &Caller,
-    job: Option<&JobRecord>,
-    reason: &WaitReason,
-) -> String {
+pub fn reason(cluster: &Cluster, caller: &Caller, job: Option<&JobRecord>, reason: &WaitReason) -> String {
     match reason {
         WaitReason::NoReadyNode { nodes: 0, .. } => {
             let pool = job.and_then(|job| cluster.pool_by_id(job.account, &job.spec.pool));
@@ -233,7 +228,7 @@ fn of_job(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobDetails {
 }
 
 /// The report names files, so only a caller who may read the job gets it.
-pub(crate) fn results_report(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Option<ResultsReport> {
+pub fn results_report(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Option<ResultsReport> {
     if !caller.may_read(cluster, job.id.as_str()) {
         return None;
     }
@@ -357,7 +352,7 @@ fn scaling(cluster: &Cluster, pool: PoolKey) -> Value {
 }
 
 /// Returns a pool with all its nodes; `None` if the pool does not exist.
-pub(crate) async fn whole_pool(engine: &Engine, caller: &Caller, id: &str) -> Option<(PoolKey, Value)> {
+pub async fn whole_pool(engine: &Engine, caller: &Caller, id: &str) -> Option<(PoolKey, Value)> {
     let id = PoolId::new(id).ok()?;
     let (pool, mut body) = engine.read(|cluster| {
         let pool = cluster.pool_by_id(caller.account, &id)?;
@@ -426,7 +421,7 @@ async fn node(
     }
 }
 
-pub(crate) fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Option<Value> {
+pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Option<Value> {
     let pool = cluster.pool_by_id(caller.account, &PoolId::new(pool).ok()?)?;
     let node = cluster.node_by_id(pool.key, name)?;
     let host = cluster.host(node.host);

@@ -59,7 +59,7 @@ async fn task(
 }
 
 /// Measures a task's current usage on each of its machines. The result is empty if the task is not running.
-pub(crate) async fn of_task(
+pub async fn of_task(
     engine: &Engine,
     hosts: &HostFiles,
     account: AccountId,
@@ -152,7 +152,7 @@ pub(super) fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T>
 
 /// Returns notes for `lote status` about workers, their GPUs and their keepers (the processes that supervise tasks). Operators get all
 /// notes; other users learn only of the idle GPUs of their own jobs, and that the cluster has no worker.
-pub(crate) fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
+pub fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let (is_operator, mut notes) = (caller.who(cluster) == Who::Operator, Vec::new());
     if cluster.hosts_after(HostKey::default()).next().is_none() {
         notes.push(

@@ -67,7 +67,7 @@ pub fn service(config: &mut web::ServiceConfig, admin: Admin) {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct NewToken {
+pub struct NewToken {
     pub role: MemberRole,
     pub uses: u32,
     pub expires_seconds: u64,
@@ -130,7 +130,7 @@ async fn create_token(
     make_token(&admin, wanted).await
 }
 
-pub(crate) async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
+pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
     let Some(doors) = &admin.doors else {
         let message =
             "this `lote up` has no join port; start it with --allow-join, or make a cluster with `lote init`";
@@ -204,7 +204,7 @@ async fn list<T: Serialize>(admin: &Admin, look: impl FnOnce(&Cluster) -> T) -> 
     }
 }
 
-pub(crate) fn tokens(cluster: &Cluster) -> Vec<TokenView> {
+pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
     // Also use the wall clock: cluster time advances only with commands, so it lags in an idle cluster.
     let now = cluster.clock().max(clock::wall());
     let state = |token: &crate::state::TokenRecord| match token {
@@ -321,7 +321,7 @@ async fn remove_member(
 }
 
 /// Removes a member. `forced` applies only to workers.
-pub(crate) async fn remove(admin: &Admin, peer: String, forced: bool) -> HttpResponse {
+pub async fn remove(admin: &Admin, peer: String, forced: bool) -> HttpResponse {
     let role = admin.engine.read(|cluster| cluster.member(&peer).map(|member| member.role));
     match role {
         Some(MemberRole::Coordinator) => remove_coordinator(admin, peer).await,

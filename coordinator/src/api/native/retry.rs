@@ -2,9 +2,9 @@
 
 use super::people::VouchedRequest;
 use super::refuse;
-use crate::api::again;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson, lookup};
+use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::Right;
 use actix_web::http::Method;
@@ -41,7 +41,7 @@ async fn retry(api: &BatchApi, caller: &Caller, job: &str, body: Value) -> Resul
     if request.job != job {
         return Err(invalid("The body names another job than the path.".to_owned()));
     }
-    again::retry(api, caller, &request, person.as_ref()).await
+    retries::retry(api, caller, &request, person.as_ref()).await
 }
 
 async fn runs(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {

@@ -102,7 +102,7 @@ async fn begin(account: AccountId, stores: &Stores, work: Work) -> HttpResponse 
 }
 
 /// Starts `work` on all coordinators, and returns the ones that started. An older build may not support the work.
-pub(crate) async fn begin_everywhere(stores: &Stores, work: Work) -> Vec<PeerId> {
+pub async fn begin_everywhere(stores: &Stores, work: Work) -> Vec<PeerId> {
     stores.upkeep.begin(work);
     let others = (stores.others)().all();
     let answers = join_all(others.iter().map(|peer| ask(&stores.network, *peer, Request::Begin(work)))).await;
@@ -118,7 +118,7 @@ async fn ask(network: &Network, peer: PeerId, request: Request) -> Option<Respon
         .ok()
 }
 
-pub(crate) async fn shown(stores: &Stores, account: AccountId) -> Value {
+pub async fn shown(stores: &Stores, account: AccountId) -> Value {
     let own = stores.network.peer();
     let known = (stores.others)();
     let staying = known.staying.len() + usize::from(!known.own_leaves);

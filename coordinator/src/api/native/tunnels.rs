@@ -7,9 +7,7 @@
 //! bytes that follow. When the task's side ends, the server closes the connection with code 1000. When the client's key or token is revoked,
 //! the server drops the connection.
 
-mod open;
-
-pub use open::OpenTunnels;
+pub use crate::node_files::OpenTunnels;
 
 use super::people::VouchedRequest;
 use super::{refuse, signals};

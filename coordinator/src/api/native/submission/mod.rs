@@ -10,9 +10,9 @@ mod versions;
 
 use super::people::{self, VouchedRequest};
 use super::refuse;
-use crate::api::again;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::Right;
 use crate::state::command::{FirstTasks, TaskAdd, TaskArray, WholeJob};
@@ -65,7 +65,7 @@ async fn post(
 }
 
 /// Creates the job, or adds tasks to it. `person` is the user whose identity a worker has confirmed; the tasks run as that user.
-pub(crate) async fn submit(
+pub async fn submit(
     api: &BatchApi,
     caller: &Caller,
     submission: &Submission,
@@ -133,7 +133,7 @@ pub(crate) async fn submit(
         receipt.warnings.push(why.to_owned());
     }
     if let Some(job) = resumed.filter(|_| !submission.has_more) {
-        receipt.warnings.extend(again::revive(api, &who, &job, person).await.notes());
+        receipt.warnings.extend(retries::revive(api, &who, &job, person).await.notes());
     }
     Ok(receipt)
 }

@@ -2,11 +2,11 @@
 //!
 //! The client asks for the run's id, reads the job's tasks, and submits the missing tasks.
 
-use crate::api::again::{self, RunKind};
 use crate::api::batch::access::AccessProperties;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, lookup};
 use crate::api::native::refuse;
+use crate::api::retries::{self, RunKind};
 use crate::state::{Cluster, ClusterVersion, JobRecord};
 use actix_web::{HttpResponse, web};
 use lote_api::submission::NextRun;
@@ -54,7 +54,7 @@ pub(super) async fn next_run(
             if cluster.runs(job.key).any(|run| run.takes_tasks().is_ok() && is_growing(run)) {
                 return Err(refusal(&id, "its tasks are still being added; try again in a moment"));
             }
-            Ok(NextRun { id: again::free_id(cluster, job, RunKind::Resume)?.to_string() })
+            Ok(NextRun { id: retries::free_id(cluster, job, RunKind::Resume)?.to_string() })
         })
     };
     match next.await {

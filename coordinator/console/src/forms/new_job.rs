@@ -1,0 +1,139 @@
+//! The description of a new job, as entered in a form or passed to `lote job submit`. This module does no I/O.
+
+use lote_api::submission::{Store, Submission, Tasks};
+use lote_coordinator::api::made;
+use lote_shared::model::{Demand, EnvironmentSetting};
+use lote_shared::typed::duration::Seconds;
+use lote_shared::typed::lists::List;
+use lote_shared::typed::numbers::Numbers;
+use lote_shared::typed::shell;
+
+/// Maximum number of tasks that are created individually.
+const FEW_MAX: u64 = 100_000;
+
+/// The values for which a job gets one task each.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Many {
+    #[default]
+    One,
+    /// Task numbers as the user typed them, e.g. `1-100`.
+    Numbers(String),
+    Lines(Vec<String>),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NewJob {
+    /// The job's id. If empty, an id is generated.
+    pub id: String,
+    pub pool: String,
+    /// The command's words, as the node runs them.
+    pub words: Vec<String>,
+    pub many: Many,
+    pub priority: i16,
+    /// Slots per task; 0 counts as 1.
+    pub slots: u16,
+    pub retries: i32,
+    pub limit_s: Option<u64>,
+    pub max_parallel: Option<u32>,
+    pub request: Demand,
+    pub variables: Vec<(String, String)>,
+    /// The input files, in the syntax of [`made::input`].
+    pub inputs: Vec<String>,
+    /// The patterns of the output files to store, and the target container. An empty container name means the user's default.
+    pub stores: (Vec<String>, String),
+}
+
+impl NewJob {
+    /// Returns the CLI options that the job commands share.
+    pub fn options(&self) -> Vec<String> {
+        let Demand { resources, memory_growth, limits, .. } = &self.request;
+        let number = |number: i64, usual: i64| (number != usual).then(|| number.to_string());
+        let mut options = vec![
+            ("--pool", Some(self.pool.clone())),
+            ("--priority", number(self.priority.into(), 0)),
+            ("--slots", number(self.slots.max(1).into(), 1)),
+            ("--cores", number(resources.cores.into(), 0)),
+            ("--memory", (resources.memory_mib > 0).then(|| format!("{}M", resources.memory_mib))),
+            ("--gpus", number(resources.gpus.into(), 0)),
+            ("--retry-memory", (*memory_growth > 1).then(|| format!("x{memory_growth}"))),
+            ("--needs", Some(limits.join(",")).filter(|limits| !limits.is_empty())),
+            ("--retries", number(self.retries.into(), 0)),
+            ("--time-limit", self.limit_s.map(|seconds| Seconds(seconds).to_string())),
+        ];
+        options.extend(self.variables.iter().map(|(name, value)| ("--env", Some(format!("{name}={value}")))));
+        options.extend(self.inputs.iter().map(|input| ("--input", Some(input.clone()))));
+        let given = options.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?]));
+        given.flatten().collect()
+    }
+
+    /// The CLI command that submits this job.
+    pub fn command(&self) -> String {
+        let mut own = Vec::new();
+        let mut option = |name: &str, value: String| own.extend([name.to_owned(), value]);
+        if !self.id.is_empty() {
+            option("--id", self.id.clone());
+        }
+        if let Many::Numbers(numbers) = &self.many {
+            option("--array", numbers.clone());
+        }
+        let (patterns, container) = &self.stores;
+        patterns.iter().for_each(|pattern| option("--store", pattern.clone()));
+        if !patterns.is_empty() && !container.is_empty() && container != made::RESULTS {
+            option("--store-in", container.clone());
+        }
+        if let Some(most) = self.max_parallel {
+            option("--max-parallel", most.to_string());
+        }
+        let mut words = ["lote", "job", "submit"].map(str::to_owned).to_vec();
+        let options = self.options();
+        // Put the pool option first on the command line.
+        let (pool, others) = options.split_at(2);
+        words.extend(pool.iter().chain(&own).chain(others).cloned());
+        words.push("--".to_owned());
+        words.extend(self.words.iter().cloned());
+        if let Many::Lines(lines) = &self.many {
+            words.push(":::".to_owned());
+            words.extend(lines.iter().cloned());
+        }
+        shell::pasted(&words)
+    }
+
+    /// Builds the submission of this job under `id`. Returns an error message if the task numbers are invalid.
+    pub fn submission(&self, id: &str, store: Option<Store>) -> Result<Submission, String> {
+        let tasks = match &self.many {
+            Many::One => Tasks::One,
+            Many::Numbers(text) => {
+                let numbers: Numbers = text.parse()?;
+                if (numbers.ranges().len() > 1 || numbers.width() > 0) && numbers.count() > FEW_MAX {
+                    return Err(format!(
+                        "these are more than {FEW_MAX} tasks; write them as one range, e.g. 1-200000"
+                    ));
+                }
+                Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() }
+            }
+            Many::Lines(lines) => {
+                let entries = lines.iter().map(|line| vec![line.clone()]).collect();
+                let list = List { command: self.words.clone(), entries, is_plain: false };
+                Tasks::List { first: 1, entries: list.entries().collect() }
+            }
+        };
+        let variables = self.variables.iter().cloned();
+        Ok(Submission {
+            id: id.to_owned(),
+            pool: self.pool.clone(),
+            command: self.words.clone(),
+            tasks,
+            environment: variables.map(|(name, value)| EnvironmentSetting { name, value }).collect(),
+            sent: self.inputs.iter().find(|input| input.starts_with(made::FILES_PREFIX)).cloned(),
+            inputs: self.inputs.clone(),
+            store,
+            slots: Some(self.slots.max(1)),
+            request: Some(self.request.clone()).filter(|request| *request != Default::default()),
+            priority: self.priority,
+            max_parallel: self.max_parallel,
+            time_limit_s: self.limit_s,
+            retries: self.retries,
+            ..Submission::default()
+        })
+    }
+}

@@ -1,0 +1,228 @@
+//! The parts that all pages share: the frame, action forms, scripts and styles.
+
+use super::address::link;
+use super::{PageRequest, ROOT, guarded};
+use actix_web::cookie::Cookie;
+use actix_web::http::header;
+use actix_web::{HttpResponse, HttpResponseBuilder, web};
+use lote_coordinator::api::batch;
+use maud::{DOCTYPE, Markup, html};
+
+/// A page's title and sections. Each section gets live updates separately.
+pub struct Page {
+    pub title: String,
+    pub sections: Vec<Section>,
+}
+
+pub struct Section {
+    pub id: &'static str,
+    pub html: Markup,
+}
+
+impl Page {
+    pub fn new(title: impl Into<String>, sections: Vec<(&'static str, Markup)>) -> Page {
+        let sections = sections.into_iter().map(|(id, html)| Section { id, html });
+        Page { title: title.into(), sections: sections.collect() }
+    }
+}
+
+/// The static files and their content types.
+const ASSETS: [(&str, &str, &str); 8] = [
+    (
+        "console.css",
+        "text/css; charset=utf-8",
+        concat!(
+            include_str!("assets/console.css"),
+            include_str!("assets/usage.css"),
+            include_str!("assets/timeline.css"),
+            include_str!("assets/forms.css")
+        ),
+    ),
+    ("console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
+    ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+    ("drawing.js", "text/javascript; charset=utf-8", include_str!("assets/drawing.js")),
+    ("grid.js", "text/javascript; charset=utf-8", include_str!("assets/grid.js")),
+    ("forms.js", "text/javascript; charset=utf-8", include_str!("assets/forms.js")),
+    ("log.js", "text/javascript; charset=utf-8", include_str!("assets/log.js")),
+    ("upload.js", "text/javascript; charset=utf-8", include_str!("assets/upload.js")),
+];
+
+pub async fn asset(name: web::Path<String>) -> HttpResponse {
+    match ASSETS.iter().find(|(known, ..)| *known == name.as_str()) {
+        Some((_, kind, text)) => HttpResponse::Ok()
+            .insert_header((header::CONTENT_TYPE, *kind))
+            .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
+            // The browser must revalidate, because the files change with the build.
+            .insert_header((header::CACHE_CONTROL, "no-cache"))
+            .body(*text),
+        None => HttpResponse::NotFound().finish(),
+    }
+}
+
+const TABS: [(&str, &str); 9] = [
+    ("", "Jobs"),
+    ("timeline", "Timeline"),
+    ("schedules", "Schedules"),
+    ("stuck", "Stuck"),
+    ("nodes", "Nodes"),
+    ("pools", "Pools"),
+    ("storage", "Storage"),
+    ("usage", "Usage"),
+    ("cluster", "Cluster"),
+];
+
+fn head(title: &str, more: &Markup) -> Markup {
+    html! {
+        head {
+            meta charset="utf-8";
+            meta name="viewport" content="width=device-width, initial-scale=1";
+            title { (title) " · Lote" }
+            link rel="icon" href=(format!("{ROOT}/assets/icon.svg"));
+            link rel="stylesheet" href=(format!("{ROOT}/assets/console.css"));
+            (more)
+        }
+    }
+}
+
+pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> HttpResponse {
+    let here = ask.request.uri().path().strip_prefix(ROOT).unwrap_or_default();
+    let first = here.split('/').nth(1).unwrap_or_default();
+    let tab = match first {
+        "jobs" => "",
+        "silent" => "stuck",
+        other => other,
+    };
+    let script = html! { script type="module" src=(format!("{ROOT}/assets/console.js")) {} };
+    let text = html! {
+        (DOCTYPE)
+        html lang="en" {
+            (head(&page.title, &script))
+            body {
+                a.skip href="#main" { "Skip to the page" }
+                header {
+                    a.name href=(ROOT) { "Lote" }
+                    button.to-pages type="button" popovertarget="pages" { "Menu" }
+                    nav #pages popover aria-label="Pages" {
+                        @for (path, name) in TABS {
+                            @let parts: &[&str] = if path.is_empty() { &[] } else { &[path] };
+                            a href=(link(parts)) aria-current=[(path == tab).then_some("page")] { (name) }
+                        }
+                        a href=(link(&["help"])) { "Help" }
+                    }
+                    form role="search" action=(link(&["find"])) {
+                        input type="search" name="q" placeholder="Job, task, node …   /" aria-label="Find a job, a task or a node";
+                    }
+                    details.menu {
+                        summary { (ask.visitor.caller.person_name().unwrap_or(&ask.visitor.caller.name)) }
+                        form method="post" action=(link(&["out"])) {
+                            p { "Signed in to the account " b { (ask.visitor.caller.name) }
+                                @if let Some(person) = &ask.visitor.caller.person { " as " b { (person) } }
+                                @if !ask.visitor.may_act { ", to look only" } "." }
+                            button { "Sign out" }
+                        }
+                    }
+                }
+                main #main {
+                    @for section in &page.sections { section id=(section.id) { (section.html) } }
+                    div.messages {
+                        (outdated(ask))
+                        div.said { p #said role="status" {} button type="button" data-close aria-label="Close the message" { "✕" } }
+                    }
+                }
+            }
+        }
+    };
+    guarded(response).content_type("text/html; charset=utf-8").body(text.into_string())
+}
+
+/// Renders the hidden warning that appears when this coordinator stops answering.
+fn outdated(ask: &PageRequest) -> Markup {
+    let others = others(ask);
+    html! {
+        p.warning #outdated role="alert" hidden {
+            "Not connected. This page shows the state at " time {} ", and updates itself once the coordinator answers."
+            @if !others.is_empty() { span #others { " Other coordinators: " @for url in others { a href=(format!("{url}{ROOT}")) { (url) } " " } } }
+        }
+    }
+}
+
+/// Returns the Batch URLs of the other coordinators.
+fn others(ask: &PageRequest) -> Vec<String> {
+    let here = batch::base(&ask.request);
+    ask.console.api.engine.read(|cluster| {
+        let all = cluster.coordinators().filter_map(|member| Some(member.endpoints.as_ref()?.batch.clone()));
+        all.map(|url| url.trim_end_matches('/').to_owned()).filter(|url| *url != here).collect()
+    })
+}
+
+pub fn missing() -> Page {
+    let text = html! {
+        h1 { "Not found" }
+        p { "Nothing has this name. It may have been deleted. " a href=(ROOT) { "All jobs" } }
+    };
+    Page::new("Not found", vec![("missing", text)])
+}
+
+fn plain(title: &str, body: &Markup, more: &Markup) -> String {
+    html! { (DOCTYPE) html lang="en" { (head(title, more)) body { main { (body) } } } }.into_string()
+}
+
+/// Renders a static page, without JavaScript or live updates.
+pub fn still(title: &str, body: &Markup) -> HttpResponse {
+    guarded(HttpResponse::Ok()).content_type("text/html; charset=utf-8").body(plain(title, body, &html! {}))
+}
+
+/// The page for a browser without a valid session. The cookie `back` records the requested page.
+pub fn strangers_page(back: Option<Cookie<'static>>) -> HttpResponse {
+    let body = html! {
+        h1 { "Sign in" }
+        // Visible only if the URL's fragment names this element; the page's script sets that fragment.
+        p.warning #not-done { "You were signed out, so nothing was done." }
+        p { "On a machine that has the cluster's settings, run" }
+        pre { "lote console" }
+        p { "and open the link that it prints. It is good once, for a minute, and returns to this page." }
+        p { a href=(link(&["help"])) { "The manual" } " needs no sign-in." }
+    };
+    let mut answer = guarded(HttpResponse::Unauthorized());
+    if let Some(back) = back {
+        answer.cookie(back);
+    }
+    answer.content_type("text/html; charset=utf-8").body(plain("Sign in", &body, &html! {}))
+}
+
+/// A page that forwards the browser to `path`.
+pub fn leads_to(path: &str) -> String {
+    let body = html! { p { a href=(path) { "To the console" } } };
+    plain("Signed in", &body, &html! { meta http-equiv="refresh" content=(format!("0;url={path}")); })
+}
+
+/// The action that a form submits, with the names of its targets.
+pub struct FormAction<'a> {
+    pub what: &'a str,
+    pub names: &'a [(&'a str, &'a str)],
+    /// The question that the user must confirm first.
+    pub asks: Option<&'a str>,
+}
+
+/// Renders an action button, unless the visitor is read-only. An action that needs confirmation is styled as irreversible.
+pub fn button(ask: &PageRequest, text: &str, deed: &FormAction) -> Markup {
+    form(ask, deed, &html! { button.danger[deed.asks.is_some()] { (text) } })
+}
+
+/// The page's primary button. A page has at most one.
+pub fn main_button(ask: &PageRequest, text: &str, deed: &FormAction) -> Markup {
+    form(ask, deed, &html! { button.main { (text) } })
+}
+
+/// Renders a form that submits an action.
+pub fn form(ask: &PageRequest, deed: &FormAction, inside: &Markup) -> Markup {
+    html! {
+        @if ask.visitor.may_act {
+            form.deed method="post" action=(link(&["do"])) data-ask=[deed.asks] {
+                input type="hidden" name="what" value=(deed.what);
+                @for (name, value) in deed.names { input type="hidden" name=(name) value=(value); }
+                (inside)
+            }
+        }
+    }
+}

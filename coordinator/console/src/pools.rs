@@ -1,0 +1,139 @@
+//! Pool pages: current and target sizes, and the errors that keep a pool from its target.
+
+use super::PageRequest;
+use super::address::link;
+use super::layout::{FormAction, Page, button, form};
+use super::words::{self, counted, node_state, state};
+use lote_coordinator::api::batch::operations::Operation;
+use lote_coordinator::api::native::inspect::whole_pool;
+use lote_shared::model::NodeState;
+use maud::{Markup, html};
+use serde_json::Value;
+
+pub fn page(ask: &PageRequest) -> Page {
+    let html = ask.console.api.engine.read(|cluster| {
+        let pools: Vec<_> = cluster.pools(ask.visitor.caller.account, None).collect();
+        html! {
+            div.head {
+                h1 { "Pools" }
+                @if ask.visitor.may_act { div.deeds { a.button.main href=(link(&["new", "pool"])) { "New pool" } } }
+            }
+            @if pools.is_empty() { p { "None. " code { "lote pool create mine --nodes 4 --slots 4" } " makes one." } }
+            @else {
+                table {
+                    thead { tr { th { "Pool" } th { "State" } th.number { "Nodes" } th.number { "Target" } th.number { "Busy" } th.number { "Slots each" } th { "Size" } th {} } }
+                    tbody {
+                        @for pool in pools {
+                            @let counts = cluster.node_counts(pool.key);
+                            @let of = |state| counts.of(true, state) + counts.of(false, state);
+                            tr {
+                                th scope="row" { a href=(link(&["pools", pool.id.as_str()])) { (pool.id) } }
+                                td { (pool.allocation.as_str()) }
+                                td.number { (counts.total(true) + counts.total(false)) }
+                                td.number { (pool.spec.target_dedicated + pool.spec.target_low_priority) }
+                                td.number { (of(NodeState::Running)) }
+                                td.number { (pool.spec.task_slots_per_node) }
+                                td { (pool.spec.vm_size) }
+                                td {
+                                    @for error in pool.resize_errors.iter().take(1) { span.failed { (error.message) } }
+                                    @if cluster.nodes_failed(pool.key) > 0 { " " (state("failed", &format!("{} failed", counted(cluster.nodes_failed(pool.key) as u64, "node")))) }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    });
+    Page::new("Pools", vec![("pools", html)])
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
+    let (_, facts) = whole_pool(&ask.console.api.engine, &ask.visitor.caller, id).await?;
+    let pool = ask.perform(Operation::PoolGet, &[id], &Value::Null).await.ok()?;
+    let nodes = facts["nodes"].as_array().cloned().unwrap_or_default();
+    let failed: Vec<&str> = nodes
+        .iter()
+        .filter(|node| node["state"] == "starttaskfailed")
+        .map(|node| text(&node["node"]))
+        .collect();
+    let head = html! {
+        div.head {
+            h1 { (id) }
+            p.note { (text(&facts["allocation"])) " · " (nodes.len()) " of " (counted(facts["target"].as_u64().unwrap_or(0), "node")) " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · " (text(&pool["vmSize"])) }
+            div.deeds { (button(ask, "Delete …", &FormAction { what: "pool-delete", names: &[("pool", id)], asks: Some("Delete the pool, and give its machines back?") })) }
+        }
+        @for error in facts["resizeErrors"].as_array().into_iter().flatten() { p.warning { (text(error)) } }
+        @if let Some(first) = failed.first() {
+            p.warning {
+                "The start task failed on " (counted(failed.len() as u64, "node")) ". " a href=(link(&["nodes", id, first])) { "Its log on the first" }
+                "; once the pool's start task is mended, reboot them. "
+                (button(ask, "Reboot them", &FormAction { what: "pool-reboot-failed", names: &[("pool", id)], asks: None }))
+            }
+        }
+    };
+    Some(Page::new(
+        id,
+        vec![("head", head), ("size", size(ask, id, &facts, &pool)), ("nodes", listed(id, &nodes))],
+    ))
+}
+
+fn size(ask: &PageRequest, id: &str, facts: &Value, pool: &Value) -> Markup {
+    let names = [("pool", id)];
+    let formula = text(&pool["autoScaleFormula"]);
+    let run = &facts["scaledByFormula"];
+    html! {
+        h2 { "Size" }
+        @if formula.is_empty() {
+            (form(ask, &FormAction { what: "pool-resize", names: &names, asks: None }, &html! {
+                label { "Nodes " input type="number" name="dedicated" min="0" max="10000" value=(pool["targetDedicatedNodes"]); }
+                label { "of low priority " input type="number" name="low" min="0" max="10000" value=(pool["targetLowPriorityNodes"]); }
+                button { "Resize" }
+            }))
+        } @else {
+            pre { (formula) }
+            @if let Some(results) = run["results"].as_str() { p.note { "Last: " (results) } }
+            @if let Some(error) = run["error"].as_str() { p.warning { (error) } }
+            (button(ask, "Stop scaling", &FormAction { what: "pool-fixed", names: &names, asks: None }))
+        }
+        @if ask.visitor.may_act {
+            details {
+                summary { "Start task" }
+                (form(ask, &FormAction { what: "pool-start", names: &names, asks: None }, &html! {
+                    label { "Command that prepares each node" textarea name="command" rows="2" { (text(&pool["startTask"]["commandLine"])) } }
+                    button { "Set" }
+                }))
+            }
+            details {
+                summary { "Scale by a formula" }
+                (form(ask, &FormAction { what: "pool-formula", names: &names, asks: None }, &html! {
+                    label { "Formula" textarea name="formula" rows="4" { (formula) } }
+                    button { "Set" }
+                }))
+            }
+        }
+    }
+}
+
+fn listed(pool: &str, nodes: &[Value]) -> Markup {
+    html! {
+        h2 { "Nodes" }
+        @if nodes.len() > 100 { p.note { "The first 100; " a href=(format!("{}?pool={}", link(&["nodes"]), super::address::encoded(pool))) { "all" } } }
+        table {
+            thead { tr { th { "Node" } th { "State" } th { "Machine" } th.number { "Slots used" } th.number { "Slots" } } }
+            tbody {
+                @for node in nodes.iter().take(100) {
+                    tr {
+                        th scope="row" { a href=(link(&["nodes", pool, text(&node["node"])])) { (text(&node["node"])) } }
+                        td { (words::node(node_state(text(&node["state"])))) } td { (text(&node["host"])) }
+                        td.number { (node["runningSlots"]) } td.number { (node["slots"]) }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Signing in to the console. Account keys never reach a browser: `lote console` prints a single-use link, and the browser exchanges the
+//! link for a cookie. The cookie's token is valid only for the console ([`Door`]).
+//!
+//! The link and the cookie both hold access tokens, which are part of the cluster state. So a link works only once, whichever coordinators
+//! create and open it, and revoking the token of a console session (a "view") ends that session.
+
+use super::address::encoded;
+use super::{Console, PAGES, ROOT, guarded, layout};
+use actix_web::cookie::{Cookie, SameSite, time};
+use actix_web::http::header;
+use actix_web::{HttpRequest, HttpResponse, web};
+use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::batch::{self, BatchApi, Caller};
+use lote_coordinator::api::console_tokens::{issue, link, revoke};
+use lote_coordinator::api::is_secure;
+use lote_coordinator::api::native::refuse;
+use lote_coordinator::auth::bearer::{Bearer, Door};
+use lote_coordinator::auth::percent_decode;
+use lote_coordinator::state::access::Rights;
+use serde::Deserialize;
+use serde_json::json;
+
+const MINUTE_MS: u64 = 60_000;
+/// How long a browser stays signed in.
+const SIGNED_IN_MS: u64 = 12 * 60 * MINUTE_MS;
+/// How long a read-only session stays signed in. Such sessions are meant for wall displays.
+const LOOKING_DAYS: u64 = 90;
+const LOOKING_MS: u64 = LOOKING_DAYS * 24 * 60 * MINUTE_MS;
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct SignInRequest {
+    /// Whether the client requests a read-only session.
+    #[serde(default)]
+    read_only: bool,
+}
+
+/// Returns the rights of a link created by this caller. A person's console session has that person's rights.
+fn rights_of(caller: &Caller, read_only: bool) -> Result<Rights, Error> {
+    match (&caller.rights, read_only) {
+        (Rights::Person(_), true) => {
+            let why = "only operators make views for looking, which show everything";
+            Err(Error::property("readOnly", "true", why))
+        }
+        (Rights::Person(user), false) => Ok(Rights::Person(user.clone())),
+        _ if !caller.holds_key => Err(Code::InsufficientAccountPermissions.into()),
+        (_, true) => Ok(Rights::Read),
+        (_, false) => Ok(Rights::All),
+    }
+}
+
+/// Handles a signed `POST /lote/console`: returns a link that signs a browser in.
+pub(super) async fn make_link(
+    caller: Caller,
+    request: HttpRequest,
+    batch::SignedJson(wanted): batch::SignedJson<SignInRequest>,
+    console: web::Data<Console>,
+) -> HttpResponse {
+    let rights = match rights_of(&caller, wanted.read_only) {
+        Ok(rights) => rights,
+        Err(error) => return refuse(&error),
+    };
+    match link(&console.api, caller.account, rights, MINUTE_MS).await {
+        Ok(path) => HttpResponse::Ok().json(json!({ "link": format!("{}{path}", batch::base(&request)) })),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// Exchanges a link's code for the cookie's token, and invalidates the link.
+async fn open(api: &BatchApi, code: &str) -> Option<String> {
+    let now = (api.clock)();
+    // Another coordinator may have created the link a moment ago.
+    api.engine.linearize().await.ok()?;
+    let link = api.engine.read(|cluster| Bearer::at(Door::Link, code, cluster, now))?;
+    // If two requests open the same link, only one of them succeeds in revoking it.
+    if !revoke(api, link.account, Door::Link.name(link.number)).await {
+        return None;
+    }
+    let lasts_ms = if link.rights == Rights::Read { LOOKING_MS } else { SIGNED_IN_MS };
+    issue(api, link.account, Door::Console, link.rights, lasts_ms).await.ok()
+}
+
+/// A signed-in user of the console.
+#[derive(Clone)]
+pub(super) struct Visitor {
+    pub caller: Caller,
+    pub may_act: bool,
+    /// The number of the session's access token.
+    number: u64,
+}
+
+impl Visitor {
+    pub fn of(request: &HttpRequest, api: &BatchApi) -> Option<Visitor> {
+        let cookie = request.cookie(&cookie_name(request))?;
+        let now = (api.clock)();
+        let Bearer { account, name, number, rights, person, agent, .. } =
+            api.engine.read(|cluster| Bearer::at(Door::Console, cookie.value(), cluster, now))?;
+        // Only key holders and persons can create links, so a session with all rights comes from a key holder.
+        let (holds_key, may_act) = (rights == Rights::All, rights != Rights::Read);
+        let caller = Caller { account, name, rights, person, holds_key, agent };
+        Some(Visitor { caller, may_act, number })
+    }
+}
+
+/// Like [`Visitor::of`], but also finds a user who signed in at another coordinator a moment ago.
+pub(super) async fn visitor(request: &HttpRequest, api: &BatchApi) -> Option<Visitor> {
+    let known = Visitor::of(request, api);
+    if known.is_some() || request.cookie(&cookie_name(request)).is_none() {
+        return known;
+    }
+    api.engine.linearize().await.ok()?;
+    Visitor::of(request, api)
+}
+
+/// Returns the session cookie's name. The name includes the port: browsers send a host's cookies to all of its ports, and each port may
+/// belong to a different cluster.
+fn cookie_name(request: &HttpRequest) -> String {
+    let base = batch::base(request);
+    let port = base.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
+    format!("lote-{}", port.unwrap_or(0))
+}
+
+fn cookie(request: &HttpRequest, value: String) -> Cookie<'static> {
+    Cookie::build(cookie_name(request), value)
+        .path(ROOT)
+        .http_only(true)
+        .same_site(SameSite::Strict)
+        .secure(is_secure(request))
+        .finish()
+}
+
+fn back_name(request: &HttpRequest) -> String {
+    format!("{}-back", cookie_name(request))
+}
+
+/// Returns a cookie that records the requested page, so that the browser returns to that page after signing in.
+pub(super) fn way_back(request: &HttpRequest) -> Option<Cookie<'static>> {
+    let accepts = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+    let is_page = request.match_pattern().as_deref() == Some(PAGES)
+        && accepts.is_some_and(|accepts| accepts.starts_with("text/html"));
+    let here = request.uri().path_and_query().filter(|_| is_page)?;
+    let cookie = Cookie::build(back_name(request), encoded(here.as_str())).path(ROOT).http_only(true);
+    // With `Lax`, the browser also sends the cookie when it follows an external link, such as one in a terminal.
+    Some(
+        cookie
+            .same_site(SameSite::Lax)
+            .secure(is_secure(request))
+            .max_age(time::Duration::hours(12))
+            .finish(),
+    )
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Opened {
+    #[serde(default)]
+    code: String,
+}
+
+/// Handles a sign-in link. Responds with a forwarding page instead of an HTTP redirect: a browser that arrives from another site does not
+/// send the `SameSite=Strict` cookie until one of our own pages starts the navigation.
+pub(super) async fn enter(
+    request: HttpRequest,
+    opened: web::Query<Opened>,
+    console: web::Data<Console>,
+) -> HttpResponse {
+    let Some(token) = open(&console.api, &opened.code).await else {
+        return layout::strangers_page(None);
+    };
+    let mut cookie = cookie(&request, token);
+    cookie.set_max_age(time::Duration::days(LOOKING_DAYS as i64));
+    let back = request.cookie(&back_name(&request)).map(|back| percent_decode(back.value(), false));
+    // Forward only to console pages, whatever the cookie contains.
+    let back = back.filter(|back| back.strip_prefix(ROOT).is_some_and(|rest| rest.starts_with(['/', '?'])));
+    let mut gone = Cookie::build(back_name(&request), "").path(ROOT).finish();
+    gone.make_removal();
+    guarded(HttpResponse::Ok())
+        .cookie(cookie)
+        .cookie(gone)
+        .content_type("text/html; charset=utf-8")
+        .body(layout::leads_to(back.as_deref().unwrap_or(ROOT)))
+}
+
+/// Signs out: revokes the session's token, which also signs out the browser's other tabs.
+pub(super) async fn leave(request: HttpRequest, console: web::Data<Console>) -> HttpResponse {
+    if let Some(Visitor { caller, number, .. }) = Visitor::of(&request, &console.api) {
+        revoke(&console.api, caller.account, Door::Console.name(number)).await;
+    }
+    let mut gone = cookie(&request, String::new());
+    gone.make_removal();
+    guarded(HttpResponse::SeeOther()).cookie(gone).insert_header((header::LOCATION, ROOT)).finish()
+}

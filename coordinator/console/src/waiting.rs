@@ -1,0 +1,156 @@
+//! Tells why jobs wait and when they start: in the table of waiting jobs, and on a job's own page.
+
+use super::PageRequest;
+use super::address::{Address, link};
+use super::jobs::is_over;
+use super::words::{count, planned};
+use lote_api::jobs::QueuePosition;
+use lote_coordinator::api::native::inspect::reason;
+use lote_coordinator::api::native::jobs::{Order, find};
+use lote_coordinator::api::native::turn;
+use lote_coordinator::scheduling::{Forecast, Reservation};
+use lote_coordinator::state::query::WaitReason;
+use lote_coordinator::state::{Cluster, JobRecord};
+use lote_shared::model::{JobKey, Timestamp};
+use lote_shared::words::duration;
+use maud::{Markup, html};
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The table shows up to this many of the newest jobs, plus up to this many of the visitor's own jobs.
+const SHOWN: usize = 20;
+const LOOKED_AT: usize = 10_000;
+
+/// The planner's forecast for one page. Planning reads every machine, so all rows of the page share the forecast.
+pub struct Outlook<'a> {
+    ask: &'a PageRequest,
+    pub now: Timestamp,
+    forecast: OnceCell<Forecast>,
+    reasons: RefCell<BTreeMap<JobKey, Option<WaitReason>>>,
+}
+
+impl<'a> Outlook<'a> {
+    pub fn new(ask: &'a PageRequest, now: Timestamp) -> Outlook<'a> {
+        Outlook { ask, now, forecast: OnceCell::new(), reasons: RefCell::default() }
+    }
+
+    pub fn forecast(&self, cluster: &Cluster) -> &Forecast {
+        self.forecast.get_or_init(|| Forecast::of(cluster, self.now))
+    }
+
+    /// Returns why a run waits. The result is cached per page, because finding the reason may scan all nodes of a pool.
+    fn reason(&self, cluster: &Cluster, run: JobKey) -> Option<WaitReason> {
+        let find = || cluster.waiting(run).next().map(|first| first.reason);
+        self.reasons.borrow_mut().entry(run).or_insert_with(find).clone()
+    }
+
+    /// Explains why the next task of a job, or of one retry, waits.
+    pub fn why(&self, cluster: &Cluster, run: &JobRecord) -> Option<String> {
+        let first = self.reason(cluster, run.key)?;
+        Some(if Forecast::explains(&first) {
+            self.forecast(cluster).explain(cluster, run.key, &first)
+        } else {
+            reason(cluster, &self.ask.visitor.caller, Some(run), &first)
+        })
+    }
+
+    /// Renders when the job's next task starts, and the job's position in the queue.
+    fn start(&self, cluster: &Cluster, run: JobKey, position: Option<&QueuePosition>) -> Markup {
+        let reason = self.reason(cluster, run);
+        if reason.as_ref().is_some_and(|reason| reason.needs_a_change()) {
+            return html! { "not before the job or the cluster changes" };
+        }
+        let reservation =
+            reason.filter(Forecast::explains).and_then(|_| self.forecast(cluster).reservation(run));
+        html! {
+            @match (reservation, position.and_then(|position| position.in_ms)) {
+                (Some(Reservation { start: Some(start), is_estimate, .. }), _) => {
+                    @if *is_estimate { "at about " } @else { "by " } b { (planned(*start)) }
+                }
+                (_, Some(ms)) => { "in about " b { (duration(ms)) } }
+                _ => { "not known yet" }
+            }
+            @if let Some(position) = position { span.note { " · number " (count(position.place)) " in the queue" } }
+        }
+    }
+
+    /// Renders the start of a job's next task; nothing if no task waits.
+    pub async fn of_job(&self, job: JobKey) -> Markup {
+        let engine = &self.ask.console.api.engine;
+        let run = engine.read(|cluster| {
+            let run = cluster.current_run(cluster.job(job)?);
+            // Omit the reason if no task runs: the page's warning already shows it.
+            let why = || (run.counts.running > 0).then(|| self.why(cluster, run)).flatten();
+            waits(cluster, run).then(|| (run.key, run.id.clone(), why()))
+        });
+        let Some((run, id, why)) = run else { return html! {} };
+        let positions = turn::of_jobs(engine, self.ask.visitor.caller.account, &[run]).await;
+        html! {
+            p.start {
+                "Next start: " (engine.read(|cluster| self.start(cluster, run, positions.get(&run))))
+                @if let Some(why) = why { span.note { " · " (why) } }
+                " · " a href=(Address::at(&["timeline"]).with(&[("job", id.as_str())])) { "Timeline of its pool" }
+            }
+        }
+    }
+
+    /// Renders the table of waiting jobs. It always includes `also` and the jobs that have reservations.
+    pub async fn table(&self, also: Option<JobKey>) -> Markup {
+        let (engine, caller) = (&self.ask.console.api.engine, &self.ask.visitor.caller);
+        let from = (Order::OpenFirst, None);
+        let (newest, next) = find(engine, caller.account, from, waits, SHOWN, LOOKED_AT).await;
+        let mut jobs: BTreeSet<JobKey> = newest.into_iter().chain(also).collect();
+        if next.is_some() && caller.person.is_some() {
+            let is_own = |cluster: &Cluster, job: &JobRecord| {
+                waits(cluster, job) && cluster.owner(job.key) == caller.person_name()
+            };
+            jobs.extend(find(engine, caller.account, from, is_own, SHOWN, LOOKED_AT).await.0);
+        }
+        let forecast = engine.read(|cluster| self.forecast(cluster));
+        jobs.extend(forecast.reservations().iter().map(|reservation| reservation.job));
+        let mut jobs = Vec::from_iter(jobs);
+        let positions = turn::of_jobs(engine, caller.account, &jobs).await;
+        jobs.sort_by_key(|job| {
+            (
+                forecast.reservation(*job).is_none(),
+                positions.get(job).map_or(u64::MAX, |position| position.place),
+            )
+        });
+        // Explaining why a job waits may scan all nodes of its pool, so lock the state separately for each job.
+        let row = |key: &JobKey| {
+            engine.read(|cluster| {
+                let job =
+                    cluster.job(*key).filter(|job| job.account == caller.account && waits(cluster, job))?;
+                Some(self.row(cluster, job, positions.get(key)))
+            })
+        };
+        let rows: Vec<Markup> = jobs.iter().filter_map(row).collect();
+        html! {
+            h2 { "Waiting jobs" }
+            @if rows.is_empty() { p { "Nothing waits." } }
+            @else {
+                table {
+                    thead { tr { th { "Job" } th { "Owner" } th.number { "Tasks" } th { "Next start" } th { "Why it waits" } } }
+                    tbody { @for row in &rows { (row) } }
+                }
+                @if next.is_some() { p.note { "Older jobs may wait too: see " a href=(link(&[])) { "all jobs" } "." } }
+            }
+        }
+    }
+
+    fn row(&self, cluster: &Cluster, job: &JobRecord, position: Option<&QueuePosition>) -> Markup {
+        html! {
+            tr {
+                th scope="row" { a href=(link(&["jobs", job.id.as_str()])) { (job.id) } }
+                td { (cluster.owner(job.key).unwrap_or_default()) }
+                td.number { (count(cluster.task_counts(job).active)) }
+                td { (self.start(cluster, job.key, position)) }
+                td.wide { (self.why(cluster, job).unwrap_or_default()) }
+            }
+        }
+    }
+}
+
+fn waits(cluster: &Cluster, job: &JobRecord) -> bool {
+    !is_over(job) && cluster.task_counts(job).active > 0
+}

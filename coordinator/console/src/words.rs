@@ -1,0 +1,226 @@
+//! Formats numbers, times and states for pages.
+
+use lote_coordinator::api::native::jobs::JobStatus;
+use lote_coordinator::state::{TaskCounts, TaskPlace, TaskRecord};
+use lote_shared::model::{FailureInfo, NodeState, TaskResult, TaskState, Timestamp};
+use maud::{Markup, html};
+
+/// The label of the button that retries tasks without confirmation.
+pub const RETRY: &str = "Retry";
+/// The label of the button that retries a running task. Three dots mean that a button asks for confirmation.
+pub const RETRY_RUNNING: &str = "Retry …";
+pub const ASKS_RETRY: &str = "Cancel this attempt, and run the task again?";
+pub const CANCEL: &str = "Cancel …";
+
+/// Formats a number with thin spaces between thousands.
+pub fn count(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::new();
+    for (at, digit) in digits.chars().enumerate() {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            text.push('\u{202f}');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// Formats a number with a regular noun: `1 task`, `2 tasks`.
+pub fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// Returns a key that sorts `node-9` before `node-10`, ignoring case.
+pub fn natural_key(name: &str) -> String {
+    let letters: Vec<char> = name.to_lowercase().chars().collect();
+    let runs = letters.chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
+    let padded = |run: &[char]| {
+        let width = if run[0].is_ascii_digit() { 20 } else { 0 };
+        format!("{:0>width$}", String::from_iter(run))
+    };
+    runs.map(padded).collect()
+}
+
+/// Renders a timestamp, which the page's script converts to the reader's time zone.
+pub fn moment(at: Timestamp) -> Markup {
+    let text = at.to_string();
+    let short = text.get(..16).unwrap_or(&text).replace('T', " ");
+    html! { time datetime=(text) { (short) " UTC" } }
+}
+
+/// Renders a planned time, rounded up to the minute as in the planner's own sentences.
+pub fn planned(at: Timestamp) -> Markup {
+    html! { span.planned { (moment(Timestamp(at.0.checked_next_multiple_of(60_000).unwrap_or(at.0)))) } }
+}
+
+pub fn maybe_moment(at: Option<Timestamp>) -> Markup {
+    at.map_or_else(|| html! {}, moment)
+}
+
+/// A task's state as the console names and colours it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Done,
+    Running,
+    Failed,
+    Waiting,
+    /// A user or a program terminated the task. It counts as failed.
+    Cancelled,
+}
+
+impl Kind {
+    /// The kinds that have a counter of their own.
+    pub const ALL: [Kind; 4] = [Kind::Done, Kind::Running, Kind::Failed, Kind::Waiting];
+
+    /// The name used in URLs, CSS classes and maps.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::Done => "done",
+            Kind::Running => "running",
+            Kind::Failed => "failed",
+            Kind::Waiting => "waiting",
+            Kind::Cancelled => "cancelled",
+        }
+    }
+
+    /// The label shown to users. Waiting tasks of an ended job are labelled as never run.
+    pub fn word(self, is_over: bool) -> &'static str {
+        if self == Kind::Waiting && is_over { "never ran" } else { self.name() }
+    }
+
+    /// The kind whose counter includes this kind.
+    pub fn counted(self) -> Kind {
+        if self == Kind::Cancelled { Kind::Failed } else { self }
+    }
+
+    pub fn of_job(standing: JobStatus) -> Kind {
+        match standing {
+            JobStatus::Running => Kind::Running,
+            JobStatus::Done => Kind::Done,
+            JobStatus::Failed | JobStatus::TimedOut => Kind::Failed,
+            JobStatus::Cancelled | JobStatus::Skipped => Kind::Cancelled,
+            JobStatus::Waiting
+            | JobStatus::Idle
+            | JobStatus::Disabled
+            | JobStatus::Ending
+            | JobStatus::Deleting => Kind::Waiting,
+        }
+    }
+
+    pub fn of(task: &TaskRecord) -> Kind {
+        // A task that hit its time limit has the same failure code, so compare the whole failure.
+        let is_ended = task
+            .failure
+            .as_deref()
+            .is_some_and(|failure| failure.code == "TaskEnded" && *failure == FailureInfo::ended_by_user());
+        match (task.place, task.state()) {
+            (TaskPlace::Completed { result: TaskResult::Failure }, _) if is_ended => Kind::Cancelled,
+            (TaskPlace::Completed { result: TaskResult::Failure }, _) => Kind::Failed,
+            (_, TaskState::Completed) => Kind::Done,
+            (_, TaskState::Running | TaskState::Preparing) => Kind::Running,
+            (_, TaskState::Active) => Kind::Waiting,
+        }
+    }
+
+    pub fn count(self, counts: &TaskCounts) -> u64 {
+        match self.counted() {
+            Kind::Done => counts.succeeded,
+            Kind::Running => counts.running,
+            Kind::Waiting => counts.active,
+            Kind::Failed | Kind::Cancelled => counts.failed,
+        }
+    }
+}
+
+/// The facts about a job that decide the wording of its task counts.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Sense {
+    pub is_over: bool,
+    /// Whether all tasks that are counted as failed were cancelled.
+    pub are_cancelled: bool,
+}
+
+impl Sense {
+    pub fn kind(self, counted: Kind) -> Kind {
+        if counted == Kind::Failed && self.are_cancelled { Kind::Cancelled } else { counted }
+    }
+
+    pub fn word(self, counted: Kind) -> &'static str {
+        self.kind(counted).word(self.is_over)
+    }
+}
+
+/// Renders a label with the symbol and colour of its state.
+pub fn state(class: &str, text: &str) -> Markup {
+    html! { span.state.(class) { (text) } }
+}
+
+/// Renders a job's status. `is_blocked` means that no task can start until a user intervenes.
+pub fn job(standing: JobStatus, failed: u64, is_blocked: bool) -> Markup {
+    let word = match standing {
+        JobStatus::Failed => return state("failed", &format!("{} failed", count(failed))),
+        JobStatus::Waiting if is_blocked => return state("failed", "can't start"),
+        other => other.word(),
+    };
+    state(Kind::of_job(standing).name(), word)
+}
+
+/// The CSS class of a node's state.
+pub fn node_class(state: NodeState) -> &'static str {
+    match state {
+        NodeState::Running => "running",
+        NodeState::Idle => "idle",
+        NodeState::StartTaskFailed | NodeState::Unusable => "failed",
+        NodeState::Unknown => "unknown",
+        _ => "waiting",
+    }
+}
+
+pub fn node(state: NodeState) -> Markup {
+    let word = match state {
+        NodeState::WaitingForStartTask => "running its start task",
+        NodeState::StartTaskFailed => "start task failed",
+        NodeState::LeavingPool => "leaving the pool",
+        other => other.as_str(),
+    };
+    self::state(node_class(state), word)
+}
+
+/// Parses a node state as API responses spell it.
+pub fn node_state(name: &str) -> NodeState {
+    NodeState::ALL.into_iter().find(|state| state.as_str() == name).unwrap_or(NodeState::Unknown)
+}
+
+/// Summarises a job's task counts in a sentence.
+pub fn said(counts: &TaskCounts, sense: Sense) -> String {
+    let kinds = Kind::ALL.into_iter().filter(|kind| kind.count(counts) > 0);
+    let said = kinds.map(|kind| format!("{} {}", count(kind.count(counts)), sense.word(kind)));
+    said.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_read_at_a_glance() {
+        let expected = ["7", "1\u{202f}000", "1\u{202f}234\u{202f}567"];
+        assert_eq!([7, 1_000, 1_234_567].map(count), expected);
+    }
+
+    #[test]
+    fn a_job_says_what_needs_a_person() {
+        let said = |standing, is_blocked| job(standing, 1_085, is_blocked).into_string();
+        assert!(said(JobStatus::Failed, false).contains(">1\u{202f}085 failed<"));
+        assert!(said(JobStatus::Waiting, true).contains("failed\">can't start<"));
+        assert!(said(JobStatus::Waiting, false).contains("waiting\">waiting<"));
+    }
+
+    #[test]
+    fn counts_are_a_sentence() {
+        let counts = TaskCounts { succeeded: 9_999, failed: 1, ..TaskCounts::default() };
+        assert_eq!(said(&counts, Sense::default()), "9\u{202f}999 done, 1 failed");
+        let skipped = TaskCounts { active: 7, failed: 1, ..TaskCounts::default() };
+        assert_eq!(said(&skipped, Sense { is_over: true, are_cancelled: true }), "1 cancelled, 7 never ran");
+    }
+}

@@ -1,0 +1,277 @@
+//! The Prometheus metrics (`docs/monitoring.md`).
+
+use super::health::{self, Kind};
+use super::status::{self, StatusSources};
+use crate::api::batch::lookup;
+use crate::engine::Engine;
+use crate::state::{Cluster, HostRecord};
+use lote_shared::model::NodeState;
+use prometheus_client::encoding::{EncodeLabelSet, text};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::{Metric, Registry};
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+/// Bounds of the request histogram, in seconds: half a millisecond to sixteen seconds.
+const SECONDS: [f64; 8] = [0.000_5, 0.002, 0.008, 0.032, 0.128, 0.512, 2.0, 16.0];
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct RequestLabels {
+    operation: &'static str,
+    status: u16,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ProposalLabels {
+    result: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct StateLabels {
+    state: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ProblemLabels {
+    kind: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct LoadLabels {
+    host: u32,
+    resource: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct AnswerLabels {
+    answers: String,
+}
+
+/// The Prometheus metrics. One instance per process, shared by the interfaces.
+#[derive(Debug)]
+pub struct Metrics {
+    registry: Registry,
+    requests: Family<RequestLabels, Counter>,
+    seconds: Histogram,
+    proposals: Family<ProposalLabels, Counter>,
+    tasks: Family<StateLabels, Gauge>,
+    problems: Gauge,
+    problems_by_kind: Family<ProblemLabels, Gauge>,
+    coordinators: Family<AnswerLabels, Gauge>,
+    hosts: Family<StateLabels, Gauge>,
+    nodes: Family<StateLabels, Gauge>,
+    loads: Family<LoadLabels, Gauge<f64, AtomicU64>>,
+    disk_free: Gauge,
+    behind: Gauge,
+}
+
+impl Default for Metrics {
+    fn default() -> Metrics {
+        let mut registry = Registry::with_prefix("lote");
+        let requests = register(&mut registry, "batch_requests", "Batch requests by operation and status");
+        let seconds = Histogram::new(SECONDS);
+        registry.register("batch_request_seconds", "Time to answer a Batch request", seconds.clone());
+
+        Metrics {
+            requests,
+            seconds,
+            proposals: register(
+                &mut registry,
+                "proposals",
+                "Commands proposed for Batch requests, by result",
+            ),
+            tasks: register(&mut registry, "tasks", "Tasks of all jobs by state"),
+            problems: register(
+                &mut registry,
+                "problems",
+                "What is wrong with the cluster, as `lote status` names it",
+            ),
+            problems_by_kind: register(
+                &mut registry,
+                "problems_by_kind",
+                "The same problems, by what they are about",
+            ),
+            coordinators: register(&mut registry, "coordinators", "Coordinators by whether they answer"),
+            hosts: register(&mut registry, "hosts", "Hosts by state"),
+            nodes: register(&mut registry, "nodes", "Nodes of all pools by state"),
+            loads: register(
+                &mut registry,
+                "host_used_ratio",
+                "How much of a worker's machine is in use, by its number and by resource",
+            ),
+            disk_free: register(
+                &mut registry,
+                "disk_free_bytes",
+                "Free space on the disk of this coordinator",
+            ),
+            behind: register(
+                &mut registry,
+                "log_entries_behind",
+                "Log entries that the coordinator lacks which is furthest behind; the leader alone knows",
+            ),
+            registry,
+        }
+    }
+}
+
+fn register<M: Metric + Default + Clone>(registry: &mut Registry, name: &str, help: &str) -> M {
+    let metric = M::default();
+    registry.register(name, help, metric.clone());
+    metric
+}
+
+impl Metrics {
+    /// Records an answered Batch request. `operation` comes from the operation table, which keeps label cardinality low.
+    pub fn answered(&self, operation: &'static str, status: u16, took: Duration) {
+        self.requests.get_or_create(&RequestLabels { operation, status }).inc();
+        self.seconds.observe(took.as_secs_f64());
+    }
+
+    /// Records a proposed command and whether it was applied.
+    pub fn proposed(&self, applied: bool) {
+        let result = if applied { "applied" } else { "refused" };
+        self.proposals.get_or_create(&ProposalLabels { result }).inc();
+    }
+
+    /// Updates the gauges that describe the cluster.
+    pub(super) async fn update_gauges(&self, sources: &StatusSources) {
+        let problems = health::problems(sources, status::Viewer::default()).await;
+        self.problems.set(gauge_value(problems.len()));
+        for kind in Kind::ALL {
+            let count = problems.iter().filter(|problem| problem.kind == kind).count();
+            self.problems_by_kind
+                .get_or_create(&ProblemLabels { kind: kind.label() })
+                .set(gauge_value(count));
+        }
+
+        set_by_state(&self.hosts, sources.engine.read(hosts_by_state));
+        set_by_state(&self.nodes, sources.engine.read(nodes_by_state));
+        self.update_loads(&sources.engine);
+        self.update_coordinators(sources);
+    }
+
+    fn update_loads(&self, engine: &Engine) {
+        let loads: Vec<_> = engine.read(|cluster| {
+            let load = |host: &HostRecord| Some((host.key.0, cluster.machine_load(host.key)?));
+            cluster.present_hosts().filter_map(load).collect()
+        });
+
+        self.loads.clear();
+        for (host, load) in loads {
+            let parts = [
+                ("cpu", load.cpu_percent.min(100)),
+                ("memory", load.memory.percent()),
+                ("disk", load.disk.percent()),
+            ];
+            for (resource, percent) in parts {
+                self.loads.get_or_create(&LoadLabels { host, resource }).set(f64::from(percent) / 100.0);
+            }
+        }
+    }
+
+    fn update_coordinators(&self, sources: &StatusSources) {
+        let answering = sources.versions.told().len();
+        let all = sources.engine.read(|cluster| cluster.coordinators().count());
+        for (answers, count) in [(true, answering), (false, all.saturating_sub(answering))] {
+            let labels = AnswerLabels { answers: answers.to_string() };
+            self.coordinators.get_or_create(&labels).set(gauge_value(count));
+        }
+
+        let last = sources.replica.status().last_log.unwrap_or_default();
+        let matched = sources.replica.members().into_values().filter_map(|member| member.matched).min();
+        self.behind.set(gauge_value(matched.map_or(0, |matched| last.saturating_sub(matched))));
+
+        if let Some(free) = sources.replica.disk_free() {
+            self.disk_free.set(gauge_value(free));
+        }
+    }
+
+    pub(super) async fn text(&self, engine: &Engine) -> Result<String, std::fmt::Error> {
+        let totals = lookup::task_totals(engine).await;
+        for (state, total) in ["active", "running", "succeeded", "failed"].into_iter().zip(totals) {
+            self.tasks.get_or_create(&StateLabels { state }).set(gauge_value(total));
+        }
+
+        let mut out = String::new();
+        text::encode(&mut out, &self.registry)?;
+        Ok(out)
+    }
+}
+
+fn gauge_value(count: impl TryInto<i64>) -> i64 {
+    count.try_into().unwrap_or(i64::MAX)
+}
+
+fn set_by_state(family: &Family<StateLabels, Gauge>, counts: BTreeMap<&'static str, i64>) {
+    // Clear first, so that a state with no hosts or nodes left does not keep its last count.
+    family.clear();
+    for (state, count) in counts {
+        family.get_or_create(&StateLabels { state }).set(count);
+    }
+}
+
+fn hosts_by_state(cluster: &Cluster) -> BTreeMap<&'static str, i64> {
+    let mut hosts = BTreeMap::new();
+    for host in cluster.present_hosts() {
+        *hosts.entry(status::host_state(cluster, host)).or_insert(0) += 1;
+    }
+    hosts
+}
+
+fn nodes_by_state(cluster: &Cluster) -> BTreeMap<&'static str, i64> {
+    let mut nodes = BTreeMap::new();
+    for counts in cluster.all_pools().map(|pool| cluster.node_counts(pool.key)) {
+        for state in NodeState::ALL {
+            let count = counts.of(true, state) + counts.of(false, state);
+            if count > 0 {
+                *nodes.entry(state.as_str()).or_insert(0) += i64::from(count);
+            }
+        }
+    }
+    nodes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `docs/monitoring.md` explains every metric, and the dashboard and the alerts query only metrics that exist.
+    #[test]
+    fn the_manual_the_dashboard_and_the_alerts_know_the_metrics() {
+        const MANUAL: &str = include_str!("../../../../docs/monitoring.md");
+        const ASKING: [&str; 2] =
+            [include_str!("../../../../deploy/grafana.json"), include_str!("../../../../deploy/alerts.yml")];
+        let metrics = Metrics::default();
+        metrics.answered("Job_List", 200, Duration::ZERO);
+        metrics.proposed(true);
+        // A family without samples is left out of the output, so add one sample to each.
+        for family in [&metrics.tasks, &metrics.hosts, &metrics.nodes] {
+            drop(family.get_or_create(&StateLabels { state: "idle" }));
+        }
+        drop(metrics.problems_by_kind.get_or_create(&ProblemLabels { kind: "full_disk" }));
+        drop(metrics.coordinators.get_or_create(&AnswerLabels { answers: String::new() }));
+        let mut text = String::new();
+        text::encode(&mut text, &metrics.registry).unwrap();
+        let names: Vec<&str> =
+            text.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
+        // Queries name a counter with the suffix `_total`.
+        let counters = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
+        let counters: Vec<&str> = counters.collect();
+        let shown = |name: &str| format!("{name}{}", if counters.contains(&name) { "_total" } else { "" });
+        for name in names.iter().map(|name| shown(name)).chain(Kind::ALL.map(|kind| kind.label().to_owned()))
+        {
+            assert!(MANUAL.contains(&format!("`{name}`")), "{name}");
+        }
+        let asked =
+            ASKING.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+        for asked in asked.filter(|word| word.starts_with("lote_")) {
+            let base =
+                ["_total", "_bucket"].iter().fold(asked, |name, end| name.strip_suffix(end).unwrap_or(name));
+            assert!(names.contains(&base), "{asked}");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Requests to hosts: for the files of nodes, for logs and for logins. They go through a trait, so that the routes can be tested without a
+//! network.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use lote_shared::model::{NodeKey, Timestamp};
+use lote_shared::protocol::files::{Entry, Error, Login, Properties};
+
+/// An opened file: its properties, and exactly `length` bytes from `start`.
+pub struct Content {
+    pub properties: Properties,
+    pub start: u64,
+    pub length: u64,
+    pub bytes: BoxStream<'static, Result<Bytes, std::io::Error>>,
+}
+
+impl std::fmt::Debug for Content {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Content { properties, start, length, .. } = self;
+        write!(f, "Content {{ {properties:?}, {length} bytes from {start} }}")
+    }
+}
+
+/// Reads the files of nodes. Paths are relative to the node's root, `/`-separated, without `..`; the host checks them
+/// again. A host that is not connected is [`Error::NodeUnavailable`], within two seconds.
+#[async_trait]
+pub trait NodeFiles: Send + Sync + 'static {
+    async fn stat(&self, node: NodeKey, path: &str) -> Result<Properties, Error>;
+
+    /// Reads the current bytes `start .. end` of a file. `end` is exclusive and clamped to the length; `None` reads to the end. Dropping
+    /// the stream ends the transfer, and a slow reader applies backpressure to the host.
+    async fn read(&self, node: NodeKey, path: &str, start: u64, end: Option<u64>) -> Result<Content, Error>;
+
+    /// Lists up to `max` entries below a directory, sorted by name, and returns whether more exist. The names are relative to the
+    /// directory, start with `prefix` and sort after `after`.
+    async fn list(&self, node: NodeKey, listing: Listing) -> Result<(Vec<Entry>, bool), Error>;
+
+    async fn delete(&self, node: NodeKey, path: &str, recursive: bool) -> Result<(), Error>;
+
+    /// Starts uploading the logs of a node and its tasks. Returns the number of log files.
+    async fn upload_logs(&self, node: NodeKey, logs: Logs) -> Result<u32, Error>;
+
+    /// Changes who may log in to a node.
+    async fn login(&self, node: NodeKey, login: Login) -> Result<(), Error>;
+}
+
+/// A request to upload logs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Logs {
+    /// The container's URL, in the stored form of [`crate::data::identity_url`].
+    pub container: String,
+    pub directory: String,
+    pub from: Timestamp,
+    pub until: Timestamp,
+}
+
+/// A request for a file list, with the fields of [`lote_shared::protocol::files::Operation::List`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listing {
+    /// Directory, relative to the node's root; empty = the root.
+    pub path: String,
+    pub prefix: String,
+    pub recursive: bool,
+    pub after: Option<String>,
+    pub max: u32,
+}
+
+/// A stub for a coordinator without workers: it treats every host as disconnected.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct NoFiles;
+
+#[async_trait]
+impl NodeFiles for NoFiles {
+    async fn stat(&self, _: NodeKey, _: &str) -> Result<Properties, Error> {
+        Err(Error::NodeUnavailable)
+    }
+
+    async fn read(&self, _: NodeKey, _: &str, _: u64, _: Option<u64>) -> Result<Content, Error> {
+        Err(Error::NodeUnavailable)
+    }
+
+    async fn list(&self, _: NodeKey, _: Listing) -> Result<(Vec<Entry>, bool), Error> {
+        Err(Error::NodeUnavailable)
+    }
+
+    async fn delete(&self, _: NodeKey, _: &str, _: bool) -> Result<(), Error> {
+        Err(Error::NodeUnavailable)
+    }
+
+    async fn upload_logs(&self, _: NodeKey, _: Logs) -> Result<u32, Error> {
+        Err(Error::NodeUnavailable)
+    }
+
+    async fn login(&self, _: NodeKey, _: Login) -> Result<(), Error> {
+        Err(Error::NodeUnavailable)
+    }
+}
