@@ -10,8 +10,9 @@
 mod support;
 
 use lote_shared::network::Identity;
-use lote_worker::keeper::client::{Config, connect};
-use lote_worker::keeper::wire::{Event, Request, Spawn};
+use lote_worker::keeper::client::{KeeperConfig, connect};
+use lote_worker::keeper::process::ProcessSpec;
+use lote_worker::keeper::wire::{Event, Request};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use support::{Leader, NODE, grant, launch, worker};
@@ -48,7 +49,8 @@ fn report(what: &str, tasks: u64, began: Instant, cpu: u64) {
 }
 
 async fn bare(directory: &Path, tasks: u64) {
-    let config = Config {
+    let config = KeeperConfig {
+        environment: Vec::new(),
         wants_scope: false,
         longest_grace: std::time::Duration::ZERO,
         directory: directory.join("bare"),
@@ -58,17 +60,15 @@ async fn bare(directory: &Path, tasks: u64) {
     let (began, before) = (Instant::now(), cpu_us(directory));
     let spawn = |n: u64| {
         let path = |name: &str| directory.join(name).to_str().unwrap().to_owned();
-        let spawn = Spawn {
+        let spawn = ProcessSpec {
             key: format!("k/{n}"),
             arguments: vec!["/bin/true".into()],
-            environment: vec![],
             directory: path(""),
             stdout: path("out"),
             stderr: path("err"),
-            context: vec![],
-            leave_children: false,
+            ..ProcessSpec::default()
         };
-        connection.link.send(Request::Spawn(Box::new(spawn))).unwrap();
+        connection.link.send(Request::Start(Box::new(spawn))).unwrap();
     };
     let (mut sent, mut ended) = (u64::from(SLOTS), 0);
     (0..sent).for_each(spawn);

@@ -15,13 +15,13 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const REPEAT_AFTER: u32 = 60;
 
 pub fn now(host: &HostContext, roots: &Roots) -> HostCondition {
-    let (gpus, groups) = (host.machine.gpus(), host.keeper_knows.groups);
+    let (gpus, groups) = (host.machine.gpus(), host.keeper_features.groups);
     // A task that runs as the worker has no control group.
     let has_groups = host.task_users != TaskUsers::Worker;
     HostCondition {
         has_kernel_limits: has_groups && groups.has_controllers,
         has_gpu_filter: has_groups && groups.filters_devices && gpus.can_be_filtered(),
-        has_old_keeper: host.keeper_knows.is_old(),
+        has_old_keeper: host.keeper_features.is_old(),
         usable_gpus: gpus.usable(),
         gpu_troubles: gpus.troubles(|node| roots.has(node)),
     }
@@ -42,7 +42,7 @@ pub async fn report(host: Arc<HostContext>, roots: Roots) {
 pub async fn share_cores(host: Arc<HostContext>) {
     let mut cores = host.machine.shared_cores();
     cores.mark_changed();
-    while host.keeper_knows.start > 0 && cores.changed().await.is_ok() {
+    while host.keeper_features.has_confinement() && cores.changed().await.is_ok() {
         host.ask_keeper(Request::ShareCores(cores.borrow_and_update().clone()));
     }
 }

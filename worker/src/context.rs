@@ -4,7 +4,8 @@ use crate::attempt::transfer::{Retries, Sink, Source};
 use crate::clock::Clock;
 use crate::folders::Folders;
 use crate::hooks::HookRunner;
-use crate::keeper::client::{Knows, Link};
+use crate::keeper::client::KeeperLink;
+use crate::keeper::versions::KeeperFeatures;
 use crate::keeper::wire::Request;
 use crate::known_folders::KnownFolders;
 use crate::layout::NodeLayout;
@@ -35,7 +36,7 @@ pub struct HostContext {
     pub data_dir: PathBuf,
     pub boot: BootId,
     pub clock: Clock,
-    pub keeper: Link,
+    pub keeper: KeeperLink,
     pub outgoing: Outgoing,
     pub source: Arc<dyn Source>,
     pub sink: Arc<dyn Sink>,
@@ -49,7 +50,7 @@ pub struct HostContext {
     pub people: People,
     /// The name of the worker's user.
     pub user: String,
-    pub keeper_knows: Knows,
+    pub keeper_features: KeeperFeatures,
     pub terminals: Terminals,
     pub machine: Machine,
     pub trust: Trust,
@@ -74,7 +75,7 @@ impl HostContext {
 
     /// The host label that says whether this machine can run tasks in a folder snapshot.
     pub fn mounts_label(&self) -> (String, String) {
-        let old = (self.keeper_knows.start == 0)
+        let old = (!self.keeper_features.has_confinement())
             .then_some("its keeper is of an earlier release, and is replaced once no task runs there");
         (MOUNTS_LABEL.to_owned(), self.folders.obstacle.as_deref().or(old).unwrap_or_default().to_owned())
     }

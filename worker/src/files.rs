@@ -63,7 +63,7 @@ pub struct Served {
     pub root: PathBuf,
     pub packs: Arc<Packs>,
     pub log: NodeLog,
-    pub keeper: crate::keeper::client::Link,
+    pub keeper: crate::keeper::client::KeeperLink,
 }
 
 /// The root directories of the nodes whose files are served. The host loop fills this map, and the request handlers read it.

@@ -27,7 +27,7 @@ use crate::context::{HostContext, Trust, signal};
 use crate::coordinators::Coordinators;
 use crate::files::Roots;
 use crate::hooks::HookRunner;
-use crate::keeper::client::{self, Connection};
+use crate::keeper::client::{self, KeeperConnection};
 use crate::keeper::wire::{self, Event, Exit, Request};
 use crate::known_folders::KnownFolders;
 use crate::node::actor::{Adopted, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
@@ -157,10 +157,11 @@ impl Supervisor {
             // Finish connecting: a keeper may just have been started and would otherwise keep running.
             control = self.control.recv() => return given_up(control, async { Ok(connecting.await?.0) }).await,
         };
-        let Connection { boot, is_shutting_down, running, exited, told, knows, link, events, .. } =
-            connection;
+        let KeeperConnection {
+            boot, is_shutting_down, running, exited, told, features, link, events, ..
+        } = connection;
         let task_users = self.config.task_users.unwrap_or(TaskUsers::Worker);
-        if task_users != TaskUsers::Worker && !knows.more {
+        if task_users != TaskUsers::Worker && !features.credentials {
             return GenerationEnd::Failed(
                 "the keeper is of a build before the first release, and would run tasks as root; end it"
                     .to_owned(),
@@ -192,7 +193,7 @@ impl Supervisor {
             serves_root: self.config.serves_root,
             people: People::default(),
             user: self.config.user.clone(),
-            keeper_knows: knows,
+            keeper_features: features,
             terminals: self.terminals.clone(),
             machine: self.config.shares.clone(),
             trust: Trust::new(&self.config.data_dir),

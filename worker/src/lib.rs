@@ -26,8 +26,6 @@ pub mod files;
 pub mod folders;
 pub mod hooks;
 pub mod host;
-mod journal;
-pub mod keeper;
 pub mod kept_logs;
 mod known_folders;
 pub mod layout;
@@ -38,12 +36,12 @@ pub mod machine;
 pub mod node;
 pub mod outgoing;
 pub mod reclaim;
-pub mod removal;
 mod room;
 pub mod search;
 mod sendmail;
 pub mod session;
 #[cfg(test)]
+#[path = "../keeper/src/small_disk.rs"]
 mod small_disk;
 pub mod swarm;
 pub mod terminals;
@@ -53,6 +51,7 @@ pub mod users;
 
 use lote_shared::file_names as names;
 
+pub use lote_keeper::{self as keeper, removal};
 pub use session::Coordinator;
 
 use attempt::http::{HttpStore, Limits};

@@ -6,8 +6,8 @@
 
 use crate::clock::Clock;
 use crate::keeper::wire::Credentials;
-use crate::users::is_own;
 use crate::users::rights::acting_as;
+use lote_keeper::users::is_pool_id;
 use lote_shared::model::Timestamp;
 use lote_shared::protocol::files::{Error, Login, LoginTerms};
 use parking_lot::Mutex;
@@ -139,7 +139,7 @@ impl Logins {
             options.extend(["--groups", administrators]);
         }
         // Register the pool's group, which gives access to the node's root. There is no such group if tasks run as the worker.
-        if is_own(group) {
+        if is_pool_id(group) {
             run("groupadd", &["--non-unique", "--gid", &group.to_string()], &[name], None)?;
             options.extend(["--gid", name]);
         } else {
@@ -148,7 +148,7 @@ impl Logins {
         run("useradd", &options, &[name], None).inspect_err(|_| {
             // Delete the group only if it was created above. Any other group of this name is the machine's, and may be why `useradd`
             // failed.
-            if is_own(group) {
+            if is_pool_id(group) {
                 let _ = run("groupdel", &[], &[name], None);
             }
         })

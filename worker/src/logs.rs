@@ -166,7 +166,7 @@ mod tests {
             root: root.path().to_owned(),
             packs,
             log: Default::default(),
-            keeper: crate::keeper::client::Link::closed(),
+            keeper: crate::keeper::client::KeeperLink::closed(),
         };
         let names =
             |time| find(&node, time).iter().map(|name| name.display().to_string()).collect::<Vec<_>>();

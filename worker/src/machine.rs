@@ -9,6 +9,7 @@ mod gpus;
 pub use driver::gpu_model;
 pub(crate) use gpus::VISIBLE_GPUS;
 
+use crate::keeper::scope::allowed_mib;
 use crate::keeper::sys::boottime_ms;
 use cores::Cores;
 use driver::Driver;
@@ -16,7 +17,6 @@ use gpus::Gpus;
 use lote_shared::model::{EnvironmentSetting, NodeKey, Resources, TaskKey};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -238,20 +238,6 @@ pub fn memory_mib() -> u64 {
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok());
     kib.map_or(1_024, |kib| kib / 1_024)
-}
-
-/// The memory limit of the worker's control groups, set by a container or by a service's `MemoryMax=`.
-pub(crate) fn allowed_mib() -> u64 {
-    let own = crate::keeper::control_group().unwrap_or_default();
-    let groups = Path::new(own.trim_start_matches('/')).ancestors();
-    let limits = groups.map(|group| Path::new("/sys/fs/cgroup").join(group).join("memory.max"));
-    let limits = limits.chain(["/sys/fs/cgroup/memory/memory.limit_in_bytes".into()]);
-    limits.filter_map(|path| limit_mib(&path)).min().unwrap_or(u64::MAX)
-}
-
-fn limit_mib(path: &Path) -> Option<u64> {
-    let bytes: u64 = std::fs::read_to_string(path).ok()?.trim().parse().ok()?;
-    Some(bytes >> 20)
 }
 
 #[cfg(test)]

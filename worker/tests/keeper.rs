@@ -2,15 +2,15 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test gives up by the real clock")]
 
-#[path = "../src/small_disk.rs"]
+#[path = "../keeper/src/small_disk.rs"]
 mod small_disk;
 
-use lote_worker::keeper::client::{Config, Connection, connect};
+use lote_shared::model::TerminalSize;
+use lote_worker::keeper::client::{KeeperConfig, KeeperConnection, connect};
+use lote_worker::keeper::process::ProcessSpec;
 use lote_worker::keeper::sys::boottime_ms;
 use lote_worker::keeper::terminals;
-use lote_worker::keeper::wire::{
-    Cause, Credentials, Event, Exit, More, Request, Spawn, SpawnError, Terminal, Terms,
-};
+use lote_worker::keeper::wire::{Cause, Credentials, Event, Exit, Request, SpawnError};
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -20,13 +20,14 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 struct Bench {
     directory: tempfile::TempDir,
-    connection: Connection,
+    connection: KeeperConnection,
     /// Events that were received but not yet consumed by the test.
     seen: Vec<Event>,
 }
 
-fn config(directory: &Path) -> Config {
-    Config {
+fn config(directory: &Path) -> KeeperConfig {
+    KeeperConfig {
+        environment: Vec::new(),
         wants_scope: false,
         longest_grace: Duration::ZERO,
         directory: directory.join("keeper"),
@@ -42,7 +43,7 @@ impl Bench {
     }
 
     /// Uses the keeper of `config`, while tasks write to the bench's own directory.
-    async fn on(config: Config) -> Bench {
+    async fn on(config: KeeperConfig) -> Bench {
         let connection = connect(&config).await.unwrap();
         Bench { directory: tempfile::tempdir().unwrap(), connection, seen: Vec::new() }
     }
@@ -64,12 +65,16 @@ impl Bench {
     }
 
     fn spawn_with(&self, key: &str, arguments: &[&str], environment: &[(&str, &str)]) {
-        self.send(Request::Spawn(self.request(key, arguments, environment)));
+        self.start(self.request(key, arguments, environment));
     }
 
-    fn request(&self, key: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Box<Spawn> {
+    fn start(&self, spec: ProcessSpec) {
+        self.send(Request::Start(Box::new(spec)));
+    }
+
+    fn request(&self, key: &str, arguments: &[&str], environment: &[(&str, &str)]) -> ProcessSpec {
         let path = |name: &str| self.path(name).to_str().unwrap().to_owned();
-        Box::new(Spawn {
+        ProcessSpec {
             key: key.to_owned(),
             arguments: arguments.iter().map(|a| (*a).to_owned()).collect(),
             environment: environment.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect(),
@@ -78,7 +83,8 @@ impl Bench {
             stderr: path(&format!("{key}.err")),
             context: key.as_bytes().to_vec(),
             leave_children: key.starts_with("service"),
-        })
+            ..ProcessSpec::default()
+        }
     }
 
     fn shell(&self, key: &str, script: &str) {
@@ -261,7 +267,7 @@ async fn a_process_of_somebody_else_has_nothing_of_ours_and_says_why_it_cannot_s
             [(format!("runs{number}"), &["sh", "-c", looks][..]), (format!("fails{number}"), &["./script"])]
         {
             let request = bench.request(&key, arguments, &[("PATH", "/usr/bin:/bin")]);
-            bench.send(Request::SpawnWith(request, More { credentials, ..More::default() }));
+            bench.start(ProcessSpec { credentials, ..request });
         }
     }
     for number in 0..50 {
@@ -439,8 +445,7 @@ async fn a_keeper_in_a_container_knows_whose_processes_are() {
     let credentials = Some(Credentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
     let start = |bench: &Bench, key: &str, script: &str, memory_mib| {
         let spawn = bench.request(key, &["sh", "-c", script], &[("PATH", "/usr/bin:/bin")]);
-        let terms = Box::new(Terms { memory_mib, ..Terms::default() });
-        bench.send(Request::SpawnOn(spawn, More { credentials, ..More::default() }, terms));
+        bench.start(ProcessSpec { credentials, memory_mib, ..spawn });
     };
     let daemon = "(setsid sleep 1000 & echo $!); exec sleep 1000";
     start(&bench, "neighbour", daemon, None);
@@ -547,7 +552,7 @@ async fn a_shutdown_is_announced_and_gives_each_task_its_own_grace() {
     let script = "trap 'until [ -e go ]; do sleep 0.01; done; exit 0' TERM; echo up; sleep 1000 & wait";
     for (key, grace_ms) in [("hasty", 0), ("patient", 60_000)] {
         let spawn = bench.request(key, &["sh", "-c", script], &[("PATH", "/usr/bin:/bin")]);
-        bench.send(Request::Start(spawn, format!(r#"{{"shutdown_grace_ms": {grace_ms}}}"#)));
+        bench.start(ProcessSpec { shutdown_grace_ms: Some(grace_ms), ..spawn });
         bench.lines(&format!("{key}.out"), 1).await;
     }
 
@@ -643,8 +648,7 @@ async fn a_terminal_outlives_the_connection() {
     let mut bench = Bench::new().await;
     let script = "tty -s && stty size && read word && stty size && echo \"got $word\"";
     let spawn = bench.request("t", &["sh", "-c", script], &[("PATH", "/usr/bin:/bin")]);
-    let terminal = Terminal { rows: 11, columns: 77, is_bound: false };
-    bench.send(Request::SpawnInTerminal(spawn, More::default(), Box::default(), terminal));
+    bench.start(ProcessSpec { terminal: Some(TerminalSize { rows: 11, columns: 77 }), ..spawn });
     let keeper = bench.directory.path().join("keeper");
     let find = || terminals::find(&keeper, "t").unwrap();
     let started = Instant::now();

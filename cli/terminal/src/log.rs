@@ -21,13 +21,44 @@ pub struct Log {
 /// logs that itself, and reports openraft's fatal errors on exit. actix logs an error for any input that is not HTTP.
 const QUIET: [&str; 2] = ["openraft", "actix_http"];
 
+/// The crates whose filters also cover other crates, so that users need not know how the code is divided.
+const COVERED_CRATES: [(&str, &[&str]); 4] = [
+    ("lote_worker", &["lote_keeper"]),
+    ("lote_coordinator", &["lote_console", "lote_core"]),
+    ("lote_cli", &["lote_client", "lote_submit", "lote_commands", "lote_members"]),
+    ("lote_slurm", &["lote_steps"]),
+];
+
+/// Repeats a directive for the crates that its target covers. `lote_worker::keeper`, the path of a re-export, means `lote_keeper`.
+fn implied_directives(directive: &str) -> Vec<String> {
+    let mut implied = Vec::new();
+    for (outer, inner_crates) in COVERED_CRATES {
+        let Some(rest) = directive.trim().strip_prefix(outer) else { continue };
+        if !rest.is_empty() && !rest.starts_with(['=', ':', '[']) {
+            continue;
+        }
+
+        for inner in inner_crates {
+            implied.push(format!("{inner}{rest}"));
+            let as_module = inner.replace("lote_", "::");
+            implied.extend(rest.strip_prefix(&as_module).map(|rest| format!("{inner}{rest}")));
+        }
+    }
+    implied
+}
+
 /// The filter `asked`, with the `QUIET` libraries turned off unless `asked` names them.
 fn log_filter(asked: &str) -> EnvFilter {
     let is_readable = !asked.is_empty() && EnvFilter::try_new(asked).is_ok();
     let asked = if is_readable { asked } else { "warn" };
+
+    // The last directive for a target wins, so the user's own come after the implied ones.
+    let mut directives: Vec<String> = asked.split(',').flat_map(implied_directives).collect();
+    directives.push(asked.to_owned());
+
     let is_named = |name: &str| asked.split(',').any(|directive| directive.trim_start().starts_with(name));
-    let quiet = QUIET.iter().filter(|name| !is_named(name)).map(|name| format!(",{name}=off"));
-    EnvFilter::new(asked.to_owned() + &quiet.collect::<String>())
+    directives.extend(QUIET.iter().filter(|name| !is_named(name)).map(|name| format!("{name}=off")));
+    EnvFilter::new(directives.join(","))
 }
 
 impl Log {
@@ -53,12 +84,44 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tracing_subscriber::filter::Targets;
+
+    #[test]
+    fn a_filter_covers_the_crates_that_belong_to_its_target() {
+        for (asked, target, is_logged) in [
+            ("lote_worker=debug", "lote_keeper::client", true),
+            ("lote_worker", "lote_keeper", true),
+            ("lote_worker::keeper=debug", "lote_keeper::client", true),
+            ("lote_worker::host=debug", "lote_keeper::client", false),
+            ("debug,lote_worker=warn", "lote_keeper", false),
+            ("lote_keeper=off,lote_worker=debug", "lote_keeper", false),
+            ("lote_worker=debug", "lote_core", false),
+            ("lote_coordinator=debug", "lote_console", true),
+            ("lote_coordinator::leader=debug", "lote_core::leader", true),
+            ("lote_cli=debug", "lote_client", true),
+            ("lote_cli=debug", "lote_submit", true),
+            ("lote_cli=debug", "lote_commands", true),
+            ("lote_cli=debug", "lote_members", true),
+            ("lote_client=debug", "lote_submit", false),
+            ("lote_slurm=debug", "lote_steps", true),
+        ] {
+            let targets: Targets = log_filter(asked).to_string().parse().unwrap();
+            assert_eq!(
+                targets.would_enable(target, &"debug".parse().unwrap()),
+                is_logged,
+                "{asked}: {target}"
+            );
+        }
+    }
 
     #[test]
     fn some_speak_only_when_they_are_asked() {
         for (asked, expected) in [
             ("warn", &["actix_http=off", "openraft=off", "warn"][..]),
-            ("debug,lote_worker=info", &["actix_http=off", "openraft=off", "lote_worker=info", "debug"]),
+            (
+                "debug,lote_worker=info",
+                &["actix_http=off", "openraft=off", "lote_keeper=info", "lote_worker=info", "debug"],
+            ),
             ("info,openraft::core=debug", &["actix_http=off", "openraft::core=debug", "info"]),
             ("warn,openraft=error", &["actix_http=off", "openraft=error", "warn"]),
             ("warn,actix_http=debug", &["actix_http=debug", "openraft=off", "warn"]),

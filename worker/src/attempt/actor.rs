@@ -7,15 +7,18 @@
 mod admission;
 mod ending;
 mod launching;
+mod preparing;
 mod seating;
 mod slurm;
 mod snapshot;
+mod variables;
 mod watching;
 
-pub use super::kept::{AttemptName, SavedAttempt, key, parse_key};
-use super::machine::{AttemptMachine, Effect, Effects, Input, Plan, ProcessEnd};
+pub use super::keys::{AttemptName, key, parse_key};
+use super::machine::{AttemptMachine, Effect, Effects, Input, Plan};
 use super::upload::{Reader, UploadContext};
-use super::{directories, fetch, output, traces, upload};
+pub use super::versions::SavedAttempt;
+use super::{directories, traces, upload};
 use crate::context::{HostContext, NodeContext, guarded};
 use crate::keeper::wire::{Credentials, Request};
 use crate::layout::{TaskLayout, inside};
@@ -34,10 +37,10 @@ use lote_shared::model::{
 };
 use lote_shared::protocol::host::{KillReason, Part};
 use lote_shared::spec::StartTask;
-use lote_shared::spec::process::Process;
+use lote_shared::spec::process::{FileSums, Process};
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,6 +55,12 @@ pub enum AttemptSubject {
 }
 
 impl AttemptSubject {
+    /// The hashes that the task's files must have.
+    fn file_sums(&self) -> Option<&FileSums> {
+        let AttemptSubject::Task(work) = self else { return None };
+        work.launch.spec.process.as_ref()?.sums.as_ref()
+    }
+
     fn assignment(&self) -> Option<&Assignment> {
         let AttemptSubject::Task(work) = self else { return None };
         work.launch.spec.assignment.as_deref()
@@ -143,7 +152,9 @@ pub struct AttemptActor {
     transfer: Option<SpawnHandle>,
     tick: Option<SpawnHandle>,
     /// The mounts for the attempt's folder snapshot; set once the snapshot is unpacked.
-    mounts: Option<Box<crate::keeper::mounts::Plan>>,
+    mounts: Option<Box<crate::keeper::mounts::MountPlan>>,
+    /// The result of comparing the sent files with their hashes, once that is done.
+    sent_files_verdict: Option<Result<(), String>>,
     /// The background future that sends new output lines to the submitter's folder.
     following: Option<SpawnHandle>,
     admission: admission::Admission,
@@ -227,6 +238,7 @@ impl AttemptActor {
             transfer,
             tick,
             mounts: None,
+            sent_files_verdict: None,
             following: None,
             admission: admission::Admission::default(),
             done: false,
@@ -250,11 +262,20 @@ impl AttemptActor {
         if let Input::Kill(reason) = input {
             self.killed = Some(reason);
         }
-        if let Some(mounted) =
-            self.mounted().filter(|_| input == Input::Fetched(Ok(())) && self.mounts.is_none())
-        {
-            return self.prepare_mounts(mounted.clone(), ctx);
+
+        if input == Input::Fetched(Ok(())) {
+            if let Some(sums) = self.subject.file_sums()
+                && self.sent_files_verdict.is_none()
+            {
+                return self.verify_sent_files(sums.clone(), ctx);
+            }
+            if let Some(mounted) = self.mounted()
+                && self.mounts.is_none()
+            {
+                return self.prepare_mounts(mounted.clone(), ctx);
+            }
         }
+
         if !traces::are_wanted(&input) {
             let input = self.look_for_container(input, "");
             return self.step(input, ctx);
@@ -309,127 +330,15 @@ impl AttemptActor {
         let mut queue: VecDeque<Effect> = effects.into_iter().collect();
         while let Some(effect) = queue.pop_front() {
             match effect {
-                Effect::Prepare => {
-                    self.note_admitted();
-                    let directories = self.directories.clone();
-                    // Hand the directories to the task's user only once the worker has no more files to put there.
-                    let is_filled = self.resource_files().is_empty()
-                        && !self.is_in_container()
-                        && self.mounted().is_none();
-                    let (owner, packages) = (self.owner(), self.private_packages());
-                    let refused = self.user.as_ref().err().cloned();
-                    let is_application = self.part() == Part::Application;
-                    let work = tokio::task::spawn_blocking(move || {
-                        refused.map_or(Ok(()), Err)?;
-                        if is_application {
-                            // Nothing to prepare: the task's coordination attempt has already created and filled the directories.
-                            return Ok(());
-                        }
-                        directories::prepare(&directories)?;
-                        packages.map_or(Ok(()), |(folder, group)| {
-                            directories::prepare_packages(&folder, group)
-                        })?;
-                        if is_filled { directories::release(&directories, owner) } else { Ok(()) }
-                    });
-                    // Skip the check of the output files if the task runs in a snapshot, where every user has a folder to write to.
-                    let output = self
-                        .output_to()
-                        .filter(|_| self.mounted().is_none())
-                        .map(|to| (to, self.user.clone().ok().flatten()));
-                    let opens_itself = self.process().is_some();
-                    let work = async move {
-                        let prepared = work.await.map_err(|fault| fault.to_string())?;
-                        Ok(Input::Prepared(match (prepared, output) {
-                            (Ok(()), Some((_, user))) if opens_itself => output::check_user(user.as_ref()),
-                            (Ok(()), Some((to, user))) => output::prepare(to, user).await,
-                            (prepared, _) => prepared,
-                        }))
-                    };
-                    self.spawn_step(work, |input| input, ctx);
-                }
-                Effect::Fetch => {
-                    let (host, working) = (Arc::clone(&self.host), self.directories.working());
-                    let root = self.node.layout.root.clone();
-                    let mut common = self.resource_files().to_vec();
-                    let (directories, owner) = (self.directories.clone(), self.owner());
-                    // The coordination attempt has already handed the directories to the task's user, and that attempt's processes are
-                    // using them.
-                    let is_released = self.part() == Part::Application;
-                    let files = match self.part() {
-                        Part::Coordination { common: count, .. } => {
-                            common.split_off(common.len().min(usize::try_from(count).unwrap_or(usize::MAX)))
-                        }
-                        Part::Whole | Part::Application => std::mem::take(&mut common),
-                    };
-                    let may_run = self.check_container();
-                    let has_tree = self.process().is_some_and(|process| process.has_tree);
-                    let work = async move {
-                        if may_run.is_err() {
-                            return Ok(may_run);
-                        }
-                        let fetch = async |files: &[ResourceFile], to: &Path| {
-                            fetch::fetch_all(&*host.source, files, (to, &root), host.retries).await
-                        };
-                        if let Err(failure) = fetch(&common, &directories.directory).await {
-                            return Ok(Err(failure));
-                        }
-                        if let Err(failure) = fetch(&files, &working).await {
-                            return Ok(Err(failure));
-                        }
-                        if is_released {
-                            return Ok(Ok(()));
-                        }
-                        let released = tokio::task::spawn_blocking(move || {
-                            if has_tree {
-                                super::unpack::tree(&working)?;
-                            }
-                            directories::release(&directories, owner)
-                        });
-                        released.await.map_err(|fault| fault.to_string())
-                    };
-                    self.transfer = Some(self.spawn_step(work, Input::Fetched, ctx));
-                }
-                Effect::Upload(indices) => {
-                    let host = Arc::clone(&self.host);
-                    let files = self.output_files(&indices);
-                    let place = UploadContext {
-                        node_root: self.node.layout.root.clone(),
-                        directories: self.directories.clone(),
-                        environment: self.environment(),
-                        producer: self.producer(),
-                        reader: self.reader(),
-                        folder: self
-                            .process()
-                            .and_then(|process| process.folder.clone())
-                            .map(|folder| self.as_written(folder).into()),
-                        groups: self.terms().groups,
-                    };
-                    let retries = self.upload_retries();
-                    let work = async move {
-                        let files: Vec<&OutputFile> = files.iter().collect();
-                        Ok(upload::upload_all(&*host.sink, &files, &place, retries).await)
-                    };
-                    self.transfer = Some(self.spawn_step(work, Input::Uploaded, ctx));
-                }
+                Effect::Prepare => self.prepare_directories(ctx),
+                Effect::Fetch => self.fetch_files(ctx),
+                Effect::Upload(indices) => self.upload_files(&indices, ctx),
                 Effect::CancelTransfer => {
                     if let Some(transfer) = self.transfer.take() {
                         ctx.cancel_future(transfer);
                     }
                 }
-                Effect::Launch => match self.launch() {
-                    Ok((spawn, options)) => {
-                        self.host.ask_keeper(self.host.keeper_knows.spawn(spawn, options));
-                        self.report_deferred_start();
-                        self.mail_start();
-                        self.watch_terminal();
-                        self.follow_output(ctx);
-                        self.watch_mark(ctx);
-                        self.watch_container(ctx);
-                    }
-                    Err((error, message)) => {
-                        ctx.notify(AttemptInput(Input::Process(ProcessEnd::NotSpawned { error, message })));
-                    }
-                },
+                Effect::Launch => self.launch(ctx),
                 Effect::EndProcess { grace_ms } => {
                     self.host.ask_keeper(Request::End { key: self.key(), grace_ms });
                 }
@@ -450,6 +359,30 @@ impl AttemptActor {
             }
         }
         self.arm(ctx);
+    }
+
+    fn upload_files(&mut self, indices: &[usize], ctx: &mut Context<Self>) {
+        let host = Arc::clone(&self.host);
+        let files = self.output_files(indices);
+        let place = UploadContext {
+            node_root: self.node.layout.root.clone(),
+            directories: self.directories.clone(),
+            environment: self.environment(),
+            producer: self.producer(),
+            reader: self.reader(),
+            folder: self
+                .process()
+                .and_then(|process| process.folder.clone())
+                .map(|folder| self.as_written(folder).into()),
+            groups: self.supplementary_groups(),
+        };
+
+        let retries = self.upload_retries();
+        let work = async move {
+            let files: Vec<&OutputFile> = files.iter().collect();
+            Ok(upload::upload_all(&*host.sink, &files, &place, retries).await)
+        };
+        self.transfer = Some(self.spawn_step(work, Input::Uploaded, ctx));
     }
 
     fn part(&self) -> Part {
@@ -597,7 +530,8 @@ fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
     match subject {
         AttemptSubject::Task(work) => Plan {
             has_resource_files: !work.launch.spec.resource_files.is_empty()
-                || subject.assignment().is_some_and(|task| task.mounted.is_some()),
+                || subject.assignment().is_some_and(|task| task.mounted.is_some())
+                || subject.file_sums().is_some(),
             uploads: work.launch.spec.output_files.iter().map(|file| file.condition).collect(),
             wall_clock_ms: work.launch.wall_clock_ms,
             last_try: work.launch.last_try,

@@ -5,7 +5,8 @@
 //! * [`environment`], `words`: the variables and arguments of the process; pure. [`pattern`]: finds the files of an output pattern.
 //! * [`container`]: builds the command of a task that runs in a container.
 //! * [`transfer`]: the traits for downloads and uploads; [`http`] implements them for any URL, [`own`] for the storage of the cluster.
-//! * `kept`: the data stored with the keeper; `traces`: examines a failed attempt; `reason`: finds the error line in its output.
+//! * `keys`, `versions`: an attempt's name and data at the keeper; `sent_files`: checks hashes.
+//! * `traces`: examines a failed attempt; `reason`: finds the error line in its output.
 //! * [`fetch`], [`upload`], [`directories`]: the steps that touch disk and network.
 
 pub mod actor;
@@ -15,7 +16,7 @@ pub mod directories;
 pub mod environment;
 pub mod fetch;
 pub mod http;
-mod kept;
+mod keys;
 mod laying;
 mod login;
 pub mod machine;
@@ -26,10 +27,12 @@ pub mod own;
 pub mod packages;
 mod process;
 mod reason;
+mod sent_files;
 mod traces;
 pub mod transfer;
 mod unpack;
 pub mod upload;
+mod versions;
 mod words;
 
 pub use lote_shared::file_pattern as pattern;

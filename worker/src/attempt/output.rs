@@ -1,6 +1,6 @@
 //! Redirects a task's output to files that belong to the task's user.
 //!
-//! A task with a `Process` opens its files itself (`keeper/setup.rs`). The files of `outputTo`, from the Azure Batch API, are opened twice.
+//! A task with a `Process` opens its files itself (the keeper's `setup`). The files of `outputTo`, from the Azure Batch API, are opened twice.
 //! The worker opens them first with the user's rights, so that it can report why they cannot be opened. Then a wrapper shell opens them,
 //! because the keeper (task supervisor) creates files only in the task's directory.
 

@@ -1,6 +1,6 @@
-//! Turns a task's [`Process`] into the arguments and the [`Setup`] that the keeper (task supervisor) starts it with. Pure.
+//! Turns a task's [`Process`] into the arguments and the [`UserSetup`] that the keeper (task supervisor) starts it with. Pure.
 
-use crate::keeper::start::Setup;
+use lote_keeper::process::{ProcessSpec, UserSetup};
 use lote_shared::model::OutputTo;
 use lote_shared::spec::process::{Process, Start};
 use lote_shared::spec::slurm::Order;
@@ -10,15 +10,15 @@ use std::path::Path;
 
 /// The machine-specific values needed to start a process.
 #[derive(Debug)]
-pub struct Place<'a> {
+pub struct LocalValues<'a> {
     /// The task's working directory.
     pub working: &'a Path,
     /// The path of `lote`.
     pub program: &'a str,
     /// Names the user and the machine in error messages.
-    pub who: String,
+    pub user_and_host: String,
     pub output: Option<OutputTo>,
-    /// See [`Setup::earlier_output_suffix`].
+    /// See [`UserSetup::earlier_output_suffix`].
     pub earlier_output_suffix: Option<String>,
 }
 
@@ -41,42 +41,41 @@ pub fn add_slurm_variables(process: &Process, now_s: u64, environment: &mut BTre
     environment.extend(own.map(|(name, value)| (name.to_owned(), value)));
 }
 
-/// Returns the process's arguments and setup steps. `words` is the task's command line, already split.
-pub fn start(process: &Process, words: Vec<String>, place: Place<'_>) -> (Vec<String>, Setup) {
-    let file = process.start.file().map(|name| place.working.join(name).to_string_lossy().into_owned());
+/// Adds the setup to a spec whose arguments are the task's command line. The name of a script gives way to its interpreter and path.
+pub fn add_setup(process: &Process, local: LocalValues<'_>, spec: &mut ProcessSpec) {
+    let file = process.start.file().map(|name| local.working.join(name).to_string_lossy().into_owned());
     let is_direct = direct_order(process).is_some();
+
     let interpreter = match process.start {
         _ if is_direct => vec![],
-        _ if process.slurm.is_some() => vec![place.program, "slurm", "inside"],
+        _ if process.slurm.is_some() => vec![local.program, "slurm", "inside"],
         Start::ShellScript => vec!["bash"],
         Start::Command | Start::CommandWithInput | Start::Script => vec![],
     };
-    let arguments = match file.clone().filter(|_| process.start.is_script()) {
-        Some(script) => interpreter
-            .into_iter()
-            .map(str::to_owned)
-            .chain([script])
-            .chain(words.into_iter().skip(1))
-            .collect(),
-        None => words,
-    };
-    let setup = Setup {
-        who: place.who,
+    if let Some(script) = &file
+        && process.start.is_script()
+    {
+        let program = interpreter.into_iter().chain([script.as_str()]).map(str::to_owned);
+        spec.arguments = program.chain(spec.arguments.drain(..).skip(1)).collect();
+    }
+
+    let setup = UserSetup {
+        user_and_host: local.user_and_host,
         file: file.clone().zip(process.text.clone()),
         umask: process.umask,
         folder: process.folder.clone(),
         folder_inode: process.same_folder.as_ref().map(|same| same.inode),
-        input: file.filter(|_| process.start == Start::CommandWithInput),
-        output: place.output,
-        earlier_output_suffix: place.earlier_output_suffix,
-        mark: Some(place.working.join(super::traces::SETUP_MARK).to_string_lossy().into_owned()),
+        input: if process.start == Start::CommandWithInput { file } else { None },
+        output: local.output,
+        earlier_output_suffix: local.earlier_output_suffix,
+        failure_mark: Some(local.working.join(super::traces::SETUP_MARK).to_string_lossy().into_owned()),
         checks_tmpdir: process.checks_tmpdir,
         other_tmpdir: is_direct.then(|| variables::TMPDIR.to_owned()),
         id_variable: is_direct.then(|| variables::PROCESS_ID.to_owned()),
         limits: process.limits.clone(),
-        or_sh: process.start == Start::ShellScript,
+        falls_back_to_sh: process.start == Start::ShellScript,
     };
-    (arguments, setup)
+    spec.setup = Some(Box::new(setup));
 }
 
 #[cfg(test)]

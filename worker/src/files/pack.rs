@@ -5,7 +5,7 @@
 //! ```
 //! A slot is changed and erased in place, which works on a full disk as well. An erased one keeps only its size.
 
-use crate::journal::check;
+use lote_keeper::journal::check;
 use lote_shared::protocol::codec;
 use lote_shared::protocol::files::Properties;
 use serde::{Deserialize, Serialize};

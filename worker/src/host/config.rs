@@ -8,6 +8,7 @@ use crate::session::Coordinator;
 use crate::users::TaskUsers;
 use crate::{Error, WorkerConfig};
 use lote_shared::model::HostCapacity;
+use lote_shared::open_files;
 use std::time::Duration;
 
 impl WorkerConfig {
@@ -52,10 +53,11 @@ impl WorkerConfig {
         self.grace.max(Duration::from_millis(self.slurm_grace_ms))
     }
 
-    pub(super) fn keeper(&self) -> client::Config {
-        client::Config {
+    pub(super) fn keeper(&self) -> client::KeeperConfig {
+        client::KeeperConfig {
             directory: self.data_dir.join("keeper"),
             command: self.keeper_command.clone(),
+            environment: Vec::from_iter(open_files::before().map(|limit| (open_files::VARIABLE, limit))),
             wants_scope: self.task_users.is_some_and(|users| users != TaskUsers::Worker),
             longest_grace: self.longest_grace(),
         }

@@ -5,7 +5,7 @@
 use super::{Control, GenerationEnd, Host};
 use crate::attempt::container::orphans;
 use crate::context::signal;
-use crate::keeper::client::{self, Connection, Link};
+use crate::keeper::client::{self, KeeperConnection, KeeperLink};
 use crate::keeper::wire::{Event, Request};
 use crate::node::actor::ToNode;
 use lote_shared::model::BootId;
@@ -86,11 +86,11 @@ impl Host {
 /// Handles a stop request that arrives while connecting to the keeper: finishes connecting, then stops the keeper.
 pub(super) async fn given_up(
     control: Option<Control>,
-    keeper: impl Future<Output = Result<Connection, client::Error>>,
+    keeper: impl Future<Output = Result<KeeperConnection, client::Error>>,
 ) -> GenerationEnd {
     let Some(Control::Stop { grace, done }) = control else { return GenerationEnd::Dropped };
     match keeper.await {
-        Ok(Connection { link, mut events, .. }) => stop_keeper(&link, &mut events, grace).await,
+        Ok(KeeperConnection { link, mut events, .. }) => stop_keeper(&link, &mut events, grace).await,
         Err(error) => tracing::debug!(%error, "found no task supervisor (keeper) to stop"),
     }
     let _ = done.send(());
@@ -98,7 +98,7 @@ pub(super) async fn given_up(
 }
 
 /// Stops the keeper and all processes that it still runs, and waits for it to exit.
-pub(super) async fn stop_keeper(link: &Link, events: &mut mpsc::Receiver<Vec<Event>>, grace: Duration) {
+pub(super) async fn stop_keeper(link: &KeeperLink, events: &mut mpsc::Receiver<Vec<Event>>, grace: Duration) {
     // The keeper may have exited already.
     let _ = link.send(Request::Shutdown { grace_ms: milliseconds(grace) });
 

@@ -4,7 +4,7 @@
 //! a task that was on its way to the host is sent again.
 
 use super::stopping::stop_keeper;
-use crate::keeper::client::{self, Config, Connection, Error};
+use crate::keeper::client::{self, Error, KeeperConfig, KeeperConnection};
 use crate::keeper::has_children;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -27,9 +27,12 @@ pub struct OldKeeper {
 
 impl Succession {
     /// Connects to the host's keeper, and first replaces it if it is old and idle.
-    pub async fn connect(&mut self, config: &Config) -> Result<(Connection, Option<OldKeeper>), Error> {
+    pub async fn connect(
+        &mut self,
+        config: &KeeperConfig,
+    ) -> Result<(KeeperConnection, Option<OldKeeper>), Error> {
         let mut keeper = client::connect(config).await?;
-        if self.has_tried || !keeper.knows.is_old() {
+        if self.has_tried || !keeper.features.is_old() {
             return Ok((keeper, None));
         }
 

@@ -5,7 +5,7 @@
 
 use super::machine::Note;
 use super::retention::DirectoryName;
-use crate::journal::Journal;
+use lote_keeper::journal::Journal;
 use lote_shared::model::BootId;
 use lote_shared::protocol::host::NodeGrant;
 use lote_shared::versions::host as released;

@@ -13,22 +13,15 @@ pub mod here;
 pub mod people;
 pub mod rights;
 
-use crate::keeper::wire::Credentials;
+use lote_keeper::users::{Credentials, POOL_IDS_FIRST, POOL_IDS_MASK, is_pool_id};
 use lote_shared::model::{AutoUserScope, ElevationLevel, FailureInfo, Owner, Person, TaskKey, UserIdentity};
 use lote_shared::protocol::host::NodeGrant;
 use serde::Deserialize;
 use std::path::Path;
 use std::str::FromStr;
 
-/// The first id of the range for pools' users and groups.
-const FIRST: u32 = 0x7000_0000;
-/// The mask of the bits that vary within the id range for pools' users and groups.
-const WITHIN: u32 = 0x0fff_ffff;
-
-/// Whether this id lies in the range of pools' users and groups. Active Directory and FreeIPA give such ids to people, too.
-pub fn is_own(id: u32) -> bool {
-    id & !WITHIN == FIRST
-}
+#[doc(hidden)]
+pub use lote_keeper::users::is_pool_id as is_own;
 
 /// The users that this host's tasks may run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -68,7 +61,7 @@ impl TaskUsers {
                 "task users `{}`: only a worker that runs as root can run tasks as other users",
                 wanted.name()
             )),
-            _ => rights::obstacle(data_dir, FIRST).map_or(Ok(wanted.unwrap_or(TaskUsers::Own)), Err),
+            _ => rights::obstacle(data_dir, POOL_IDS_FIRST).map_or(Ok(wanted.unwrap_or(TaskUsers::Own)), Err),
         }
     }
 
@@ -204,7 +197,7 @@ impl User {
 
     /// Whether the user exists only for a pool, and so has no files outside the node.
     pub fn is_of_pool(&self) -> bool {
-        !self.is_person && is_own(self.credentials.user)
+        !self.is_person && is_pool_id(self.credentials.user)
     }
 }
 
@@ -231,7 +224,7 @@ fn number(words: &[&str]) -> u32 {
         hasher.update(word.as_bytes());
     }
     let [a, b, c, d, ..] = *hasher.finalize().as_bytes();
-    FIRST + (u32::from_le_bytes([a, b, c, d]) & WITHIN)
+    POOL_IDS_FIRST + (u32::from_le_bytes([a, b, c, d]) & POOL_IDS_MASK)
 }
 
 #[cfg(test)]
@@ -288,7 +281,7 @@ mod tests {
         ];
         let users: std::collections::BTreeSet<u32> = all.iter().map(|one| one.user).collect();
         assert_eq!(users.len(), all.len());
-        assert!(users.iter().all(|user| (FIRST..0x8000_0000).contains(user)));
+        assert!(users.iter().all(|user| (POOL_IDS_FIRST..0x8000_0000).contains(user)));
         assert!(all[..5].iter().all(|one| one.also == group_of(&p1)) && all[5].also != group_of(&p1));
     }
 
@@ -347,7 +340,7 @@ mod tests {
         };
         assert_eq!(user(TaskUsers::Worker, &admin), Ok(None));
         assert_eq!(user(TaskUsers::Machine, &admin), Ok(Some(0)));
-        assert!(user(TaskUsers::Own, &admin).unwrap().unwrap() >= FIRST);
+        assert!(user(TaskUsers::Own, &admin).unwrap().unwrap() >= POOL_IDS_FIRST);
         let account = account(Some((0, 0)));
         assert_eq!(user(TaskUsers::Machine, &account), Ok(Some(0)));
         assert!(user(TaskUsers::Own, &account).unwrap_err().message.contains("--task-users machine"));

@@ -15,13 +15,13 @@
 
 use crate::keeper::wire::Credentials;
 use rustix::fs::Stat;
-use rustix::process::{Gid, Uid, getegid, getgroups};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use rustix::process::Uid;
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::iter;
 use std::os::unix::fs::{PermissionsExt, chown, lchown};
 use std::path::Path;
+
+pub use lote_keeper::users::{acting_as, acting_in};
 
 /// The mode of a directory that the pool's users may read.
 const OPEN: u32 = 0o750;
@@ -132,53 +132,10 @@ pub fn owner(directory: &Stat) -> Option<Credentials> {
     is_other.then_some(Credentials { user, group, also: group })
 }
 
-/// Runs `work` with a user's file permissions. Only this thread changes its ids, and only for the call.
-pub fn acting_as<T>(credentials: Credentials, work: impl FnOnce() -> T) -> io::Result<T> {
-    acting_in(credentials, &[], work)
-}
-
-/// Like [`acting_as`], with supplementary groups.
-pub fn acting_in<T>(credentials: Credentials, groups: &[u32], work: impl FnOnce() -> T) -> io::Result<T> {
-    let _back = Back::become_user(credentials, groups)?;
-    Ok(work())
-}
-
 /// Whether set-user-ID programs in this folder have no effect.
 pub fn is_nosuid(folder: &Path) -> bool {
     rustix::fs::statvfs(folder)
         .is_ok_and(|mount| mount.f_flag.contains(rustix::fs::StatVfsMountFlags::NOSUID))
-}
-
-/// A guard that makes the thread root again when dropped.
-struct Back {
-    group: Gid,
-    groups: Vec<Gid>,
-}
-
-impl Back {
-    fn become_user(credentials: Credentials, groups: &[u32]) -> io::Result<Back> {
-        let back = Back { group: getegid(), groups: getgroups()? };
-        let groups = iter::once(&credentials.also).chain(groups);
-        set_thread_groups(&groups.copied().map(Gid::from_raw).collect::<Vec<_>>())?;
-        set_thread_res_gid(None, Gid::from_raw(credentials.group), None)?;
-        // The real user id stays root, so the task's user cannot signal the worker.
-        set_thread_res_uid(None, Uid::from_raw(credentials.user), None)?;
-        Ok(back)
-    }
-}
-
-impl Drop for Back {
-    fn drop(&mut self) {
-        let restored = set_thread_res_uid(None, Uid::ROOT, None)
-            .and_then(|()| set_thread_res_gid(None, self.group, None))
-            .and_then(|()| set_thread_groups(&self.groups));
-        if let Err(error) = restored {
-            // Abort, or this thread would run later work with the wrong permissions. The tasks keep running under the keeper (task
-            // supervisor).
-            tracing::error!(%error, "a thread could not become root again; the worker stops, and its tasks keep running");
-            std::process::abort();
-        }
-    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use super::wire::{self, FromPart, Launch, Outbox, Route, Task, TaskEvent, ToPart
 use crate::order::steps::OverMemory;
 use crate::order::{GRACE_MS, steps};
 use anyhow::{bail, ensure};
-use lote_worker::keeper::terminals::{Ends, resize};
+use lote_worker::keeper::terminals::{PseudoTerminal, resize};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process_group, setrlimit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -221,7 +221,8 @@ impl<'a> Starter<'a> {
 
     fn connect_streams(&mut self, task: &Task, command: &mut Command) -> io::Result<()> {
         if let Some(size) = task.terminal {
-            let Ends { ours, theirs } = Ends::open(size.rows, size.columns)?;
+            let PseudoTerminal { master: ours, slave: theirs } =
+                PseudoTerminal::open(size.rows, size.columns)?;
             command.stdin(theirs.try_clone()?).stdout(theirs.try_clone()?).stderr(theirs);
             self.tasks.readers.push(ours.try_clone()?.into());
             self.copy(task.rank, ours.try_clone()?, self.to_launcher(false), Framing::AsItComes)?;

@@ -2,31 +2,33 @@
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::container::{GpuAccess, ResourceLimits};
-use crate::keeper::start::Confinement;
-use crate::keeper::wire::Terms;
+use crate::keeper::process::ProcessSpec;
 use crate::machine::{Holder, Machine, Seat, VISIBLE_GPUS};
 use crate::users::{TaskUsers, group_of};
 use lote_shared::model::VisibleGpus;
 use lote_shared::protocol::host::{Part, TaskLaunch};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 impl AttemptActor {
-    /// Returns the attempt's cores, memory limit and Unix groups. A container gets only the cores, because its runtime limits the memory.
-    pub(super) fn terms(&self) -> Terms {
-        match self.is_in_container() {
-            true => Terms { cores: self.cores(), ..Terms::default() },
-            false => Terms {
-                memory_mib: Some(self.memory_mib()).filter(|mib| *mib > 0),
-                // Pin to the unreserved cores only if the keeper (task supervisor) is of a current release: an older one would not add
-                // cores as they become free.
-                cores: match self.shares_cores() && self.host.keeper_knows.start > 0 {
-                    true => self.host.machine.shared_cores().borrow().clone(),
-                    false => self.cores(),
-                },
-                groups: self.user.iter().flatten().flat_map(|user| user.groups.clone()).collect(),
-            },
+    /// Holds the process to the attempt's cores, memory and GPUs.
+    pub(super) fn set_limits(&self, spec: &mut ProcessSpec) {
+        // An older keeper would not add cores as they become free.
+        spec.shares_cores = self.shares_cores() && self.host.keeper_features.has_confinement();
+        spec.cores =
+            if spec.shares_cores { self.host.machine.shared_cores().borrow().clone() } else { self.cores() };
+
+        // A container's runtime limits its memory.
+        if self.memory_mib() > 0 && !self.is_in_container() {
+            spec.memory_mib = Some(self.memory_mib());
         }
+        if self.subject.is_of_slurm() {
+            spec.memory_grace_ms = self.host.slurm_grace_ms;
+        }
+        spec.memory_mark = self.memory_mark();
+
+        spec.denied_devices = self.denied_devices().unwrap_or_default();
     }
 
     fn memory_mib(&self) -> u64 {
@@ -72,7 +74,7 @@ impl AttemptActor {
     /// The GPU devices that the attempt may not open; `None` if the attempt gets no device filter.
     fn denied_devices(&self) -> Option<Vec<(u32, u32)>> {
         let is_filtered = self.visible_gpus() == VisibleGpus::Nothing
-            && self.host.keeper_knows.groups.filters_devices
+            && self.host.keeper_features.groups.filters_devices
             && self.credentials().is_some();
         is_filtered.then(|| self.host.machine.gpus().devices_other_than(self.gpus()))?
     }
@@ -112,25 +114,24 @@ impl AttemptActor {
         }
     }
 
-    pub(super) fn confinement(&self) -> Result<Confinement, String> {
+    /// See [`ProcessSpec::private_tmp`].
+    pub(super) fn private_tmp(&self) -> Result<Option<Vec<PathBuf>>, String> {
         // Skip containers, which already have private temporary folders.
         let wants_tmp =
             self.subject.assignment().is_some_and(|task| task.private_tmp) && !self.is_in_container();
-        if wants_tmp && (self.host.keeper_knows.start == 0 || !rustix::process::geteuid().is_root()) {
+        if wants_tmp
+            && (!self.host.keeper_features.has_confinement() || !rustix::process::geteuid().is_root())
+        {
             return Err(format!(
                 "the pool gives each task its own /tmp, and the keeper on {} is too old for that or not root; `lote pool set {} --private-tmp=false` removes the rule",
                 self.host.name, self.node.grant.pool_id
             ));
         }
+
         let needed = || {
             let folder = self.process().and_then(|process| process.folder.as_ref()).map(Into::into);
             [self.host.data_dir.clone(), self.host.program.clone().into()].into_iter().chain(folder).collect()
         };
-        Ok(Confinement {
-            shares_cores: self.shares_cores(),
-            denied_devices: self.denied_devices().unwrap_or_default(),
-            private_tmp: wants_tmp.then(needed),
-            snapshot: self.mounts.clone(),
-        })
+        Ok(wants_tmp.then(needed))
     }
 }

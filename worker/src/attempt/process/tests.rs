@@ -2,9 +2,8 @@
 
 use super::*;
 use crate::attempt::words::words;
-use crate::keeper::spawn::{Conditions, spawn};
+use crate::keeper::spawn::{ProcessHandles, spawn};
 use crate::keeper::starters::Starters;
-use crate::keeper::wire::Spawn;
 use lote_shared::model::{EnvironmentSetting, TaskId};
 use lote_shared::spec::TaskSpec;
 use lote_shared::spec::process::Limit;
@@ -19,19 +18,25 @@ static STARTERS: LazyLock<Starters> = LazyLock::new(Starters::default);
 /// Starts the task with `root` as its directory.
 fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
     let text = |name: &str| root.join(name).to_str().unwrap().to_owned();
-    let mut arguments = words(&task.command_line).unwrap();
-    let (mut variables, mut setup) = (task.environment.clone(), None);
+    let mut spec = ProcessSpec {
+        arguments: words(&task.command_line).unwrap(),
+        directory: text("wd"),
+        stdout: text("stdout"),
+        stderr: text("stderr"),
+        ..ProcessSpec::default()
+    };
+
+    let mut variables = task.environment.clone();
     if let Some(process) = &task.process {
         let output = process.output_of(task.id.as_str()).map(|to| to.on("n1"));
-        let place = Place {
+        let local = LocalValues {
             working: &root.join("wd"),
             program: "",
-            who: "ann on n1".to_owned(),
+            user_and_host: "ann on n1".to_owned(),
             output,
             earlier_output_suffix: None,
         };
-        let started = start(process, arguments, place);
-        (arguments, setup) = (started.0, Some(Box::new(started.1)));
+        add_setup(process, local, &mut spec);
         variables.extend(process.variables().chain(process.functions.clone()));
     }
     let usual = [
@@ -40,22 +45,13 @@ fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
         ("LOTE_HOST", "n1".to_owned()),
         ("TMPDIR", text("absent")),
     ];
-    let usual = usual.map(|(name, value)| (name.to_owned(), value));
-    let request = Spawn {
-        arguments,
-        environment: usual
-            .into_iter()
-            .chain(variables.into_iter().map(|one| (one.name, one.value)))
-            .collect(),
-        directory: text("wd"),
-        stdout: text("stdout"),
-        stderr: text("stderr"),
-        ..Spawn::default()
-    };
-    let (conditions, null) =
-        (Conditions { setup, ..Conditions::default() }, File::open("/dev/null").unwrap());
-    let started =
-        STARTERS.start(conditions, move |conditions| spawn(&request, conditions, "test", &null, None));
+    spec.environment.extend(usual.map(|(name, value)| (name.to_owned(), value)));
+    spec.environment.extend(variables.into_iter().map(|one| (one.name, one.value)));
+
+    let null = File::open("/dev/null").unwrap();
+    let started = STARTERS.start(spec.into(), ProcessHandles::default(), move |spec, handles| {
+        spawn(spec, handles, "test", &null)
+    });
     Pid::from_raw(started.unwrap().cast_signed())
 }
 

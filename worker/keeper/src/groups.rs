@@ -11,7 +11,8 @@
 //! <control group of the keeper>/lote-<keeper's id>/<number>
 //! ```
 
-use super::wire::{GroupSupport, Terms};
+use super::process::ProcessSpec;
+use super::wire::GroupSupport;
 use super::{cores, devices};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
@@ -116,9 +117,11 @@ impl Groups {
     }
 
     /// Returns the control group for an attempt's first process. `None` if creating the group failed but the attempt has no limits anyway.
-    pub fn take(&self, key: &str, terms: &Terms, denied: &[(u32, u32)]) -> io::Result<Option<Arc<File>>> {
-        let memory_mib = terms.memory_mib.filter(|_| self.support.has_controllers);
+    pub fn take(&self, spec: &ProcessSpec) -> io::Result<Option<Arc<File>>> {
+        let ProcessSpec { key, denied_devices: denied, .. } = spec;
+        let memory_mib = spec.memory_mib.filter(|_| self.support.has_controllers);
         let is_reusable = memory_mib.is_none() && denied.is_empty();
+
         let mut uses = self.uses.lock();
         // Reuse only a group that still exists: systemd removes empty groups when it restarts the keeper's service.
         let is_there = |group: &Group| self.path(group.number).exists();
@@ -131,10 +134,13 @@ impl Groups {
             Err(_) if is_reusable && !self.support.has_controllers => return Ok(None),
             group => Group { is_reusable, ..group? },
         };
-        let (path, directory) = (self.path(group.number), Arc::clone(&group.directory));
+
+        let path = self.path(group.number);
+        let directory = Arc::clone(&group.directory);
         uses.by_number.insert(group.number, key.to_owned());
-        self.set_cores(uses.by_key.entry(key.to_owned()).or_insert(group), &terms.cores)?;
+        self.set_cores(uses.by_key.entry(key.to_owned()).or_insert(group), &spec.cores)?;
         drop(uses);
+
         if let Some(mib) = memory_mib {
             fs::write(path.join("memory.max"), format!("{mib}M"))?;
             // Forbid swap, or the attempt would swap instead of ending. Ignore errors: the file needs swap accounting in the kernel.

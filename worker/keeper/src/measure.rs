@@ -1,7 +1,7 @@
 //! Measures the resource usage of running attempts. The worker asks on a separate socket, one request per connection.
 
 use super::sockets::socket_path;
-use super::{Keeper, manners, meter, sys, tree, warden, wire};
+use super::{Keeper, meter, priorities, sys, tree, warden, wire};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -41,7 +41,7 @@ pub fn ask(directory: &Path, keys: &[String]) -> Result<Measured, String> {
 }
 
 pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
-    manners::run_behind();
+    priorities::run_behind();
     for mut stream in listener.incoming().flatten() {
         let _ = stream.set_read_timeout(Some(ANSWER_WITHIN));
         if let Ok(Some(keys)) = wire::read_frame::<String>(&mut stream) {
@@ -73,7 +73,7 @@ fn processes_of(keeper: &Keeper, keys: &[String]) -> Vec<u32> {
         let table = &keeper.lock().table;
         (
             warden::owners(table),
-            keys.iter().any(|key| table.entries.get(key).is_some_and(|entry| entry.after.is_some())),
+            keys.iter().any(|key| table.entries.get(key).is_some_and(|entry| entry.clean_up.is_some())),
         )
     };
     let members = keeper.members(&all, &owners).by_key;

@@ -10,9 +10,11 @@
 #![allow(unsafe_code)]
 
 use super::mounts::Namespaces;
-use super::setup::Steps;
+use super::process::ProcessSpec;
+use super::setup::PreparedSetup;
 use super::tree;
-use super::wire::{Credentials, Usage};
+use super::users::Credentials;
+use super::wire::Usage;
 use rustix::process::{getegid, geteuid};
 use std::ffi::{CStr, CString};
 use std::io::{self, Read};
@@ -22,6 +24,9 @@ use std::ptr;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use tokio::io::unix::AsyncFd;
+
+#[doc(hidden)]
+pub use {ExecCall as Image, ReapedChild as Ended};
 
 /// Reads `CLOCK_BOOTTIME` in milliseconds. That clock is monotonic, is the same in all processes, and keeps counting during suspend.
 pub fn boottime_ms() -> u64 {
@@ -47,20 +52,18 @@ pub fn libc_version() -> Option<(u32, u32)> {
 
 /// A child that has ended.
 #[derive(Debug, Clone, Copy)]
-pub struct Ended {
+pub struct ReapedChild {
     pub process: u32,
     /// The raw status from `wait`.
     pub status: i32,
     pub usage: Usage,
     /// The peak memory of the child or its largest reaped descendant. 0 if below the keeper's own peak, which a child inherits.
     pub peak_mib: u32,
-    pub handles_sigterm: bool,
 }
 
-/// Waits for a child of any thread to exit, and reaps it. `None`: another thread reaped it, or a signal interrupted the wait. The error is
-/// `ECHILD` if there is no child.
-pub fn reap() -> io::Result<Option<Ended>> {
-    // Wait without reaping first, because the child's I/O counters disappear with the zombie.
+/// Waits for a child of any thread to exit, and leaves it a zombie, which `/proc` still describes. `None`: a signal interrupted the wait.
+/// The error is `ECHILD` if there is no child.
+pub fn wait_for_exit() -> io::Result<Option<u32>> {
     let mut found = MaybeUninit::<libc::siginfo_t>::zeroed();
     // SAFETY: `found` is a valid output buffer, even when zeroed; `si_pid` is set if the call succeeded.
     let process = unsafe {
@@ -72,33 +75,43 @@ pub fn reap() -> io::Result<Option<Ended>> {
             },
         }
     };
-    let Ok(id) = u32::try_from(process) else { return Ok(None) };
+    Ok(u32::try_from(process).ok())
+}
+
+/// Reaps a child that has exited; `None` if another thread has reaped it.
+pub fn reap(id: u32) -> Option<ReapedChild> {
+    // The child's I/O counters disappear with the zombie.
     let mut usage = transferred(id);
-    let handles_sigterm = tree::handles_sigterm(id);
-    let (mut status, mut times) = (0, MaybeUninit::<libc::rusage>::zeroed());
+
+    let process = id.cast_signed();
+    let mut status = 0;
+    let mut times = MaybeUninit::<libc::rusage>::zeroed();
     // SAFETY: both pointers are valid for writing; zeroes are a valid `rusage`.
     let (taken, times) = unsafe {
         let taken = libc::wait4(process, &raw mut status, 0, times.as_mut_ptr());
         (taken, times.assume_init())
     };
     if taken != process {
-        return Ok(None);
+        return None;
     }
+
     let ms = |time: libc::timeval| time.tv_sec.unsigned_abs() * 1000 + time.tv_usec.unsigned_abs() / 1000;
-    (usage.user_ms, usage.kernel_ms) = (ms(times.ru_utime), ms(times.ru_stime));
+    usage.user_ms = ms(times.ru_utime);
+    usage.kernel_ms = ms(times.ru_stime);
+
     let peak_kib = Some(times.ru_maxrss)
         .filter(|peak| *peak > KNOWN_PEAK_KIB.load(Ordering::Relaxed) && *peak > own_peak_kib())
         .unwrap_or(0);
     let peak_mib = u32::try_from(peak_kib.unsigned_abs().div_ceil(1024)).unwrap_or(u32::MAX);
-    Ok(Some(Ended { process: id, status, usage, peak_mib, handles_sigterm }))
+    Some(ReapedChild { process: id, status, usage, peak_mib })
 }
 
-impl Ended {
+impl ReapedChild {
     /// Returns the JSON properties for [`Event::Result`](super::wire::Event::Result). Add new measurements here: the cluster stores them,
     /// and `lote inspect task` shows them by name.
     pub fn members(&self) -> String {
         let signal = libc::WIFSIGNALED(self.status).then(|| libc::WTERMSIG(self.status));
-        let members = signal.map(|signal| serde_json::json!({ lote_shared::model::ENDING_SIGNAL: signal }));
+        let members = signal.map(|signal| serde_json::json!({ lote_types::model::ENDING_SIGNAL: signal }));
         members.map(|members| members.to_string()).unwrap_or_default()
     }
 }
@@ -163,8 +176,9 @@ pub fn watch(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register(descriptor) }?)
 }
 
-/// The program, arguments, environment and streams of a new process.
-pub struct Image<'a> {
+/// A [`ProcessSpec`] with the C strings and descriptors that system calls take for it.
+pub struct ExecCall<'a> {
+    pub spec: &'a ProcessSpec,
     pub program: &'a CStr,
     pub arguments: &'a [CString],
     /// The environment variables, each as `NAME=value`.
@@ -173,15 +187,14 @@ pub struct Image<'a> {
     pub stdin: BorrowedFd<'a>,
     pub stdout: BorrowedFd<'a>,
     pub stderr: BorrowedFd<'a>,
-    /// Whether `stdin` becomes the session's controlling terminal.
-    pub has_terminal: bool,
     /// The setup steps, which also look up the program. The process is forked, and the keeper does not wait for the steps.
-    pub steps: Option<&'a Steps>,
+    pub setup: Option<&'a PreparedSetup>,
     /// If set, a process with setup steps shares the keeper's memory instead of being forked. The process first writes its id here, and the
     /// spawn call blocks until the steps finish.
-    pub born: Option<&'a AtomicU32>,
+    pub pid_slot: Option<&'a AtomicU32>,
     /// The namespaces that the process enters.
-    pub mounts: Option<&'a Namespaces>,
+    pub namespaces: Option<&'a Namespaces>,
+    pub control_group: Option<BorrowedFd<'a>>,
 }
 
 fn check(code: libc::c_int) -> io::Result<()> {
@@ -221,12 +234,16 @@ pub fn keep_files() {
 
 /// Starts a process as leader of a new session, with default signal handling, and returns its id. All other file
 /// descriptors of ours are close-on-exec ([`keep_files`], and Rust's default).
-pub fn spawn(image: &Image<'_>) -> io::Result<u32> {
+pub fn spawn(call: &ExecCall<'_>) -> io::Result<u32> {
+    let fits_posix_spawn = call.spec.credentials.is_none()
+        && call.spec.terminal.is_none()
+        && call.setup.is_none()
+        && call.namespaces.is_none()
+        && call.control_group.is_none();
+
     match directory_adder() {
-        Some(add_directory) if !image.has_terminal && image.steps.is_none() && image.mounts.is_none() => {
-            by_posix_spawn(image, add_directory)
-        }
-        _ => start(image, None, None),
+        Some(add_directory) if fits_posix_spawn => by_posix_spawn(call, add_directory),
+        _ => without_posix_spawn(call),
     }
 }
 
@@ -245,9 +262,9 @@ fn directory_adder() -> Option<AddDirectory> {
     })
 }
 
-fn by_posix_spawn(image: &Image<'_>, add_directory: AddDirectory) -> io::Result<u32> {
-    let arguments = pointers(image.arguments);
-    let environment = pointers(image.environment);
+fn by_posix_spawn(call: &ExecCall<'_>, add_directory: AddDirectory) -> io::Result<u32> {
+    let arguments = pointers(call.arguments);
+    let environment = pointers(call.environment);
     let mut pid: libc::pid_t = 0;
     // SAFETY: attributes and actions are initialised before use and destroyed by their guards; every pointer
     // handed over (strings, argument vectors) outlives the call, which copies what it keeps; the vectors end in
@@ -270,14 +287,14 @@ fn by_posix_spawn(image: &Image<'_>, add_directory: AddDirectory) -> io::Result<
             | libc::POSIX_SPAWN_SETSID as libc::c_short;
         check(libc::posix_spawnattr_setflags(&raw mut attributes.0, flags))?;
 
-        for (from, to) in [(image.stdin, 0), (image.stdout, 1), (image.stderr, 2)] {
+        for (from, to) in [(call.stdin, 0), (call.stdout, 1), (call.stderr, 2)] {
             let from = from.as_raw_fd();
             check(libc::posix_spawn_file_actions_adddup2(&raw mut actions.0, from, to))?;
         }
-        check(add_directory(&raw mut actions.0, image.directory.as_ptr()))?;
+        check(add_directory(&raw mut actions.0, call.directory.as_ptr()))?;
         check(libc::posix_spawn(
             &raw mut pid,
-            image.program.as_ptr(),
+            call.program.as_ptr(),
             &raw const actions.0,
             &raw const attributes.0,
             arguments.as_ptr(),
@@ -317,42 +334,32 @@ impl CloneArguments {
     }
 }
 
-/// The credentials of a process that runs as another user.
-struct Rights {
-    credentials: Credentials,
-    groups: Vec<u32>,
-    is_bound: bool,
-}
-
-/// The data for starting a process without `posix_spawn`.
-struct Birth<'a> {
-    image: &'a Image<'a>,
-    rights: Option<Rights>,
+/// The memory that a child uses before `exec`, when it must not allocate.
+struct ChildContext<'a> {
+    call: &'a ExecCall<'a>,
+    /// The argument of `setgroups`.
+    groups: &'a [u32],
     arguments: &'a [*mut libc::c_char],
     environment: &'a [*mut libc::c_char],
     /// The `errno` of a failed start; 0 on success.
     failure: i32,
 }
 
-/// Like [`spawn`], but sets the user, supplementary groups, control group and, if requested, `no_new_privs`. `posix_spawn` cannot do that.
-pub fn spawn_as(
-    image: &Image<'_>,
-    (credentials, more_groups, is_bound): (Credentials, &[u32], bool),
-    group: Option<BorrowedFd<'_>>,
-) -> io::Result<u32> {
-    let groups = std::iter::once(credentials.also).chain(more_groups.iter().copied()).collect();
-    start(image, Some(Rights { credentials, groups, is_bound }), group)
-}
+fn without_posix_spawn(call: &ExecCall<'_>) -> io::Result<u32> {
+    let mut groups = Vec::from_iter(call.spec.credentials.map(|credentials| credentials.also));
+    groups.extend(&call.spec.supplementary_groups);
+    let arguments = pointers(call.arguments);
+    let environment = pointers(call.environment);
+    let mut context =
+        ChildContext { call, groups: &groups, arguments: &arguments, environment: &environment, failure: 0 };
 
-fn start(image: &Image<'_>, rights: Option<Rights>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> {
-    let (arguments, environment) = (pointers(image.arguments), pointers(image.environment));
-    let mut birth = Birth { image, rights, arguments: &arguments, environment: &environment, failure: 0 };
-    if image.steps.is_some() && image.born.is_none() {
-        return by_fork(&birth, group);
+    let group = call.control_group;
+    if call.setup.is_some() && call.pid_slot.is_none() {
+        return by_fork(&context, group);
     }
-    match in_our_memory(&mut birth, group) {
-        None => by_fork(&birth, group),
-        Some(_) if birth.failure != 0 => Err(io::Error::from_raw_os_error(birth.failure)),
+    match by_vfork(&mut context, group) {
+        None => by_fork(&context, group),
+        Some(_) if context.failure != 0 => Err(io::Error::from_raw_os_error(context.failure)),
         Some(child) => u32::try_from(child).map_err(io::Error::other),
     }
 }
@@ -361,15 +368,15 @@ fn start(image: &Image<'_>, rights: Option<Rights>, group: Option<BorrowedFd<'_>
 /// memory would take longer than a short task. When the process changes its user, the kernel closes that memory to all but root, so the
 /// user's other processes cannot read it. `None`: the kernel or a security policy refuses the call.
 #[cfg(target_arch = "x86_64")]
-fn in_our_memory(birth: &mut Birth<'_>, group: Option<BorrowedFd<'_>>) -> Option<libc::pid_t> {
+fn by_vfork(context: &mut ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> Option<libc::pid_t> {
     /// The size of the child's stack, in units of 16 bytes (the stack's alignment).
     const STACK: usize = 4_096;
 
-    extern "C" fn begin(birth: *mut Birth<'_>) -> ! {
+    extern "C" fn begin(context: *mut ChildContext<'_>) -> ! {
         // SAFETY: the parent is suspended, and no other thread has this pointer. The child must not return into the keeper's code.
         unsafe {
-            let error = become_program(&*birth);
-            (*birth).failure = error.raw_os_error().unwrap_or(libc::EIO);
+            let error = exec_in_child(&*context);
+            (*context).failure = error.raw_os_error().unwrap_or(libc::EIO);
             libc::_exit(127)
         }
     }
@@ -381,6 +388,7 @@ fn in_our_memory(birth: &mut Birth<'_>, group: Option<BorrowedFd<'_>>) -> Option
     arguments.stack_size = (STACK * size_of::<u128>()) as u64;
     let (mut all, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
     let mut child = libc::SYS_clone3;
+
     // SAFETY: a valid structure of that size. The child calls `begin` on its own stack and never returns. The child has no signal handlers,
     // and signals are blocked until it has reset them, so no handler of the keeper runs there. The child inherits registers 12 and 13. The
     // parent's call returns once the child no longer shares the keeper's memory.
@@ -399,8 +407,8 @@ fn in_our_memory(birth: &mut Birth<'_>, group: Option<BorrowedFd<'_>>) -> Option
             inlateout("rax") child,
             in("rdi") &raw const arguments,
             in("rsi") size_of::<CloneArguments>(),
-            in("r12") birth,
-            in("r13") begin as extern "C" fn(*mut Birth<'_>) -> !,
+            in("r12") context,
+            in("r13") begin as extern "C" fn(*mut ChildContext<'_>) -> !,
             lateout("rcx") _,
             lateout("r11") _,
         );
@@ -410,7 +418,7 @@ fn in_our_memory(birth: &mut Birth<'_>, group: Option<BorrowedFd<'_>>) -> Option
 }
 
 #[cfg(not(target_arch = "x86_64"))]
-fn in_our_memory(_: &mut Birth<'_>, _: Option<BorrowedFd<'_>>) -> Option<libc::pid_t> {
+fn by_vfork(_: &mut ChildContext<'_>, _: Option<BorrowedFd<'_>>) -> Option<libc::pid_t> {
     None
 }
 
@@ -433,7 +441,7 @@ fn join(group: BorrowedFd<'_>) -> io::Result<()> {
 }
 
 /// Starts the process by forking the keeper.
-fn by_fork(birth: &Birth<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> {
+fn by_fork(context: &ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> {
     // A successful `exec` closes this pipe without writing to it.
     let (mut failure, report) = io::pipe()?;
     // SAFETY: the child only makes calls that are safe after a fork of a process with threads, on memory that was prepared
@@ -444,12 +452,13 @@ fn by_fork(birth: &Birth<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> 
             child => (child, None),
         }
     };
+
     match child {
         0 => {
             // SAFETY: as above.
             let error = to_join
                 .and_then(|group| join(group).err())
-                .unwrap_or_else(|| unsafe { become_program(birth) });
+                .unwrap_or_else(|| unsafe { exec_in_child(context) });
             let code = error.raw_os_error().unwrap_or(libc::EIO).to_ne_bytes();
             // SAFETY: the buffer is valid. The child must not return into the keeper's code.
             unsafe {
@@ -474,7 +483,7 @@ fn by_fork(birth: &Birth<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> 
 ///
 /// # Safety
 /// Only in the child of a fork.
-unsafe fn keeps_its_rights() -> bool {
+unsafe fn set_no_new_privs() -> bool {
     // The kernel checks all bits of these arguments, so they must have the full width.
     let (on, nothing): (libc::c_ulong, libc::c_ulong) = (1, 0);
     let option = libc::c_long::from(libc::PR_SET_NO_NEW_PRIVS);
@@ -484,20 +493,20 @@ unsafe fn keeps_its_rights() -> bool {
 
 /// # Safety
 /// Only in the child of a fork, which may be in its parent's memory. Both lists end in null.
-unsafe fn become_program(birth: &Birth<'_>) -> io::Error {
-    let Birth { image, rights, arguments, environment, .. } = birth;
+unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
+    let ChildContext { call, groups, arguments, environment, .. } = context;
     let succeeded = |result: libc::c_int| result != -1;
-    let becomes = |Rights { credentials, groups, is_bound }: &Rights| {
-        let Credentials { user, group, .. } = *credentials;
+    let become_user = |Credentials { user, group, .. }| {
         // SAFETY: plain system calls on numbers and a list of them. glibc's wrappers would try to change the parent's threads too, which
         // the child lacks.
         unsafe {
             libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()) != -1
                 && libc::syscall(libc::SYS_setresgid, group, group, group) != -1
                 && libc::syscall(libc::SYS_setresuid, user, user, user) != -1
-                && (!is_bound || keeps_its_rights())
+                && (!call.spec.no_new_privs || set_no_new_privs())
         }
     };
+
     // SAFETY: plain system calls on valid descriptors, strings and pointers.
     unsafe {
         libc::setsid();
@@ -507,20 +516,22 @@ unsafe fn become_program(birth: &Birth<'_>) -> io::Error {
         let mut none = MaybeUninit::uninit();
         libc::sigemptyset(none.as_mut_ptr());
         libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), ptr::null_mut());
-        let streams = [(image.stdin, 0), (image.stdout, 1), (image.stderr, 2)];
+
+        let streams = [(call.stdin, 0), (call.stdout, 1), (call.stderr, 2)];
         let is_ready = streams.iter().all(|(from, to)| succeeded(libc::dup2(from.as_raw_fd(), *to)))
-            && (!image.has_terminal || succeeded(libc::ioctl(0, libc::TIOCSCTTY, 0)))
-            && image.mounts.is_none_or(Namespaces::enter)
-            && rights.as_ref().is_none_or(becomes)
-            && succeeded(libc::chdir(image.directory.as_ptr()));
+            && (call.spec.terminal.is_none() || succeeded(libc::ioctl(0, libc::TIOCSCTTY, 0)))
+            && call.namespaces.is_none_or(Namespaces::enter)
+            && call.spec.credentials.is_none_or(become_user)
+            && succeeded(libc::chdir(call.directory.as_ptr()));
+
         if is_ready {
-            if let Some(steps) = image.steps {
-                if let Some(born) = image.born {
-                    born.store(libc::syscall(libc::SYS_getpid) as u32, Ordering::Release);
+            if let Some(setup) = call.setup {
+                if let Some(pid_slot) = call.pid_slot {
+                    pid_slot.store(libc::syscall(libc::SYS_getpid) as u32, Ordering::Release);
                 }
-                steps.run();
+                setup.run();
             }
-            libc::execve(image.program.as_ptr(), arguments.as_ptr().cast(), environment.as_ptr().cast());
+            libc::execve(call.program.as_ptr(), arguments.as_ptr().cast(), environment.as_ptr().cast());
         }
     }
     io::Error::last_os_error()
@@ -565,11 +576,10 @@ mod tests {
         let base = tempfile::tempdir().unwrap();
         let text = |text: &str| CString::new(text).unwrap();
         let null = File::open("/dev/null").unwrap();
-        let by_hand = |image: &Image<'_>| start(image, None, None);
-        type Start = fn(&Image<'_>) -> io::Result<u32>;
-        for (name, spawn) in [("by hand", by_hand as Start), ("usual", spawn)] {
+        type Start = fn(&ExecCall<'_>) -> io::Result<u32>;
+        for (name, spawn) in [("by hand", without_posix_spawn as Start), ("usual", spawn)] {
             let output = File::create(base.path().join(name)).unwrap();
-            let image = Image {
+            let call = ExecCall {
                 program: c"/bin/sh",
                 arguments: &["sh", "-c", "pwd; test $(cut -d' ' -f6 /proc/$$/stat) = $$ && echo leads"]
                     .map(text),
@@ -578,12 +588,13 @@ mod tests {
                 stdin: null.as_fd(),
                 stdout: output.as_fd(),
                 stderr: output.as_fd(),
-                has_terminal: false,
-                steps: None,
-                born: None,
-                mounts: None,
+                spec: &ProcessSpec::default(),
+                setup: None,
+                pid_slot: None,
+                namespaces: None,
+                control_group: None,
             };
-            let child = rustix::process::Pid::from_raw(spawn(&image).unwrap().cast_signed());
+            let child = rustix::process::Pid::from_raw(spawn(&call).unwrap().cast_signed());
             rustix::process::waitpid(child, rustix::process::WaitOptions::empty()).unwrap();
             let said = std::fs::read_to_string(base.path().join(name)).unwrap();
             assert_eq!(said, format!("{}\nleads\n", base.path().display()), "{name}");

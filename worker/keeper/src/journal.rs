@@ -3,7 +3,7 @@
 //!
 //! Reading ends at the first torn or damaged record, and the file is cut there.
 
-use lote_shared::protocol::codec;
+use lote_types::protocol::codec;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};

@@ -17,7 +17,7 @@ const TERMINATED_DOUBT_MS: u64 = 1_000;
 /// Many programs handle SIGTERM, so the delay of their exits has to be cheap: a tenth of the run time, up to this limit.
 const HANDLED_DOUBT_MAX_MS: u64 = 500;
 /// The exit of a shorter task with a handler is reported at once.
-const SHORT_TASK_MS: u64 = 1_000;
+pub const SHORT_TASK_MS: u64 = 1_000;
 
 /// Why the keeper ends all attempts and exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

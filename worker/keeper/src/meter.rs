@@ -10,8 +10,8 @@
 
 use super::table::Entry;
 use super::wire::Cause;
-use super::{Keeper, State, manners, sys, tree, warden};
-use lote_shared::spec::slurm::steps::OverMemory;
+use super::{Keeper, State, priorities, sys, tree, warden};
+use lote_types::spec::slurm::steps::OverMemory;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -153,7 +153,7 @@ fn weigh(
 ) {
     let (all, name) = (Arc::clone(&weighed), key.clone());
     let work = move || {
-        manners::run_behind();
+        priorities::run_behind();
         let began_ms = sys::boottime_ms();
         let used_mib = taken_mib(&ids(&processes));
         if used_mib > limit_mib {

@@ -18,6 +18,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use PseudoTerminal as Ends;
+
 /// Name of the socket in the keeper's directory.
 pub const SOCKET: &str = "terminals.sock";
 /// The timeout for the request on a new connection.
@@ -25,24 +28,25 @@ const REQUEST_WITHIN: Duration = Duration::from_secs(2);
 
 /// Both ends of a terminal.
 #[derive(Debug)]
-pub struct Ends {
-    pub ours: Arc<OwnedFd>,
-    /// The slave end, which the task's program uses.
-    pub theirs: OwnedFd,
+pub struct PseudoTerminal {
+    pub master: Arc<OwnedFd>,
+    /// The end that the task's program uses.
+    pub slave: OwnedFd,
 }
 
-impl Ends {
-    pub fn open(rows: u16, columns: u16) -> io::Result<Ends> {
+impl PseudoTerminal {
+    pub fn open(rows: u16, columns: u16) -> io::Result<PseudoTerminal> {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
-        let ours = openpt(flags)?;
-        unlockpt(&ours)?;
-        let theirs = ioctl_tiocgptpeer(&ours, flags)?;
-        resize(&ours, rows, columns)?;
+        let master = openpt(flags)?;
+        unlockpt(&master)?;
+        let slave = ioctl_tiocgptpeer(&master, flags)?;
+        resize(&master, rows, columns)?;
+
         // Without UTF-8 mode, backspace would erase only one byte of a multi-byte character.
-        let mut modes = tcgetattr(&ours)?;
+        let mut modes = tcgetattr(&master)?;
         modes.input_modes |= InputModes::IUTF8;
-        tcsetattr(&ours, OptionalActions::Now, &modes)?;
-        Ok(Ends { ours: Arc::new(ours), theirs })
+        tcsetattr(&master, OptionalActions::Now, &modes)?;
+        Ok(PseudoTerminal { master: Arc::new(master), slave })
     }
 }
 

@@ -1,13 +1,13 @@
-//! Makes the mount namespace in which an attempt sees its snapshot. The worker plans the mounts ([`crate::folders`]).
+//! Makes the mount namespace in which an attempt sees its snapshot. The worker plans the mounts (its module `folders`).
 //!
 //! A keeper that is not root needs a user namespace, which a multi-threaded process cannot create. So a short-lived forked child mounts,
-//! and the keeper opens the child's namespaces. The child must not allocate or lock, so [`Plan::carry_out`] prepares every string
+//! and the keeper opens the child's namespaces. The child must not allocate or lock, so [`MountPlan::carry_out`] prepares every string
 //! beforehand.
 
 #![allow(unsafe_code)]
 
 use super::unmount::DeferredUnmount;
-use super::wire::Credentials;
+use super::users::Credentials;
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::io::{Errno, Result};
 use rustix::mount::{self, MountFlags, MountPropagationFlags};
@@ -20,22 +20,25 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use {MountPlan as Plan, MountStep as Step};
+
 /// The timeout for mounting, because a path may be on an unreachable file server.
 const MOUNT_WITHIN: Duration = Duration::from_secs(30);
 const HARMLESS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct MountPlan {
     /// The directory against which the plan's relative paths are resolved.
     pub stage: CString,
     /// The options and the target of each overlay. These mounts have the keeper's rights.
     pub overlays: Vec<(CString, CString)>,
     /// The remaining mounts, whose paths are resolved with the permissions of the attempt's user.
-    pub steps: Vec<Step>,
+    pub steps: Vec<MountStep>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
+pub enum MountStep {
     /// A bind mount. With `is_optional` a missing source is ignored, as it may have been deleted since the plan was made.
     Bind { source: CString, target: CString, is_optional: bool },
     /// Makes a folder read-only, but not the mounts below it.
@@ -72,7 +75,7 @@ fn check(result: libc::c_long) -> Result<()> {
     }
 }
 
-impl Plan {
+impl MountPlan {
     /// Performs the mounts in a new namespace, derived from `within`. `user` is the attempt's user with its supplementary groups.
     pub fn carry_out(
         &self,
@@ -159,9 +162,9 @@ impl Plan {
             }
         }
         self.steps.iter().try_for_each(|step| match step {
-            Step::Bind { source, target, is_optional } => mount::mount_bind_recursive(source, target)
+            MountStep::Bind { source, target, is_optional } => mount::mount_bind_recursive(source, target)
                 .or_else(|error| if *is_optional { Ok(()) } else { Err(error) }),
-            Step::ReadOnly(folder) => {
+            MountStep::ReadOnly(folder) => {
                 mount::mount_bind_recursive(folder, folder)?;
                 // Keep the mount's existing flags, because a user namespace may not clear them.
                 let mut flags = MountFlags::BIND | MountFlags::RDONLY | HARMLESS;

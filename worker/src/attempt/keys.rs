@@ -1,10 +1,6 @@
-//! The keys that identify attempts to the keeper (task supervisor), and the data that the worker stores there for each attempt.
+//! The keys that identify attempts to the keeper (task supervisor).
 
 use lote_shared::model::{AttemptRef, NodeKey};
-use lote_shared::protocol::codec;
-use lote_shared::protocol::host::{Part, SharedJobData};
-use lote_shared::versions::host::TaskLaunch;
-use serde::{Deserialize, Serialize};
 
 /// Identifies an attempt within a node: a task's attempt or a run of the start task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,23 +30,6 @@ pub fn parse_key(key: &str) -> Option<(NodeKey, AttemptName)> {
         }),
     };
     Some((NodeKey(node.parse().ok()?), name))
-}
-
-/// The data that a restarted worker needs to adopt an attempt; the keeper (task supervisor) stores it. It uses the format of the older
-/// releases, because the worker may be downgraded.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum SavedAttempt {
-    Task { started_ms: u64, job: SharedJobData, launch: Box<TaskLaunch> },
-    Start { started_ms: u64 },
-    Part { started_ms: u64, job: SharedJobData, launch: Box<TaskLaunch>, part: Part },
-}
-
-pub const KEPT_VERSION: u8 = 1;
-
-impl SavedAttempt {
-    pub fn decode(bytes: &[u8]) -> Option<SavedAttempt> {
-        codec::decode(KEPT_VERSION, bytes, codec::LIMIT_DEFAULT).ok()
-    }
 }
 
 #[cfg(test)]

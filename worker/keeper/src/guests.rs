@@ -3,10 +3,11 @@
 //!
 //! The worker connects to a socket and names the attempt. After the keeper's answer the connection is the guest's standard input.
 
+use super::process::ProcessSpec;
 use super::sockets::socket_path;
-use super::spawn::{self, Conditions, NOWHERE};
-use super::wire::{self, Spawn};
-use super::{Keeper, manners};
+use super::spawn::{self, ProcessHandles};
+use super::wire;
+use super::{Keeper, priorities};
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -15,29 +16,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SOCKET: &str = "guests.sock";
+const NO_GUESTS: &str = "only a running job from Slurm's commands takes steps";
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// The settings for starting extra processes (guests) in an attempt.
 #[derive(Debug)]
-pub struct Template {
-    command: Vec<String>,
-    main: Arc<Spawn>,
-    conditions: Conditions,
-    group: Option<Arc<File>>,
+pub struct GuestTemplate {
+    main: Arc<ProcessSpec>,
+    handles: ProcessHandles,
 }
 
-impl Template {
-    /// Derives the settings of extra processes (guests) from the main process; `None` if the attempt allows no guests.
-    pub fn of(main: &Arc<Spawn>, conditions: &Conditions, group: Option<Arc<File>>) -> Option<Template> {
-        let command = conditions.guest_command.clone()?;
-        let conditions = Conditions {
-            credentials: conditions.credentials,
-            terms: conditions.terms.clone(),
-            is_bound: conditions.is_bound,
-            mounts: conditions.mounts.clone(),
-            ..Conditions::default()
+#[doc(hidden)]
+pub use GuestTemplate as Template;
+
+impl GuestTemplate {
+    /// `None` if the attempt allows no guests.
+    pub fn of(main: &Arc<ProcessSpec>, handles: &ProcessHandles) -> Option<GuestTemplate> {
+        main.guest_command.as_ref()?;
+
+        let handles = ProcessHandles {
+            namespaces: handles.namespaces.clone(),
+            control_group: handles.control_group.clone(),
+            ..ProcessHandles::default()
         };
-        Some(Template { command, main: Arc::clone(main), conditions, group })
+        Some(GuestTemplate { main: Arc::clone(main), handles })
     }
 }
 
@@ -59,7 +61,7 @@ pub fn ask(directory: &Path, key: &str) -> Result<UnixStream, String> {
 }
 
 pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
-    manners::run_behind();
+    priorities::run_behind();
     for mut stream in listener.incoming().flatten() {
         let _ = stream.set_read_timeout(Some(ANSWER_WITHIN));
         if let Some(key) =
@@ -78,17 +80,17 @@ fn start(keeper: &Keeper, key: &str, stream: &UnixStream) -> Result<(), String> 
         let entry = state.table.entries.get_mut(key).filter(|entry| entry.ending.is_none());
         let entry = entry.ok_or("the job's script does not run")?;
         entry.has_guests = true;
-        entry.guest_template.clone().ok_or("only a running job from Slurm's commands takes steps")
+        entry.guest_template.clone().ok_or(NO_GUESTS)
     };
-    let Template { command, main, conditions, group } = &*admit()?;
+    let GuestTemplate { main, handles } = &*admit()?;
+    let guest = main.guest_process().ok_or(NO_GUESTS)?;
+
     let input =
         stream.set_read_timeout(None).and_then(|()| stream.try_clone()).map_err(|error| error.to_string())?;
-    let (stdout, stderr) = (NOWHERE.to_owned(), NOWHERE.to_owned());
-    let guest = Spawn { arguments: command.clone(), stdout, stderr, ..Spawn::clone(main) };
-    let (marker, input) = (format!("{}/{key}", keeper.id), File::from(OwnedFd::from(input)));
-    let process =
-        spawn::spawn(&guest, conditions, &marker, &input, group.as_deref()).map_err(|(_, why)| why)?;
-    manners::run_session_behind(process);
+    let input = File::from(OwnedFd::from(input));
+    let process = spawn::spawn(&guest, handles, &keeper.marker(key), &input).map_err(|(_, why)| why)?;
+    priorities::run_session_behind(process);
+
     // If the attempt has already ended, the worker closes the connection and the guest exits without running anything.
     Ok(admit().map(drop)?)
 }

@@ -137,10 +137,9 @@ fn move_up(directory: BorrowedFd<'_>, child: &CStr, parent: BorrowedFd<'_>) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keeper::wire::Credentials;
-    use crate::users::rights::{Owner, acting_as, give};
+    use crate::users::{Credentials, acting_as};
     use std::fs;
-    use std::os::unix::fs::{PermissionsExt, symlink};
+    use std::os::unix::fs::{PermissionsExt, chown, symlink};
 
     #[test]
     fn what_is_moved_up_is_closed_to_others() {
@@ -164,7 +163,9 @@ mod tests {
         fs::create_dir_all(top.join("a/b/c")).unwrap();
         fs::write(top.join("a/b/file"), "x").unwrap();
         let alice = Credentials { user: 0x7000_0001, group: 0x7000_0001, also: 0x7000_0001 };
-        give(&top, Owner::of_process(alice, None)).unwrap();
+        for name in ["", "a", "a/b", "a/b/c"] {
+            chown(top.join(name), Some(alice.user), Some(alice.group)).unwrap();
+        }
         fs::set_permissions(base.path(), PermissionsExt::from_mode(0o711)).unwrap();
         assert!(acting_as(alice, || remove_tree(&top)).unwrap().is_err(), "its name is not hers to remove");
         assert_eq!(fs::read_dir(&top).unwrap().count(), 0);

@@ -1,14 +1,13 @@
-//! Carries out a [`Setup`] in the new process, after the switch to the task's user and before `exec`.
+//! Carries out a [`UserSetup`] in the new process, after the switch to the task's user and before `exec`.
 //!
 //! The steps access the user's paths, and an unreachable file server can block them for ever. So the keeper does not wait for them: the
-//! process is forked, or it blocks only a dedicated thread ([`super::starters`]). The process must not allocate or lock, so [`Steps::new`]
+//! process is forked, or it blocks only a dedicated thread ([`super::starters`]). The process must not allocate or lock, so [`PreparedSetup::new`]
 //! prepares every string beforehand.
 
 #![allow(unsafe_code)]
 
-use super::start::Setup;
-use super::wire::Spawn;
-use lote_shared::spec::process::Limit;
+use super::process::{ProcessSpec, UserSetup};
+use lote_types::spec::process::Limit;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::Cell;
 use std::ffi::{CStr, CString, NulError};
@@ -16,6 +15,9 @@ use std::io;
 use std::path::Path;
 use std::ptr;
 use std::sync::LazyLock;
+
+#[doc(hidden)]
+pub use PreparedSetup as Steps;
 
 /// The exit code that shells use for a program that cannot be executed.
 const CANNOT_RUN: i32 = 126;
@@ -52,13 +54,13 @@ impl SetupStep {
 }
 
 /// A path, and the error message to print if using the path fails.
-struct Place {
+struct PreparedPath {
     path: CString,
     failure: String,
 }
 
-struct Stream {
-    file: Place,
+struct OutputFile {
+    file: PreparedPath,
     /// The path to which the previous run's file is renamed.
     earlier: Option<CString>,
     /// The folders above the file, the outermost first.
@@ -67,22 +69,22 @@ struct Stream {
     descriptors: Vec<i32>,
 }
 
-/// A [`Setup`] in the form that system calls take.
-pub struct Steps {
-    file: Option<(Place, Vec<u8>)>,
+/// A [`UserSetup`] in the form that system calls take.
+pub struct PreparedSetup {
+    file: Option<(PreparedPath, Vec<u8>)>,
     umask: Option<u32>,
-    folder: Option<Place>,
+    folder: Option<PreparedPath>,
     /// The folder's expected inode, and the error message for a mismatch.
     folder_inode: Option<(u64, String)>,
-    input: Option<Place>,
-    streams: Vec<Stream>,
+    input: Option<PreparedPath>,
+    streams: Vec<OutputFile>,
     output_flags: i32,
     tmpdir: Option<CString>,
     limits: Vec<(Resource, Rlimit)>,
     /// The paths at which the program may be, in the order of `PATH`.
     programs: Vec<CString>,
     program_failure: String,
-    or_sh: bool,
+    falls_back_to_sh: bool,
     /// [`SHELL`], then the program's name and arguments, then null. The shell is used only for a script without a `#!` line.
     arguments: Vec<Cell<*const libc::c_char>>,
     environment: Vec<*const libc::c_char>,
@@ -93,7 +95,7 @@ pub struct Steps {
     own_id: Option<Box<[Cell<u8>]>>,
     /// The fallback `TMPDIR` variable, kept alive because `without_tmpdir` points to it.
     _other_tmpdir: Option<CString>,
-    mark: Option<CString>,
+    failure_mark: Option<CString>,
     reasons: &'static [String],
 }
 
@@ -118,43 +120,53 @@ fn capped(limit: Limit, wanted: Option<u64>) -> (Resource, Rlimit) {
     (resource(limit), Rlimit { current: wanted.into_iter().chain(maximum).min(), maximum })
 }
 
-impl Steps {
-    /// Prepares the steps. `arguments` and `environment` must come from `request`, and must outlive the steps.
+/// The paths at which a shell would look for a program.
+fn program_paths(name: &str, search_path: &str) -> Vec<String> {
+    if name.is_empty() || name.contains('/') {
+        return vec![name.to_owned()];
+    }
+
+    // An empty `PATH` entry means the current folder.
+    let folders = search_path.split(':').map(|folder| if folder.is_empty() { "." } else { folder });
+    folders.map(|folder| format!("{folder}/{name}")).collect()
+}
+
+impl PreparedSetup {
+    /// Prepares the steps. `arguments` and `environment` must come from `spec`, and must outlive the steps.
     pub(super) fn new(
-        setup: &Setup,
-        request: &Spawn,
-        (arguments, environment): (&[CString], &[CString]),
-    ) -> Result<Steps, NulError> {
+        setup: &UserSetup,
+        spec: &ProcessSpec,
+        arguments: &[CString],
+        environment: &[CString],
+    ) -> Result<PreparedSetup, NulError> {
         let failure = |what: &str, path: &str| {
-            format!("lote: this task runs as {}, who cannot {what} {path}", setup.who)
+            format!("lote: this task runs as {}, who cannot {what} {path}", setup.user_and_host)
         };
-        let place =
-            |what: &str, path: &str| Ok(Place { path: CString::new(path)?, failure: failure(what, path) });
-        let variable = |name: &str| request.environment.iter().rfind(|(known, _)| known == name);
+        let place = |what: &str, path: &str| {
+            Ok(PreparedPath { path: CString::new(path)?, failure: failure(what, path) })
+        };
+        let variable = |name: &str| spec.environment.iter().rfind(|(known, _)| known == name);
         let variable = |name: &str| variable(name).map(|(_, value)| value.as_str());
+
         let to = setup.output.clone().unwrap_or_default();
-        let suffix = setup.earlier_output_suffix.as_ref().filter(|_| !to.append);
+        let suffix = if to.append { None } else { setup.earlier_output_suffix.as_ref() };
         let stream = |path: &str| {
             let folders = Path::new(path).ancestors().skip(1).filter_map(Path::to_str).map(CString::new);
             let mut folders = folders.collect::<Result<Vec<_>, NulError>>()?;
             folders.reverse();
             let wanted = [(1, &to.stdout), (2, &to.stderr)].into_iter();
             let descriptors = wanted.filter(|(_, to)| to.as_deref() == Some(path)).map(|(number, _)| number);
-            Ok(Stream {
+            Ok(OutputFile {
                 file: place("write its output to", path)?,
                 earlier: suffix.map(|suffix| CString::new(format!("{path}{suffix}"))).transpose()?,
                 folders,
                 descriptors: descriptors.collect(),
             })
         };
-        let name = request.arguments.first().map_or("", String::as_str);
-        let programs: Vec<String> = match name.is_empty() || name.contains('/') {
-            true => vec![name.to_owned()],
-            // An empty `PATH` entry means the current folder.
-            false => (variable("PATH").unwrap_or_default().split(':'))
-                .map(|folder| format!("{}/{name}", if folder.is_empty() { "." } else { folder }))
-                .collect(),
-        };
+
+        let name = spec.arguments.first().map_or("", String::as_str);
+        let programs = program_paths(name, variable("PATH").unwrap_or_default());
+
         let own_id: Option<Box<[Cell<u8>]>> = (setup.id_variable.as_ref())
             .map(|name| name.bytes().chain([b'=']).chain([0; ID_BYTES]).map(Cell::new).collect());
         let other_tmpdir =
@@ -165,7 +177,8 @@ impl Steps {
             kept.chain(&other_tmpdir).map(|pair| pair.as_ptr()).chain(last.clone()).collect();
         let environment = environment.iter().map(|pair| pair.as_ptr()).chain(last).collect();
         let arguments = [SHELL].into_iter().chain(arguments.iter().map(CString::as_c_str)).map(CStr::as_ptr);
-        Ok(Steps {
+
+        Ok(PreparedSetup {
             file: match &setup.file {
                 Some((path, text)) => Some((place("write", path)?, text.clone().into_bytes())),
                 None => None,
@@ -191,14 +204,14 @@ impl Steps {
             limits: setup.limits.iter().map(|(limit, wanted)| capped(*limit, *wanted)).collect(),
             programs: programs.into_iter().map(CString::new).collect::<Result<_, _>>()?,
             program_failure: failure("run", &format!("`{name}`")),
-            or_sh: setup.or_sh,
+            falls_back_to_sh: setup.falls_back_to_sh,
             // Append two nulls, so that the list has an element for the program's name even without arguments.
             arguments: arguments.chain([ptr::null(); 2]).map(Cell::new).collect(),
             environment,
             without_tmpdir,
             own_id,
             _other_tmpdir: other_tmpdir,
-            mark: setup.mark.as_deref().map(CString::new).transpose()?,
+            failure_mark: setup.failure_mark.as_deref().map(CString::new).transpose()?,
             reasons: &REASONS,
         })
     }
@@ -214,6 +227,7 @@ impl Steps {
             if libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) == -1 {
                 (3..DESCRIPTORS_MAX).for_each(|descriptor| _ = libc::close(descriptor));
             }
+
             if let Some((file, text)) = &self.file {
                 let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC;
                 let descriptor = self.open(file, flags, 0o700);
@@ -221,6 +235,7 @@ impl Steps {
                     self.fail(SetupStep::File, &file.failure, errno(), CANNOT_RUN);
                 }
             }
+
             if let Some(umask) = self.umask {
                 libc::umask(umask);
             }
@@ -234,10 +249,11 @@ impl Steps {
             {
                 self.fail(SetupStep::Folder, failure, NO_ERRNO, CANNOT_RUN);
             }
+
             if let Some(input) = &self.input {
                 replace(self.open(input, libc::O_RDONLY, 0), &[0]);
             }
-            for Stream { file, earlier, folders, descriptors } in &self.streams {
+            for OutputFile { file, earlier, folders, descriptors } in &self.streams {
                 if let Some(earlier) = earlier.as_ref().filter(|_| is_plain_file(&file.path)) {
                     libc::rename(file.path.as_ptr(), earlier.as_ptr());
                 }
@@ -257,17 +273,20 @@ impl Steps {
                 }
                 replace(descriptor, descriptors);
             }
+
             let lacks_tmpdir = self.tmpdir.as_deref().is_some_and(|folder| !is_folder(folder));
             for (resource, limit) in &self.limits {
                 // Cannot fail: the soft limit is at most the hard limit, which stays.
                 let _ = setrlimit(*resource, *limit);
             }
+
             if let Some(place) = self.own_id.as_ref().and_then(|pair| pair.last_chunk::<ID_BYTES>()) {
                 let id = libc::syscall(libc::SYS_getpid).unsigned_abs();
                 for (digit, power) in place.iter().zip((0..=id.max(1).ilog10()).rev()) {
                     digit.set(b'0' + (id / 10_u64.pow(power) % 10) as u8);
                 }
             }
+
             self.execute(if lacks_tmpdir { &self.without_tmpdir } else { &self.environment }.as_ptr())
         }
     }
@@ -295,7 +314,7 @@ impl Steps {
                     other => self.fail(SetupStep::Program, &self.program_failure, other, CANNOT_RUN),
                 }
             }
-            if self.or_sh {
+            if self.falls_back_to_sh {
                 self.arguments[1].set(SHELL.as_ptr());
                 libc::execve(SHELL.as_ptr(), own, environment);
             }
@@ -308,7 +327,7 @@ impl Steps {
         )
     }
 
-    fn open(&self, file: &Place, flags: i32, mode: libc::c_uint) -> i32 {
+    fn open(&self, file: &PreparedPath, flags: i32, mode: libc::c_uint) -> i32 {
         // SAFETY: a plain system call on a string.
         match unsafe { libc::open(file.path.as_ptr(), flags | libc::O_NOCTTY, mode) } {
             -1 => self.fail(SetupStep::File, &file.failure, errno(), CANNOT_RUN),
@@ -322,9 +341,9 @@ impl Steps {
         write_all(2, reason.map_or("\n", String::as_str).as_bytes());
         // SAFETY: a plain system call on a string. The forked child must not return into the keeper's code.
         unsafe {
-            if let Some(mark) = &self.mark {
+            if let Some(failure_mark) = &self.failure_mark {
                 write_all(
-                    libc::open(mark.as_ptr(), libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL, 0o644),
+                    libc::open(failure_mark.as_ptr(), libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL, 0o644),
                     &[step as u8],
                 );
             }

@@ -1,18 +1,27 @@
 //! The protocol between a worker and its keeper, over a Unix socket.
 //!
 //! **Frozen.** A newer worker talks to the keeper that an older build started, so this protocol has its own version and only grows at the
-//! end of its enums. A keeper that reads an unknown request drops the connection and keeps its processes. Nothing of Lote's model appears
-//! here: an attempt is a `key` (a short text) and a `context` (bytes that only the worker understands, handed back after a restart).
+//! end of its enums. A keeper that reads an unknown request drops the connection and keeps its processes. The keeper knows nothing of jobs and
+//! tasks: an attempt is a `key` (a short text) and a `context` (bytes that only the worker understands, handed back after a restart).
 //!
 //! A frame is a 32-bit little-endian length and that many bytes, the codec's encoding of a *batch* of messages.
 //! Times are milliseconds of `CLOCK_BOOTTIME`, which both sides read and which counts on while a machine sleeps.
 
-use lote_shared::protocol::codec;
+use super::process::{self, ProcessSpec};
+use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::io::{self, Read, Write};
 
-/// Version of this protocol.
+pub use super::users::Credentials;
+#[doc(hidden)]
+pub use super::versions::forms::{
+    BaseSpawn as Spawn, SpawnLimits as Terms, SpawnTerminal as Terminal, UserAndCleanUp as More,
+};
+
+/// The version of all frames but those with a [`Request`].
 pub const VERSION: u8 = 1;
+/// The version of frames with a [`Request`]. The requests of version 1 are in [`super::versions`].
+pub const REQUEST_VERSION: u8 = 2;
 
 /// The maximum size of a frame, far more than one spawn request with its context needs.
 pub const FRAME_LIMIT_BYTES: u32 = 16 * 1024 * 1024;
@@ -22,109 +31,25 @@ pub const KEY_LENGTH_MAX: usize = 120;
 /// The message of [`SpawnError::Refused`] after the deadline, in every release.
 pub const LEASE_OVER: &str = "the lease has run out";
 
-/// A process to start.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Spawn {
-    pub key: String,
-    /// Program and arguments. A program without `/` is looked up in `PATH` of `environment`; one with `/` is
-    /// relative to `directory`.
-    pub arguments: Vec<String>,
-    /// The whole environment as names and values; the keeper adds its marker variable, `LOTE_ATTEMPT`.
-    pub environment: Vec<(String, String)>,
-    pub directory: String,
-    /// The path of the stdout file, which is created or truncated before the process starts.
-    pub stdout: String,
-    pub stderr: String,
-    /// Opaque data of the worker, which the keeper returns in [`Event::Listing`].
-    pub context: Vec<u8>,
-    /// Whether background processes (a start task's services) keep running after the main process exits, until an `End` request.
-    pub leave_children: bool,
-}
-
-/// The user and groups that an attempt's processes run as.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Credentials {
-    pub user: u32,
-    pub group: u32,
-    /// A supplementary group.
-    pub also: u32,
-}
-
-/// Optional settings of an attempt, in addition to its [`Spawn`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct More {
-    /// The user and groups that the attempt runs as; `None`: the keeper's own user.
-    pub credentials: Option<Credentials>,
-    /// A clean-up command that the keeper runs as its own user after killing the attempt, for example to remove a container from a daemon.
-    /// The attempt ends when this command does. Empty: no command.
-    pub after: Vec<String>,
-    pub after_environment: Vec<(String, String)>,
-}
-
-/// An attempt's memory limit, cores and groups.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
-    /// The memory limit, above which the attempt is ended. `None`: no limit.
-    pub memory_mib: Option<u64>,
-    /// The processor cores that the attempt runs on; empty = all.
-    pub cores: Vec<u32>,
-    /// Supplementary groups, in addition to the groups in the attempt's [`Credentials`].
-    pub groups: Vec<u32>,
-}
-
-/// The terminal that replaces an attempt's output files.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terminal {
-    pub rows: u16,
-    pub columns: u16,
-    /// Whether to set `no_new_privs`, as [`Request::SpawnBound`] does.
-    pub is_bound: bool,
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// The first request on a connection. The new connection replaces any older connection.
     Hello,
-    Spawn(Box<Spawn>),
+    /// Start the main process of an attempt.
+    Start(#[serde(with = "process::encoding")] Box<ProcessSpec>),
     /// Send one signal to every process of an attempt. A negated number targets only the main process; older keepers ignore it.
-    Signal {
-        key: String,
-        signal: i32,
-    },
+    Signal { key: String, signal: i32 },
     /// End an attempt's processes: SIGTERM, `grace_ms`, SIGKILL until none is left.
-    End {
-        key: String,
-        grace_ms: u64,
-    },
+    End { key: String, grace_ms: u64 },
     /// List all tracked attempts; answered by [`Event::Listing`].
     List,
     /// Every attempt is killed when `CLOCK_BOOTTIME` reaches `at_ms`; a later request replaces an earlier one.
     /// `lease_ms` is also how long the keeper outlives its last connection while nothing runs.
-    Deadline {
-        at_ms: u64,
-        lease_ms: u64,
-    },
-    /// The exit of this attempt need not be kept any longer. With the key [`NOTHING`], this request instead announces that the worker
-    /// supports [`Event::Used`].
-    Acknowledge {
-        key: String,
-    },
+    Deadline { at_ms: u64, lease_ms: u64 },
+    /// The exit of this attempt need not be kept any longer. In a greeting, the key names a feature instead.
+    Acknowledge { key: String },
     /// End all attempts with this grace period, then exit.
-    Shutdown {
-        grace_ms: u64,
-    },
-    /// Like `Spawn`, with credentials and a clean-up command. Only for keepers that have sent [`Event::KnowsMore`].
-    SpawnWith(Box<Spawn>, More),
-    /// Like `SpawnWith`, with a memory limit, cores and groups. Only for keepers that have sent [`Event::KnowsTerms`].
-    SpawnOn(Box<Spawn>, More, Box<Terms>),
-    /// Like `SpawnOn`, and sets `no_new_privs`. Only for keepers that have sent [`Event::KnowsBounds`].
-    SpawnBound(Box<Spawn>, More, Box<Terms>),
-    /// Starts the process in a terminal, which workers look up by the key ([`super::terminals`]). Only for keepers that have sent
-    /// [`Event::KnowsTerminals`].
-    SpawnInTerminal(Box<Spawn>, More, Box<Terms>, Terminal),
-    /// Starts a process, and replaces the five `Spawn…` requests above; the text is the JSON of [`super::start::Options`]. Only for keepers
-    /// that have sent [`Event::KnowsStart`].
-    Start(Box<Spawn>, String),
+    Shutdown { grace_ms: u64 },
     /// Sets the cores for attempts without reserved cores; empty = all. Only for keepers that have said [`Event::KnowsStart`].
     ShareCores(Vec<u32>),
 }
@@ -149,7 +74,7 @@ pub enum Cause {
     Asked,
     /// The deadline of the host's lease passed.
     Deadline,
-    /// The attempt exceeded the memory limit in its [`Terms`].
+    /// The attempt exceeded the memory limit in its [`ProcessSpec`].
     Memory { used_mib: u64, limit_mib: u64 },
 }
 
@@ -211,9 +136,9 @@ pub enum Event {
         key: String,
         usage: Usage,
     },
-    /// This keeper supports [`Request::SpawnWith`].
+    /// This keeper supports credentials and a clean-up command.
     KnowsMore,
-    /// This keeper supports [`Request::SpawnOn`].
+    /// This keeper supports a memory limit, cores and supplementary groups.
     KnowsTerms,
     /// Replaces [`Event::Used`], and adds the peak memory of the largest process (0: too small to measure). Only for workers that
     /// acknowledge [`PEAKS`] after their `Hello` request.
@@ -222,9 +147,9 @@ pub enum Event {
         usage: Usage,
         peak_mib: u32,
     },
-    /// This keeper supports [`Request::SpawnBound`].
+    /// This keeper supports `no_new_privs`.
     KnowsBounds,
-    /// This keeper supports [`Request::SpawnInTerminal`].
+    /// This keeper supports terminals.
     KnowsTerminals,
     /// Further properties of an attempt's result, as a JSON object; not sent if there are none. Comes after [`Event::Used`]. Only for
     /// workers that acknowledge [`RESULTS`] after their `Hello` request. New properties need no new event type.
@@ -232,7 +157,7 @@ pub enum Event {
         key: String,
         members: String,
     },
-    /// This keeper supports [`Request::Start`], with the options of this [`super::start::LEVEL`].
+    /// This keeper supports the settings of this [`process::LEVEL`].
     KnowsStart(u32),
     /// The control group features that this keeper can use; sent after [`Event::KnowsStart`].
     KnowsGroups(GroupSupport),
@@ -288,7 +213,11 @@ pub enum Error {
 
 /// Encodes a batch of messages as a length-prefixed frame.
 pub fn encode<T: Serialize>(batch: &[T]) -> Result<Vec<u8>, Error> {
-    let body = codec::encode(VERSION, &batch)?;
+    encode_as(VERSION, batch)
+}
+
+pub(crate) fn encode_as<T: Serialize>(version: u8, batch: &[T]) -> Result<Vec<u8>, Error> {
+    let body = codec::encode_within(version, &batch, u64::from(FRAME_LIMIT_BYTES))?;
     let length = u32::try_from(body.len())
         .ok()
         .filter(|l| *l <= FRAME_LIMIT_BYTES)
@@ -301,7 +230,11 @@ pub fn encode<T: Serialize>(batch: &[T]) -> Result<Vec<u8>, Error> {
 
 /// Decodes a frame's body into a batch of messages.
 pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<Vec<T>, Error> {
-    Ok(codec::decode(VERSION, body, u64::from(FRAME_LIMIT_BYTES))?)
+    decode_as(VERSION, body)
+}
+
+pub(crate) fn decode_as<T: DeserializeOwned>(version: u8, body: &[u8]) -> Result<Vec<T>, Error> {
+    Ok(codec::decode(version, body, u64::from(FRAME_LIMIT_BYTES))?)
 }
 
 /// Parses a frame's length prefix, and checks it against the size limit.
@@ -315,19 +248,24 @@ pub fn frame_length(prefix: [u8; 4]) -> Result<usize, Error> {
 
 /// Blocking read of one frame; `None` at the end of the stream.
 pub fn read_frame<T: DeserializeOwned>(stream: &mut impl Read) -> Result<Option<Vec<T>>, Error> {
+    read_body(stream)?.map(|body| decode(&body)).transpose()
+}
+
+pub(crate) fn read_body(stream: &mut impl Read) -> Result<Option<Vec<u8>>, Error> {
     let mut prefix = [0_u8; 4];
     match stream.read_exact(&mut prefix) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         other => other?,
     }
     let length = frame_length(prefix)?;
+
     // The buffer grows with the bytes received, so a false length allocates nothing.
     let mut body = Vec::new();
     stream.take(length as u64).read_to_end(&mut body)?;
     if body.len() < length {
         return Ok(None);
     }
-    decode(&body).map(Some)
+    Ok(Some(body))
 }
 
 /// Blocking write of one frame.
@@ -339,57 +277,14 @@ pub fn write_frame<T: Serialize>(stream: &mut impl Write, batch: &[T]) -> Result
 mod tests {
     use super::*;
 
-    /// The bytes of version 1: a keeper started by an old build must understand them for ever.
+    /// Workers of all releases read these bytes.
     #[test]
-    fn the_protocol_is_frozen() {
-        let spawn = Spawn {
-            key: "3/17#1".into(),
-            arguments: vec!["true".into()],
-            environment: vec![("A".into(), "b".into())],
-            directory: "/w".into(),
-            stdout: "/o".into(),
-            stderr: "/e".into(),
-            context: vec![7],
-            leave_children: false,
-        };
-        let requests = [
-            Request::Hello,
-            Request::Spawn(Box::new(spawn)),
-            Request::Signal { key: "k".into(), signal: 15 },
-            Request::End { key: "k".into(), grace_ms: 5 },
-            Request::List,
-            Request::Deadline { at_ms: 1, lease_ms: 2 },
-            Request::Acknowledge { key: "k".into() },
-            Request::Shutdown { grace_ms: 3 },
-        ];
-        let hex: String = encode(&requests).unwrap().iter().map(|b| format!("{b:02x}")).collect();
-        expect_test::expect!["34000000010108000106332f313723310104747275650101410162022f77022f6f022f6501070002016b1e03016b050405010206016b0703"].assert_eq(&hex);
-        let with = Request::SpawnWith(
-            Box::default(),
-            More {
-                credentials: Some(Credentials { user: 1, group: 2, also: 3 }),
-                after: vec!["a".into()],
-                after_environment: vec![],
-            },
+    fn events_are_frozen() {
+        assert_eq!(
+            encode(&[Event::KnowsBounds, Event::KnowsTerminals]).unwrap(),
+            [5, 0, 0, 0, 1, 1, 2, 9, 10]
         );
-        let hex: String = encode(&[with]).unwrap().iter().map(|b| format!("{b:02x}")).collect();
-        expect_test::expect!["140000000101010800000000000000000101020301016100"].assert_eq(&hex);
-        let terms = Terms { memory_mib: Some(5), cores: vec![1], groups: vec![2] };
-        let on = Request::SpawnOn(Box::default(), More::default(), Box::new(terms));
-        let hex: String = encode(&[on]).unwrap().iter().map(|b| format!("{b:02x}")).collect();
-        expect_test::expect!["15000000010101090000000000000000000000010501010102"].assert_eq(&hex);
-        let bound = Request::SpawnBound(Box::default(), More::default(), Box::default());
-        let hex: String = encode(&[bound]).unwrap().iter().map(|b| format!("{b:02x}")).collect();
-        expect_test::expect!["120000000101010a0000000000000000000000000000"].assert_eq(&hex);
-        let hex: String = encode(&[Event::KnowsBounds]).unwrap().iter().map(|b| format!("{b:02x}")).collect();
-        expect_test::expect!["0400000001010109"].assert_eq(&hex);
-        let terminal = Terminal { rows: 24, columns: 80, is_bound: true };
-        let within = Request::SpawnInTerminal(Box::default(), More::default(), Box::default(), terminal);
-        let hex: String = encode(&[within]).unwrap().iter().map(|b| format!("{b:02x}")).collect();
-        expect_test::expect!["150000000101010b0000000000000000000000000000185001"].assert_eq(&hex);
-        let hex: String =
-            encode(&[Event::KnowsTerminals]).unwrap().iter().map(|b| format!("{b:02x}")).collect();
-        expect_test::expect!["040000000101010a"].assert_eq(&hex);
+
         let exit = Exit {
             key: "k".into(),
             exit_code: 143,

@@ -1,18 +1,15 @@
 //! The worker's end of the keeper's socket: finds or starts the keeper, does the handshake, and requests the list of attempts.
 //!
-//! [`connect`] returns once it has the boot id and the list. Requests then go through a [`Link`], batched into frames, and batches of
+//! [`connect`] returns once it has the boot id and the list. Requests then go through a [`KeeperLink`], batched into frames, and batches of
 //! events arrive on a bounded channel. That channel closes when the connection is lost. Only reconnecting shows whether the keeper
 //! survived: the same boot id means that everything still runs.
 
 use super::sockets::socket_path;
-use super::start::{LEVEL, Options, SHUTDOWN_LEVEL};
-use super::wire::{self, Event, Exit, More, Request, Running, Spawn, Terminal, Terms};
+use super::versions::{KeeperFeatures, greeting};
+use super::wire::{self, Event, Exit, Request, Running};
 use super::{BOOT_VARIABLE, SOCKET, scope};
-use lote_shared::model::TerminalSize;
-use lote_shared::open_files;
 use std::ffi::OsString;
 use std::io;
-use std::iter;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -22,6 +19,12 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
+
+#[doc(hidden)]
+pub use {
+    super::versions::KeeperFeatures as Knows, KeeperConfig as Config, KeeperConnection as Connection,
+    KeeperLink as Link,
+};
 
 /// The time limit for a new keeper to open its socket, and for any keeper to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
@@ -47,73 +50,28 @@ pub enum Error {
 
 /// Where the keeper is and how to start one.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct KeeperConfig {
     pub directory: PathBuf,
     /// Program and first arguments; `--dir <directory>` is added.
     pub command: Vec<OsString>,
+    /// The variables that a new keeper gets in addition to the worker's.
+    pub environment: Vec<(&'static str, String)>,
     /// Whether to start the keeper in a systemd scope, if systemd is available; see [`scope`].
     pub wants_scope: bool,
     /// The longest grace period of any task. systemd waits that long for the scope.
     pub longest_grace: Duration,
 }
 
-/// The requests that the keeper supports beyond [`Request::Spawn`]. An older keeper supports fewer, and stays until its host is idle.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Knows {
-    /// Whether the keeper supports [`Request::SpawnWith`].
-    pub more: bool,
-    /// Whether the keeper supports [`Request::SpawnOn`].
-    terms: bool,
-    /// Whether the keeper supports [`Request::SpawnBound`].
-    bounds: bool,
-    /// Whether the keeper supports [`Request::SpawnInTerminal`].
-    pub terminals: bool,
-    /// The version of the [`Request::Start`] options that the keeper supports; 0 for a keeper of an older release.
-    pub start: u32,
-    pub groups: wire::GroupSupport,
-}
-
-impl Knows {
-    /// Whether the keeper lacks something that a keeper of this build has.
-    pub fn is_old(self) -> bool {
-        self.start < LEVEL
-    }
-
-    /// Builds a spawn request with the options that the keeper supports. A keeper of an older release supports no setup.
-    pub fn spawn(self, spawn: Spawn, mut options: Options) -> Request {
-        if self.start < SHUTDOWN_LEVEL {
-            options.shutdown_grace_ms = None;
-        }
-        let spawn = Box::new(spawn);
-        if self.start > 0 {
-            // If serialising fails, the empty string is a safe fallback: the keeper refuses it.
-            return Request::Start(spawn, serde_json::to_string(&options).unwrap_or_default());
-        }
-        let Options { more, terms, is_bound, terminal, .. } = options;
-        if let Some(TerminalSize { rows, columns }) = terminal {
-            Request::SpawnInTerminal(spawn, more, Box::new(terms), Terminal { rows, columns, is_bound })
-        } else if self.bounds && is_bound {
-            Request::SpawnBound(spawn, more, Box::new(terms))
-        } else if self.terms && terms != Terms::default() {
-            Request::SpawnOn(spawn, more, Box::new(terms))
-        } else if self.more && more != More::default() {
-            Request::SpawnWith(spawn, more)
-        } else {
-            Request::Spawn(spawn)
-        }
-    }
-}
-
 /// Sends requests to the keeper. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Link {
+pub struct KeeperLink {
     requests: mpsc::Sender<Request>,
 }
 
-impl Link {
-    #[cfg(test)]
-    pub fn closed() -> Link {
-        Link { requests: mpsc::channel(1).0 }
+impl KeeperLink {
+    /// A link to no keeper.
+    pub fn closed() -> KeeperLink {
+        KeeperLink { requests: mpsc::channel(1).0 }
     }
 
     /// Whether the connection has ended, as it does at a shutdown while attempts still report.
@@ -129,7 +87,7 @@ impl Link {
 
 /// A new connection, and the attempts that the keeper tracks.
 #[derive(Debug)]
-pub struct Connection {
+pub struct KeeperConnection {
     pub boot: u64,
     /// The keeper's process id.
     pub process: u32,
@@ -139,18 +97,18 @@ pub struct Connection {
     pub exited: Vec<(Exit, Vec<u8>)>,
     /// Further events about the exited attempts, such as [`Event::Used`].
     pub told: Vec<Event>,
-    pub knows: Knows,
-    pub link: Link,
+    pub features: KeeperFeatures,
+    pub link: KeeperLink,
     pub events: mpsc::Receiver<Vec<Event>>,
 }
 
 /// Connects to the keeper of `config.directory`, starting one if none listens there.
-pub async fn connect(config: &Config) -> Result<Connection, Error> {
+pub async fn connect(config: &KeeperConfig) -> Result<KeeperConnection, Error> {
     connect_with_boot(config, None).await
 }
 
 /// Like [`connect`], and a keeper that has to be started takes this boot id instead of a random one.
-pub(crate) async fn connect_with_boot(config: &Config, boot: Option<u64>) -> Result<Connection, Error> {
+pub async fn connect_with_boot(config: &KeeperConfig, boot: Option<u64>) -> Result<KeeperConnection, Error> {
     let started = Instant::now();
     let mut pause = Duration::from_millis(2);
     let mut starts = 0;
@@ -168,12 +126,14 @@ pub(crate) async fn connect_with_boot(config: &Config, boot: Option<u64>) -> Res
                 Err(_) => return Err(Error::NoAnswer(config.directory.clone())),
             }
         }
+
         let running = child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
         if !running {
             // After `SCOPE_TRIES` failed starts, start the keeper without a systemd scope.
             starts += 1;
             child = Some(start(config, config.wants_scope && starts <= SCOPE_TRIES, boot)?);
         }
+
         if started.elapsed() > ANSWER_WITHIN {
             reap_in_time(child);
             return Err(Error::NoAnswer(config.directory.clone()));
@@ -184,7 +144,7 @@ pub(crate) async fn connect_with_boot(config: &Config, boot: Option<u64>) -> Res
 }
 
 /// Connects to the keeper of `config.directory` if one listens there; starts none.
-pub async fn find(config: &Config) -> Result<Connection, Error> {
+pub async fn find(config: &KeeperConfig) -> Result<KeeperConnection, Error> {
     let silent = |_| Error::NoAnswer(config.directory.clone());
     timeout(ANSWER_WITHIN, greet(open(config).await?)).await.map_err(silent)?
 }
@@ -197,7 +157,7 @@ fn reap_in_time(child: Option<std::process::Child>) {
     let _ = waiter.spawn(move || child.wait());
 }
 
-async fn open(config: &Config) -> io::Result<UnixStream> {
+async fn open(config: &KeeperConfig) -> io::Result<UnixStream> {
     if !config.directory.join(SOCKET).exists() {
         return Err(io::ErrorKind::NotFound.into());
     }
@@ -206,19 +166,21 @@ async fn open(config: &Config) -> io::Result<UnixStream> {
 }
 
 /// Starts the keeper detached: in its own session, and without the worker's standard streams.
-fn start(config: &Config, in_scope: bool, boot: Option<u64>) -> Result<std::process::Child, Error> {
+fn start(config: &KeeperConfig, in_scope: bool, boot: Option<u64>) -> Result<std::process::Child, Error> {
     let failed = |source: io::Error| {
         let words: Vec<_> = config.command.iter().map(|w| w.to_string_lossy()).collect();
         Error::Start { command: words.join(" "), source }
     };
     let (program, arguments) =
         config.command.split_first().ok_or_else(|| failed(io::ErrorKind::InvalidInput.into()))?;
+
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&config.directory).map_err(failed)?;
     let log = std::fs::OpenOptions::new()
         .create(true)
         .append(true)
         .open(config.directory.join("keeper.log"))
         .map_err(failed)?;
+
     in_scope
         .then(|| scope::command(program, config.longest_grace))
         .flatten()
@@ -226,7 +188,7 @@ fn start(config: &Config, in_scope: bool, boot: Option<u64>) -> Result<std::proc
         .args(arguments)
         .arg("--dir")
         .arg(&config.directory)
-        .envs(open_files::before().map(|before| (open_files::VARIABLE, before)))
+        .envs(config.environment.iter().cloned())
         .envs(boot.map(|boot| (BOOT_VARIABLE, boot.to_string())))
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -235,26 +197,14 @@ fn start(config: &Config, in_scope: bool, boot: Option<u64>) -> Result<std::proc
         .map_err(failed)
 }
 
-async fn greet(stream: UnixStream) -> Result<Connection, Error> {
+async fn greet(stream: UnixStream) -> Result<KeeperConnection, Error> {
     let (mut reading, mut writing) = stream.into_split();
-    let known = [
-        wire::NOTHING,
-        wire::PEAKS,
-        wire::RESULTS,
-        wire::SHUTDOWNS,
-        wire::MORE,
-        wire::TERMS,
-        wire::BOUNDS,
-        wire::TERMINALS,
-        wire::START,
-    ];
-    let known = known.map(|key| Request::Acknowledge { key: key.to_owned() });
-    let greeting: Vec<Request> = iter::once(Request::Hello).chain(known).chain([Request::List]).collect();
-    writing.write_all(&wire::encode(&greeting)?).await?;
+    writing.write_all(&greeting::frame()?).await?;
+
     let mut hello = None;
     let mut told = Vec::new();
     let mut is_shutting_down = false;
-    let mut knows = Knows::default();
+    let mut features = KeeperFeatures::default();
     loop {
         let Some(batch) = read(&mut reading).await? else { return Err(Error::Gone) };
         let mut batch = batch.into_iter();
@@ -263,12 +213,6 @@ async fn greet(stream: UnixStream) -> Result<Connection, Error> {
                 Event::Hello { boot, process } => hello = Some((boot, process)),
                 Event::ShuttingDown => is_shutting_down = true,
                 Event::Used { .. } | Event::UsedAtMost { .. } | Event::Result { .. } => told.push(event),
-                Event::KnowsMore => knows.more = true,
-                Event::KnowsTerms => knows.terms = true,
-                Event::KnowsBounds => knows.bounds = true,
-                Event::KnowsTerminals => knows.terminals = true,
-                Event::KnowsGroups(groups) => knows.groups = groups,
-                Event::KnowsStart(level) => knows.start = level,
                 Event::Listing { running, exited } => {
                     let Some((boot, process)) = hello else { return Err(Error::Gone) };
                     let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);
@@ -277,23 +221,24 @@ async fn greet(stream: UnixStream) -> Result<Connection, Error> {
                     if !batch.as_slice().is_empty() {
                         sender.try_send(batch.collect()).map_err(|_| Error::Gone)?;
                     }
-                    tokio::spawn(write_requests(writing, queue));
+
+                    tokio::spawn(write_requests(writing, queue, features));
                     tokio::spawn(read_events(reading, sender));
-                    let link = Link { requests };
-                    return Ok(Connection {
+                    let link = KeeperLink { requests };
+                    return Ok(KeeperConnection {
                         boot,
                         process,
                         is_shutting_down,
                         running,
                         exited,
                         told,
-                        knows,
+                        features,
                         link,
                         events,
                     });
                 }
-                // Ignore other events: the listing that follows covers them.
-                _ => {}
+                // Any event that names no feature is covered by the listing that follows.
+                other => features.learn(&other),
             }
         }
     }
@@ -324,16 +269,20 @@ async fn read_events(mut stream: OwnedReadHalf, events: mpsc::Sender<Vec<Event>>
     }
 }
 
-async fn write_requests(mut stream: OwnedWriteHalf, mut queue: mpsc::Receiver<Request>) {
+async fn write_requests(
+    mut stream: OwnedWriteHalf,
+    mut queue: mpsc::Receiver<Request>,
+    features: KeeperFeatures,
+) {
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, REQUESTS_PER_FRAME_MAX).await > 0 {
-        let written = match wire::encode(&batch) {
-            Ok(frame) => stream.write_all(&frame).await.map_err(Error::from),
+        let written = match features.encode(&batch) {
+            Ok(frames) => stream.write_all(&frames).await.map_err(Error::from),
             Err(error) => Err(error.into()),
         };
         match written {
             Ok(()) => batch.clear(),
-            // The keeper has exited. The host learns of that from the events, and knows whether it is a fault.
+            // The keeper has exited. The host learns of that from the events, and features whether it is a fault.
             Err(Error::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => return,
             Err(error) => return tracing::warn!(%error, "lost the connection to the keeper"),
         }

@@ -3,10 +3,11 @@
 //! An entry goes `Spawning → Running → Ending → Exited` and is forgotten when its exit is acknowledged. `Ending` means the main process has
 //! ended, or is being ended, and the attempt's other processes are being ended; only when no process is left does the entry become `Exited`
 //! and the exit go to the record file and to the worker. Some attempts first run a clean-up command, for example to remove a container
-//! ([`Table::begin_after`]).
+//! ([`Table::begin_clean_up`]).
 
+use super::process::ProcessSpec;
 use super::shutdown::{self, Shutdown};
-use super::wire::{Cause, Event, Exit, Running, Spawn, SpawnError, Usage};
+use super::wire::{Cause, Event, Exit, Running, SpawnError, Usage};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How an attempt is being ended.
@@ -36,7 +37,7 @@ pub struct Entry {
     pub main_exit: Option<(i32, u64)>,
     pub ending: Option<Ending>,
     /// The clean-up command to run after the attempt was killed.
-    pub after: Option<Box<Spawn>>,
+    pub clean_up: Option<Box<ProcessSpec>>,
     /// The cause of the attempt's end; set only while the clean-up command runs. That command is never interrupted.
     pub closing: Option<Cause>,
     /// Whether background processes may keep running after the main process exits.
@@ -45,17 +46,17 @@ pub struct Entry {
     pub memory_mib: Option<u64>,
     /// Whether the exit was reported, and only permitted background processes remain.
     pub lingering: bool,
-    /// See [`Options::spared_until_ms`](super::start::Options::spared_until_ms).
+    /// See [`ProcessSpec::spared_until_ms`].
     pub spared_until_ms: Option<u64>,
     /// The cores on which an attempt without cores of its own runs now.
     pub shared_cores: Option<Vec<u32>>,
     pub has_private_tmp: bool,
-    /// See [`Options::memory_grace_ms`](super::start::Options::memory_grace_ms).
+    /// See [`ProcessSpec::memory_grace_ms`].
     pub memory_grace_ms: u64,
     pub memory_mark: Option<std::path::PathBuf>,
     /// When the attempt first exceeded its memory limit, and by how much.
     pub over_memory: Option<(u64, Cause)>,
-    pub guest_template: Option<std::sync::Arc<super::guests::Template>>,
+    pub guest_template: Option<std::sync::Arc<super::guests::GuestTemplate>>,
     /// Keeps the attempt's overlays mounted, so that its last process does not wait for the unmount.
     pub overlays: Option<std::sync::Arc<super::mounts::Namespaces>>,
     pub has_guests: bool,
@@ -169,6 +170,18 @@ impl Table {
         self.outbox.push_back(Event::NotSpawned { key: key.to_owned(), error, message });
     }
 
+    /// Whether a child that has just exited may be the main process of an attempt that is old enough for its SIGTERM handler to matter.
+    pub fn may_doubt_exit_of(&self, process: u32, now_ms: u64) -> bool {
+        let is_old = |entry: &Entry| now_ms >= entry.started_ms + shutdown::SHORT_TASK_MS;
+        match self.by_main.get(&process) {
+            Some(key) => self.entries.get(key).is_some_and(is_old),
+            // The process may belong to any start that is not registered yet.
+            None => {
+                self.starting > 0 && self.entries.values().any(|entry| entry.main.is_none() && is_old(entry))
+            }
+        }
+    }
+
     /// Records that a child of the keeper was reaped.
     pub fn reaped(&mut self, process: u32, end: MainEnd, now_ms: u64) -> Reaped {
         let Some(key) = self.by_main.remove(&process) else {
@@ -205,9 +218,9 @@ impl Table {
     }
 
     /// Returns the clean-up command of a killed attempt whose processes are gone. The caller spawns it, and [`Table::finish`] waits for it.
-    pub fn begin_after(&mut self, key: &str) -> Option<Box<Spawn>> {
+    pub fn begin_clean_up(&mut self, key: &str) -> Option<Box<ProcessSpec>> {
         let entry = self.entries.get_mut(key)?;
-        let after = entry.after.take()?;
+        let clean_up = entry.clean_up.take()?;
         let (exit_code, _) = entry.main_exit?;
         let cause = entry.ending.as_ref().map(|ending| ending.cause);
         if cause.is_none() && exit_code != 128 + 9 {
@@ -216,16 +229,16 @@ impl Table {
         entry.closing = Some(cause.unwrap_or(Cause::Itself));
         entry.ending = None;
         self.starting += 1;
-        Some(after)
+        Some(clean_up)
     }
 
     /// Records that the clean-up command could not start. `false` if the failed spawn was the attempt itself.
-    pub fn after_failed(&mut self, key: &str) -> bool {
-        let is_after = self.entries.get(key).is_some_and(|entry| entry.closing.is_some());
-        if is_after {
+    pub fn clean_up_failed(&mut self, key: &str) -> bool {
+        let is_clean_up = self.entries.get(key).is_some_and(|entry| entry.closing.is_some());
+        if is_clean_up {
             self.start_failed();
         }
-        is_after
+        is_clean_up
     }
 
     fn start_failed(&mut self) {
@@ -427,24 +440,24 @@ mod tests {
 
     #[test]
     fn a_last_command_runs_once_and_only_after_an_end_by_force() {
-        let after = || Some(Box::new(Spawn::default()));
+        let clean_up = || Some(Box::new(ProcessSpec::default()));
         let run = |exit_code, end: Option<Cause>| {
             let mut table = table();
             table.reserve("a", vec![], false, 5);
-            table.entries.get_mut("a").unwrap().after = after();
+            table.entries.get_mut("a").unwrap().clean_up = clean_up();
             table.spawned("a", 70, 6);
             if let Some(cause) = end {
                 table.end("a", cause, 0);
             }
             table.reaped(70, ended(exit_code), 7);
-            let begun = table.begin_after("a").is_some();
+            let begun = table.begin_clean_up("a").is_some();
             if begun {
                 // A request to end the attempt does not affect its clean-up command.
                 table.end("a", Cause::Asked, 0);
                 assert!(table.entries["a"].ending.is_none() && !table.is_idle());
                 assert_eq!(table.spawned("a", 80, 8), None);
                 assert_eq!(table.reaped(80, ended(1), 9), Reaped::Main("a".into()));
-                assert!(table.begin_after("a").is_none());
+                assert!(table.begin_clean_up("a").is_none());
             }
             let exit = table.finish("a", 0, 10).unwrap();
             assert_eq!((exit.exit_code, exit.ended_ms), (exit_code, 7));
@@ -480,6 +493,19 @@ mod tests {
             table.resolve_doubts(11_000);
             assert_eq!(table.exited["a"].0.cause, cause, "{exit_code} {terminated_ms:?}");
         }
+    }
+
+    #[test]
+    fn the_signal_handlers_of_a_short_task_are_not_read() {
+        let mut table = table();
+        table.reserve("a", vec![], false, 5);
+        assert!(!table.may_doubt_exit_of(70, 1_004));
+        assert!(table.may_doubt_exit_of(70, 1_005), "its start may be registered late");
+
+        table.spawned("a", 70, 6);
+        assert!(!table.may_doubt_exit_of(70, 1_004));
+        assert!(table.may_doubt_exit_of(70, 1_005));
+        assert!(!table.may_doubt_exit_of(71, 1_005), "an orphan ends no attempt");
     }
 
     #[test]

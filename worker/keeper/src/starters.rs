@@ -4,7 +4,8 @@
 //! threads, and waits only a moment for it. Only processes of the keeper's own user start this way: another user would share the keeper's
 //! memory for as long as that user likes, and on older kernels a core dump of that process ends the keeper.
 
-use super::spawn::{Conditions, Failure};
+use super::process::ProcessSpec;
+use super::spawn::{ProcessHandles, SpawnFailure};
 use super::wire::SpawnError;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -20,32 +21,34 @@ type Work = Box<dyn FnOnce() + Send>;
 
 /// The idle starter threads. A thread never exits, because its children would then look like orphans.
 #[derive(Default)]
-pub(crate) struct Starters(Arc<Mutex<Vec<SyncSender<Work>>>>);
+pub struct Starters(Arc<Mutex<Vec<SyncSender<Work>>>>);
 
 impl Starters {
     /// Calls `spawn`, on another thread if the process has a setup. Returns the id of the process.
     pub fn start(
         &self,
-        conditions: Conditions,
-        spawn: impl FnOnce(&Conditions) -> Result<u32, Failure> + Send + 'static,
-    ) -> Result<u32, Failure> {
-        let is_ours =
-            conditions.credentials.is_none_or(|other| other.user == rustix::process::geteuid().as_raw());
-        let Some(thread) = (is_ours && conditions.setup.is_some()).then(|| self.idle_thread()).flatten()
-        else {
-            return spawn(&conditions);
-        };
-        let (born, (answer, answers)) = (Arc::new(AtomicU32::new(0)), sync_channel(1));
-        let conditions = Conditions { born: Some(Arc::clone(&born)), ..conditions };
-        let (idle, own) = (Arc::clone(&self.0), thread.clone());
+        spec: Arc<ProcessSpec>,
+        mut handles: ProcessHandles,
+        spawn: impl FnOnce(&ProcessSpec, &ProcessHandles) -> Result<u32, SpawnFailure> + Send + 'static,
+    ) -> Result<u32, SpawnFailure> {
+        let is_own_user =
+            spec.credentials.is_none_or(|other| other.user == rustix::process::geteuid().as_raw());
+        let thread = if is_own_user && spec.setup.is_some() { self.idle_thread() } else { None };
+        let Some(thread) = thread else { return spawn(&spec, &handles) };
+
+        let pid_slot = Arc::clone(handles.pid_slot.insert(Arc::new(AtomicU32::new(0))));
+        let (answer, answers) = sync_channel(1);
+        let idle = Arc::clone(&self.0);
+        let same_thread = thread.clone();
         let _ = thread.send(Box::new(move || {
-            let started = spawn(&conditions);
-            drop(conditions);
-            idle.lock().push(own);
+            let started = spawn(&spec, &handles);
+            drop(handles);
+            idle.lock().push(same_thread);
             let _ = answer.send(started);
         }));
+
         loop {
-            match (answers.recv_timeout(PATIENCE), born.load(Ordering::Acquire)) {
+            match (answers.recv_timeout(PATIENCE), pid_slot.load(Ordering::Acquire)) {
                 (Ok(started), _) => return started,
                 (Err(RecvTimeoutError::Timeout), 0) => {}
                 (Err(RecvTimeoutError::Disconnected), 0) => {

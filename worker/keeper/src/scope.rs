@@ -7,7 +7,6 @@
 
 use super::shutdown::SCOPE_SIGNAL;
 use super::{cores, groups};
-use crate::machine::allowed_mib;
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Command;
@@ -65,4 +64,18 @@ pub(super) fn command(program: &OsStr, longest_grace: Duration) -> Option<Comman
     command.arg(format!("--unit=lote-tasks-{:08x}", rand::random::<u32>()));
     command.args(properties.iter().map(|property| format!("--property={property}"))).arg("--").arg(program);
     Some(command)
+}
+
+/// The memory limit of the worker's control groups, set by a container or by a service's `MemoryMax=`.
+pub fn allowed_mib() -> u64 {
+    let own = groups::group_of("self").unwrap_or_default();
+    let groups = Path::new(own.trim_start_matches('/')).ancestors();
+    let limits = groups.map(|group| Path::new("/sys/fs/cgroup").join(group).join("memory.max"));
+    let limits = limits.chain(["/sys/fs/cgroup/memory/memory.limit_in_bytes".into()]);
+    limits.filter_map(|path| limit_mib(&path)).min().unwrap_or(u64::MAX)
+}
+
+fn limit_mib(path: &Path) -> Option<u64> {
+    let bytes: u64 = std::fs::read_to_string(path).ok()?.trim().parse().ok()?;
+    Some(bytes >> 20)
 }

@@ -7,7 +7,8 @@
 use super::shutdown::Shutdown;
 use super::table::{Entry, Table};
 use super::wire::{Cause, Event};
-use super::{FAREWELL, Keeper, LEFTOVER_GRACE_MS, State, tree};
+use super::exits::LEFTOVER_GRACE_MS;
+use super::{FAREWELL, Keeper, State, tree};
 use parking_lot::MutexGuard;
 use rustix::process::Signal;
 use std::collections::BTreeMap;

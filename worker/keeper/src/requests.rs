@@ -1,0 +1,111 @@
+//! Carries out the worker's requests, under the keeper's lock.
+
+use super::process::ProcessSpec;
+use super::shutdown::Shutdown;
+use super::spawn::{ProcessHandles, SpawnFailure, launch_failure};
+use super::terminals::PseudoTerminal;
+use super::versions::greeting;
+use super::wire::{self, Cause, Event, Request, SpawnError};
+use super::{Keeper, State, sys, warden};
+
+const SPAWNS_QUEUED_MAX: usize = 20_000;
+
+impl Keeper {
+    pub(super) fn handle(&self, state: &mut State, request: Request) {
+        match request {
+            Request::Hello => {
+                let process = std::process::id();
+                state.table.outbox.push_back(Event::Hello { boot: self.boot, process });
+                self.writer.notify_all();
+            }
+            Request::Start(mut spec) => match self.admit(state, &mut spec) {
+                Ok(handles) => {
+                    state.spawns.push_back((spec, handles));
+                    self.spawner.notify_one();
+                }
+                Err((error, message)) => {
+                    state.table.outbox.push_back(Event::NotSpawned { key: spec.key, error, message });
+                    self.writer.notify_all();
+                }
+            },
+            Request::Signal { key, signal } => {
+                if let Some(entry) = state.table.entries.get(&key) {
+                    let only = if signal < 0 { entry.main } else { None };
+                    self.signal_tree(&warden::owners(&state.table), (&key, only), signal.saturating_abs());
+                }
+            }
+            Request::ShareCores(cores) => self.share_cores(state, &cores),
+            Request::End { key, grace_ms } => {
+                state.table.end(&key, Cause::Asked, grace_ms);
+                self.warden.notify_one();
+            }
+            Request::List => {
+                // Drop the queued events, which the listing covers; keep only the handshake replies.
+                state.table.outbox.retain(greeting::is_reply);
+                state.table.list();
+                self.writer.notify_all();
+            }
+            Request::Deadline { at_ms, lease_ms } => {
+                state.table.deadline_ms = Some(at_ms);
+                state.table.lease_ms = lease_ms;
+                self.warden.notify_one();
+            }
+            Request::Acknowledge { key } if greeting::PROBES.contains(&key.as_str()) => {
+                let groups = self.groups.as_ref().map(|groups| groups.support);
+                greeting::answer(&key, groups, &mut state.table);
+                self.writer.notify_all();
+            }
+            Request::Acknowledge { key } => self.forget_exit(state, &key),
+            Request::Shutdown { grace_ms } => {
+                state.table.shutdown.get_or_insert(Shutdown::OfKeeper { grace_ms });
+                self.warden.notify_one();
+            }
+        }
+    }
+
+    /// Registers a new attempt and opens its terminal, if the attempt may start.
+    fn admit(&self, state: &mut State, spec: &mut ProcessSpec) -> Result<ProcessHandles, SpawnFailure> {
+        let now_ms = sys::boottime_ms();
+        if state.table.deadline_ms.is_some_and(|deadline| deadline <= now_ms) {
+            return Err((SpawnError::Refused, wire::LEASE_OVER.to_owned()));
+        }
+
+        let terminal = spec.terminal.map(|size| PseudoTerminal::open(size.rows, size.columns));
+        let terminal = terminal.transpose().map_err(launch_failure("no terminal can be made"))?;
+
+        let fits = state.spawns.len() < SPAWNS_QUEUED_MAX && spec.key.len() <= wire::KEY_LENGTH_MAX;
+        let context = std::mem::take(&mut spec.context);
+        if !fits || !state.table.reserve(&spec.key, context, spec.leave_children, now_ms) {
+            return Err((SpawnError::Refused, "refused by the keeper".to_owned()));
+        }
+        self.watch_limits(state, spec);
+
+        let mut handles = ProcessHandles::default();
+        if let Some(PseudoTerminal { master, slave }) = terminal {
+            state.terminals.insert(spec.key.clone(), master);
+            handles.terminal = Some(slave);
+        }
+        Ok(handles)
+    }
+
+    /// Hands a new attempt's rules to the threads that watch and end attempts.
+    fn watch_limits(&self, state: &mut State, spec: &ProcessSpec) {
+        if let Some(entry) = state.table.entries.get_mut(&spec.key) {
+            entry.clean_up = spec.clean_up_process().map(Box::new);
+            entry.memory_mib = spec.memory_mib;
+            entry.memory_grace_ms = spec.memory_grace_ms;
+            entry.memory_mark.clone_from(&spec.memory_mark);
+            entry.spared_until_ms = spec.spared_until_ms;
+            entry.shutdown_grace_ms = spec.shutdown_grace_ms;
+            entry.shared_cores = spec.shares_cores.then(|| spec.cores.clone());
+            entry.has_private_tmp = spec.private_tmp.is_some();
+        }
+
+        if spec.shares_cores {
+            self.share_cores(state, &spec.cores);
+        }
+        if spec.memory_mib.is_some() {
+            self.meter.notify_one();
+        }
+    }
+}

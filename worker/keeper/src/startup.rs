@@ -1,0 +1,202 @@
+//! Starts a keeper: takes over its directory from any earlier keeper, opens its sockets and starts its threads.
+
+use super::groups::Groups;
+use super::journal::Journal;
+use super::mains::{self, Mains};
+use super::sockets::listen;
+use super::table::Table;
+use super::wire::Exit;
+use super::{BOOT_VARIABLE, Keeper, SOCKET, State};
+use super::{
+    cores, guests, measure, meter, priorities, private_tmp, shutdown, spawners, starters, sys, terminals,
+    tree, warden,
+};
+use parking_lot::{Condvar, Mutex};
+use rustix::fs::{FlockOperation, flock};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
+
+/// How long an idle keeper without a worker keeps running, until a worker sets the lease length.
+const LEASE_DEFAULT_MS: u64 = 60_000;
+/// The maximum number of an earlier keeper's exit records to report. Only the latest are kept, since no worker waits for them.
+const EARLIER_EXITS_MAX: usize = 4_096;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("a keeper already runs in `{0}`")]
+    AlreadyRunning(PathBuf),
+    #[error("the keeper must run on the main thread of its process")]
+    NotMainThread,
+    #[error("{what}: {source}")]
+    Io { what: &'static str, source: io::Error },
+}
+
+fn context(what: &'static str) -> impl Fn(io::Error) -> Error {
+    move |source| Error::Io { what, source }
+}
+
+/// Runs a keeper in `directory` until it shuts down; the hidden subcommand `lote keeper --dir D` calls this. Must be called on the main
+/// thread before other threads start, and the process should exit when it returns.
+pub fn run(directory: &Path) -> Result<(), Error> {
+    if rustix::thread::gettid() != rustix::process::getpid() {
+        return Err(Error::NotMainThread);
+    }
+    let lock = lock_directory(directory)?;
+    set_up_own_process()?;
+
+    let keeper = Arc::new(open(directory)?);
+    start_threads(&keeper)?;
+    keeper.run_reaper();
+
+    keeper.close_groups();
+    let _ = std::fs::remove_file(directory.join(SOCKET));
+    drop(lock);
+    Ok(())
+}
+
+fn lock_directory(directory: &Path) -> Result<File, Error> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)
+        // Make the directory private: an older build may have left it accessible to others.
+        .and_then(|()| std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700)))
+        .map_err(context("create the directory"))?;
+
+    let lock = OpenOptions::new()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .mode(0o600)
+        .open(directory.join("lock"))
+        .map_err(context("open the lock file"))?;
+    flock(&lock, FlockOperation::NonBlockingLockExclusive)
+        .map_err(|_| Error::AlreadyRunning(directory.to_owned()))?;
+    Ok(lock)
+}
+
+fn set_up_own_process() -> Result<(), Error> {
+    sys::keep_files();
+    sys::block_termination().map_err(context("block signals"))?;
+    priorities::give_memory_back_first();
+
+    // Start a new session to detach from the terminal of `lote up`. Ignore the error if the keeper already leads a session.
+    let _ = rustix::process::setsid();
+    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
+        .map_err(|e| context("become subreaper")(e.into()))
+}
+
+/// Kills the processes that an earlier keeper has left, and reads its exits.
+fn recover_state(directory: &Path, id: &str) -> Result<State, Error> {
+    let written = directory.join("mains");
+    tree::kill_left(&format!("{id}/"), &mains::read(&written));
+    let mains = Mains::create(&written).map_err(context("write down main processes"))?;
+
+    let (records, exits) =
+        Journal::<Exit>::open(&directory.join("exits")).map_err(context("open the exit records"))?;
+    let mut table = Table::default();
+    table.lease_ms = LEASE_DEFAULT_MS;
+    table.alone_since_ms = sys::boottime_ms();
+    let earlier = exits.len().saturating_sub(EARLIER_EXITS_MAX);
+    for exit in exits.into_iter().skip(earlier) {
+        table.exited.insert(exit.key.clone(), (exit, Vec::new()));
+    }
+
+    Ok(State {
+        table,
+        records,
+        compacted_bytes: 0,
+        unrecorded: BTreeSet::new(),
+        mains,
+        spawns: VecDeque::new(),
+        spawners: spawners::Spawners::default(),
+        terminals: BTreeMap::new(),
+        stream: None,
+        finished: false,
+        shared_cores: Vec::new(),
+    })
+}
+
+fn open(directory: &Path) -> Result<Keeper, Error> {
+    let id = identity(directory).map_err(context("read the keeper's id"))?;
+    let state = recover_state(directory, &id)?;
+    let groups = Groups::open(&id, &directory.join("groups"));
+    private_tmp::clear(directory);
+
+    Ok(Keeper {
+        directory: directory.to_owned(),
+        boot: std::env::var(BOOT_VARIABLE)
+            .ok()
+            .and_then(|boot| boot.parse().ok())
+            .unwrap_or_else(rand::random),
+        id,
+        null: OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open("/dev/null")
+            .map_err(context("open /dev/null"))?,
+        groups,
+        state: Mutex::new(state),
+        starters: starters::Starters::default(),
+        spawner: Condvar::new(),
+        writer: Condvar::new(),
+        warden: Condvar::new(),
+        reaper: Condvar::new(),
+        meter: Condvar::new(),
+        mover: Condvar::new(),
+    })
+}
+
+fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
+    let listen = |name| listen(&keeper.directory, name).map_err(context("listen on the socket"));
+    let of_workers = listen(SOCKET)?;
+    let of_terminals = listen(terminals::SOCKET)?;
+    let of_measures = Arc::new(listen(measure::SOCKET)?);
+    let of_guests = listen(guests::SOCKET)?;
+
+    let spawners = thread::available_parallelism().map_or(1, usize::from).min(4);
+    keeper.add_spawners(&mut keeper.lock(), spawners).map_err(context("start a thread"))?;
+    start_thread(keeper, "warden", warden::run)?;
+    start_thread(keeper, "meter", meter::run)?;
+    start_thread(keeper, "mover", cores::run_mover)?;
+    start_thread(keeper, "signals", shutdown::watch_signals)?;
+
+    start_thread(keeper, "accept", move |keeper| {
+        for stream in of_workers.incoming().flatten() {
+            keeper.connect(stream);
+        }
+    })?;
+    start_thread(keeper, "terminals", move |keeper| terminals::serve(keeper, &of_terminals))?;
+    for listener in std::iter::repeat_n(of_measures, measure::THREADS) {
+        start_thread(keeper, "measure", move |keeper| measure::serve(keeper, &listener))?;
+    }
+    start_thread(keeper, "guests", move |keeper| guests::serve(keeper, &of_guests))
+}
+
+fn start_thread(
+    keeper: &Arc<Keeper>,
+    name: &str,
+    body: impl FnOnce(&Arc<Keeper>) + Send + 'static,
+) -> Result<(), Error> {
+    let keeper = Arc::clone(keeper);
+    let started = thread::Builder::new().name(name.to_owned()).spawn(move || body(&keeper));
+    started.map(drop).map_err(context("start a thread"))
+}
+
+/// Reads or creates the directory's id, which distinguishes this keeper's task processes from another keeper's.
+fn identity(directory: &Path) -> io::Result<String> {
+    let path = directory.join("id");
+    match std::fs::read_to_string(&path) {
+        Ok(id) if id.len() == 16 && id.bytes().all(|b| b.is_ascii_hexdigit()) => Ok(id),
+        _ => {
+            let id = format!("{:016x}", rand::random::<u64>());
+            std::fs::write(&path, &id)?;
+            Ok(id)
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Converts between today's requests and those of the releases. Pure.
+
+use super::KeeperFeatures;
+use super::forms::{
+    BaseSpawn, Confinement, ReleasedRequest, SpawnLimits, SpawnTerminal, StartOptions, UserAndCleanUp,
+};
+use crate::process::ProcessSpec;
+use crate::users::is_pool_id;
+use crate::wire::Request;
+use lote_types::model::TerminalSize;
+use std::io;
+
+pub fn to_released(request: Request, keeper: KeeperFeatures) -> io::Result<ReleasedRequest> {
+    Ok(match request {
+        Request::Start(spec) => released_spawn(*spec, keeper)?,
+        Request::Hello => ReleasedRequest::Hello,
+        Request::Signal { key, signal } => ReleasedRequest::Signal { key, signal },
+        Request::End { key, grace_ms } => ReleasedRequest::End { key, grace_ms },
+        Request::List => ReleasedRequest::List,
+        Request::Deadline { at_ms, lease_ms } => ReleasedRequest::Deadline { at_ms, lease_ms },
+        Request::Acknowledge { key } => ReleasedRequest::Acknowledge { key },
+        Request::Shutdown { grace_ms } => ReleasedRequest::Shutdown { grace_ms },
+        Request::ShareCores(cores) => ReleasedRequest::ShareCores(cores),
+    })
+}
+
+/// Chooses the request that carries as much of `spec` as the keeper supports. The worker refuses a task that cannot do without the rest.
+fn released_spawn(spec: ProcessSpec, keeper: KeeperFeatures) -> io::Result<ReleasedRequest> {
+    let (base, options) = split(spec);
+    if keeper.level > 0 {
+        return Ok(ReleasedRequest::Start(base, serde_json::to_string(&options)?));
+    }
+
+    let StartOptions { more, terms, is_bound, terminal, .. } = options;
+    Ok(if let Some(TerminalSize { rows, columns }) = terminal {
+        ReleasedRequest::SpawnInTerminal(base, more, terms, SpawnTerminal { rows, columns, is_bound })
+    } else if keeper.no_new_privs && is_bound {
+        ReleasedRequest::SpawnBound(base, more, terms)
+    } else if keeper.limits && terms != SpawnLimits::default() {
+        ReleasedRequest::SpawnOn(base, more, terms)
+    } else if keeper.credentials && more != UserAndCleanUp::default() {
+        ReleasedRequest::SpawnWith(base, more)
+    } else {
+        ReleasedRequest::Spawn(base)
+    })
+}
+
+fn split(spec: ProcessSpec) -> (BaseSpawn, StartOptions) {
+    let base = BaseSpawn {
+        key: spec.key,
+        context: spec.context,
+        arguments: spec.arguments,
+        environment: spec.environment,
+        directory: spec.directory,
+        stdout: spec.stdout,
+        stderr: spec.stderr,
+        leave_children: spec.leave_children,
+    };
+
+    let options = StartOptions {
+        more: UserAndCleanUp {
+            credentials: spec.credentials,
+            after: spec.clean_up_command,
+            after_environment: spec.clean_up_environment,
+        },
+        terms: SpawnLimits {
+            memory_mib: spec.memory_mib,
+            cores: spec.cores,
+            groups: spec.supplementary_groups,
+        },
+        confinement: Confinement {
+            shares_cores: spec.shares_cores,
+            denied_devices: spec.denied_devices,
+            private_tmp: spec.private_tmp,
+            snapshot: spec.snapshot_mounts,
+        },
+        is_bound: spec.no_new_privs,
+        // The worker has decided about `no_new_privs`, so turn the keeper's own rule off.
+        is_person: true,
+        terminal: spec.terminal,
+        setup: spec.setup,
+        spared_until_ms: spec.spared_until_ms,
+        memory_grace_ms: spec.memory_grace_ms,
+        memory_mark: spec.memory_mark,
+        guest_command: spec.guest_command,
+        wrapped: spec.wrapped_program,
+    };
+    (base, options)
+}
+
+pub fn from_released(request: ReleasedRequest) -> io::Result<Request> {
+    let start = |base, options| Request::Start(Box::new(join(base, options)));
+    let plain = StartOptions::default();
+
+    Ok(match request {
+        ReleasedRequest::Start(base, text) => start(base, serde_json::from_str(&text)?),
+        ReleasedRequest::Spawn(base) => start(base, plain),
+        ReleasedRequest::SpawnWith(base, more) => start(base, StartOptions { more, ..plain }),
+        ReleasedRequest::SpawnOn(base, more, terms) => start(base, StartOptions { more, terms, ..plain }),
+        ReleasedRequest::SpawnBound(base, more, terms) => {
+            start(base, StartOptions { more, terms, is_bound: true, ..plain })
+        }
+        ReleasedRequest::SpawnInTerminal(base, more, terms, SpawnTerminal { rows, columns, is_bound }) => {
+            let terminal = Some(TerminalSize { rows, columns });
+            start(base, StartOptions { more, terms, is_bound, terminal, ..plain })
+        }
+        ReleasedRequest::Hello => Request::Hello,
+        ReleasedRequest::Signal { key, signal } => Request::Signal { key, signal },
+        ReleasedRequest::End { key, grace_ms } => Request::End { key, grace_ms },
+        ReleasedRequest::List => Request::List,
+        ReleasedRequest::Deadline { at_ms, lease_ms } => Request::Deadline { at_ms, lease_ms },
+        ReleasedRequest::Acknowledge { key } => Request::Acknowledge { key },
+        ReleasedRequest::Shutdown { grace_ms } => Request::Shutdown { grace_ms },
+        ReleasedRequest::ShareCores(cores) => Request::ShareCores(cores),
+    })
+}
+
+fn join(base: BaseSpawn, options: StartOptions) -> ProcessSpec {
+    let is_user_of_pool = !options.is_person
+        && options.more.credentials.is_some_and(|credentials| is_pool_id(credentials.user));
+
+    ProcessSpec {
+        key: base.key,
+        context: base.context,
+        arguments: base.arguments,
+        environment: base.environment,
+        directory: base.directory,
+        stdout: base.stdout,
+        stderr: base.stderr,
+        leave_children: base.leave_children,
+        credentials: options.more.credentials,
+        clean_up_command: options.more.after,
+        clean_up_environment: options.more.after_environment,
+        memory_mib: options.terms.memory_mib,
+        cores: options.terms.cores,
+        supplementary_groups: options.terms.groups,
+        shares_cores: options.confinement.shares_cores,
+        denied_devices: options.confinement.denied_devices,
+        private_tmp: options.confinement.private_tmp,
+        snapshot_mounts: options.confinement.snapshot,
+        no_new_privs: options.is_bound || is_user_of_pool,
+        terminal: options.terminal,
+        setup: options.setup,
+        spared_until_ms: options.spared_until_ms,
+        memory_grace_ms: options.memory_grace_ms,
+        memory_mark: options.memory_mark,
+        guest_command: options.guest_command,
+        wrapped_program: options.wrapped,
+        shutdown_grace_ms: None,
+    }
+}

@@ -1,0 +1,100 @@
+//! Lets a keeper and a worker of different builds work together.
+//!
+//! A keeper outlives an upgrade of its worker until its host is idle, and a worker may be downgraded. So a worker sends a released keeper
+//! the requests of that release, and a keeper reads the requests of all releases.
+//!
+//! | release | added the request | for |
+//! |---|---|---|
+//! | 07d097f | `Spawn`, `SpawnWith` | the command, its user, a clean-up command |
+//! | 430dd06 | `SpawnOn` | a memory limit, cores, supplementary groups |
+//! | 8974e15 | `SpawnBound`, `SpawnInTerminal` | `no_new_privs`, a terminal |
+//! | 7732dae | `Start`, at level 1 | setup, mounts, shared cores, guests |
+
+mod convert;
+pub mod forms;
+pub(crate) mod greeting;
+
+use crate::process::LEVEL;
+use crate::wire::{self, Event, GroupSupport, REQUEST_VERSION, Request};
+use lote_types::protocol::codec;
+use std::io::{self, Read};
+
+/// The first level whose keepers read frames of [`REQUEST_VERSION`].
+const PROCESS_SPEC_LEVEL: u32 = 2;
+
+/// The settings of a process that a keeper supports.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct KeeperFeatures {
+    pub credentials: bool,
+    limits: bool,
+    no_new_privs: bool,
+    pub terminals: bool,
+    /// The keeper's [`LEVEL`]; 0 before release 7732dae.
+    level: u32,
+    pub groups: GroupSupport,
+}
+
+impl KeeperFeatures {
+    /// Whether the keeper lacks something that a keeper of this build has.
+    pub fn is_old(self) -> bool {
+        self.level < LEVEL
+    }
+
+    pub fn has_user_setup(self) -> bool {
+        self.level > 0
+    }
+
+    /// Whether the keeper supports shared cores, a private `/tmp` and the mounts of snapshots.
+    pub fn has_confinement(self) -> bool {
+        self.level > 0
+    }
+
+    /// Notes the feature that an event announces, if any.
+    pub(crate) fn learn(&mut self, event: &Event) {
+        match *event {
+            Event::KnowsMore => self.credentials = true,
+            Event::KnowsTerms => self.limits = true,
+            Event::KnowsBounds => self.no_new_privs = true,
+            Event::KnowsTerminals => self.terminals = true,
+            Event::KnowsStart(level) => self.level = level,
+            Event::KnowsGroups(groups) => self.groups = groups,
+            _ => {}
+        }
+    }
+
+    /// Encodes requests in the form that this keeper reads, in as many frames as their size needs.
+    pub(crate) fn encode(self, batch: &[Request]) -> Result<Vec<u8>, wire::Error> {
+        match self.encode_frame(batch) {
+            Err(wire::Error::TooLarge(_) | wire::Error::Codec(codec::Error::TooLarge { .. }))
+                if batch.len() > 1 =>
+            {
+                let (first, second) = batch.split_at(batch.len() / 2);
+                Ok([self.encode(first)?, self.encode(second)?].concat())
+            }
+            encoded => encoded,
+        }
+    }
+
+    fn encode_frame(self, batch: &[Request]) -> Result<Vec<u8>, wire::Error> {
+        if self.level >= PROCESS_SPEC_LEVEL {
+            return wire::encode_as(REQUEST_VERSION, batch);
+        }
+
+        let released = batch.iter().map(|request| convert::to_released(request.clone(), self));
+        wire::encode(&released.collect::<io::Result<Vec<_>>>()?)
+    }
+}
+
+/// Reads one frame from a worker of any build; `None` at the end of the stream. Blocking.
+pub(crate) fn read_requests(stream: &mut impl Read) -> Result<Option<Vec<Request>>, wire::Error> {
+    let Some(body) = wire::read_body(stream)? else { return Ok(None) };
+    if codec::version_of(&body) == Some(REQUEST_VERSION) {
+        return wire::decode_as(REQUEST_VERSION, &body).map(Some);
+    }
+
+    let requests = wire::decode(&body)?.into_iter().map(convert::from_released);
+    Ok(Some(requests.collect::<io::Result<_>>()?))
+}
+
+#[cfg(test)]
+mod tests;

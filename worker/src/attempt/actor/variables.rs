@@ -1,0 +1,71 @@
+//! Collects an attempt's environment variables from its job, its task, its reserved resources and its host.
+
+use super::{AttemptActor, AttemptSubject};
+use crate::attempt::environment::{Sources, environment};
+use lote_shared::model::{AFTER_VARIABLE, EnvironmentSetting, Terminal, UserIdentity};
+use lote_shared::spec::TaskSpec;
+use lote_shared::spec::folder::SNAPSHOT_VARIABLE;
+use std::collections::BTreeMap;
+
+impl AttemptActor {
+    pub(super) fn environment(&self) -> BTreeMap<String, String> {
+        match &self.subject {
+            AttemptSubject::Task(work) => self.environment_of(Some(&work.launch.spec)),
+            AttemptSubject::Start { .. } => self.environment_of(None),
+        }
+    }
+
+    /// The name of the user that the attempt runs as.
+    pub(super) fn user_name(&self) -> &str {
+        let user = self.user.as_ref().ok().and_then(Option::as_ref);
+        user.map_or(self.host.user.as_str(), |user| &user.name)
+    }
+
+    pub(super) fn environment_of(&self, spec: Option<&TaskSpec>) -> BTreeMap<String, String> {
+        let of_job: Vec<EnvironmentSetting>;
+        let (task, settings): (_, &[EnvironmentSetting]) = match &self.subject {
+            AttemptSubject::Task(work) => {
+                let job = &work.job;
+                let spec = spec.unwrap_or(&work.launch.spec);
+                // Distrust the job's environment: the proof of who submitted the task (voucher) does not always cover the task's job.
+                let is_vouched = matches!(spec.user_identity, UserIdentity::Person(_));
+                let told = job.environment.iter().filter(|setting| setting.name == AFTER_VARIABLE);
+                of_job = if is_vouched { told.cloned().collect() } else { job.environment.clone() };
+                (Some((job.job_id.as_str(), spec.id.as_str(), of_job.as_slice())), &spec.environment)
+            }
+            AttemptSubject::Start { task, .. } => (None, &task.environment),
+        };
+
+        let mut all = environment(&Sources {
+            grant: &self.node.grant,
+            node: &self.node.layout,
+            directories: &self.directories,
+            task,
+            settings,
+            user: (!self.is_in_container()).then_some(self.user_name()),
+            reserved_disk_bytes: self.host.reserved_disk_bytes,
+        });
+
+        if let Some(process) = spec.and_then(|spec| spec.process.as_deref()) {
+            all.extend(process.variables().chain(process.functions.clone()).map(|one| (one.name, one.value)));
+            all.extend(process.folder.clone().map(|folder| ("PWD".to_owned(), folder)));
+        }
+        if let Some(mounted) = self.mounted() {
+            all.insert(SNAPSHOT_VARIABLE.to_owned(), mounted.snapshot.folder.id.clone());
+            // Stop `uv run` from rebuilding editable packages, which fails offline.
+            all.entry("UV_NO_SYNC".to_owned()).or_insert_with(|| "1".to_owned());
+        }
+
+        self.tell_seat(&mut all);
+        self.host.trust.tell(&mut all, self.is_in_container());
+        if !self.is_in_container() {
+            all.insert("LOTE_HOST".to_owned(), self.host.name.clone());
+            all.insert("LOTE_PROGRAM".to_owned(), self.host.program.clone());
+        }
+        if let Some(terminal) = self.terminal() {
+            let term = Some(terminal.term).filter(|term| !term.is_empty());
+            all.entry("TERM".to_owned()).or_insert(term.unwrap_or_else(|| Terminal::TERM_USUAL.to_owned()));
+        }
+        all
+    }
+}
