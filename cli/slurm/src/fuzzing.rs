@@ -2,8 +2,9 @@
 
 use crate::sbatch::{self, Draft, Kind, Script};
 use crate::selection::Selection;
-use crate::srun::{self, request::Request};
-use crate::step::layout::Node;
+use crate::srun;
+use lote_steps::layout::JobNode;
+use lote_steps::request::StepRequest;
 
 /// Reads the words as ids of jobs, and as the options of `sbatch` and of `srun`.
 pub fn read_options(words: &[String]) {
@@ -14,9 +15,10 @@ pub fn read_options(words: &[String]) {
         .and_then(|lines| Draft::read(Script::of_words("", "", vec![]), lines, Kind::Files, "/".as_ref()));
     let _ = draft.and_then(|draft| draft.on(1 + words.len() as u32 % 3));
 
-    let nodes: Vec<Node> = (1..=3).map(|n| Node { host: format!("n{n}"), cores: 2 * n, gpus: n }).collect();
+    let nodes: Vec<JobNode> =
+        (1..=3).map(|n| JobNode { host: format!("n{n}"), cores: 2 * n, gpus: n }).collect();
     if let Ok(call) = srun::COMMAND.read(&[words, &["program".to_owned()]].concat(), true)
-        && let Ok(Request { demand, .. }) = Request::read(call, |_| None)
+        && let Ok(StepRequest { demand, .. }) = srun::request::read(call, |_| None)
         && let Ok(shape) = demand.shape(&nodes)
     {
         let claims = shape.place(&nodes, &[]).unwrap_or_default();

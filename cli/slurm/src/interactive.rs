@@ -5,8 +5,6 @@
 use crate::call::{self, Call, Command, End};
 use crate::sbatch::{self, Kind, Script};
 use crate::srun::{request, take_input};
-use crate::step::environment::variable;
-use crate::step::launcher::terminal_size;
 use lote_client::Client;
 use lote_jobs::follow::task::code_of_task;
 use lote_jobs::submit::Submit;
@@ -16,6 +14,8 @@ use lote_jobs::submit::run::{attend, begin};
 use lote_jobs::submit::sbatch::OPTIONS;
 use lote_jobs::submit::shell::open;
 use lote_shared::spec::process::INPUT_FILE;
+use lote_steps::environment::variable;
+use lote_steps::launcher::terminal_size;
 use std::io::IsTerminal;
 use std::ops::ControlFlow;
 use std::process::ExitCode;

@@ -29,7 +29,6 @@ mod sinfo;
 mod squeue;
 mod srun;
 mod state;
-mod step;
 mod steps;
 mod table;
 mod times;
@@ -37,7 +36,7 @@ mod update;
 mod user;
 
 #[cfg(feature = "fuzzing")]
-pub use step::mpi::pmi;
+pub use lote_steps::mpi::pmi;
 
 use lote_shared::typed::hostlist;
 use std::ffi::OsString;
@@ -54,7 +53,7 @@ pub fn main(words: &[OsString]) -> Option<ExitCode> {
         return Some(inside::main(words));
     }
     let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    if let Some(code) = inside::hosts::main(name.to_str()?, &words) {
+    if let Some(code) = lote_steps::hosts::main(name.to_str()?, &words) {
         return Some(code);
     }
     Some(match Path::new(name).file_name()?.to_str()? {

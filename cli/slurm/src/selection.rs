@@ -4,13 +4,13 @@ use crate::call::Call;
 use crate::record::{Part, Queue, Row};
 use crate::squeue::number;
 use crate::state::State;
-use crate::step::environment::variable;
 use crate::{elements, hostlist};
 use anyhow::{Context, anyhow};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::views::JobView;
 use lote_client::Client;
 use lote_shared::typed::numbers::Range;
+use lote_steps::environment::variable;
 
 /// The part after the dot in `12.0` and `12.batch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -216,7 +216,7 @@ const VARIABLES: [(&str, &str); 6] = [
 async fn list(mut call: Call) -> Result<String, End> {
     let failed = |error: anyhow::Error| End::Failed(format!("slurm_load_jobs error: {}", call::said(&error)));
     let wrong = |error: anyhow::Error| End::Failed(format!("squeue: error: {error}"));
-    call.add_defaults(&VARIABLES, crate::step::environment::variable);
+    call.add_defaults(&VARIABLES, lote_steps::environment::variable);
     let (pieces, style) = (pieces(&call)?, Style::of(&call)?);
     let ids = call.get("steps").into_iter().chain(call.operands.iter().map(String::as_str));
     let mut selection = Selection::of_call(&call, ids).map_err(wrong)?;

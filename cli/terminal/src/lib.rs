@@ -4,10 +4,12 @@
 //! * [`log`]: logging to standard error.
 //! * [`reader`]: handles a closed standard output.
 //! * [`sim`]: the arguments of `lote sim`.
+//! * [`tty`]: the size and the raw mode of the terminal.
 
 pub mod log;
 pub mod output;
 pub mod reader;
 pub mod sim;
+pub mod tty;
 
 pub use lote_types::typed::duration;

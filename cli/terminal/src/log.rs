@@ -25,7 +25,7 @@ const QUIET: [&str; 2] = ["openraft", "actix_http"];
 const COVERED_CRATES: [(&str, &[&str]); 4] = [
     ("lote_worker", &["lote_keeper"]),
     ("lote_coordinator", &["lote_console", "lote_core"]),
-    ("lote_cli", &["lote_client", "lote_submit", "lote_commands", "lote_members"]),
+    ("lote_cli", &["lote_client", "lote_jobs", "lote_commands", "lote_members"]),
     ("lote_slurm", &["lote_steps"]),
 ];
 
@@ -99,10 +99,10 @@ mod tests {
             ("lote_coordinator=debug", "lote_console", true),
             ("lote_coordinator::leader=debug", "lote_core::leader", true),
             ("lote_cli=debug", "lote_client", true),
-            ("lote_cli=debug", "lote_submit", true),
+            ("lote_cli=debug", "lote_jobs", true),
             ("lote_cli=debug", "lote_commands", true),
             ("lote_cli=debug", "lote_members", true),
-            ("lote_client=debug", "lote_submit", false),
+            ("lote_client=debug", "lote_jobs", false),
             ("lote_slurm=debug", "lote_steps", true),
         ] {
             let targets: Targets = log_filter(asked).to_string().parse().unwrap();

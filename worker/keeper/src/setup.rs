@@ -99,25 +99,14 @@ pub struct PreparedSetup {
     reasons: &'static [String],
 }
 
-/// The kernel's resource for a limit.
+#[doc(hidden)]
 pub fn resource(limit: Limit) -> Resource {
-    match limit {
-        Limit::As => Resource::As,
-        Limit::Core => Resource::Core,
-        Limit::Cpu => Resource::Cpu,
-        Limit::Data => Resource::Data,
-        Limit::Fsize => Resource::Fsize,
-        Limit::Memlock => Resource::Memlock,
-        Limit::Nofile => Resource::Nofile,
-        Limit::Nproc => Resource::Nproc,
-        Limit::Rss => Resource::Rss,
-        Limit::Stack => Resource::Stack,
-    }
+    limit.resource()
 }
 
 fn capped(limit: Limit, wanted: Option<u64>) -> (Resource, Rlimit) {
-    let maximum = getrlimit(resource(limit)).maximum;
-    (resource(limit), Rlimit { current: wanted.into_iter().chain(maximum).min(), maximum })
+    let maximum = getrlimit(limit.resource()).maximum;
+    (limit.resource(), Rlimit { current: wanted.into_iter().chain(maximum).min(), maximum })
 }
 
 /// The paths at which a shell would look for a program.

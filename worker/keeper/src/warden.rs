@@ -4,10 +4,10 @@
 //! then sends SIGKILL until two searches in a row find no process. One search is not enough: it reads the processes one by one, and can
 //! miss a process that forks and exits during the search.
 
+use super::exits::LEFTOVER_GRACE_MS;
 use super::shutdown::Shutdown;
 use super::table::{Entry, Table};
 use super::wire::{Cause, Event};
-use super::exits::LEFTOVER_GRACE_MS;
 use super::{FAREWELL, Keeper, State, tree};
 use parking_lot::MutexGuard;
 use rustix::process::Signal;

@@ -3,7 +3,9 @@
 pub mod forward;
 mod terminal;
 
-pub use terminal::{Here, Raw, typed};
+#[doc(hidden)]
+pub use lote_terminal::tty::{LocalTerminal as Here, RawMode as Raw};
+pub use terminal::typed;
 
 use crate::follow;
 use crate::follow::task::code_of_task;
@@ -13,6 +15,7 @@ use futures::SinkExt;
 use lote_client::interrupts::Interrupts;
 use lote_client::socket::{Received, Receiver, Sender, next_of};
 use lote_client::{Client, code_of, part};
+use lote_terminal::tty::{LocalTerminal, RawMode};
 use serde_json::{Value, json};
 use std::pin::pin;
 use std::process::ExitCode;
@@ -66,7 +69,7 @@ pub async fn stay(
 ) -> anyhow::Result<ExitCode> {
     let mut keyboard =
         Keyboard { typed: typed(), sizes: signal(SignalKind::window_change())?, escape: Escape::default() };
-    let raw = Raw::enter()?;
+    let raw = RawMode::enter()?;
     let ended = tokio::select! {
         ended = follow(client, job, is_new, &mut keyboard) => ended,
         code = ends.next() => {
@@ -118,7 +121,7 @@ async fn follow(client: &Client, job: &str, is_new: bool, keyboard: &mut Keyboar
     let mut seen = is_new.then_some(0);
     let mut lost: Option<Instant> = None;
     loop {
-        let Here { rows, columns, .. } = Here::look()?;
+        let LocalTerminal { rows, columns, .. } = LocalTerminal::look()?;
         let after = seen.map(|seen| format!("&after={seen}")).unwrap_or_default();
         let path =
             format!("/lote/jobs/{}/tasks/{TASK}/terminal?rows={rows}&columns={columns}{after}", part(job));
@@ -231,7 +234,7 @@ impl Keyboard {
                 Happened::Typed(bytes) => Message::Binary(bytes.into()),
                 Happened::Seen(seen) => Message::Text(json!({ "seen": seen }).to_string().into()),
                 Happened::Resized => {
-                    let Here { rows, columns, .. } = Here::look()?;
+                    let LocalTerminal { rows, columns, .. } = LocalTerminal::look()?;
                     Message::Text(json!({ "rows": rows, "columns": columns }).to_string().into())
                 }
             };

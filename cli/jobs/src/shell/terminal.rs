@@ -1,54 +1,11 @@
-//! The terminal that this command was started in.
+//! The keys that the user types.
 
-use anyhow::Context;
-use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use std::io::{self, Read};
 use tokio::sync::mpsc;
 
 /// Capacity of the queue of typed input; further input waits in the terminal.
 const PIECES_MAX: usize = 16;
 const PIECE_BYTES: usize = 4_096;
-
-/// The size and type of the local terminal.
-#[derive(Debug)]
-pub struct Here {
-    pub rows: u16,
-    pub columns: u16,
-    pub term: String,
-}
-
-impl Here {
-    pub fn look() -> anyhow::Result<Here> {
-        let size = tcgetwinsize(io::stdin()).context("this needs a terminal; `lote run` does without")?;
-        // Use a default for a size of 0, which some terminals without a window report.
-        let side = |side: u16, usual: u16| if side == 0 { usual } else { side };
-        Ok(Here {
-            rows: side(size.ws_row, 24),
-            columns: side(size.ws_col, 80),
-            term: std::env::var("TERM").unwrap_or_default(),
-        })
-    }
-}
-
-/// Keeps the terminal in raw mode until dropped.
-#[derive(Debug)]
-pub struct Raw(Termios);
-
-impl Raw {
-    pub fn enter() -> anyhow::Result<Raw> {
-        let before = tcgetattr(io::stdin())?;
-        let mut raw = before.clone();
-        raw.make_raw();
-        tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
-        Ok(Raw(before))
-    }
-}
-
-impl Drop for Raw {
-    fn drop(&mut self) {
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
-    }
-}
 
 /// Reads standard input on a detached thread, so that a blocked read does not delay the command's exit.
 pub fn typed() -> mpsc::Receiver<Vec<u8>> {

@@ -3,7 +3,6 @@
 use super::{HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
 use crate::call::{self, Call, Command};
 use crate::selection::admits;
-use crate::step::environment::variable;
 use crate::table::{Columns, Table};
 use crate::{machines, user};
 use anyhow::{Context, bail};
@@ -11,6 +10,7 @@ use lote_api::filter::{JobFilter, TaskDetail};
 use lote_client::Client;
 use lote_jobs::submit::getopt::Takes::Nothing;
 use lote_jobs::submit::getopt::{ignored, works};
+use lote_steps::environment::variable;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 

@@ -2,12 +2,12 @@
 
 use crate::order::mail::{Event, Mail};
 use crate::order::{RareOptions, priority_of_nice};
-use crate::step::layout::Distribution;
 use crate::times;
 use crate::update::PRIORITY_BASE;
 use lote_jobs::submit::sbatch::seconds;
 use lote_jobs::submit::slurm::Lines;
 use lote_shared::typed::Memory;
+use lote_steps::layout::Distribution;
 
 pub fn read(lines: &Lines, user: &str, warnings: &mut Vec<String>) -> Result<RareOptions, String> {
     let text = |option: &str| lines.value(option).filter(|value| !value.is_empty()).map(str::to_owned);

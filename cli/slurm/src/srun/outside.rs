@@ -1,13 +1,13 @@
 //! `srun` outside a job: submits a job for the step, prints the step's output, and exits with its code.
 
-use super::request::{Request, Stream};
 use super::{COMMAND, failed};
 use crate::call::{Call, End};
 use crate::interactive::{Allocation, Mode};
 use crate::sbatch::Script;
-use crate::step::environment::variable;
-use crate::step::launcher::terminal_size;
 use lote_jobs::submit::input::{self, Input};
+use lote_steps::environment::variable;
+use lote_steps::launcher::terminal_size;
+use lote_steps::request::{StepRequest, StreamTarget};
 use std::process::ExitCode;
 
 /// The job's script, which calls `srun` again to start the step.
@@ -38,14 +38,14 @@ const VARIABLES: [(&str, &str); 5] = [
     ("SLURM_TIMELIMIT", "time"),
 ];
 
-pub fn run(mut call: Call, request: &Request) -> Result<ExitCode, End> {
+pub fn run(mut call: Call, request: &StepRequest) -> Result<ExitCode, End> {
     call.add_defaults(&VARIABLES, variable);
     let is_of_step = |name: &str| OF_STEPS.contains(&name) || OF_BOTH.contains(&name);
     let mut script = Script::of_words("srun", STEP, COMMAND.words(&call.clone().only(is_of_step)));
     script.name = request.command[0].rsplit('/').next().unwrap_or_default().to_owned();
     let mode = match request.input {
         _ if request.wants_terminal && terminal_size().is_some() => Mode::Terminal,
-        Stream::None | Stream::File(_) => Mode::Command(None),
+        StreamTarget::None | StreamTarget::File(_) => Mode::Command(None),
         _ => Mode::Command(
             take_input(call.has("input"), "srun", "--input=all sends it, and --input=none is silent")
                 .map_err(failed)?,

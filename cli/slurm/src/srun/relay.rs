@@ -1,15 +1,8 @@
 //! Delegates a step to an `srun` on the job's first machine, and forwards our streams, terminal and signals to it.
 
 use crate::call::{self, Call};
-use crate::inside::hosts;
 use crate::selection::Selection;
 use crate::state::State;
-use crate::step::course::{Course, Rules};
-use crate::step::environment::{Variables, capture};
-use crate::step::launcher::{Connected, Launcher, terminal_size};
-use crate::step::streams;
-use crate::step::sys::Signals;
-use crate::step::wire::{Launch, Route, Task};
 use anyhow::{Context, anyhow, bail};
 use lote_api::filter::TaskDetail;
 use lote_api::running::guest_path;
@@ -17,6 +10,13 @@ use lote_client::Client;
 use lote_client::person::Person;
 use lote_jobs::shell::forward::carry;
 use lote_jobs::submit::place::PlaceOptions;
+use lote_steps::course::{EndingRules, StepCourse};
+use lote_steps::environment::{Variables, capture};
+use lote_steps::hosts;
+use lote_steps::launcher::{ConnectedPart, Launcher, terminal_size};
+use lote_steps::streams;
+use lote_steps::sys::Signals;
+use lote_steps::wire::{PartSpec, RankSpec, StreamRoute};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
@@ -37,7 +37,7 @@ pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
         anyhow::Ok((path_to(&client, id).await?, variables))
     })??;
     let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-    let launch = Launch { is_from_outside: true, ..launch(call, variables)? };
+    let launch = PartSpec { is_from_outside: true, ..launch(call, variables)? };
     let (signals, host) = (Signals::hold(), format!("job {id}"));
     lote_client::runtime::block_on_one(async {
         let socket = call::client()?.socket(&path).await?;
@@ -78,27 +78,34 @@ async fn path_to(client: &Client, id: &str) -> anyhow::Result<String> {
     })
 }
 
-fn launch(call: &Call, variables: Variables) -> anyhow::Result<Launch> {
+fn launch(call: &Call, variables: Variables) -> anyhow::Result<PartSpec> {
     let mut folder = std::env::current_dir().context("getcwd failed")?;
     folder.extend(call.get("chdir"));
     // Leave out ignored options, because this process has already warned about them.
     let words = super::COMMAND.words(
         &call.clone().only(|name| !["jobid", "chdir"].contains(&name) && super::COMMAND.follows(name)),
     );
-    let task = Task {
+    let task = RankSpec {
         command: ["lote", "slurm", "srun"].map(str::to_owned).into_iter().chain(words).collect(),
         terminal: terminal_size().filter(|_| call.has("pty")),
-        input: if call.get("input") == Some("none") { Route::Null } else { Route::Launcher },
-        outputs: [Route::Launcher, Route::Launcher],
-        ..Task::default()
+        input: if call.get("input") == Some("none") { StreamRoute::Null } else { StreamRoute::Launcher },
+        outputs: [StreamRoute::Launcher, StreamRoute::Launcher],
+        ..RankSpec::default()
     };
-    Ok(Launch { tasks: vec![task], ..capture(variables, folder) })
+    Ok(PartSpec { tasks: vec![task], ..capture(variables, folder) })
 }
 
-fn follow(signals: Signals, host: String, socket: OwnedFd, launch: Launch) -> anyhow::Result<u8> {
-    let course =
-        Course::new(String::new(), Rules { is_relay: true, ..Rules::default() }, [host.clone()].into_iter());
+fn follow(signals: Signals, host: String, socket: OwnedFd, launch: PartSpec) -> anyhow::Result<u8> {
+    let course = StepCourse::new(
+        String::new(),
+        EndingRules { is_relay: true, ..EndingRules::default() },
+        [host.clone()].into_iter(),
+    );
     let launcher =
         Launcher { course, signals, signal_pipe: None, outputs: [streams::own(false)?, streams::own(true)?] };
-    Ok(launcher.run(vec![Connected { host, is_local: false, socket, launch }])?.result().exit.shell_code())
+    Ok(launcher
+        .run(vec![ConnectedPart { host, is_local: false, socket, launch }])?
+        .result()
+        .exit
+        .shell_code())
 }

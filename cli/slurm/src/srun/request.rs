@@ -2,11 +2,12 @@
 
 use crate::call::Call;
 use crate::sbatch::exports;
-use crate::step::course::Rules;
-use crate::step::layout::{Binding, Demand, Gpus};
 use lote_jobs::submit::sbatch::seconds;
 use lote_jobs::submit::slurm::gpus;
 use lote_shared::typed::hostlist;
+use lote_steps::course::EndingRules;
+use lote_steps::layout::{GpuBinding, GpuDemand, StepDemand};
+use lote_steps::request::{StepRequest, StreamTarget};
 use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::time::Duration;
@@ -28,54 +29,6 @@ const GPU_VARIABLES: [(&str, &str); 2] =
     [("SLURM_GPUS_PER_TASK", "gpus-per-task"), ("SLURM_NTASKS_PER_GPU", "ntasks-per-gpu")];
 const GPU_OPTIONS: [&str; 6] =
     ["gpus-per-task", "gpus", "gpus-per-node", "gres", "ntasks-per-gpu", "external-launcher"];
-
-/// Where a stream of the tasks goes, or comes from.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Stream {
-    All,
-    None,
-    One(u32),
-    /// A file name, which may contain patterns.
-    File(String),
-}
-
-impl Stream {
-    fn read(text: &str) -> Stream {
-        match text.to_lowercase().as_str() {
-            "all" => Stream::All,
-            "none" => Stream::None,
-            _ => text.parse().map_or_else(|_| Stream::File(text.to_owned()), Stream::One),
-        }
-    }
-
-    /// Whether this rank is connected to the stream of `srun` itself.
-    pub fn is_own_for(&self, rank: u32) -> bool {
-        *self == Stream::All || *self == Stream::One(rank)
-    }
-}
-
-#[derive(Debug)]
-pub struct Request {
-    /// The program and its arguments; never empty.
-    pub command: Vec<String>,
-    pub is_multi_prog: bool,
-    pub name: Option<String>,
-    pub demand: Demand,
-    /// Whether the tasks are bound to the cores that the step has reserved.
-    pub is_exact: bool,
-    /// How long the step waits for free resources.
-    pub patience: Option<Duration>,
-    pub rules: Rules,
-    pub folder: Option<String>,
-    pub exports: Vec<String>,
-    pub keeps_job_sizes: bool,
-    pub offers_mpi: bool,
-    pub input: Stream,
-    pub outputs: [Stream; 2],
-    pub appends: bool,
-    pub is_labelled: bool,
-    pub wants_terminal: bool,
-}
 
 fn parse<T: FromStr>(name: &str, text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("Invalid numeric value \"{text}\" for --{name}."))
@@ -104,77 +57,76 @@ pub fn patience(call: &Call) -> Result<Option<Duration>, String> {
     Ok(seconds.transpose()?.map(|seconds| Duration::from_secs(seconds.into())))
 }
 
-impl Request {
-    /// Parses the step's options. `variable` reads the environment of `srun`.
-    pub fn read(mut call: Call, variable: impl Fn(&str) -> Option<String>) -> Result<Request, String> {
-        if call.operands.iter().any(|word| word == ":") {
-            return Err(
-                "heterogeneous jobs are not supported: start a step for each part, or use --multi-prog"
-                    .to_owned(),
-            );
-        }
-        if call.operands.is_empty() {
-            return Err("No command given to execute.".to_owned());
-        }
-        if !GPU_OPTIONS.iter().any(|name| call.has(name)) {
-            call.add_defaults(&GPU_VARIABLES, &variable);
-        }
-        call.add_defaults(&VARIABLES, &variable);
-        let stream = |name| call.get(name).map(Stream::read);
-        let output = stream("output").unwrap_or(Stream::All);
-        let error = stream("error")
-            .unwrap_or_else(|| if let Stream::One(_) = output { Stream::All } else { output.clone() });
-        let limit = call
-            .get("time")
-            .map(|text| seconds(text).ok_or_else(|| format!("Invalid --time specification: {text}")));
-        let in_ms = |seconds: Option<u64>| {
-            seconds.filter(|seconds| *seconds > 0).map(|seconds| seconds.saturating_mul(1_000))
-        };
-        Ok(Request {
-            is_multi_prog: call.has("multi-prog"),
-            name: call.get("job-name").map(str::to_owned),
-            demand: demand(&call, &variable)?,
-            is_exact: ["exact", "exclusive", "cpus-per-task", "cpus-per-gpu"]
-                .iter()
-                .any(|name| call.has(name)),
-            patience: patience(&call)?,
-            rules: Rules {
-                ends_on_failure: call.get("kill-on-bad-exit").is_some_and(|value| value != "0"),
-                ends_at_once: call.has("disable-status"),
-                limit_ms: in_ms(limit.transpose()?),
-                patience_ms: in_ms(number(&call, "wait")?),
-                is_relay: false,
-            },
-            folder: call.get("chdir").map(str::to_owned),
-            exports: exports(call.get("export").unwrap_or("ALL")),
-            keeps_job_sizes: call.has("preserve-env"),
-            offers_mpi: match call.get("mpi") {
-                None => !call.has("external-launcher"),
-                Some("none") => false,
-                Some(kind) if kind == "pmi2" || kind.starts_with("pmix") => true,
-                Some(kind) => {
-                    return Err(format!(
-                        "--mpi={kind} is not supported; leave it out, or write pmi2, pmix or none"
-                    ));
-                }
-            },
-            input: stream("input").unwrap_or(Stream::All),
-            outputs: [output, error],
-            appends: call.get("open-mode").is_some_and(|mode| mode.starts_with(['a', 'A'])),
-            is_labelled: call.has("label"),
-            wants_terminal: call.has("pty"),
-            command: call.operands,
-        })
+/// Parses the step's options. `variable` reads the environment of `srun`.
+pub fn read(mut call: Call, variable: impl Fn(&str) -> Option<String>) -> Result<StepRequest, String> {
+    if call.operands.iter().any(|word| word == ":") {
+        return Err("heterogeneous jobs are not supported: start a step for each part, or use --multi-prog"
+            .to_owned());
     }
+    if call.operands.is_empty() {
+        return Err("No command given to execute.".to_owned());
+    }
+
+    if !GPU_OPTIONS.iter().any(|name| call.has(name)) {
+        call.add_defaults(&GPU_VARIABLES, &variable);
+    }
+    call.add_defaults(&VARIABLES, &variable);
+
+    let stream = |name| call.get(name).map(StreamTarget::read);
+    let output = stream("output").unwrap_or(StreamTarget::All);
+    let error = stream("error").unwrap_or_else(|| {
+        if let StreamTarget::One(_) = output { StreamTarget::All } else { output.clone() }
+    });
+
+    let limit = call
+        .get("time")
+        .map(|text| seconds(text).ok_or_else(|| format!("Invalid --time specification: {text}")));
+    let in_ms = |seconds: Option<u64>| {
+        seconds.filter(|seconds| *seconds > 0).map(|seconds| seconds.saturating_mul(1_000))
+    };
+
+    Ok(StepRequest {
+        is_multi_prog: call.has("multi-prog"),
+        name: call.get("job-name").map(str::to_owned),
+        demand: demand(&call, &variable)?,
+        is_exact: ["exact", "exclusive", "cpus-per-task", "cpus-per-gpu"].iter().any(|name| call.has(name)),
+        patience: patience(&call)?,
+        rules: EndingRules {
+            ends_on_failure: call.get("kill-on-bad-exit").is_some_and(|value| value != "0"),
+            ends_at_once: call.has("disable-status"),
+            limit_ms: in_ms(limit.transpose()?),
+            patience_ms: in_ms(number(&call, "wait")?),
+            is_relay: false,
+        },
+        folder: call.get("chdir").map(str::to_owned),
+        exports: exports(call.get("export").unwrap_or("ALL")),
+        keeps_job_sizes: call.has("preserve-env"),
+        offers_mpi: match call.get("mpi") {
+            None => !call.has("external-launcher"),
+            Some("none") => false,
+            Some(kind) if kind == "pmi2" || kind.starts_with("pmix") => true,
+            Some(kind) => {
+                return Err(format!(
+                    "--mpi={kind} is not supported; leave it out, or write pmi2, pmix or none"
+                ));
+            }
+        },
+        input: stream("input").unwrap_or(StreamTarget::All),
+        outputs: [output, error],
+        appends: call.get("open-mode").is_some_and(|mode| mode.starts_with(['a', 'A'])),
+        is_labelled: call.has("label"),
+        wants_terminal: call.has("pty"),
+        command: call.operands,
+    })
 }
 
-fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<Demand, String> {
+fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<StepDemand, String> {
     let hosts = |name: &str| {
         let list = call.get(name).unwrap_or_default();
         hostlist::expand(list).ok_or_else(|| format!("Invalid node name specified: {list}"))
     };
     let of_job = |name: &str| variable(name)?.parse().ok().map(NonZeroU32::get);
-    let mut demand = Demand {
+    let mut demand = StepDemand {
         tasks: count(call, "ntasks")?,
         tasks_per_node: count(call, "ntasks-per-node")?,
         tasks_per_gpu: count(call, "ntasks-per-gpu")?,
@@ -197,18 +149,18 @@ fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<Dema
     let bound = |text| parse("gpu-bind", text).map(NonZeroU32::get);
     demand.binding = match (binding.split_once(':'), demand.gpus) {
         _ if binding == "none" => None,
-        (Some(("single", tasks)), _) => Some(Binding { tasks: bound(tasks)?, gpus: 1 }),
-        (Some(("per_task", gpus)), _) => Some(Binding { tasks: 1, gpus: bound(gpus)? }),
-        (_, Gpus::PerTask(gpus)) => Some(Binding { tasks: 1, gpus }),
-        _ => demand.tasks_per_gpu.map(|tasks| Binding { tasks, gpus: 1 }),
+        (Some(("single", tasks)), _) => Some(GpuBinding { tasks: bound(tasks)?, gpus: 1 }),
+        (Some(("per_task", gpus)), _) => Some(GpuBinding { tasks: 1, gpus: bound(gpus)? }),
+        (_, GpuDemand::PerTask(gpus)) => Some(GpuBinding { tasks: 1, gpus }),
+        _ => demand.tasks_per_gpu.map(|tasks| GpuBinding { tasks, gpus: 1 }),
     };
     Ok(demand)
 }
 
 /// Parses the step's GPU request. The GPU type always comes from the job.
-fn gpus_of(call: &Call) -> Result<Gpus, String> {
+fn gpus_of(call: &Call) -> Result<GpuDemand, String> {
     let mut given = GPU_OPTIONS[..4].iter().filter_map(|name| Some((*name, call.get(name)?)));
-    let Some((name, text)) = given.find(|(_, text)| !text.is_empty()) else { return Ok(Gpus::Shared) };
+    let Some((name, text)) = given.find(|(_, text)| !text.is_empty()) else { return Ok(GpuDemand::Shared) };
     let amount = match name {
         "gres" if text.eq_ignore_ascii_case("none") => Some("0"),
         "gres" => text.strip_prefix("gpu"),
@@ -218,28 +170,29 @@ fn gpus_of(call: &Call) -> Result<Gpus, String> {
         .and_then(gpus)
         .ok_or_else(|| format!("Invalid generic resource (gres) specification: {text}"))?;
     Ok(match name {
-        "gpus-per-task" => Gpus::PerTask(count),
-        "gpus" => Gpus::Total(count),
-        _ => Gpus::PerNode(count),
+        "gpus-per-task" => GpuDemand::PerTask(count),
+        "gpus" => GpuDemand::Total(count),
+        _ => GpuDemand::PerNode(count),
     })
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use super::*;
+    use lote_steps::layout::{JobNode, StepShape};
 
     /// Parses these arguments as a step in a job of six tasks.
-    pub fn read(words: &str) -> Result<Request, String> {
+    fn read(words: &str) -> Result<StepRequest, String> {
         let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
         let call = crate::srun::COMMAND.read(&words, true).map_err(|end| format!("{end:?}"))?;
-        Request::read(call, |name| (name == "SLURM_NTASKS").then(|| "6".to_owned()))
+        super::read(call, |name| (name == "SLURM_NTASKS").then(|| "6".to_owned()))
     }
 
     #[test]
     fn errors_go_where_the_output_goes() {
-        let file = Stream::File("P/%t.out".to_owned());
+        let file = StreamTarget::File("P/%t.out".to_owned());
         assert_eq!(read("--output P/%t.out x").unwrap().outputs, [file.clone(), file]);
-        assert_eq!(read("--output 1 x").unwrap().outputs, [Stream::One(1), Stream::All]);
+        assert_eq!(read("--output 1 x").unwrap().outputs, [StreamTarget::One(1), StreamTarget::All]);
     }
 
     #[test]
@@ -254,5 +207,52 @@ pub mod tests {
         ] {
             assert!(read(words).unwrap_err().contains(why), "{words}");
         }
+    }
+
+    fn nodes() -> Vec<JobNode> {
+        (1..=3).map(|n| JobNode { host: format!("n{n}"), cores: 2, gpus: 2 }).collect()
+    }
+
+    fn shape(words: &str) -> Result<StepShape, String> {
+        read(&format!("{words} program"))?.demand.shape(&nodes())
+    }
+
+    #[test]
+    fn ranks_go_to_the_nodes_that_slurm_chooses() {
+        for (words, expected) in [
+            ("", "112233"),
+            ("-n2", "12"),
+            ("-N2 -n3", "112"),
+            ("-n4 --ntasks-per-node=2", "1122"),
+            ("--ntasks-per-node=1", "123"),
+            ("-m cyclic:block", "123123"),
+            ("-O -N2 -n6 -m plane=2", "112212"),
+            ("-n2 -w n[2-3]", "23"),
+            ("-n1 -x n1", "2"),
+            ("-N1 -n1 -r2", "3"),
+            ("-m arbitrary -w n3,n1,n3", "313"),
+            ("-G2 --ntasks-per-gpu=2", "1122"),
+        ] {
+            let shape = shape(words).unwrap();
+            let claims = shape.place(&nodes(), &[]).unwrap();
+            let found: String =
+                shape.parts.iter().map(|part| (claims[*part as usize].node + 1).to_string()).collect();
+            assert_eq!(found, expected, "{words}");
+        }
+        for (words, why) in
+            [("-N4", "more than the job has"), ("-w n9", "n9 is not of this job"), ("--gres=gpu:3", "3 GPUs")]
+        {
+            assert!(shape(words).unwrap_err().contains(why), "{words}");
+        }
+    }
+
+    #[test]
+    fn steps_spread_and_never_share_a_gpu() {
+        let (shape, mut taken) = (shape("-n1 -O --gpus=1").unwrap(), Vec::new());
+        while let Some(claims) = shape.place(&nodes(), &taken) {
+            taken.extend(claims);
+        }
+        let gpus: Vec<_> = taken.iter().map(|claim| (claim.node, claim.gpus[0])).collect();
+        assert_eq!(gpus, [(0, 0), (1, 0), (2, 0), (0, 1), (1, 1), (2, 1)]);
     }
 }

@@ -2,7 +2,7 @@
 //! connection to `srun`.
 
 use super::handshake;
-use crate::step::wire::Launch;
+use crate::wire::PartSpec;
 use anyhow::Context;
 use rustix::net::sockopt::set_socket_keepalive;
 use std::io::stdin;
@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const CONNECT_WITHIN: Duration = Duration::from_secs(30);
 
 /// Asks a host's agent to start a step process that accepts only this `Launch` message.
-pub fn connect(agent: impl ToSocketAddrs, launch: &Launch) -> anyhow::Result<OwnedFd> {
+pub fn connect(agent: impl ToSocketAddrs, launch: &PartSpec) -> anyhow::Result<OwnedFd> {
     let address = agent.to_socket_addrs()?.next().context("the machine has no address")?;
     let stream = TcpStream::connect_timeout(&address, CONNECT_WITHIN)
         .with_context(|| format!("connecting to {address}"))?;

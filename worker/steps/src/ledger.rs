@@ -3,8 +3,8 @@
 //! A step locks the file that lists its claims (reserved cores and GPUs). The kernel releases the lock however the step ends, which frees
 //! the cores and GPUs.
 
-use super::layout::{Claim, Node, Shape};
-use crate::order::steps::{self, StepRecord};
+use super::layout::{JobNode, NodeClaim, StepShape};
+use lote_shared::spec::slurm::steps::{self, StepRecord};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use std::fs::{self, File, OpenOptions};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -19,22 +19,23 @@ const CLAIMS: &str = "claims";
 
 /// A running step's registration in the files that the job's steps share. It lasts until this value is dropped.
 #[derive(Debug)]
-pub struct Entry {
+pub struct LedgerEntry {
     pub number: u64,
-    pub claims: Vec<Claim>,
+    pub claims: Vec<NodeClaim>,
     task_directory: PathBuf,
     lock: Option<(PathBuf, File)>,
 }
 
-impl Entry {
+impl LedgerEntry {
     /// Waits for free resources, unless the step may overlap other steps. Returns `None` if `patience` runs out.
     pub fn take(
         task_directory: &Path,
-        (shape, nodes): (&Shape, &[Node]),
+        (shape, nodes): (&StepShape, &[JobNode]),
         overlaps: bool,
         patience: Option<Duration>,
-    ) -> io::Result<Option<Entry>> {
-        let (folder, begun) = (task_directory.join(steps::FOLDER), Instant::now());
+    ) -> io::Result<Option<LedgerEntry>> {
+        let folder = task_directory.join(steps::FOLDER);
+        let begun = Instant::now();
         fs::create_dir_all(&folder)?;
         // A loop may start thousands of identical steps, so only one step polls for resources while the rest sleep.
         let mut hasher = DefaultHasher::new();
@@ -48,7 +49,7 @@ impl Entry {
                 let number: u64 = io::read_to_string(&counter)?.trim().parse().unwrap_or(0);
                 counter.write_all_at((number + 1).to_string().as_bytes(), 0)?;
                 let mut entry =
-                    Entry { number, claims, task_directory: task_directory.to_owned(), lock: None };
+                    LedgerEntry { number, claims, task_directory: task_directory.to_owned(), lock: None };
                 if !overlaps {
                     let path = folder.join(format!("{number}.{CLAIMS}"));
                     let mut file = locked(&path)?;
@@ -79,7 +80,7 @@ impl Entry {
     }
 }
 
-impl Drop for Entry {
+impl Drop for LedgerEntry {
     fn drop(&mut self) {
         let _ = fs::remove_file(self.task_directory.join(steps::signal_pipe(self.number)));
         if let Some((path, _)) = &self.lock {
@@ -95,7 +96,7 @@ fn locked(path: &Path) -> io::Result<File> {
 }
 
 /// The claims of all running steps.
-fn taken(folder: &Path) -> io::Result<Vec<Claim>> {
+fn taken(folder: &Path) -> io::Result<Vec<NodeClaim>> {
     let mut all = Vec::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
@@ -104,7 +105,7 @@ fn taken(folder: &Path) -> io::Result<Vec<Claim>> {
         }
         match File::open(&path) {
             Ok(file) if file.try_lock().is_ok() => drop(fs::remove_file(path)),
-            Ok(file) => all.extend(serde_json::from_reader::<_, Vec<Claim>>(io::BufReader::new(file))?),
+            Ok(file) => all.extend(serde_json::from_reader::<_, Vec<NodeClaim>>(io::BufReader::new(file))?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
@@ -115,15 +116,17 @@ fn taken(folder: &Path) -> io::Result<Vec<Claim>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::step::layout::Demand;
+    use crate::layout::StepDemand;
 
     #[test]
     fn a_core_is_free_again_when_its_step_is_killed() {
-        let (folder, nodes) = (tempfile::tempdir().unwrap(), [Node { cores: 2, ..Node::default() }]);
-        let shape = Demand::default().shape(&nodes).unwrap();
-        let take =
-            |overlaps| Entry::take(folder.path(), (&shape, &nodes), overlaps, Some(Duration::ZERO)).unwrap();
-        let (_first, mut second) = (take(false).unwrap(), take(false).unwrap());
+        let (folder, nodes) = (tempfile::tempdir().unwrap(), [JobNode { cores: 2, ..JobNode::default() }]);
+        let shape = StepDemand::default().shape(&nodes).unwrap();
+        let take = |overlaps| {
+            LedgerEntry::take(folder.path(), (&shape, &nodes), overlaps, Some(Duration::ZERO)).unwrap()
+        };
+        let _first = take(false).unwrap();
+        let mut second = take(false).unwrap();
         assert!(take(false).is_none());
         assert_eq!(take(true).unwrap().number, 2);
         // Simulate a killed step: its file stays, but the lock is released.

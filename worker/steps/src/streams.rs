@@ -147,7 +147,8 @@ mod tests {
     fn lines_have_their_label_and_a_daemon_does_not_hold_the_step() {
         let (from, mut daemon) = io::pipe().unwrap();
         daemon.write_all(b"one\n\ntwo").unwrap();
-        let (from, mut copied) = (std::os::fd::OwnedFd::from(from).into(), Vec::new());
+        let from = std::os::fd::OwnedFd::from(from).into();
+        let mut copied = Vec::new();
         copy(from, &mut copied, &Framing::Labelled(" 3: ".to_owned()), &AtomicBool::new(true)).unwrap();
         assert_eq!(copied, b" 3: one\n 3: \n 3: two\n");
     }

@@ -1,8 +1,8 @@
 //! The job in which `srun` runs, as its variables and files describe it.
 
 use super::environment::{own_resources, variable};
-use super::layout::Node;
-use crate::inside::{self, hosts};
+use super::layout::JobNode;
+use crate::hosts;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ pub const DIRECTORY: &str = "AZ_BATCH_TASK_DIR";
 pub const FIRST_AGENT: &str = "LOTE_STEP_FIRST_AGENT";
 
 #[derive(Debug, Default)]
-pub struct Job {
+pub struct EnclosingJob {
     pub id: String,
     /// The number of the array, and the task's index.
     pub array: Option<(String, String)>,
@@ -21,32 +21,34 @@ pub struct Job {
     pub directory: PathBuf,
     /// The address of the first machine.
     pub address: String,
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<JobNode>,
     /// The agent of each node; empty if the job has one node.
     pub agents: Vec<SocketAddr>,
 }
 
-impl Job {
+impl EnclosingJob {
     /// Finds the enclosing job. Any Lote task counts, because scripts that were not submitted with `sbatch` also call `srun`.
-    pub fn find() -> Option<Job> {
+    pub fn find(user: String) -> Option<EnclosingJob> {
         let directory = PathBuf::from(variable(DIRECTORY)?);
         let id = variable("SLURM_JOB_ID").or_else(|| variable("AZ_BATCH_JOB_ID"))?;
+
         let of_machine = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         let cores =
             variable("SLURM_CPUS_ON_NODE").and_then(|cores| cores.parse().ok()).unwrap_or_else(of_machine);
         let members = hosts::members();
         // A node of an Azure size has no cores of its own, so assume this machine's core count.
         let others = members.iter().skip(1).map(|member| match member.node.cores {
-            0 => Node { cores, ..member.node.clone() },
+            0 => JobNode { cores, ..member.node.clone() },
             _ => member.node.clone(),
         });
+
         let addresses = variable("AZ_BATCH_NODE_LIST").unwrap_or_else(|| "127.0.0.1".to_owned());
-        Some(Job {
+        Some(EnclosingJob {
             array: variable("SLURM_ARRAY_JOB_ID").zip(variable("SLURM_ARRAY_TASK_ID")),
             name: variable("SLURM_JOB_NAME").unwrap_or_else(|| id.clone()),
-            user: crate::user::own().1,
+            user,
             address: addresses.split(';').next()?.to_owned(),
-            nodes: [Node { host: inside::host(), cores, gpus: own_resources().1 }]
+            nodes: [JobNode { host: hosts::own_name(), cores, gpus: own_resources().1 }]
                 .into_iter()
                 .chain(others)
                 .collect(),

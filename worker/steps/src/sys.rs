@@ -24,7 +24,7 @@ pub fn ignore(name: &str) -> anyhow::Result<()> {
 
 /// A received signal and its sender's process id, which is 0 for the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Came {
+pub struct ReceivedSignal {
     pub signal: i32,
     pub sender: i32,
 }
@@ -53,7 +53,8 @@ pub fn prepare(command: &mut Command, has_terminal: bool, kept: Option<RawFd>) {
 
 /// Waits for a task, and returns its exit and its usage.
 pub fn wait(child: &Child) -> StepEnd {
-    let (mut status, mut usage) = (0, MaybeUninit::<libc::rusage>::zeroed());
+    let mut status = 0;
+    let mut usage = MaybeUninit::<libc::rusage>::zeroed();
     // SAFETY: both output pointers are valid, and all zeroes are a valid `rusage`.
     let usage = unsafe {
         while libc::wait4(child.id().cast_signed(), &raw mut status, 0, usage.as_mut_ptr()) < 0 {
@@ -84,7 +85,8 @@ pub struct Signals(libc::sigset_t);
 impl Signals {
     /// Blocks the signals. Call this before other threads are started.
     pub fn hold() -> Signals {
-        let (mut set, signals) = (MaybeUninit::uninit(), HELD.split(' ').filter_map(signal_number));
+        let mut set = MaybeUninit::uninit();
+        let signals = HELD.split(' ').filter_map(signal_number);
         // SAFETY: `sigemptyset` initialises the set; the other calls are on valid numbers and that set.
         unsafe {
             libc::sigemptyset(set.as_mut_ptr());
@@ -100,14 +102,14 @@ impl Signals {
         }
     }
 
-    pub fn next(&self) -> Came {
+    pub fn next(&self) -> ReceivedSignal {
         loop {
             let mut found = MaybeUninit::<libc::siginfo_t>::zeroed();
             // SAFETY: the set and the output pointer are valid, and all zeroes are a valid `siginfo_t`.
             unsafe {
                 let signal = libc::sigwaitinfo(&raw const self.0, found.as_mut_ptr());
                 if signal > 0 && signal != libc::SIGCHLD {
-                    return Came { signal, sender: found.assume_init().si_pid() };
+                    return ReceivedSignal { signal, sender: found.assume_init().si_pid() };
                 }
             }
         }

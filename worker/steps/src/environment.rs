@@ -1,10 +1,9 @@
 //! The environment of a step: the part that it inherits from `srun`, and the part that comes from each machine.
 
-use super::wire::Launch;
-use crate::order::variables::{OF_SRUN, TMPDIR, is_of_a_job, is_of_a_rank};
+use super::wire::PartSpec;
+use lote_keeper::MARKER;
 use lote_shared::spec::process::Limit;
-use lote_worker::keeper::MARKER;
-use lote_worker::keeper::setup::resource;
+use lote_shared::spec::slurm::variables::{OF_SRUN, TMPDIR, is_of_a_job, is_of_a_rank};
 use rustix::fs::Mode;
 use rustix::process::{Rlimit, getrlimit, setrlimit, umask};
 use rustix::thread::{CpuSet, sched_setaffinity};
@@ -52,7 +51,7 @@ fn is_of_machine(name: &str) -> bool {
 }
 
 /// Builds a `Launch` message with these variables, this process's umask and limits, and no tasks yet.
-pub fn capture(mut variables: Variables, folder: PathBuf) -> Launch {
+pub fn capture(mut variables: Variables, folder: PathBuf) -> PartSpec {
     variables.retain(|name, _| {
         !name
             .to_str()
@@ -60,13 +59,13 @@ pub fn capture(mut variables: Variables, folder: PathBuf) -> Launch {
     });
     let own = umask(Mode::RWXG | Mode::RWXO);
     umask(own);
-    let limits = Limit::ALL.map(|(limit, _)| (limit, getrlimit(resource(limit)).current)).into();
-    Launch {
+    let limits = Limit::ALL.map(|(limit, _)| (limit, getrlimit(limit.resource()).current)).into();
+    PartSpec {
         environment: variables.into_iter().collect(),
         folder,
         umask: own.bits(),
         limits,
-        ..Launch::default()
+        ..PartSpec::default()
     }
 }
 
@@ -84,12 +83,12 @@ pub fn exported(exports: &[String]) -> Variables {
 }
 
 /// Applies the process settings of a `Launch` message to this thread, so that the tasks inherit them. Returns the tasks' variables.
-pub fn enter(launch: &Launch) -> Variables {
+pub fn enter(launch: &PartSpec) -> Variables {
     umask(Mode::from_bits_truncate(launch.umask));
     for (limit, wanted) in &launch.limits {
-        let maximum = getrlimit(resource(*limit)).maximum;
+        let maximum = getrlimit(limit.resource()).maximum;
         let _ = setrlimit(
-            resource(*limit),
+            limit.resource(),
             Rlimit { current: wanted.iter().copied().chain(maximum).min(), maximum },
         );
     }

@@ -1,16 +1,16 @@
 //! The state machine of a running step: decides the signals for its tasks, the messages of `srun`, and the result. Pure.
 
 use super::wire::TaskEvent;
-use crate::order::GRACE_MS;
-use crate::order::steps::{Exit, OverMemory, StepCause, StepEnd};
 use libc::{SIGINT, SIGKILL, SIGTERM};
+use lote_shared::spec::slurm::GRACE_MS;
+use lote_shared::spec::slurm::steps::{Exit, OverMemory, StepCause, StepEnd};
 
 /// Within this time a second Ctrl-C ends the step.
 const AGAIN_WITHIN_MS: u64 = 1_000;
 
 /// The rules for ending a step early.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Rules {
+pub struct EndingRules {
     pub ends_on_failure: bool,
     /// Whether the first Ctrl-C ends the step.
     pub ends_at_once: bool,
@@ -22,7 +22,7 @@ pub struct Rules {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sender {
+pub enum SignalSender {
     /// The keeper (the worker's task supervisor process) has sent the signal to all of the job's processes on this machine.
     Keeper,
     /// `scancel` has sent the signal through the step's pipe.
@@ -33,7 +33,7 @@ pub enum Sender {
 #[derive(Debug)]
 pub enum Input {
     Task(u32, TaskEvent),
-    Signal(i32, Sender),
+    Signal(i32, SignalSender),
     /// The step cannot continue, for this reason.
     Fault(String),
     Tick,
@@ -48,7 +48,7 @@ pub enum Effect {
 }
 
 #[derive(Debug, Clone, Default)]
-struct Task {
+struct RankSpec {
     host: String,
     has_joined: bool,
     /// Whether the task is between `MPI_Init` and `MPI_Finalize`.
@@ -58,11 +58,11 @@ struct Task {
 
 /// The state machine of a running step. Times are in milliseconds since the step's start.
 #[derive(Debug, Default)]
-pub struct Course {
+pub struct StepCourse {
     /// The step's id, such as `12.0`.
     id: String,
-    rules: Rules,
-    tasks: Vec<Task>,
+    rules: EndingRules,
+    tasks: Vec<RankSpec>,
     end: StepEnd,
     pub over_memory: Option<OverMemory>,
     /// The exit that ended the step. The exits of tasks that `srun` then kills do not replace it.
@@ -76,14 +76,14 @@ pub struct Course {
     effects: Vec<Effect>,
 }
 
-impl Course {
+impl StepCourse {
     /// Creates the state of a new step. `hosts` has the host of each rank.
-    pub fn new(id: String, rules: Rules, hosts: impl Iterator<Item = String>) -> Course {
-        Course {
+    pub fn new(id: String, rules: EndingRules, hosts: impl Iterator<Item = String>) -> StepCourse {
+        StepCourse {
             id,
             rules,
-            tasks: hosts.map(|host| Task { host, ..Task::default() }).collect(),
-            ..Course::default()
+            tasks: hosts.map(|host| RankSpec { host, ..RankSpec::default() }).collect(),
+            ..StepCourse::default()
         }
     }
 
@@ -166,7 +166,8 @@ impl Course {
     }
 
     fn on_exit(&mut self, now_ms: u64, rank: usize, exit: Exit) {
-        let (task, has_failed) = (&mut self.tasks[rank], exit.shell_code() > 0);
+        let task = &mut self.tasks[rank];
+        let has_failed = exit.shell_code() > 0;
         task.exit = Some(exit);
         if !task.has_joined || (task.is_in_mpi && has_failed) {
             self.deserter.get_or_insert(rank);
@@ -179,17 +180,17 @@ impl Course {
         }
     }
 
-    fn on_signal(&mut self, now_ms: u64, signal: i32, sender: Sender) {
+    fn on_signal(&mut self, now_ms: u64, signal: i32, sender: SignalSender) {
         match (signal, sender) {
             _ if self.rules.is_relay => self.effects.push(Effect::Signal(signal)),
-            (_, Sender::Keeper) => self.effects.push(Effect::SignalOthers(signal)),
-            (SIGKILL, Sender::Cluster) => {
+            (_, SignalSender::Keeper) => self.effects.push(Effect::SignalOthers(signal)),
+            (SIGKILL, SignalSender::Cluster) => {
                 self.end.cause = StepCause::Cancelled;
                 self.say(format!("error: *** STEP {} CANCELLED ***", self.id));
                 self.terminate(now_ms, SIGKILL);
             }
-            (SIGTERM, Sender::Process) => self.terminate(now_ms, SIGTERM),
-            (SIGINT, Sender::Process) => self.interrupt(now_ms),
+            (SIGTERM, SignalSender::Process) => self.terminate(now_ms, SIGTERM),
+            (SIGINT, SignalSender::Process) => self.interrupt(now_ms),
             _ => self.effects.push(Effect::Signal(signal)),
         }
     }
@@ -251,8 +252,8 @@ mod tests {
     use super::*;
     use TaskEvent::{Finalized, Joined};
 
-    fn course(rules: Rules) -> Course {
-        Course::new("1.0".to_owned(), rules, ["n1", "n2"].map(str::to_owned).into_iter())
+    fn course(rules: EndingRules) -> StepCourse {
+        StepCourse::new("1.0".to_owned(), rules, ["n1", "n2"].map(str::to_owned).into_iter())
     }
 
     fn ended(code: u8) -> TaskEvent {
@@ -269,7 +270,7 @@ mod tests {
             (vec![(0, Joined), (1, Joined), (0, ended(0))], false),
             (vec![(0, Joined), (1, Joined), (0, Finalized), (0, ended(3))], false),
         ] {
-            let mut course = course(Rules::default());
+            let mut course = course(EndingRules::default());
             let mut effects =
                 events.iter().flat_map(|(rank, event)| course.on(0, Input::Task(*rank, event.clone())));
             assert_eq!(effects.any(|effect| effect == Effect::Signal(SIGTERM)), ends, "{events:?}");
@@ -278,7 +279,8 @@ mod tests {
 
     #[test]
     fn the_earlier_of_limit_and_patience_ends_a_step() {
-        let mut course = course(Rules { limit_ms: Some(900), patience_ms: Some(100), ..Rules::default() });
+        let mut course =
+            course(EndingRules { limit_ms: Some(900), patience_ms: Some(100), ..EndingRules::default() });
         course.on(50, Input::Task(0, ended(0)));
         assert_eq!(course.on(150, Input::Tick), [Effect::Signal(SIGTERM)]);
         assert_eq!(course.on(150 + GRACE_MS, Input::Tick), [Effect::Signal(SIGKILL)]);

@@ -1,6 +1,6 @@
 //! Decides on which machines, cores and GPUs of its job a step runs. Pure.
 
-use crate::order::variables::spread;
+use lote_shared::spec::slurm::variables::spread;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 use std::str::FromStr;
@@ -13,14 +13,14 @@ const NO_NODES: &str = "Requested node configuration is not available";
 
 /// The job's share of one machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct JobNode {
     pub host: String,
     pub cores: u32,
     pub gpus: u32,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Gpus {
+pub enum GpuDemand {
     /// The step sees all of the job's GPUs without reserving them.
     #[default]
     Shared,
@@ -31,7 +31,7 @@ pub enum Gpus {
 
 /// Binds each group of consecutive tasks on a node to the next group of the step's GPUs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Binding {
+pub struct GpuBinding {
     pub tasks: u32,
     pub gpus: u32,
 }
@@ -66,7 +66,7 @@ impl FromStr for Distribution {
 
 /// The resources that a step asks for. All counts of tasks, nodes and cores are above 0.
 #[derive(Debug, Clone, Default)]
-pub struct Demand {
+pub struct StepDemand {
     pub tasks: Option<u32>,
     pub tasks_per_node: Option<u32>,
     pub tasks_per_gpu: Option<u32>,
@@ -82,8 +82,8 @@ pub struct Demand {
     pub job_tasks: Option<u32>,
     /// The job's cores per task, which are the step's default.
     pub job_cores_per_task: Option<u32>,
-    pub gpus: Gpus,
-    pub binding: Option<Binding>,
+    pub gpus: GpuDemand,
+    pub binding: Option<GpuBinding>,
     pub distribution: Distribution,
     /// Whether the step shares cores and GPUs with all other steps.
     pub overlaps: bool,
@@ -93,7 +93,7 @@ pub struct Demand {
 
 /// A step's cores and GPUs on one node, as indexes into the job's cores and GPUs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
+pub struct NodeClaim {
     pub node: usize,
     pub cores: Vec<u32>,
     pub gpus: Vec<u32>,
@@ -107,7 +107,7 @@ struct Need {
 
 /// A step before its nodes are chosen. A part is the share of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Shape {
+pub struct StepShape {
     /// For each rank, the index of the part that runs it.
     pub parts: Vec<u32>,
     needs: Vec<Need>,
@@ -116,9 +116,9 @@ pub struct Shape {
     pub lacks_cores: bool,
 }
 
-impl Demand {
+impl StepDemand {
     /// Divides the step's tasks into one part per node. Fails if the job could never run the step.
-    pub fn shape(&self, nodes: &[Node]) -> Result<Shape, String> {
+    pub fn shape(&self, nodes: &[JobNode]) -> Result<StepShape, String> {
         let candidates = self.candidates(nodes)?;
         let parts = self.parts(nodes, &candidates)?;
         let counts = counts(&parts);
@@ -128,10 +128,10 @@ impl Demand {
         let most_cores = candidates.iter().map(|node| nodes[*node].cores).max().unwrap_or(0);
         let need = |(part, tasks): (usize, &u32)| {
             let gpus = match self.gpus {
-                Gpus::Shared => self.tasks_per_gpu.map_or(0, |each| tasks.div_ceil(each)),
-                Gpus::Total(all) => spread(all, counts.len() as u32)[part],
-                Gpus::PerNode(each) => each,
-                Gpus::PerTask(each) => each.saturating_mul(*tasks),
+                GpuDemand::Shared => self.tasks_per_gpu.map_or(0, |each| tasks.div_ceil(each)),
+                GpuDemand::Total(all) => spread(all, counts.len() as u32)[part],
+                GpuDemand::PerNode(each) => each,
+                GpuDemand::PerTask(each) => each.saturating_mul(*tasks),
             };
             let usual = self.job_cores_per_task.filter(|each| each.saturating_mul(*tasks) <= most_cores);
             let cores = self.cores_per_task.or(usual).unwrap_or(1).saturating_mul(*tasks);
@@ -140,7 +140,7 @@ impl Demand {
         };
         let needs: Vec<Need> = counts.iter().enumerate().map(need).collect();
         let lacks_cores = needs.iter().any(|need| need.cores > most_cores);
-        let shape = Shape { parts, needs, candidates, lacks_cores };
+        let shape = StepShape { parts, needs, candidates, lacks_cores };
         if shape.place(nodes, &[]).is_none() {
             let wanted = shape.needs.iter().map(|need| need.gpus).max().unwrap_or(0);
             let has = shape.candidates.iter().map(|node| nodes[*node].gpus).min().unwrap_or(0);
@@ -151,7 +151,7 @@ impl Demand {
         Ok(shape)
     }
 
-    fn candidates(&self, nodes: &[Node]) -> Result<Vec<usize>, String> {
+    fn candidates(&self, nodes: &[JobNode]) -> Result<Vec<usize>, String> {
         let mut named = Vec::new();
         for host in &self.hosts {
             let node =
@@ -172,7 +172,7 @@ impl Demand {
         }
     }
 
-    fn parts(&self, nodes: &[Node], candidates: &[usize]) -> Result<Vec<u32>, String> {
+    fn parts(&self, nodes: &[JobNode], candidates: &[usize]) -> Result<Vec<u32>, String> {
         let size = match self.distribution {
             Distribution::Arbitrary => return self.listed_parts(nodes, candidates),
             Distribution::Block => TASKS_MAX,
@@ -182,11 +182,11 @@ impl Demand {
         let mut width =
             self.nodes.map(|(_, most)| most).or(filled).unwrap_or(u32::MAX).min(candidates.len() as u32);
         let gpus = match self.gpus {
-            Gpus::Total(all @ 1..) => {
+            GpuDemand::Total(all @ 1..) => {
                 width = width.min(all);
                 Some(all)
             }
-            Gpus::PerNode(each @ 1..) => Some(each.saturating_mul(width)),
+            GpuDemand::PerNode(each @ 1..) => Some(each.saturating_mul(width)),
             _ => None,
         };
         let of_nodes = self.tasks_per_node.map(|each| each.saturating_mul(width));
@@ -206,7 +206,7 @@ impl Demand {
         Ok(parts)
     }
 
-    fn listed_parts(&self, nodes: &[Node], candidates: &[usize]) -> Result<Vec<u32>, String> {
+    fn listed_parts(&self, nodes: &[JobNode], candidates: &[usize]) -> Result<Vec<u32>, String> {
         let part = |host: &String| Some(candidates.binary_search(&index_of(nodes, host)?).ok()? as u32);
         let parts: Vec<u32> = self.hosts.iter().filter_map(part).collect();
         match !parts.is_empty() && self.tasks.is_none_or(|tasks| tasks as usize == parts.len()) {
@@ -216,20 +216,20 @@ impl Demand {
     }
 
     /// The GPUs that a step may use on a node; `None` means all of the job's GPUs.
-    pub fn gpus_of_part(&self, claim: &Claim) -> Option<Vec<u32>> {
-        (self.gpus != Gpus::Shared || !claim.gpus.is_empty()).then(|| claim.gpus.clone())
+    pub fn gpus_of_part(&self, claim: &NodeClaim) -> Option<Vec<u32>> {
+        (self.gpus != GpuDemand::Shared || !claim.gpus.is_empty()).then(|| claim.gpus.clone())
     }
 
     /// The GPUs that the task with the index `local` on this node may use; `None` means all of the job's GPUs.
-    pub fn gpus_of_task(&self, node: &Node, claim: &Claim, local: usize) -> Option<Vec<u32>> {
-        let Some(Binding { tasks, gpus }) = self.binding else { return self.gpus_of_part(claim) };
+    pub fn gpus_of_task(&self, node: &JobNode, claim: &NodeClaim, local: usize) -> Option<Vec<u32>> {
+        let Some(GpuBinding { tasks, gpus }) = self.binding else { return self.gpus_of_part(claim) };
         let all = self.gpus_of_part(claim).unwrap_or_else(|| (0..node.gpus).collect());
         let each = all.len().min(gpus as usize);
         Some(all.iter().cycle().skip(local / tasks as usize * each).take(each).copied().collect())
     }
 }
 
-fn index_of(nodes: &[Node], host: &str) -> Option<usize> {
+fn index_of(nodes: &[JobNode], host: &str) -> Option<usize> {
     nodes.iter().position(|node| node.host == host || host == "localhost")
 }
 
@@ -240,19 +240,19 @@ pub fn counts(parts: &[u32]) -> Vec<u32> {
     counts
 }
 
-impl Shape {
+impl StepShape {
     /// Claims resources for each part on the least busy nodes; `None` if other steps leave too few free.
-    pub fn place(&self, nodes: &[Node], taken: &[Claim]) -> Option<Vec<Claim>> {
+    pub fn place(&self, nodes: &[JobNode], taken: &[NodeClaim]) -> Option<Vec<NodeClaim>> {
         let on = |node: usize| taken.iter().filter(move |claim| claim.node == node);
         let claim = |node: usize, need: &Need| {
-            let free = |all: u32, count: u32, of: fn(&Claim) -> &Vec<u32>| {
+            let free = |all: u32, count: u32, of: fn(&NodeClaim) -> &Vec<u32>| {
                 let free = (0..all).filter(|index| on(node).all(|claim| !of(claim).contains(index)));
                 Some(free.take(count as usize).collect::<Vec<u32>>())
                     .filter(|free| free.len() == count as usize)
             };
-            let Node { cores, gpus, .. } = nodes[node];
+            let JobNode { cores, gpus, .. } = nodes[node];
             let cores = free(cores, need.cores.min(cores), |claim| &claim.cores)?;
-            Some(Claim { node, cores, gpus: free(gpus, need.gpus, |claim| &claim.gpus)? })
+            Some(NodeClaim { node, cores, gpus: free(gpus, need.gpus, |claim| &claim.gpus)? })
         };
         let mut chosen = self.candidates.clone();
         chosen.sort_by_cached_key(|node| {
@@ -262,58 +262,5 @@ impl Shape {
         chosen.truncate(self.needs.len());
         chosen.sort_unstable();
         chosen.into_iter().zip(&self.needs).map(|(node, need)| claim(node, need)).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::srun::request::tests::read;
-
-    fn nodes() -> Vec<Node> {
-        (1..=3).map(|n| Node { host: format!("n{n}"), cores: 2, gpus: 2 }).collect()
-    }
-
-    fn shape(words: &str) -> Result<Shape, String> {
-        read(&format!("{words} program"))?.demand.shape(&nodes())
-    }
-
-    #[test]
-    fn ranks_go_to_the_nodes_that_slurm_chooses() {
-        for (words, expected) in [
-            ("", "112233"),
-            ("-n2", "12"),
-            ("-N2 -n3", "112"),
-            ("-n4 --ntasks-per-node=2", "1122"),
-            ("--ntasks-per-node=1", "123"),
-            ("-m cyclic:block", "123123"),
-            ("-O -N2 -n6 -m plane=2", "112212"),
-            ("-n2 -w n[2-3]", "23"),
-            ("-n1 -x n1", "2"),
-            ("-N1 -n1 -r2", "3"),
-            ("-m arbitrary -w n3,n1,n3", "313"),
-            ("-G2 --ntasks-per-gpu=2", "1122"),
-        ] {
-            let shape = shape(words).unwrap();
-            let claims = shape.place(&nodes(), &[]).unwrap();
-            let found: String =
-                shape.parts.iter().map(|part| (claims[*part as usize].node + 1).to_string()).collect();
-            assert_eq!(found, expected, "{words}");
-        }
-        for (words, why) in
-            [("-N4", "more than the job has"), ("-w n9", "n9 is not of this job"), ("--gres=gpu:3", "3 GPUs")]
-        {
-            assert!(shape(words).unwrap_err().contains(why), "{words}");
-        }
-    }
-
-    #[test]
-    fn steps_spread_and_never_share_a_gpu() {
-        let (shape, mut taken) = (shape("-n1 -O --gpus=1").unwrap(), Vec::new());
-        while let Some(claims) = shape.place(&nodes(), &taken) {
-            taken.extend(claims);
-        }
-        let gpus: Vec<_> = taken.iter().map(|claim| (claim.node, claim.gpus[0])).collect();
-        assert_eq!(gpus, [(0, 0), (1, 0), (2, 0), (0, 1), (1, 1), (2, 1)]);
     }
 }

@@ -1,10 +1,10 @@
 //! The messages between `srun`, the launcher of a step, and the step's part on each machine.
 
-use super::mpi::World;
+use super::mpi::MpiWorld;
+use lote_keeper::wire::{encode, read_frame, write_frame};
 use lote_shared::model::TerminalSize;
 use lote_shared::spec::process::Limit;
 use lote_shared::spec::slurm::steps::{OverMemory, StepEnd};
-use lote_worker::keeper::wire::{encode, read_frame, write_frame};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,8 +21,8 @@ pub const BLOCK_BYTES: usize = 64 * 1024;
 
 /// The processes that one machine starts.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Launch {
-    pub tasks: Vec<Task>,
+pub struct PartSpec {
+    pub tasks: Vec<RankSpec>,
     /// The tasks' environment. The receiving machine adds the variables that describe that machine.
     pub environment: Vec<(OsString, OsString)>,
     /// Whether the launcher is outside the job. If so, the receiving machine also adds the job's variables.
@@ -34,10 +34,10 @@ pub struct Launch {
     pub cores: Option<Vec<u32>>,
     /// If set, each line of output begins with its task's rank, padded to this width.
     pub label_width: Option<usize>,
-    pub world: Option<World>,
+    pub world: Option<MpiWorld>,
 }
 
-impl Launch {
+impl PartSpec {
     /// The hash of this message, which the launcher signs.
     pub fn hash(&self) -> anyhow::Result<String> {
         Ok(blake3::hash(&encode(&[self])?).to_string())
@@ -45,7 +45,7 @@ impl Launch {
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Task {
+pub struct RankSpec {
     pub rank: u32,
     /// The program to run; `None` means `lote` itself.
     pub program: Option<PathBuf>,
@@ -56,13 +56,13 @@ pub struct Task {
     pub gpus: Option<Vec<u32>>,
     /// If set, the task's three streams use a new terminal of this size, which is forwarded to the launcher.
     pub terminal: Option<TerminalSize>,
-    pub input: Route,
-    pub outputs: [Route; 2],
+    pub input: StreamRoute,
+    pub outputs: [StreamRoute; 2],
 }
 
 /// The other end of a task's stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Route {
+pub enum StreamRoute {
     #[default]
     Null,
     /// The task inherits the stream of the process that starts it.
@@ -76,7 +76,7 @@ pub enum Route {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ToPart {
-    Launch(Box<Launch>),
+    Launch(Box<PartSpec>),
     /// A piece of input; empty means end-of-file. The launcher waits for [`FromPart::InputTaken`] before the next piece, so that input
     /// never delays a signal.
     Input(Vec<u8>),
@@ -136,7 +136,7 @@ impl<T: Serialize> Outbox<T> {
     pub fn send(&self, message: T) {
         let mut socket = self.0.lock();
         if let Err(error) = write_frame(&mut *socket, &[message]) {
-            if !matches!(error, lote_worker::keeper::wire::Error::Io(_)) {
+            if !matches!(error, lote_keeper::wire::Error::Io(_)) {
                 eprintln!("srun: error: a message of the step cannot be sent: {error}");
             }
             let _ = rustix::net::shutdown(&*socket, rustix::net::Shutdown::Write);

@@ -8,8 +8,8 @@ mod handshake;
 
 pub use agent::connect;
 
-use crate::step::environment::own_resources;
-use crate::step::layout::Node;
+use crate::environment::own_resources;
+use crate::layout::JobNode;
 use anyhow::{Context, bail};
 use lote_shared::typed::hostlist::sort_key;
 use serde::{Deserialize, Serialize};
@@ -29,9 +29,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// A host of the job, and where its agent listens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    pub node: Node,
+pub struct JobHost {
+    pub node: JobNode,
     pub agent: SocketAddr,
+}
+
+/// The name by which the cluster knows this machine.
+pub fn own_name() -> String {
+    let own = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+    std::env::var("LOTE_HOST").unwrap_or_else(|_| own())
 }
 
 fn file() -> Option<PathBuf> {
@@ -39,7 +45,7 @@ fn file() -> Option<PathBuf> {
 }
 
 /// All hosts of this job, starting with the one that runs the script; empty for a single-host job.
-pub fn members() -> Vec<Member> {
+pub fn members() -> Vec<JobHost> {
     let text = file().and_then(|path| std::fs::read(path).ok());
     text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
 }
@@ -49,7 +55,7 @@ pub fn main(name: &str, words: &[String]) -> Option<ExitCode> {
     let done = match name {
         GATHER => gather(),
         AGENT => agent::serve(),
-        "part" => crate::step::part::main(words.first().map(String::as_str)),
+        "part" => crate::part::main(words.first().map(String::as_str)),
         _ => return None,
     };
     Some(match done {
@@ -66,13 +72,15 @@ fn gather() -> anyhow::Result<()> {
     let set = |name: &str| std::env::var(name).with_context(|| format!("{name} is not set"));
     let count = set("AZ_BATCH_NODE_LIST")?.split(';').count();
     let meeting = set("AZ_BATCH_MASTER_NODE")?;
+
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     let port = listener.local_addr()?.port();
     let mut agent = Command::new(std::env::current_exe()?);
     agent.args(["slurm", AGENT]).stdin(OwnedFd::from(listener)).stdout(Stdio::null());
     agent.spawn().context("starting the agent of this host")?;
+
     let (cores, gpus) = own_resources();
-    let own = (Node { host: super::host(), cores, gpus }, port);
+    let own = (JobNode { host: own_name(), cores, gpus }, port);
     if set("AZ_BATCH_IS_CURRENT_NODE_MASTER")? == "true" {
         let (_, port) = meeting.rsplit_once(':').context("AZ_BATCH_MASTER_NODE has no port")?;
         let port: u16 = port.parse()?;
@@ -83,6 +91,7 @@ fn gather() -> anyhow::Result<()> {
         return std::fs::write(&file, serde_json::to_vec(&members)?)
             .with_context(|| format!("writing {}", file.display()));
     }
+
     let begin = Instant::now();
     loop {
         let address = meeting.to_socket_addrs()?.next().context("AZ_BATCH_MASTER_NODE has no address")?;
@@ -101,10 +110,10 @@ fn gather() -> anyhow::Result<()> {
 fn meet(
     listener: &TcpListener,
     key: &[u8; 32],
-    (node, port): (Node, u16),
+    (node, port): (JobNode, u16),
     count: usize,
-) -> anyhow::Result<Vec<Member>> {
-    let mut others: Vec<Member> = Vec::new();
+) -> anyhow::Result<Vec<JobHost>> {
+    let mut others: Vec<JobHost> = Vec::new();
     listener.set_nonblocking(true)?;
     let begin = Instant::now();
     while others.len() + 1 < count {
@@ -117,15 +126,16 @@ fn meet(
             Err(_) => bail!("{} of the {count} hosts of this job have not come", count - 1 - others.len()),
         };
         stream.set_nonblocking(false)?;
-        match handshake::hear::<(Node, u16)>(&stream, key) {
-            Ok((node, port)) => others.push(Member { node, agent: SocketAddr::new(from.ip(), port) }),
+        match handshake::hear::<(JobNode, u16)>(&stream, key) {
+            Ok((node, port)) => others.push(JobHost { node, agent: SocketAddr::new(from.ip(), port) }),
             Err(error) => eprintln!("lote: {from} is no host of this job: {error:#}"),
         }
     }
+
     others.sort_by(|one, other| {
         (sort_key(&one.node.host), one.agent).cmp(&(sort_key(&other.node.host), other.agent))
     });
-    let own = Member { node, agent: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port) };
+    let own = JobHost { node, agent: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port) };
     Ok([vec![own], others].concat())
 }
 
@@ -137,7 +147,7 @@ mod tests {
     fn the_first_host_learns_where_the_others_are() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let node = |host: &str| Node { host: host.to_owned(), ..Node::default() };
+        let node = |host: &str| JobNode { host: host.to_owned(), ..JobNode::default() };
         // The listener stops once all hosts have connected, so the host with the wrong key connects before the last host.
         let others = std::thread::spawn(move || {
             for (key, host, port) in [(1, "n3", 3_u16), (2, "stranger", 9), (1, "n1", 1)] {

@@ -1,22 +1,24 @@
 //! Finds the program and the arguments of each rank, on the command line or in the `--multi-prog` file.
 
-use crate::srun::request::Request;
+use crate::request::StepRequest;
 use anyhow::{Context, anyhow};
 use lote_shared::typed::numbers::Range;
 use std::path::{Path, PathBuf};
 
 pub fn of_ranks(
-    request: &Request,
+    request: &StepRequest,
+    multi_prog: Option<&str>,
     tasks: usize,
     folder: &Path,
 ) -> anyhow::Result<Vec<(PathBuf, Vec<String>)>> {
     let with_program = |words: Vec<String>| (find(&words[0], folder), words);
-    if !request.is_multi_prog {
+    let Some(text) = multi_prog else {
         return Ok(vec![with_program(request.command.clone()); tasks]);
-    }
-    let (file, more) = (&request.command[0], &request.command[1..]);
-    let commands = read(&lote_client::text::read(file.as_ref())?, tasks)
-        .with_context(|| format!("--multi-prog {file}"))?;
+    };
+
+    let file = &request.command[0];
+    let more = &request.command[1..];
+    let commands = read(text, tasks).with_context(|| format!("--multi-prog {file}"))?;
     Ok(commands.into_iter().map(|words| with_program([&words, more].concat())).collect())
 }
 

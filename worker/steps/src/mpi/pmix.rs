@@ -4,8 +4,8 @@
 
 #![allow(unsafe_code)]
 
-use super::{World, aborted};
-use crate::step::wire::{Fence, FromPart, Outbox, TaskEvent};
+use super::{MpiWorld, aborted};
+use crate::wire::{Fence, FromPart, Outbox, TaskEvent};
 use anyhow::{Context, ensure};
 use libloading::os::unix::{Library, RTLD_GLOBAL, RTLD_NOW};
 use parking_lot::Mutex;
@@ -126,7 +126,7 @@ impl Server {
     /// Starts the server. Returns `None` if the machine has no library. The library keeps its files in `folder`. `variable` reads the
     /// tasks' environment.
     pub fn start(
-        world: &World,
+        world: &MpiWorld,
         folder: &Path,
         launcher: &Arc<Outbox<FromPart>>,
         variable: impl Fn(&str) -> Option<PathBuf>,
@@ -189,9 +189,10 @@ impl Server {
 }
 
 /// The facts about a job that Open MPI asks for.
-fn describe(world: &World, folder: &str) -> Vec<Info> {
+fn describe(world: &MpiWorld, folder: &str) -> Vec<Info> {
     let listed = |part: u32| world.ranks_of(part).map(|rank| rank.to_string()).collect::<Vec<_>>().join(",");
-    let (size, nodes) = (world.parts.len() as u32, world.hosts.len() as u32);
+    let size = world.parts.len() as u32;
+    let nodes = world.hosts.len() as u32;
     let own: Vec<u32> = world.ranks_of(world.own_part).collect();
     let mut all = vec![
         Info::text("jobid", &world.name),
@@ -307,7 +308,8 @@ pub fn leave_fence(Fence { ranks, data }: Fence) {
     let Some((_, done, context)) = FENCES.lock().extract_if(.., |(open, ..)| *open == ranks).next() else {
         return;
     };
-    let (start, length) = (if data.is_empty() { null() } else { data.as_ptr() }, data.len());
+    let start = if data.is_empty() { null() } else { data.as_ptr() };
+    let length = data.len();
     let context = std::ptr::with_exposed_provenance_mut(context);
     // SAFETY: the callback and its context are the library's, for one call from any thread. The data lives until `release`.
     unsafe { done(SUCCESS, start, length, context, release, Box::into_raw(Box::new(data)).cast()) }

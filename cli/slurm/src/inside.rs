@@ -1,13 +1,11 @@
 //! Starts the script of a job, after setting up the job's variables, input and other machines.
 
-pub mod hosts;
-
 use crate::order::variables::{self, Here};
 use crate::order::{self, Order};
-use crate::step::environment::variable;
-use crate::step::{job, sys};
 use anyhow::{Context, bail};
 use lote_shared::clock;
+use lote_steps::environment::variable;
+use lote_steps::{hosts, job, sys};
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -30,8 +28,10 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
         std::env::var(order::VARIABLE).context("`lote slurm inside` is for jobs that sbatch submits")?;
     let order: Order =
         serde_json::from_str(&text).with_context(|| format!("reading the variable {}", order::VARIABLE))?;
+
     // The script ignores a signal that is meant for steps; `srun` restores the signal for its tasks.
     order.steps_signal.iter().try_for_each(|signal| sys::ignore(signal)).context("--signal")?;
+
     let mut command = Command::new(program);
     command.args(arguments);
     // Drop inherited Slurm variables, because they may describe another job.
@@ -41,14 +41,16 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
             command.env_remove(&name);
         }
     }
+
     let here = Here {
-        host: host(),
+        host: hosts::own_name(),
         hosts: hosts::members().into_iter().map(|member| member.node.host).collect(),
         now_s: clock::wall().0 / 1_000,
         process: std::process::id(),
         ..Here::read(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()))
     };
     command.envs(variables::of_job(&order, &here));
+
     // Apply `--input` only to the script: for a step from outside the job, standard input is the socket to its launcher.
     let is_script = Path::new(program).ends_with(lote_shared::spec::process::SCRIPT_FILE);
     if let Some(pattern) = order.rare().stdin.as_ref().filter(|_| is_script) {
@@ -59,6 +61,7 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     if order.nodes > 1 && is_script {
         command.envs(path_with_srun()?.map(|path| ("PATH", path)));
     }
+
     let error = command.exec();
     Err(error).with_context(|| format!("{} cannot run", program.display()))
 }
@@ -73,10 +76,4 @@ fn path_with_srun() -> anyhow::Result<Option<String>> {
         PathBuf::from(variable(job::DIRECTORY).context("the job has no directory")?).join("slurm-commands");
     crate::install::place(&links, &std::env::current_exe()?)?;
     Ok(Some(format!("{path}:{}", links.display())))
-}
-
-/// The name by which the cluster knows this machine.
-pub fn host() -> String {
-    let own = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
-    std::env::var("LOTE_HOST").unwrap_or_else(|_| own())
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// All ranks of a step, as seen by one part (the step's share of one machine).
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct World {
+pub struct MpiWorld {
     /// A name that is unique to the step.
     pub name: String,
     /// For each rank, the index of the part that runs it.
@@ -19,46 +19,46 @@ pub struct World {
     pub own_part: u32,
 }
 
-impl World {
+impl MpiWorld {
     pub fn ranks_of(&self, part: u32) -> impl Iterator<Item = u32> {
         (0..).zip(&self.parts).filter(move |(_, own)| **own == part).map(|(rank, _)| rank)
     }
 }
 
-pub enum Reply {
+pub enum MpiReply {
     ToPart(usize, ToPart),
     /// An event of the task with this rank. A message causes at most one event.
     Task(u32, TaskEvent),
 }
 
 /// The launcher's side of both protocols. Pure.
-pub struct Exchange {
+pub struct MpiExchange {
     parts: Vec<u32>,
     pmi: pmi::Server,
     /// The data of open fences, by their ranks and by the part that sent it.
     fences: BTreeMap<(Vec<u32>, usize), VecDeque<Vec<u8>>>,
 }
 
-impl Exchange {
-    pub fn new(world: &World) -> Exchange {
-        Exchange {
+impl MpiExchange {
+    pub fn new(world: &MpiWorld) -> MpiExchange {
+        MpiExchange {
             parts: world.parts.clone(),
             pmi: pmi::Server::new(&world.name, &world.parts),
             fences: BTreeMap::new(),
         }
     }
 
-    pub fn on(&mut self, from: usize, message: FromPart) -> Vec<Reply> {
+    pub fn on(&mut self, from: usize, message: FromPart) -> Vec<MpiReply> {
         match message {
             FromPart::Pmi { rank, line } if (rank as usize) < self.parts.len() => {
                 let reply = |effect| match effect {
                     pmi::Effect::Answer(rank, line) => {
-                        Reply::ToPart(self.parts[rank as usize] as usize, ToPart::Pmi { rank, line })
+                        MpiReply::ToPart(self.parts[rank as usize] as usize, ToPart::Pmi { rank, line })
                     }
-                    pmi::Effect::Joined => Reply::Task(rank, TaskEvent::Joined),
-                    pmi::Effect::Finalized => Reply::Task(rank, TaskEvent::Finalized),
-                    pmi::Effect::Abort(code) => Reply::Task(rank, aborted(code)),
-                    pmi::Effect::Refuse(why) => Reply::Task(rank, TaskEvent::Aborted(1, why)),
+                    pmi::Effect::Joined => MpiReply::Task(rank, TaskEvent::Joined),
+                    pmi::Effect::Finalized => MpiReply::Task(rank, TaskEvent::Finalized),
+                    pmi::Effect::Abort(code) => MpiReply::Task(rank, aborted(code)),
+                    pmi::Effect::Refuse(why) => MpiReply::Task(rank, TaskEvent::Aborted(1, why)),
                 };
                 self.pmi.handle(rank, &line).into_iter().map(reply).collect()
             }
@@ -67,7 +67,7 @@ impl Exchange {
         }
     }
 
-    fn enter_fence(&mut self, from: usize, Fence { ranks, data }: Fence) -> Vec<Reply> {
+    fn enter_fence(&mut self, from: usize, Fence { ranks, data }: Fence) -> Vec<MpiReply> {
         self.fences.entry((ranks.clone(), from)).or_default().push_back(data);
         let meant =
             (0..).zip(&self.parts).filter(|(rank, _)| ranks.is_empty() || ranks.binary_search(rank).is_ok());
@@ -79,7 +79,7 @@ impl Exchange {
         let data = keys.iter().filter_map(|key| self.fences.get_mut(key)?.pop_front()).flatten().collect();
         self.fences.retain(|_, open| !open.is_empty());
         let whole = Fence { ranks, data };
-        parts.into_iter().map(|part| Reply::ToPart(part, ToPart::Fence(whole.clone()))).collect()
+        parts.into_iter().map(|part| MpiReply::ToPart(part, ToPart::Fence(whole.clone()))).collect()
     }
 }
 

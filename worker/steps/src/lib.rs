@@ -7,6 +7,7 @@
 
 pub mod course;
 pub mod environment;
+pub mod hosts;
 pub mod job;
 pub mod launcher;
 pub mod layout;
@@ -15,25 +16,25 @@ pub mod mpi;
 pub mod part;
 mod plan;
 mod programs;
+pub mod request;
 pub mod streams;
 pub mod sys;
 pub mod wire;
 
-use crate::inside::hosts;
-use crate::order::steps::{OverMemory, StepEnd, StepRecord};
-use crate::srun::request::Request;
 use anyhow::{Context, anyhow};
-use course::Course;
-use job::Job;
-use launcher::{Connected, Launcher, terminal_size};
-use ledger::Entry;
+use course::StepCourse;
+use job::EnclosingJob;
+use launcher::{ConnectedPart, Launcher, terminal_size};
+use ledger::LedgerEntry;
 use lote_shared::clock;
-use plan::Plan;
+use lote_shared::spec::slurm::steps::{OverMemory, StepEnd, StepRecord};
+use plan::StepPlan;
+use request::StepRequest;
 use std::os::unix::net::UnixStream;
 use sys::Signals;
 
-/// Runs a step from the job's first machine, and returns its exit code.
-pub fn run(request: &Request, job: &Job) -> anyhow::Result<u8> {
+/// Runs a step from the job's first machine, and returns its exit code. `multi_prog` is the text of the file of `--multi-prog`.
+pub fn run(request: &StepRequest, multi_prog: Option<&str>, job: &EnclosingJob) -> anyhow::Result<u8> {
     let refused = |why: &str| anyhow!("Unable to create step for job {}: {why}", job.id);
     let shape = request.demand.shape(&job.nodes).map_err(|why| refused(&why))?;
     if shape.lacks_cores {
@@ -42,16 +43,20 @@ pub fn run(request: &Request, job: &Job) -> anyhow::Result<u8> {
             job.id
         );
     }
+
     let mut folder = std::env::current_dir().context("getcwd failed")?;
     folder.extend(&request.folder);
-    let commands = programs::of_ranks(request, shape.parts.len(), &folder)?;
+    let commands = programs::of_ranks(request, multi_prog, shape.parts.len(), &folder)?;
+
     let in_ledger = || format!("keeping the job's steps in {}", job.directory.display());
-    let entry = Entry::take(&job.directory, (&shape, &job.nodes), request.demand.overlaps, request.patience);
+    let entry =
+        LedgerEntry::take(&job.directory, (&shape, &job.nodes), request.demand.overlaps, request.patience);
     let entry = entry
         .with_context(in_ledger)?
         .ok_or_else(|| refused("Requested nodes are busy; --overlap shares them"))?;
+
     let signals = Signals::hold();
-    let plan = Plan {
+    let plan = StepPlan {
         request,
         job,
         number: entry.number,
@@ -62,12 +67,13 @@ pub fn run(request: &Request, job: &Job) -> anyhow::Result<u8> {
         terminal: terminal_size(),
         now: clock::wall().0,
     };
+
     let output = |is_error: bool| match plan.common_file(&request.outputs[usize::from(is_error)]) {
         Some(path) => streams::create(&path, !request.appends),
         None => streams::own(is_error),
     };
     let launcher = Launcher {
-        course: Course::new(
+        course: StepCourse::new(
             plan.id(),
             request.rules,
             shape.parts.iter().map(|part| plan.host(*part).to_owned()),
@@ -76,10 +82,12 @@ pub fn run(request: &Request, job: &Job) -> anyhow::Result<u8> {
         signal_pipe: Some(entry.signal_pipe().with_context(in_ledger)?),
         outputs: [output(false)?, output(true)?],
     };
+
     let parts = (0..entry.claims.len() as u32).map(|part| connect(&plan, part)).collect::<Result<_, _>>()?;
     let record = plan.record();
     entry.record(&record).with_context(in_ledger)?;
     let course = launcher.run(parts).context("starting the step")?;
+
     if let Some(excess) = course.over_memory
         && let Ok(mark) = std::fs::File::create_new(job.directory.join(OverMemory::FILE))
     {
@@ -94,9 +102,11 @@ pub fn run(request: &Request, job: &Job) -> anyhow::Result<u8> {
     Ok(end.exit.shell_code())
 }
 
-fn connect(plan: &Plan<'_>, part: u32) -> anyhow::Result<Connected> {
-    let (launch, host, node) =
-        (plan.launch(part), plan.host(part).to_owned(), plan.claims[part as usize].node);
+fn connect(plan: &StepPlan<'_>, part: u32) -> anyhow::Result<ConnectedPart> {
+    let launch = plan.launch(part);
+    let host = plan.host(part).to_owned();
+    let node = plan.claims[part as usize].node;
+
     let socket = if node == 0 {
         let (ours, theirs) = UnixStream::pair()?;
         // The launcher reports a part that fails.
@@ -105,5 +115,5 @@ fn connect(plan: &Plan<'_>, part: u32) -> anyhow::Result<Connected> {
     } else {
         hosts::connect(plan.job.agents[node], &launch).with_context(|| format!("reaching {host}"))?
     };
-    Ok(Connected { host, is_local: node == 0, socket, launch })
+    Ok(ConnectedPart { host, is_local: node == 0, socket, launch })
 }

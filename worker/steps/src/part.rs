@@ -1,14 +1,14 @@
 //! Runs the tasks that a step has on one machine: in `srun` itself on the job's first machine, and as `lote slurm part` elsewhere.
 
 use super::environment::{self, Variables};
-use super::mpi::{World, pmi, pmix};
+use super::mpi::{MpiWorld, pmi, pmix};
 use super::streams::{self, Framing, ToLauncher};
 use super::sys::{self, Signals};
-use super::wire::{self, FromPart, Launch, Outbox, Route, Task, TaskEvent, ToPart};
-use crate::order::steps::OverMemory;
-use crate::order::{GRACE_MS, steps};
+use super::wire::{self, FromPart, Outbox, PartSpec, RankSpec, StreamRoute, TaskEvent, ToPart};
 use anyhow::{bail, ensure};
-use lote_worker::keeper::terminals::{PseudoTerminal, resize};
+use lote_keeper::terminals::{PseudoTerminal, resize};
+use lote_shared::spec::slurm::steps::OverMemory;
+use lote_shared::spec::slurm::{GRACE_MS, steps};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process_group, setrlimit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -45,6 +45,7 @@ pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
     if let Some(hash) = hash {
         ensure!(launch.hash()? == hash, "the step was changed on its way");
     }
+
     let mut starter = Starter::new(&launch, &launcher);
     for task in &launch.tasks {
         if let Err(error) = starter.start(task) {
@@ -57,18 +58,24 @@ pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
             ));
         }
     }
+
     let Tasks { groups, waiters, copiers, readers, pmi, terminal, have_ended, pmix_folder } = starter.tasks;
     let input = streams::feed(readers, Arc::clone(&launcher))?;
     let signal = {
         // Stop signalling once all tasks have ended, because their process group ids may be reused.
         let have_ended = Arc::clone(&have_ended);
         move |signal| {
-            for group in groups.iter().filter(|_| !have_ended.load(Ordering::SeqCst)) {
+            for group in &groups {
+                if have_ended.load(Ordering::SeqCst) {
+                    return;
+                }
                 let _ = kill_process_group(*group, signal);
             }
         }
     };
-    let ((done, is_done), signal_rest) = (sync_channel::<()>(0), signal.clone());
+
+    let (done, is_done) = sync_channel::<()>(0);
+    let signal_rest = signal.clone();
     thread::Builder::new().spawn(move || {
         waiters.into_iter().for_each(|waiter| drop(waiter.join()));
         signal_rest(Signal::KILL);
@@ -78,6 +85,7 @@ pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
         launcher.send(FromPart::Done);
         drop(done);
     })?;
+
     // Ignore failures here: they mean that a task has ended, which is reported to the launcher anyway.
     for message in messages {
         match message {
@@ -93,6 +101,7 @@ pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
             ToPart::Fence(fence) => pmix::leave_fence(fence),
         }
     }
+
     signal(if terminal.is_some() { Signal::HUP } else { Signal::TERM });
     let _ = is_done.recv_timeout(Duration::from_millis(GRACE_MS));
     signal(Signal::KILL);
@@ -122,7 +131,7 @@ struct Tasks {
 }
 
 struct Starter<'a> {
-    launch: &'a Launch,
+    launch: &'a PartSpec,
     launcher: &'a Arc<Outbox<FromPart>>,
     variables: Variables,
     pmix: Option<pmix::Server>,
@@ -131,7 +140,7 @@ struct Starter<'a> {
 }
 
 impl<'a> Starter<'a> {
-    fn new(launch: &'a Launch, launcher: &'a Arc<Outbox<FromPart>>) -> Starter<'a> {
+    fn new(launch: &'a PartSpec, launcher: &'a Arc<Outbox<FromPart>>) -> Starter<'a> {
         let variables = environment::enter(launch);
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         if current.is_some_and(|files| files < (launch.tasks.len() as u64 + 4) * FILES_PER_TASK) {
@@ -148,14 +157,14 @@ impl<'a> Starter<'a> {
         if let Some(Err(error)) = launch.world.as_ref().map(|world| starter.start_pmix(world)) {
             let line = format!(
                 "srun: warning: Open MPI cannot start on {}, because libpmix fails: {error:#}\n",
-                crate::inside::host()
+                crate::hosts::own_name()
             );
             launcher.send(FromPart::Output { is_error: true, bytes: line.into_bytes() });
         }
         starter
     }
 
-    fn start_pmix(&mut self, world: &World) -> anyhow::Result<()> {
+    fn start_pmix(&mut self, world: &MpiWorld) -> anyhow::Result<()> {
         let variable = |name: &str| self.variables.get(OsStr::new(name)).map(PathBuf::from);
         let folder =
             variable(super::job::DIRECTORY).unwrap_or_default().join(steps::FOLDER).join(&world.name);
@@ -164,10 +173,12 @@ impl<'a> Starter<'a> {
         Ok(())
     }
 
-    fn start(&mut self, task: &Task) -> anyhow::Result<()> {
-        let (folder, rank) = (&self.launch.folder, task.rank);
+    fn start(&mut self, task: &RankSpec) -> anyhow::Result<()> {
+        let folder = &self.launch.folder;
+        let rank = task.rank;
         ensure!(folder.is_dir(), "this machine has no folder {}; --chdir names another", folder.display());
         let Some((name, arguments)) = task.command.split_first() else { bail!("the task has no command") };
+
         let mut command = Command::new(task.program.clone().map_or_else(std::env::current_exe, Ok)?);
         command.arg0(name).args(arguments).current_dir(folder).env_clear().envs(&self.variables);
         command.envs(environment::of_gpus(task.gpus.as_deref())).envs(task.variables.iter().cloned());
@@ -175,10 +186,12 @@ impl<'a> Starter<'a> {
         let pmi =
             self.launch.world.as_ref().map(|world| self.offer_mpi(world, rank, &mut command)).transpose()?;
         sys::prepare(&mut command, task.terminal.is_some(), pmi.as_ref().map(AsRawFd::as_raw_fd));
+
         let child = command
             .spawn()
             .map_err(|error| anyhow::Error::new(error).context(format!("execve(): {name}")))?;
         self.tasks.groups.push(Pid::from_child(&child));
+
         let launcher = Arc::clone(self.launcher);
         let wait = move || {
             let end = sys::wait(&child);
@@ -192,13 +205,14 @@ impl<'a> Starter<'a> {
     }
 
     /// Returns the task's end of its socket for PMI-1.
-    fn offer_mpi(&mut self, world: &World, rank: u32, command: &mut Command) -> anyhow::Result<OwnedFd> {
+    fn offer_mpi(&mut self, world: &MpiWorld, rank: u32, command: &mut Command) -> anyhow::Result<OwnedFd> {
         // Scripts use the descriptors up to 9 for their own files.
         const FIRST_FREE: RawFd = 10;
         let (ours, theirs) = UnixStream::pair()?;
         let (ours, theirs) = (Arc::new(ours), rustix::io::fcntl_dupfd_cloexec(theirs, FIRST_FREE)?);
         command.env("PMI_FD", theirs.as_raw_fd().to_string());
         command.env("PMI_RANK", rank.to_string()).env("PMI_SIZE", world.parts.len().to_string());
+
         if let Some(server) = &self.pmix {
             command.envs(server.admit(rank)?);
             // Default to PMI-1, because MPICH 5 refuses to choose between the two protocols.
@@ -207,10 +221,12 @@ impl<'a> Starter<'a> {
                 defaults.into_iter().filter(|(name, _)| !self.variables.contains_key(OsStr::new(name))),
             );
         }
+
         self.tasks.pmi.insert(rank, Arc::clone(&ours));
         let launcher = Arc::clone(self.launcher);
         thread::Builder::new().spawn(move || {
-            let (mut requests, mut line) = (BufReader::new(&*ours), Vec::new());
+            let mut requests = BufReader::new(&*ours);
+            let mut line = Vec::new();
             while let Ok(1..) = requests.by_ref().take(pmi::LINE_MAX as u64).read_until(b'\n', &mut line) {
                 launcher.send(FromPart::Pmi { rank, line: String::from_utf8_lossy(&line).into_owned() });
                 line.clear();
@@ -219,23 +235,23 @@ impl<'a> Starter<'a> {
         Ok(theirs)
     }
 
-    fn connect_streams(&mut self, task: &Task, command: &mut Command) -> io::Result<()> {
+    fn connect_streams(&mut self, task: &RankSpec, command: &mut Command) -> io::Result<()> {
         if let Some(size) = task.terminal {
-            let PseudoTerminal { master: ours, slave: theirs } =
-                PseudoTerminal::open(size.rows, size.columns)?;
-            command.stdin(theirs.try_clone()?).stdout(theirs.try_clone()?).stderr(theirs);
-            self.tasks.readers.push(ours.try_clone()?.into());
-            self.copy(task.rank, ours.try_clone()?, self.to_launcher(false), Framing::AsItComes)?;
-            self.tasks.terminal = Some(ours);
+            let PseudoTerminal { master, slave } = PseudoTerminal::open(size.rows, size.columns)?;
+            command.stdin(slave.try_clone()?).stdout(slave.try_clone()?).stderr(slave);
+            self.tasks.readers.push(master.try_clone()?.into());
+            self.copy(task.rank, master.try_clone()?, self.to_launcher(false), Framing::AsItComes)?;
+            self.tasks.terminal = Some(master);
             return Ok(());
         }
+
         command.stdin(match &task.input {
-            Route::Null => Stdio::null(),
-            Route::Inherited => Stdio::inherit(),
-            Route::File { path, .. } => {
+            StreamRoute::Null => Stdio::null(),
+            StreamRoute::Inherited => Stdio::inherit(),
+            StreamRoute::File { path, .. } => {
                 File::open(path).map_err(|error| streams::named(path, &error))?.into()
             }
-            Route::Launcher => {
+            StreamRoute::Launcher => {
                 let (theirs, ours) = io::pipe()?;
                 self.tasks.readers.push(OwnedFd::from(ours).into());
                 theirs.into()
@@ -245,15 +261,16 @@ impl<'a> Starter<'a> {
         Ok(())
     }
 
-    fn output(&mut self, task: &Task, is_error: bool) -> io::Result<Stdio> {
+    fn output(&mut self, task: &RankSpec, is_error: bool) -> io::Result<Stdio> {
         let file = match &task.outputs[usize::from(is_error)] {
-            Route::Null => return Ok(Stdio::null()),
-            Route::Inherited => Some(streams::own(is_error)?),
-            Route::File { path, is_emptied } => {
+            StreamRoute::Null => return Ok(Stdio::null()),
+            StreamRoute::Inherited => Some(streams::own(is_error)?),
+            StreamRoute::File { path, is_emptied } => {
                 Some(streams::create(path, *is_emptied && self.emptied.insert(path.clone()))?)
             }
-            Route::Launcher => None,
+            StreamRoute::Launcher => None,
         };
+
         let label = self.launch.label_width.map(|width| Framing::Labelled(format!("{:width$}: ", task.rank)));
         let to = match file {
             Some(file) if label.is_none() => return Ok(file.into()),
@@ -276,7 +293,8 @@ impl<'a> Starter<'a> {
         to: Box<dyn Write + Send>,
         framing: Framing,
     ) -> io::Result<()> {
-        let (launcher, have_ended) = (Arc::clone(self.launcher), Arc::clone(&self.tasks.have_ended));
+        let launcher = Arc::clone(self.launcher);
+        let have_ended = Arc::clone(&self.tasks.have_ended);
         self.tasks.copiers.push(thread::Builder::new().spawn(move || {
             if let Err(error) = streams::copy(from.into(), to, &framing, &have_ended) {
                 launcher.send(FromPart::Task(

@@ -1,36 +1,36 @@
 //! Builds the `Launch` message for each machine of a step, once the step's nodes are chosen. Pure.
 
-use super::job::{FIRST_AGENT, Job};
-use super::layout::{Claim, counts};
-use super::mpi::World;
-use super::wire::{Launch, Route, Task};
-use crate::order::steps::StepRecord;
-use crate::order::variables::per_node;
-use crate::srun::request::{Request, Stream};
+use super::job::{EnclosingJob, FIRST_AGENT};
+use super::layout::{NodeClaim, counts};
+use super::mpi::MpiWorld;
+use super::wire::{PartSpec, RankSpec, StreamRoute};
+use crate::request::{StepRequest, StreamTarget};
 use lote_shared::model::TerminalSize;
+use lote_shared::spec::slurm::steps::StepRecord;
+use lote_shared::spec::slurm::variables::per_node;
 use lote_shared::typed::{hostlist, patterns};
 use std::path::PathBuf;
 
 const NAME_MAX: usize = 200;
 
-pub struct Plan<'a> {
-    pub request: &'a Request,
-    pub job: &'a Job,
+pub struct StepPlan<'a> {
+    pub request: &'a StepRequest,
+    pub job: &'a EnclosingJob,
     pub number: u64,
     /// For each rank, the index of the part (the step's share of one node) that runs it.
     pub parts: &'a [u32],
     /// The cores and GPUs that each part has reserved.
-    pub claims: &'a [Claim],
+    pub claims: &'a [NodeClaim],
     /// The program and the arguments of each rank.
     pub commands: Vec<(PathBuf, Vec<String>)>,
     /// The settings that all parts share.
-    pub template: Launch,
+    pub template: PartSpec,
     /// The size of the launcher's terminal, if the launcher's standard input is a terminal.
     pub terminal: Option<TerminalSize>,
     pub now: u64,
 }
 
-impl Plan<'_> {
+impl StepPlan<'_> {
     pub fn id(&self) -> String {
         format!("{}.{}", self.job.id, self.number)
     }
@@ -44,12 +44,12 @@ impl Plan<'_> {
     }
 
     /// The cores to which a part is bound.
-    fn cores(&self, claim: &Claim) -> Option<Vec<u32>> {
+    fn cores(&self, claim: &NodeClaim) -> Option<Vec<u32>> {
         (self.request.is_exact && !claim.cores.is_empty()).then(|| claim.cores.clone())
     }
 
     /// The numbers of cores and GPUs that a part may use.
-    fn size(&self, claim: &Claim) -> (u32, u32) {
+    fn size(&self, claim: &NodeClaim) -> (u32, u32) {
         let node = &self.job.nodes[claim.node];
         let cores = self.cores(claim).map_or(node.cores, |cores| cores.len() as u32);
         (cores, self.request.demand.gpus_of_part(claim).map_or(node.gpus, |gpus| gpus.len() as u32))
@@ -70,12 +70,13 @@ impl Plan<'_> {
         }
     }
 
-    pub fn launch(&self, part: u32) -> Launch {
-        let (request, claim) = (self.request, &self.claims[part as usize]);
+    pub fn launch(&self, part: u32) -> PartSpec {
+        let request = self.request;
+        let claim = &self.claims[part as usize];
         let name = format!("lote.{}.{}", self.id(), self.now);
-        let world = World { name, parts: self.parts.to_vec(), hosts: self.hosts(), own_part: part };
+        let world = MpiWorld { name, parts: self.parts.to_vec(), hosts: self.hosts(), own_part: part };
         let ranks: Vec<u32> = world.ranks_of(part).collect();
-        let mut launch = Launch {
+        let mut launch = PartSpec {
             tasks: ranks.iter().enumerate().map(|(local, rank)| self.task(*rank, local)).collect(),
             cores: self.cores(claim),
             label_width: request.is_labelled.then(|| (self.parts.len() - 1).to_string().len()),
@@ -88,26 +89,27 @@ impl Plan<'_> {
         launch
     }
 
-    fn task(&self, rank: u32, local: usize) -> Task {
-        let (request, claim) = (self.request, &self.claims[self.parts[rank as usize] as usize]);
+    fn task(&self, rank: u32, local: usize) -> RankSpec {
+        let request = self.request;
+        let claim = &self.claims[self.parts[rank as usize] as usize];
         let (program, command) = self.commands[rank as usize].clone();
         // Set explicit exports per task, because the part would otherwise overwrite them with its machine's variables.
         let exports = request.exports.iter().filter_map(|export| export.split_once('='));
         let own = [("SLURM_PROCID", rank.to_string()), ("SLURM_LOCALID", local.to_string())];
         let variables = exports.map(|(name, value)| (name, value.to_owned())).chain(own);
-        let task = Task {
+        let task = RankSpec {
             rank,
             program: Some(program),
             command,
             variables: variables.map(|(name, value)| (name.to_owned(), value)).collect(),
             gpus: request.demand.gpus_of_task(&self.job.nodes[claim.node], claim, local),
-            ..Task::default()
+            ..RankSpec::default()
         };
         match self.terminal.filter(|_| request.wants_terminal) {
             // The terminal gets the GPUs of all tasks, so that steps started from it can use them.
-            Some(size) if rank == 0 => Task {
+            Some(size) if rank == 0 => RankSpec {
                 terminal: Some(size),
-                input: Route::Launcher,
+                input: StreamRoute::Launcher,
                 gpus: request.demand.gpus_of_part(claim),
                 ..task
             },
@@ -115,38 +117,40 @@ impl Plan<'_> {
             None => {
                 let outputs =
                     request.outputs.each_ref().map(|stream| self.output(stream, rank, claim.node == 0));
-                Task { input: self.input(rank, claim.node == 0), outputs, ..task }
+                RankSpec { input: self.input(rank, claim.node == 0), outputs, ..task }
             }
         }
     }
 
-    fn input(&self, rank: u32, is_local: bool) -> Route {
+    fn input(&self, rank: u32, is_local: bool) -> StreamRoute {
         match &self.request.input {
-            Stream::File(pattern) => Route::File { path: self.path_of(pattern, rank), is_emptied: false },
-            stream if !stream.is_own_for(rank) => Route::Null,
-            Stream::All if self.parts.len() > 1 => Route::Launcher,
+            StreamTarget::File(pattern) => {
+                StreamRoute::File { path: self.path_of(pattern, rank), is_emptied: false }
+            }
+            stream if !stream.is_own_for(rank) => StreamRoute::Null,
+            StreamTarget::All if self.parts.len() > 1 => StreamRoute::Launcher,
             // Inherit the input only if it is not a terminal: a task is not in the foreground group, so it could not read a terminal.
-            _ if is_local && self.terminal.is_none() => Route::Inherited,
-            _ => Route::Launcher,
+            _ if is_local && self.terminal.is_none() => StreamRoute::Inherited,
+            _ => StreamRoute::Launcher,
         }
     }
 
-    fn output(&self, stream: &Stream, rank: u32, is_local: bool) -> Route {
+    fn output(&self, stream: &StreamTarget, rank: u32, is_local: bool) -> StreamRoute {
         match (stream, self.common_file(stream)) {
-            (_, Some(path)) if is_local => Route::File { path, is_emptied: false },
-            (_, Some(_)) => Route::Launcher,
-            (Stream::File(pattern), None) => {
-                Route::File { path: self.path_of(pattern, rank), is_emptied: !self.request.appends }
+            (_, Some(path)) if is_local => StreamRoute::File { path, is_emptied: false },
+            (_, Some(_)) => StreamRoute::Launcher,
+            (StreamTarget::File(pattern), None) => {
+                StreamRoute::File { path: self.path_of(pattern, rank), is_emptied: !self.request.appends }
             }
-            _ if !stream.is_own_for(rank) => Route::Null,
-            _ if is_local && !self.request.is_labelled => Route::Inherited,
-            _ => Route::Launcher,
+            _ if !stream.is_own_for(rank) => StreamRoute::Null,
+            _ if is_local && !self.request.is_labelled => StreamRoute::Inherited,
+            _ => StreamRoute::Launcher,
         }
     }
 
     /// The file that all tasks share. Only the first machine writes to it, because appending from several is not safe on NFS.
-    pub fn common_file(&self, stream: &Stream) -> Option<PathBuf> {
-        let Stream::File(pattern) = stream else { return None };
+    pub fn common_file(&self, stream: &StreamTarget) -> Option<PathBuf> {
+        let StreamTarget::File(pattern) = stream else { return None };
         Some(self.path(pattern, 0, 0, "a")).filter(|path| *path == self.path(pattern, 1, 1, "b"))
     }
 
@@ -156,7 +160,7 @@ impl Plan<'_> {
     }
 
     fn path(&self, pattern: &str, rank: u32, part: u32, host: &str) -> PathBuf {
-        let Job { id, array, name, user, .. } = self.job;
+        let EnclosingJob { id, array, name, user, .. } = self.job;
         self.template.folder.join(patterns::fill(pattern, |letter| {
             Some(match letter {
                 'j' => id.clone(),

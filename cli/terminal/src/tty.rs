@@ -1,0 +1,46 @@
+//! The terminal that this command was started in.
+
+use anyhow::Context;
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use std::io;
+
+/// The size and type of the local terminal.
+#[derive(Debug)]
+pub struct LocalTerminal {
+    pub rows: u16,
+    pub columns: u16,
+    pub term: String,
+}
+
+impl LocalTerminal {
+    pub fn look() -> anyhow::Result<LocalTerminal> {
+        let size = tcgetwinsize(io::stdin()).context("this needs a terminal; `lote run` does without")?;
+        // Use a default for a size of 0, which some terminals without a window report.
+        let side = |side: u16, usual: u16| if side == 0 { usual } else { side };
+        Ok(LocalTerminal {
+            rows: side(size.ws_row, 24),
+            columns: side(size.ws_col, 80),
+            term: std::env::var("TERM").unwrap_or_default(),
+        })
+    }
+}
+
+/// Keeps the terminal in raw mode until dropped.
+#[derive(Debug)]
+pub struct RawMode(Termios);
+
+impl RawMode {
+    pub fn enter() -> anyhow::Result<RawMode> {
+        let before = tcgetattr(io::stdin())?;
+        let mut raw = before.clone();
+        raw.make_raw();
+        tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
+        Ok(RawMode(before))
+    }
+}
+
+impl Drop for RawMode {
+    fn drop(&mut self) {
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
+    }
+}
