@@ -1,7 +1,7 @@
 //! Tests backward compatibility: programs written for a release must work with every later build, and its data folders must open.
 //!
-//! A release's client tests run unchanged wherever they differ from the current tests. Data folders written by releases are not in the
-//! repository. If `LOTE_COMPAT` or else `../shared/compat` has such folders, the `check.py` there opens them.
+//! A release's client tests run unchanged wherever they differ from the current tests. `test_released_data.py` opens a small data folder
+//! of each release. If `LOTE_COMPAT` or else `../shared/compat` has larger folders and backups, the `check.py` there opens them.
 
 use crate::clients::{self, Others};
 use crate::isolation;
@@ -138,7 +138,7 @@ pub fn folders(steps: &mut Steps) {
         if !written.join(commit).exists() {
             let place = written.display();
             steps.note(format!(
-                "the folders of {commit} were NOT OPENED: they are not in {place} (LOTE_COMPAT)"
+                "the larger folders of {commit} were NOT OPENED: they are not in {place} (LOTE_COMPAT)"
             ));
             continue;
         }

@@ -1,0 +1,48 @@
+"""This build opens the data folder of every release, and finds all that it held. `released_data.py` records them."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+
+import pytest
+from harness.promises import NOTHING_IS_LOST, promise
+from released_data import ADDITIONS, ARCHIVE, CLUSTER_OPTIONS, CONTENTS, RECORDS, User, read_contents
+
+pytestmark = pytest.mark.once
+
+
+def without_new_members(found, recorded):
+    """Drops the members that the release did not show, because a later build may add some."""
+    if isinstance(found, dict) and isinstance(recorded, dict):
+        return {name: without_new_members(found[name], recorded[name]) for name in found if name in recorded}
+    if isinstance(found, list) and isinstance(recorded, list) and len(found) == len(recorded):
+        return list(map(without_new_members, found, recorded))
+    return found
+
+
+@pytest.mark.parametrize("release", ADDITIONS)
+def test_the_folder_of_a_release_opens_whole(own_cluster, release):
+    recorded = json.loads((RECORDS / release / CONTENTS).read_text())
+    cluster = own_cluster("released", **CLUSTER_OPTIONS)
+    subprocess.run(["tar", "--no-same-owner", "-xpf", RECORDS / release / ARCHIVE], cwd=cluster.home, check=True)
+
+    # The second start reads what this build has made of the folder.
+    for _ in range(2):
+        cluster.stop()
+        cluster.start()
+        user = User(cluster)
+        found = read_contents(user, release)
+        with promise(NOTHING_IS_LOST):
+            assert found.keys() == recorded.keys()
+            for name, item in recorded.items():
+                assert without_new_members(found[name], item) == item, name
+
+    # A task no longer starts once it is 180 days old, so run a copy of the stored one.
+    stored = found["/jobs/disabled/tasks/reader"]
+    copy = {name: stored[name] for name in ("commandLine", "resourceFiles", "applicationPackageReferences")}
+    user.post("/jobs/disabled/tasks", {"id": "copy", **copy})
+    user.post("/jobs/disabled/enable")
+    user.wait_until_completed("/jobs/disabled/tasks/copy")
+    assert user.lote("job cat disabled copy") == "stored words\nstored package\n"
+    cluster.stop()
