@@ -8,6 +8,7 @@ use super::layer::{Layer, LayerEntry};
 use super::stage::{Stage, StageRecord};
 use super::{Folders, blocking};
 use crate::attempt::transfer::Error;
+use lote_shared::chunks::Manifest;
 use lote_shared::chunks::read::Reader;
 use lote_shared::folders::archive;
 use lote_shared::folders::index::{Content, Entry, Index, as_path, parents};
@@ -38,6 +39,8 @@ pub(super) struct RoundMemory {
     open: BTreeMap<Vec<u8>, Option<Content>>,
     /// The entries of the last stored round, without hashes.
     stored: Vec<(Entry, Option<FileStamp>)>,
+    /// The stage has a copy for the next worker, unless the disk was full.
+    last_round: Option<Manifest>,
 }
 
 /// Metadata that changes with every write.
@@ -99,7 +102,8 @@ impl Folders {
         let listing = blocking(move || {
             let (this, stage, record, memory) = shared;
             let mut changes = list_synced(&stage, &record, &this.base_of(&stage)?)?;
-            let last_round = stage.last_round().map(|content| this.store.remote_reader(content));
+            let last_round =
+                memory.lock().last_round(&stage)?.map(|content| this.store.remote_reader(content));
             memory.lock().settle_open_files(&mut changes, last_round, may_wait)?;
             Ok(changes)
         });
@@ -117,7 +121,8 @@ impl Folders {
         let content = self.send(record, ResultKind::Round, Arc::new(changes)).await?;
         memory.lock().stored = entries;
         let stage = stage.clone();
-        blocking(move || stage.write_last_round(content)).await.map_err(Error::Write)
+        let memory = Arc::clone(memory);
+        blocking(move || memory.lock().set_last_round(&stage, content)).await.map_err(Error::Write)
     }
 }
 
@@ -142,6 +147,19 @@ pub(super) fn list_synced(stage: &Stage, record: &StageRecord, base: &Base) -> i
 }
 
 impl RoundMemory {
+    /// The round that has the closed versions of open files. A round made without it would remove those files from the user's folder.
+    pub(super) fn last_round(&self, stage: &Stage) -> io::Result<Option<Manifest>> {
+        match self.last_round {
+            None => stage.last_round(),
+            known => Ok(known),
+        }
+    }
+
+    pub(super) fn set_last_round(&mut self, stage: &Stage, content: Manifest) -> io::Result<()> {
+        self.last_round = Some(content);
+        stage.write_last_round(content)
+    }
+
     /// Replaces each open file by its last closed version, marks it for watching, or leaves it out. With `may_wait`, a newly opened file
     /// fails the round instead, because the task is probably in the middle of a checkpoint.
     pub(super) fn settle_open_files(

@@ -18,6 +18,7 @@ const LAYOUTS: &str = "layouts";
 const RECORD: &str = "record.json";
 const ENDING: &str = "ending.json";
 const ROUND: &str = "round.json";
+const NEW_ROUND: &str = "round.new";
 const RECORD_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Debug, Clone)]
@@ -114,12 +115,17 @@ impl Stage {
     }
 
     /// The last stored round of `--sync`.
-    pub(super) fn last_round(&self) -> Option<Manifest> {
-        self.read(ROUND).ok()
+    pub(super) fn last_round(&self) -> io::Result<Option<Manifest>> {
+        match self.read(ROUND) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => found.map(Some),
+        }
     }
 
+    /// A failed write, as on a full disk, keeps the earlier round.
     pub(super) fn write_last_round(&self, content: Manifest) -> io::Result<()> {
-        self.write(ROUND, &content)
+        self.write(NEW_ROUND, &content)?;
+        fs::rename(self.0.join(NEW_ROUND), self.0.join(ROUND))
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {

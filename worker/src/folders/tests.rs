@@ -190,3 +190,23 @@ fn a_round_is_void_if_a_file_changed_while_it_was_written() {
         assert_eq!(check_unchanged(&round, &written).is_ok(), is_valid, "{later}");
     }
 }
+
+#[test]
+fn a_full_disk_does_not_lose_the_last_round() {
+    let test = TestStage::new();
+    let store = ChunkStore::open(&test.stage.0.join("chunks")).unwrap();
+    let [first, second] =
+        [b"1", b"2"].map(|bytes| FileWriter::cached(&store, ()).copy_from(Cursor::new(bytes)).unwrap().0);
+    let mut memory = RoundMemory::default();
+    assert_eq!(memory.last_round(&test.stage).unwrap(), None);
+    memory.set_last_round(&test.stage, first).unwrap();
+
+    std::os::unix::fs::symlink("/dev/full", test.stage.0.join("round.new")).unwrap();
+    memory.set_last_round(&test.stage, second).unwrap_err();
+    assert_eq!(memory.last_round(&test.stage).unwrap(), Some(second));
+
+    let after_restart = RoundMemory::default();
+    assert_eq!(after_restart.last_round(&test.stage).unwrap(), Some(first));
+    test.write("round.json", "");
+    after_restart.last_round(&test.stage).unwrap_err();
+}

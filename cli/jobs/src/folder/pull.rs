@@ -166,7 +166,8 @@ impl RunResults {
     async fn of_any_job(client: &Client, id: &str) -> anyhow::Result<RunResults> {
         match RunResults::list(client, id, results_path(&part(id))).await {
             Err(error) if code_of(&error) == "JobNotFound" => {
-                RunResults::list(client, id, deleted_results_path(&part(id))).await.map_err(|_| error)
+                let of_deleted_job = RunResults::list(client, id, deleted_results_path(&part(id))).await;
+                of_deleted_job.map_err(|other| if is_hidden_or_missing(&other) { error } else { other })
             }
             found => found,
         }
@@ -176,9 +177,7 @@ impl RunResults {
     async fn if_visible(client: &Client, id: &str) -> anyhow::Result<RunResults> {
         let path = results_path(&part(id));
         match RunResults::list(client, id, path.clone()).await {
-            Err(error)
-                if matches!(status_of(&error), Some(403 | 404)) || NO_ROUTE.contains(&code_of(&error)) =>
-            {
+            Err(error) if is_hidden_or_missing(&error) => {
                 Ok(RunResults { id: id.to_owned(), path, listed: Results::default() })
             }
             found => found,
@@ -282,4 +281,8 @@ impl RunResults {
         }
         Ok(sum)
     }
+}
+
+fn is_hidden_or_missing(error: &anyhow::Error) -> bool {
+    matches!(status_of(error), Some(403 | 404)) || NO_ROUTE.contains(&code_of(error))
 }
