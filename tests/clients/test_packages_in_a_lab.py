@@ -125,6 +125,10 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     lab.wait_for_run(4)
 
     lab.root("anna 'touch end'", """until_there anna '[ -z "$(squeue -h 2>&1)" ]'""")
-    assert lab.jobs() == ["COMPLETED|3|restarted because its machine restarted"] * len(JOBS)
+    completed = "COMPLETED|3|restarted because its machine restarted"
+    in_snapshot, *others = lab.jobs()
+    assert others == [completed] * (len(JOBS) - 1)
+    # No worker saw the third run end, so its files are handled as after a crash.
+    assert in_snapshot.startswith(f"{completed}. conflict: a run that crashed")
     assert lab.root("anna 'cat saved'").split() == ["saved"] * 3
     assert lab.root("cat /srv/project/checkpoint").split() == ["run"] * 4
