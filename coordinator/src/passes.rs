@@ -1,15 +1,15 @@
 //! Issues sign-in tokens (passes) to users whom the worker on their machine has authenticated (`protocol::people`). Any coordinator can
 //! issue such a token, and all coordinators accept it.
 
-use crate::audit;
 use crate::auth::bearer::signed_token;
 use crate::auth::person::PersonToken;
-use crate::clock;
 use crate::engine::Engine;
 use crate::state::access::{AccessChange, AccessToken, Rights, User};
 use crate::state::audit::Agent;
 use crate::state::people::roster::{PersonChange, removed};
 use crate::state::{Action, Cluster, ClusterVersion, keys};
+use crate::{audit, clock};
+use lote_api::people::EndedLogins;
 use lote_shared::model::{AccountId, Person, Timestamp};
 use lote_shared::network::{Incoming, StreamError};
 use lote_shared::pass::{Interfaces, Pass, WISH_MAX, Wish};
@@ -181,7 +181,7 @@ let Some(wanted) = account else {
                 ended += 1;
             }
         }
-        Ok(json!({ "ended": ended }).to_string())
+        Ok(json!(EndedLogins { ended }).to_string())
     }
 
     /// Returns the names of a person's login tokens.

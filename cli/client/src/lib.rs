@@ -33,6 +33,8 @@ pub use blobs::Listed;
 use coordinators::{Coordinators, PATIENCE, Repeat, Unanswered};
 use lote_api::credentials::sign;
 use refused::Refused;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use crate::data_dir::CA_FILE;
 use anyhow::{Context, bail, ensure};
@@ -211,6 +213,11 @@ impl Client {
 
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
         Ok(serde_json::from_slice(&self.get_bytes(path).await?)?)
+    }
+
+    /// Fetches the typed answer of one of Lote's own routes.
+    pub async fn fetch<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        T::deserialize(&self.get(path).await?).with_context(|| format!("reading the answer of {path}"))
     }
 
     /// Like [`Client::get`], for commands that follow a job: waits for a cluster that restarts or has lost its majority.

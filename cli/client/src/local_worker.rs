@@ -39,3 +39,9 @@ pub fn connect(socket: &Path) -> anyhow::Result<UnixStream> {
         std::thread::sleep(LOOK_EVERY);
     }
 }
+
+/// The answer of a worker that does not grant a request.
+#[derive(Debug, serde::Deserialize)]
+pub(crate) struct WorkerRefusal {
+    pub refused: String,
+}

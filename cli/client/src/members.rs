@@ -4,6 +4,7 @@ use crate::Client;
 use crate::options::{ClientOptions, client};
 use anyhow::{Context, bail};
 use lote_api::members::{Machine, Maintenance, Member, Members};
+use lote_api::states::MemberState;
 use lote_api::status::{Host, PATH, Status};
 use lote_terminal::output::one_line;
 use serde::Deserialize;
@@ -52,7 +53,7 @@ pub async fn maintain(
 /// and so do a lost worker and its replacement.
 pub fn keep_workers(members: &mut Vec<Member>, name: &str) {
     let is_worker = |member: &Member| member.public.name == name && member.public.is_worker();
-    let lives = |member: &Member| is_worker(member) && !member.public.is_in("lost");
+    let lives = |member: &Member| is_worker(member) && !member.public.is_in(MemberState::Lost);
     for is_meant in [&is_worker as &dyn Fn(&Member) -> bool, &lives] {
         if members.iter().any(is_meant) {
             members.retain(|member| member.public.name != name || is_meant(member));
@@ -85,7 +86,7 @@ pub fn find(members: &[Member], wanted: &str, again: impl Fn(&str) -> String) ->
 pub fn role_and_state(member: &Machine) -> String {
     match &member.state {
         Some(state) => one_line(&format!("{}, {state}", member.role)),
-        None => one_line(&member.role),
+        None => one_line(member.role.as_str()),
     }
 }
 

@@ -13,7 +13,6 @@ use lote_shared::model::Person;
 use lote_shared::pass::{ANSWER_MAX, Interfaces, Pass, SOCKET_END, Wish};
 use lote_shared::voucher::SOCKETS;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Shutdown, TcpStream, ToSocketAddrs};
@@ -176,11 +175,10 @@ pub fn ask<T: DeserializeOwned>(socket: &Path, wish: &Wish) -> anyhow::Result<T>
     stream.shutdown(Shutdown::Write).with_context(at)?;
     let mut answer = Vec::new();
     stream.take(ANSWER_MAX as u64).read_to_end(&mut answer).with_context(at)?;
-    let answer: Value = serde_json::from_slice(&answer).with_context(at)?;
-    match answer["refused"].as_str() {
-        Some(why) => bail!("{why}"),
-        None => serde_json::from_value(answer).with_context(at),
+    if let Ok(local_worker::WorkerRefusal { refused }) = serde_json::from_slice(&answer) {
+        bail!("{refused}");
     }
+    serde_json::from_slice(&answer).with_context(at)
 }
 
 /// The first coordinator that accepts connections and is safe to send a token to.

@@ -4,6 +4,7 @@
 use crate::pass::Source;
 use crate::{Client, local_worker, members};
 use anyhow::{Context, bail, ensure};
+use lote_api::states::MemberState;
 use lote_api::status::Host;
 use lote_shared::model::Person as Known;
 use lote_shared::pass::SOCKET_END;
@@ -52,12 +53,12 @@ impl Person {
     pub async fn others(client: &Client) -> Option<String> {
         let hosts = members::hosts(client).await.ok()?;
         let own = rustix::process::geteuid().as_raw();
-        let hosts = hosts.iter().filter(|host| host.state != "lost");
+        let hosts = hosts.iter().filter(|host| host.state != MemberState::Lost);
         hosts.filter_map(|host| user_of(host, own).err()).next()
     }
 
     fn among(hosts: &[Host], own: u32, sockets: &Path) -> anyhow::Result<Option<Person>> {
-        let hosts = || hosts.iter().filter(|host| host.state != "lost");
+        let hosts = || hosts.iter().filter(|host| host.state != MemberState::Lost);
         let of_people: Vec<&str> = hosts()
             .filter(|host| host.task_users.as_deref() == Some("people"))
             .map(|host| host.peer.as_str())
@@ -113,11 +114,10 @@ impl Person {
             !answer.is_empty(),
             "the worker of this machine did not get your name from the directory service in time"
         );
-        let answer: Value = serde_json::from_slice(&answer).with_context(at)?;
-        if let Some(why) = answer["refused"].as_str() {
+        if let Ok(local_worker::WorkerRefusal { refused: why }) = serde_json::from_slice(&answer) {
             bail!("the worker of this machine does not vouch for you: {why}");
         }
-        serde_json::from_value(answer).with_context(at)
+        serde_json::from_slice(&answer).with_context(at)
     }
 }
 

@@ -1,12 +1,14 @@
 //! `lote app`: application packages, which pools and tasks request and nodes install.
 
 use anyhow::{Context, ensure};
+use lote_api::applications::ApplicationList;
 use lote_client::options::{ClientOptions, client, show};
 use lote_client::{Client, code_of};
 use lote_shared::model::application::{APPLICATIONS, blob_name};
 use lote_shared::model::{ApplicationId, PackageReference, PackageVersion};
-use lote_terminal::output::{Output, table};
-use serde_json::{Value, json};
+use lote_terminal::output::{Output, one_line, say, table};
+use serde::Deserialize;
+use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -89,7 +91,7 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
                 client.post(&path, &json!({ "isDefault": default })).await?;
                 let package = PackageReference { application: name, version: Some(version) };
                 let text = format!("{package} can be used");
-                say(&common, json!({ "added": package.to_string() }), &text)?;
+                say(common.output, &json!({ "added": package.to_string() }), &text)?;
             }
             App::Package(Package::Delete { name, version, common }) => {
                 let client = client(&common)?;
@@ -99,13 +101,13 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
                 client.delete_blob(&container, &blob_name(&name, &version)).await?;
                 let package = PackageReference { application: name, version: Some(version) };
                 let text = format!("{package} is deleted");
-                say(&common, json!({ "deleted": package.to_string() }), &text)?;
+                say(common.output, &json!({ "deleted": package.to_string() }), &text)?;
             }
             App::List { common } => {
                 let found = client(&common)?.get("/lote/applications").await?;
                 match common.output {
                     Output::Json => show(&found)?,
-                    Output::Text => println!("{}", text(&found)),
+                    Output::Text => println!("{}", text(&ApplicationList::deserialize(&found)?)),
                 }
             }
             App::Set { name, default_version, allow_updates, display_name, common } => {
@@ -117,11 +119,11 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
                 let client = client(&common)?;
                 let changed = client.post(&format!("/lote/applications/{name}"), &body).await;
                 missing_version(&client, &name, default_version.as_ref(), changed).await?;
-                say(&common, json!({ "changed": name.to_string() }), &format!("{name} is changed"))?;
+                say(common.output, &json!({ "changed": name.to_string() }), &format!("{name} is changed"))?;
             }
             App::Delete { name, common } => {
                 client(&common)?.delete(&format!("/lote/applications/{name}")).await?;
-                say(&common, json!({ "deleted": name.to_string() }), &format!("{name} is deleted"))?;
+                say(common.output, &json!({ "deleted": name.to_string() }), &format!("{name} is deleted"))?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -138,10 +140,9 @@ async fn missing_version<T>(
     if let (Err(error), Some(version)) = (&answer, version)
         && code_of(error) == "ApplicationNotFound"
     {
-        let found = client.get("/lote/applications").await?;
-        let mut known = found["applications"].as_array().into_iter().flatten();
+        let found: ApplicationList = client.fetch("/lote/applications").await?;
         ensure!(
-            known.all(|known| known["id"] != name.as_str()),
+            found.applications.iter().all(|known| known.id != name.as_str()),
             "`{name}` has no version `{version}`; `lote app list` shows those that it has"
         );
     }
@@ -163,8 +164,8 @@ async fn upload(
     ensure!(is_zip, "{} is no zip; a package is one, e.g. made with `zip -r app.zip bin lib`", zip.display());
     lote_shared::package_zip::check(zip)
         .with_context(|| format!("no node could unpack {}; make it with `zip -r`", zip.display()))?;
-    let known = client.get("/lote/applications").await?;
-    let container = known["container"].as_str().unwrap_or(APPLICATIONS);
+    let known: ApplicationList = client.fetch("/lote/applications").await?;
+    let container = known.container.as_deref().unwrap_or(APPLICATIONS);
     client.ensure_container(container).await?;
     client.put_blob_file(container, &blob_name(name, version), zip, length).await
 }
@@ -175,37 +176,22 @@ async fn container_of(
     name: &ApplicationId,
     version: &PackageVersion,
 ) -> anyhow::Result<String> {
-    let known = client.get("/lote/applications").await?;
-    let mut all = known["applications"].as_array().into_iter().flatten();
-    let application = all.find(|known| known["id"] == name.as_str()).unwrap_or(&Value::Null);
-    let mut packages = application["packages"].as_array().into_iter().flatten();
-    let package = packages.find(|known| known["version"] == version.as_str());
-    Ok(package.and_then(|package| package["container"].as_str()).unwrap_or(APPLICATIONS).to_owned())
+    let known: ApplicationList = client.fetch("/lote/applications").await?;
+    let named = known.applications.into_iter().filter(|known| known.id == name.as_str());
+    let package = named.flat_map(|known| known.packages).find(|known| known.version == version.as_str());
+    Ok(package.and_then(|package| package.container).unwrap_or_else(|| APPLICATIONS.to_owned()))
 }
 
-fn say(common: &ClientOptions, value: Value, text: &str) -> anyhow::Result<()> {
-    match common.output {
-        Output::Json => show(&value),
-        Output::Text => {
-            println!("{text}");
-            Ok(())
+fn text(found: &ApplicationList) -> String {
+    let mut rows = Vec::new();
+    for application in &found.applications {
+        for package in &application.packages {
+            let is_default = application.default_version.as_ref() == Some(&package.version);
+            let mark = if is_default { "default" } else { "" };
+            let cells = [&application.id, &package.version, mark, &package.last_activation_time];
+            rows.push(cells.map(one_line).to_vec());
         }
     }
-}
-
-fn text(found: &Value) -> String {
-    let none = Vec::new();
-    let rows = found["applications"].as_array().unwrap_or(&none).iter().flat_map(|application| {
-        let word = |name: &str| application[name].as_str().unwrap_or("-").to_owned();
-        let packages = application["packages"].as_array().into_iter().flatten().map(move |package| {
-            let version = package["version"].as_str().unwrap_or_default().to_owned();
-            let mark = if version == word("defaultVersion") { "default" } else { "" };
-            let when = package["lastActivationTime"].as_str().unwrap_or_default().to_owned();
-            vec![word("id"), version, mark.to_owned(), when]
-        });
-        packages.collect::<Vec<_>>()
-    });
-    let rows: Vec<Vec<String>> = rows.collect();
     table(&["APPLICATION", "VERSION", "", "ACTIVATED"], &rows)
 }
 
@@ -221,7 +207,7 @@ mod tests {
             ]},
             { "id": "empty", "defaultVersion": null, "packages": [] },
         ]});
-        let text = text(&found);
+        let text = text(&ApplicationList::deserialize(&found).unwrap());
         let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
         assert_eq!(lines.len(), 3, "{text}");
         assert!(

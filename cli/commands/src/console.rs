@@ -1,9 +1,10 @@
 //! `lote console`: signs a browser in to the cluster's web console.
 
 use anyhow::Context;
+use lote_api::accounts::ConsoleLink;
 use lote_client::options::{ClientOptions, client};
-use lote_terminal::output::{cell, say};
-use serde_json::{Value, json};
+use lote_terminal::output::{one_line, say};
+use serde_json::json;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -27,9 +28,9 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async {
         let client = client(&arguments.common)?;
         let made = client.post("/lote/console", &json!({ "readOnly": arguments.read_only })).await?;
-        let made: Value = serde_json::from_slice(&made)?;
-        let link = cell(&made["link"]);
-        say(arguments.common.output, &made, &link)?;
+        let made: ConsoleLink = serde_json::from_slice(&made)?;
+        let link = one_line(&made.link);
+        say(arguments.common.output, &json!(made), &link)?;
         let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
         if !arguments.print && has_desktop {
             // Ignore a failure: the printed link still works if there is no browser, or the browser may not read the redirect file.

@@ -1,6 +1,8 @@
 //! `lote login`, `lote logout` and `lote whoami`: the user's identity in the cluster.
 
 use anyhow::{Context, bail, ensure};
+use lote_api::accounts::CallerIdentity;
+use lote_api::people::EndedLogins;
 use lote_client::Client;
 use lote_client::options::{ClientOptions, client, reworded};
 use lote_client::pass::{self, Source};
@@ -8,9 +10,11 @@ use lote_shared::pass::{ANSWER_MAX, Pass, Wish};
 use lote_shared::voucher::SOCKETS;
 use lote_terminal::duration::Seconds;
 use lote_terminal::output;
+use lote_terminal::output::one_line;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::io::{IsTerminal, Read};
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -135,7 +139,7 @@ async fn of_operator(common: &ClientOptions, person: &str, seconds: u64) -> anyh
 pub fn logout(logout: &Logout) -> anyhow::Result<ExitCode> {
     let is_forgotten = pass::forget_login()?;
     let ended = match logout.everywhere {
-        true => at_machine::<Value>(&Wish::Logout)?["ended"].as_u64(),
+        true => Some(at_machine::<EndedLogins>(&Wish::Logout)?.ended),
         false => None,
     };
     let text = match (ended, is_forgotten) {
@@ -150,7 +154,8 @@ pub fn logout(logout: &Logout) -> anyhow::Result<ExitCode> {
 pub fn whoami(whoami: &Whoami) -> anyhow::Result<ExitCode> {
     let common = &whoami.common;
     let client = client(common)?;
-    let mut told = lote_client::runtime::block_on(async { client.get("/lote/whoami").await })??;
+    let mut told = lote_client::runtime::block_on(client.get("/lote/whoami"))??;
+    let caller = CallerIdentity::deserialize(&told)?;
     let at = client.batch_endpoint.clone();
     let (by, how) = match client.holder().map(|holder| (holder.pass().expires, &holder.source)) {
         None => ("key", format!("the key in {}", common.data_dir.join("lote.env").display())),
@@ -163,9 +168,9 @@ pub fn whoami(whoami: &Whoami) -> anyhow::Result<ExitCode> {
         }
     };
     (told["by"], told["endpoint"]) = (by.into(), at.clone().into());
-    let account = output::cell(&told["account"]);
-    let who = match (told["person"].as_str(), told["isOperator"] == true) {
-        (Some(person), _) => person.to_owned(),
+    let account = one_line(&caller.account);
+    let who = match (caller.person, caller.is_operator) {
+        (Some(person), _) => person,
         (None, true) => format!("an operator (account {account})"),
         (None, false) => format!("account {account}"),
     };

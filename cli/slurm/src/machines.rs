@@ -1,6 +1,7 @@
 //! Presents pools and their machines as the partitions and nodes of `sinfo` and `scontrol show`. Pure, except for one request.
 
 use lote_api::partitions::{Host, PATH, Partitions, PersonLimits};
+use lote_api::states::MemberState;
 use lote_client::Client;
 use lote_shared::model::{Demand, HostChoice, Resources, is_gpu_type};
 
@@ -100,13 +101,17 @@ pub trait SlurmNode {
 
 impl SlurmNode for Host {
     fn state(&self) -> &'static str {
-        match self.state.as_str() {
-            "joined" if self.usable == 0 && self.tasks == 0 => "drained",
-            "joined" if self.tasks == 0 => "idle",
-            "joined" if self.taken_slots >= self.slots || self.taken_cores() >= self.cores => "allocated",
-            "joined" => "mixed",
-            "draining" => "draining",
-            "drained" => "drained",
+        match self.state.known() {
+            Some(MemberState::Joined) if self.usable == 0 && self.tasks == 0 => "drained",
+            Some(MemberState::Joined) if self.tasks == 0 => "idle",
+            Some(MemberState::Joined)
+                if self.taken_slots >= self.slots || self.taken_cores() >= self.cores =>
+            {
+                "allocated"
+            }
+            Some(MemberState::Joined) => "mixed",
+            Some(MemberState::Draining) => "draining",
+            Some(MemberState::Drained) => "drained",
             _ => "down",
         }
     }

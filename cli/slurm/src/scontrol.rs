@@ -13,7 +13,7 @@ use lote_client::jobs::runs::Latest;
 use lote_client::{Client, code_of, jobs, part};
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
-use lote_shared::model::HostChoice;
+use lote_shared::model::{HostChoice, PoolState};
 use lote_shared::spec::StartChange;
 use lote_terminal::output::one_line;
 use serde_json::json;
@@ -319,7 +319,7 @@ async fn partitions(wanted: Option<String>, is_short: bool) -> Result<String, En
         let yes = |is_so| if is_so { "YES" } else { "NO" }.to_owned();
         let hosts = &partition.hosts;
         let cpus: u32 = hosts.iter().map(|host| host.cores).sum();
-        let state = if partition.state == "active" { "UP" } else { "DOWN" };
+        let state = if partition.state == PoolState::Active { "UP" } else { "DOWN" };
         let lines = [
             vec![("PartitionName", partition.pool.clone())],
             vec![

@@ -8,6 +8,7 @@ use crate::times::{self, Clock};
 use lote_api::partitions::{Host, Partition, Partitions};
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_shared::model::PoolState;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
@@ -221,7 +222,7 @@ fn value(group: &Group<'_>, name: &str) -> String {
     match name {
         "partition" => format!("{}{}", group.partition.pool, if group.is_usual { "*" } else { "" }),
         "partitionname" => group.partition.pool.clone(),
-        "available" => if group.partition.state == "active" { "up" } else { "down" }.to_owned(),
+        "available" => if group.partition.state == PoolState::Active { "up" } else { "down" }.to_owned(),
         "time" => group.partition.max_time_s.map_or_else(|| "infinite".to_owned(), times::short),
         "defaulttime" => group.partition.default_time_s.map_or_else(|| "n/a".to_owned(), times::short),
         "nodes" => hosts().count().to_string(),

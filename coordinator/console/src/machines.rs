@@ -4,6 +4,7 @@ use super::PageRequest;
 use super::layout::{FormAction, Page, button, form};
 use super::words::{maybe_moment, state};
 use lote_api::members::Load;
+use lote_api::states::{MemberState, TokenState};
 use lote_api::upgrade::{Awaited, Version};
 use lote_coordinator::api::native::members::tokens as tokens_of;
 use lote_coordinator::api::native::status::facts;
@@ -47,11 +48,11 @@ pub async fn page(ask: &PageRequest) -> Page {
             thead { tr { th { "Name" } th { "State" } th.number { "Cores" } th { "Processor" } th { "Memory" } th { "Disk" } th.number { "Nodes" } th { "Build" } th {} } }
             tbody {
                 @for host in &facts.hosts {
-                    @let (name, now) = (host.name.as_str(), host.state.as_str());
-                    @let class = match now { "joined" => "done", "lost" => "failed", "unknown" => "unknown", _ => "waiting" };
+                    @let (name, now) = (host.name.as_str(), host.state.known().unwrap_or(MemberState::Unknown));
+                    @let class = match now { MemberState::Joined => "done", MemberState::Lost => "failed", MemberState::Unknown => "unknown", _ => "waiting" };
                     tr {
                         th scope="row" { (name) }
-                        td { (state(class, now)) @if let Some(drain) = &host.drain { br; small { (drain.reason) " (" (drain.at) ")" } } }
+                        td { (state(class, now.as_str())) @if let Some(drain) = &host.drain { br; small { (drain.reason) " (" (drain.at) ")" } } }
                         td.number { (host.cores_text()) }
                         @for part in host.load.as_ref().map(in_use).unwrap_or_default() { td { (part) } }
                         td.number { (host.nodes) }
@@ -59,8 +60,8 @@ pub async fn page(ask: &PageRequest) -> Page {
                         td {
                             @if is_operator {
                                 @let names = [("peer", host.peer.as_str())];
-                                @if now == "joined" { (button(ask, "Drain", &FormAction { what: "host-drain", names: &names, asks: None })) }
-                                @if now.starts_with("drain") { (button(ask, "Resume", &FormAction { what: "host-resume", names: &names, asks: None })) }
+                                @if now == MemberState::Joined { (button(ask, "Drain", &FormAction { what: "host-drain", names: &names, asks: None })) }
+                                @if matches!(now, MemberState::Draining | MemberState::Drained) { (button(ask, "Resume", &FormAction { what: "host-resume", names: &names, asks: None })) }
                                 @if !coordinators.is_empty() { (remove(ask, name, &host.peer)) }
                             }
                         }
@@ -107,7 +108,7 @@ fn remove(ask: &PageRequest, name: &str, peer: &str) -> Markup {
 /// Renders the join tokens.
 fn tokens(ask: &PageRequest) -> Markup {
     let mut tokens = ask.console.api.engine.read(tokens_of);
-    tokens.retain(|token| token.state == "valid");
+    tokens.retain(|token| token.state == TokenState::Valid);
     html! {
         h2 { "Who may join" }
         @if !tokens.is_empty() {

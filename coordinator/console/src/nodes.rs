@@ -2,12 +2,12 @@
 
 use super::address::{Address, encoded, link};
 use super::layout::{FormAction, Page, button};
-use super::words::{self, count, counted, maybe_moment, moment, node_class, node_state};
+use super::words::{self, count, counted, maybe_moment, moment, node_class};
 use super::{PageRequest, ROOT, inputs};
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::of_node;
 use lote_coordinator::state::{Cluster, NodeRecord};
-use lote_shared::model::{NodeKey, NodeState, PoolKey, Timestamp};
+use lote_shared::model::{NodeKey, NodeState, PoolKey, SchedulingState, Timestamp};
 use maud::{Markup, html};
 use serde_json::Value;
 use std::ops::ControlFlow;
@@ -186,16 +186,16 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
     let facts = ask.console.api.engine.read(|cluster| of_node(cluster, &ask.visitor.caller, pool, name))?;
     let names = [("pool", pool), ("node", name)];
     let deed = |what, asks| FormAction { what, names: &names, asks };
-    let known = node_state(text(&facts["state"]));
-    let is_enabled = facts["scheduling"] == "enabled";
+    let known = facts.state.known().unwrap_or(NodeState::Unknown);
+    let is_enabled = facts.scheduling == SchedulingState::Enabled;
     let file =
-        |name: &str| format!("{ROOT}/node-file/{}/{}/{name}", encoded(pool), encoded(text(&facts["node"])));
+        |name: &str| format!("{ROOT}/node-file/{}/{}/{name}", encoded(pool), encoded(facts.node.as_str()));
     let head = html! {
         div.head {
-            h1 { (text(&facts["node"])) }
+            h1 { (facts.node.as_str()) }
             p.note {
                 (words::node(known)) " · pool " a href=(link(&["pools", pool])) { (pool) }
-                " · on " (text(&facts["host"])) " · " (counted(facts["tasksRun"].as_u64().unwrap_or(0), "task")) " run, " (facts["tasksSucceeded"]) " succeeded"
+                " · on " (facts.host.as_deref().unwrap_or_default()) " · " (counted(facts.tasks_run.into(), "task")) " run, " (facts.tasks_succeeded) " succeeded"
             }
             div.deeds {
                 @if known == NodeState::Deallocated { (button(ask, "Start", &deed("node-start", None))) }
@@ -206,9 +206,9 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
                 (button(ask, "Reimage …", &deed("node-reimage", Some("End its tasks, and delete all files of the node?"))))
             }
         }
-        @for error in facts["errors"].as_array().into_iter().flatten() { p.warning { (text(error)) } }
+        @for error in &facts.errors { p.warning { (error) } }
     };
-    let holds = facts["holds"].as_array().cloned().unwrap_or_default();
+    let holds = &facts.holds;
     let tasks = html! {
         h2 { "Running tasks" }
         @if holds.is_empty() { p { "None." } }
@@ -216,12 +216,12 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
             table {
                 thead { tr { th { "Task" } th.number { "Attempt" } th.number { "Slots" } th { "State" } } }
                 tbody {
-                    @for held in &holds {
-                        @let (job, task) = (text(&held["job"]), text(&held["task"]));
+                    @for held in holds {
+                        @let (job, task) = (held.job.as_deref().unwrap_or_default(), held.task.as_str());
                         tr {
                             th scope="row" { a href=(link(&["jobs", job, task])) { (job) " › " (inputs::name_by_id(ask, job, task)) } }
-                            td.number { (held["attempt"]) } td.number { (held["slots"]) }
-                            td { @if held["started"] == true { "runs" } @else { "will start" } @if let Some(ending) = held["ending"].as_str() { ", " (ending) } }
+                            td.number { (held.attempt) } td.number { (held.slots) }
+                            td { @if held.started { "runs" } @else { "will start" } @if let Some(ending) = &held.ending { ", " (ending) } }
                         }
                     }
                 }

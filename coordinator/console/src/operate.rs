@@ -5,6 +5,7 @@ use super::PageRequest;
 use super::actions::{Form, Said};
 use actix_web::HttpResponse;
 use actix_web::body::to_bytes;
+use lote_api::members::MadeToken;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::native::members::{self, Admin, NewToken};
 use lote_coordinator::api::native::storage::{Stores, begin_everywhere};
@@ -58,7 +59,8 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             };
             let command = if wanted.role == MemberRole::Worker { "worker" } else { "coordinator" };
             let made = heard(members::make_token(&admin, wanted).await).await?;
-            let token = made["token"].as_str().unwrap_or_default();
+            let MadeToken { token, .. } = serde_json::from_value(made)
+                .map_err(|error| Error::new(Code::InternalError).because(error.to_string()))?;
             Said::once(format!("On each new machine:\nlote {command} --data-dir FOLDER --join {token}"))
         }
         "token-revoke" => {

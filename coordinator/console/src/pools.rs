@@ -3,7 +3,8 @@
 use super::PageRequest;
 use super::address::link;
 use super::layout::{FormAction, Page, button, form};
-use super::words::{self, counted, node_state, state};
+use super::words::{self, counted, state};
+use lote_api::nodes::{NodeSummary, PoolDetails};
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::whole_pool;
 use lote_shared::model::NodeState;
@@ -55,19 +56,19 @@ fn text(value: &Value) -> &str {
 pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
     let (_, facts) = whole_pool(&ask.console.api.engine, &ask.visitor.caller, id).await?;
     let pool = ask.perform(Operation::PoolGet, &[id], &Value::Null).await.ok()?;
-    let nodes = facts["nodes"].as_array().cloned().unwrap_or_default();
+    let nodes = &facts.nodes;
     let failed: Vec<&str> = nodes
         .iter()
-        .filter(|node| node["state"] == "starttaskfailed")
-        .map(|node| text(&node["node"]))
+        .filter(|node| node.state == NodeState::StartTaskFailed)
+        .map(|node| node.node.as_str())
         .collect();
     let head = html! {
         div.head {
             h1 { (id) }
-            p.note { (text(&facts["allocation"])) " · " (nodes.len()) " of " (counted(facts["target"].as_u64().unwrap_or(0), "node")) " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · " (text(&pool["vmSize"])) }
+            p.note { (facts.allocation.as_str()) " · " (nodes.len()) " of " (counted(facts.target.into(), "node")) " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · " (text(&pool["vmSize"])) }
             div.deeds { (button(ask, "Delete …", &FormAction { what: "pool-delete", names: &[("pool", id)], asks: Some("Delete the pool, and give its machines back?") })) }
         }
-        @for error in facts["resizeErrors"].as_array().into_iter().flatten() { p.warning { (text(error)) } }
+        @for error in &facts.resize_errors { p.warning { (error) } }
         @if let Some(first) = failed.first() {
             p.warning {
                 "The start task failed on " (counted(failed.len() as u64, "node")) ". " a href=(link(&["nodes", id, first])) { "Its log on the first" }
@@ -78,14 +79,14 @@ pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
     };
     Some(Page::new(
         id,
-        vec![("head", head), ("size", size(ask, id, &facts, &pool)), ("nodes", listed(id, &nodes))],
+        vec![("head", head), ("size", size(ask, id, &facts, &pool)), ("nodes", listed(id, nodes))],
     ))
 }
 
-fn size(ask: &PageRequest, id: &str, facts: &Value, pool: &Value) -> Markup {
+fn size(ask: &PageRequest, id: &str, facts: &PoolDetails, pool: &Value) -> Markup {
     let names = [("pool", id)];
     let formula = text(&pool["autoScaleFormula"]);
-    let run = &facts["scaledByFormula"];
+    let run = facts.scaled_by_formula.clone().unwrap_or_default();
     html! {
         h2 { "Size" }
         @if formula.is_empty() {
@@ -96,8 +97,8 @@ fn size(ask: &PageRequest, id: &str, facts: &Value, pool: &Value) -> Markup {
             }))
         } @else {
             pre { (formula) }
-            @if let Some(results) = run["results"].as_str() { p.note { "Last: " (results) } }
-            @if let Some(error) = run["error"].as_str() { p.warning { (error) } }
+            @if let Some(results) = &run.results { p.note { "Last: " (results) } }
+            @if let Some(error) = &run.error { p.warning { (error) } }
             (button(ask, "Stop scaling", &FormAction { what: "pool-fixed", names: &names, asks: None }))
         }
         @if ask.visitor.may_act {
@@ -119,7 +120,7 @@ fn size(ask: &PageRequest, id: &str, facts: &Value, pool: &Value) -> Markup {
     }
 }
 
-fn listed(pool: &str, nodes: &[Value]) -> Markup {
+fn listed(pool: &str, nodes: &[NodeSummary]) -> Markup {
     html! {
         h2 { "Nodes" }
         @if nodes.len() > 100 { p.note { "The first 100; " a href=(format!("{}?pool={}", link(&["nodes"]), super::address::encoded(pool))) { "all" } } }
@@ -128,9 +129,9 @@ fn listed(pool: &str, nodes: &[Value]) -> Markup {
             tbody {
                 @for node in nodes.iter().take(100) {
                     tr {
-                        th scope="row" { a href=(link(&["nodes", pool, text(&node["node"])])) { (text(&node["node"])) } }
-                        td { (words::node(node_state(text(&node["state"])))) } td { (text(&node["host"])) }
-                        td.number { (node["runningSlots"]) } td.number { (node["slots"]) }
+                        th scope="row" { a href=(link(&["nodes", pool, node.node.as_str()])) { (node.node.as_str()) } }
+                        td { (words::node(node.state.known().unwrap_or(NodeState::Unknown))) } td { (node.host.as_deref().unwrap_or_default()) }
+                        td.number { (node.running_slots) } td.number { (node.slots) }
                     }
                 }
             }

@@ -9,6 +9,7 @@ use super::{Console, PAGES, ROOT, guarded, layout};
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
+use lote_api::accounts::ConsoleLink;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::{self, BatchApi, Caller};
 use lote_coordinator::api::console_tokens::{issue, link, revoke};
@@ -18,7 +19,6 @@ use lote_coordinator::auth::bearer::{Bearer, Door};
 use lote_coordinator::auth::percent_decode;
 use lote_coordinator::state::access::Rights;
 use serde::Deserialize;
-use serde_json::json;
 
 const MINUTE_MS: u64 = 60_000;
 /// How long a browser stays signed in.
@@ -61,7 +61,7 @@ pub(super) async fn make_link(
         Err(error) => return refuse(&error),
     };
     match link(&console.api, caller.account, rights, MINUTE_MS).await {
-        Ok(path) => HttpResponse::Ok().json(json!({ "link": format!("{}{path}", batch::base(&request)) })),
+        Ok(path) => HttpResponse::Ok().json(ConsoleLink { link: format!("{}{path}", batch::base(&request)) }),
         Err(error) => refuse(&error),
     }
 }

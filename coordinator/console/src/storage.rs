@@ -5,6 +5,7 @@ use super::layout::{FormAction, Page, button, form};
 use super::results::{Made, ResultLocation, look};
 use super::words::{counted, moment, state};
 use super::{PageRequest, ROOT, deletion};
+use lote_api::storage::{CoordinatorStorage, StorageStatus};
 use lote_coordinator::api::native::storage::{Stores, shown};
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::data::container_rights;
@@ -12,7 +13,6 @@ use lote_coordinator::state::blobs::{COPIES_MAX, Container, Item};
 use lote_shared::model::Timestamp;
 use lote_shared::words::size;
 use maud::{Markup, html};
-use serde_json::Value;
 
 const ROWS: usize = 500;
 
@@ -172,33 +172,35 @@ fn rows(
 }
 
 /// Renders the report of `lote storage status`.
-fn kept(ask: &PageRequest, facts: &Value) -> Markup {
-    let number = |value: &Value| value.as_u64().unwrap_or(0);
-    let wrong: Vec<String> =
-        [("underReplicated", "on too few coordinators"), ("lost", "lost"), ("damaged", "damaged")]
-            .into_iter()
-            .filter(|(name, _)| number(&facts[*name]) > 0)
-            .map(|(name, what)| format!("{} {what}", counted(number(&facts[name]), "piece")))
-            .collect();
+fn kept(ask: &PageRequest, facts: &StorageStatus) -> Markup {
+    let wrong: Vec<String> = [
+        (facts.under_replicated, "on too few coordinators"),
+        (facts.lost, "lost"),
+        (facts.damaged, "damaged"),
+    ]
+    .into_iter()
+    .filter(|(count, _)| *count > 0)
+    .map(|(count, what)| format!("{} {what}", counted(count, "piece")))
+    .collect();
     let checked =
-        |one: &Value| one["storage"]["verification"]["finished"].as_str().and_then(Timestamp::parse);
+        |one: &CoordinatorStorage| Timestamp::parse(one.storage.as_ref()?.verification.finished.as_ref()?);
     let deed = |what| FormAction { what, names: &[], asks: None };
     html! {
         h2 { "Copies" }
         p {
-            (counted(number(&facts["files"]), "file")) ", " (size(number(&facts["fileBytes"]))) ", each on " (facts["copies"]) " of "
-            (counted(facts["coordinators"].as_array().map_or(0, Vec::len) as u64, "coordinator")) "."
+            (counted(facts.files, "file")) ", " (size(facts.file_bytes)) ", each on " (facts.copies) " of "
+            (counted(facts.coordinators.len() as u64, "coordinator")) "."
         }
         @if wrong.is_empty() {
-            @if facts["areWhole"] == true { p { (state("done", "All copies exist.")) } }
+            @if facts.are_whole == Some(true) { p { (state("done", "All copies exist.")) } }
             @else { p { (state("waiting", "Checking whether all copies exist.")) } }
         }
         @for wrong in &wrong { p.warning { (wrong) } }
         table {
             thead { tr { th { "Coordinator" } th.number { "Holds" } th { "Last checked" } } }
-            tbody { @for one in facts["coordinators"].as_array().into_iter().flatten() { tr {
-                th scope="row" { (one["name"].as_str().unwrap_or("this one")) }
-                td.number { @if one["storage"].is_null() { (state("failed", "does not answer")) } @else { (size(number(&one["storage"]["bytes"]))) } }
+            tbody { @for one in &facts.coordinators { tr {
+                th scope="row" { (one.name.as_deref().unwrap_or("this one")) }
+                td.number { @if let Some(storage) = &one.storage { (size(storage.bytes)) } @else { (state("failed", "does not answer")) } }
                 td { @if let Some(at) = checked(one) { (moment(at)) } }
             } } }
         }
@@ -207,7 +209,7 @@ fn kept(ask: &PageRequest, facts: &Value) -> Markup {
             (button(ask, "Create missing copies", &deed("storage-repair")))
             (button(ask, "Free the space of deleted files", &deed("storage-free")))
             (form(ask, &deed("storage-copies"), &html! {
-                label { "Copies of each file " input type="number" name="copies" min="1" max=(COPIES_MAX) value=(facts["copiesWanted"]); }
+                label { "Copies of each file " input type="number" name="copies" min="1" max=(COPIES_MAX) value=[facts.copies_wanted]; }
                 button { "Set" }
             }))
         }

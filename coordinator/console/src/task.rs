@@ -16,7 +16,7 @@ use lote_coordinator::api::native::inspect::whole_task;
 use lote_coordinator::api::native::measured;
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::node_files::HostFiles;
-use lote_shared::model::{JobId, OutputTo, TaskId};
+use lote_shared::model::{JobId, JobState, OutputTo, TaskId, TaskState};
 use lote_shared::words::size;
 use maud::{Markup, html};
 use serde_json::Value;
@@ -51,7 +51,7 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
     let facts = whole_task(&ask.console.watch, &ask.visitor.caller, job, task).await.ok()??;
     let spec = ask.perform(Operation::TaskGet, &[job, task], &Value::Null).await.ok()?;
     let files = files::list(ask, (job, task), "", FILES).await;
-    let is_running = facts.state == "running";
+    let is_running = facts.state == TaskState::Running;
     let (key, kind, word) = ask.console.api.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
         let kind = Kind::of(cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?);
@@ -93,14 +93,17 @@ fn head(
 ) -> Markup {
     let names = [("job", job), ("task", task)];
     let deed = |what, asks| FormAction { what, names: &names, asks };
-    let is_over = facts.state == "completed";
+    let is_over = facts.state == TaskState::Completed;
     let failure = facts.failure.as_deref().unwrap_or_default();
     let exit_code = facts
         .attempts
         .last()
         .and_then(|last| last.exit_code)
         .filter(|_| failure.starts_with("FailureExitCode"));
-    let is_job_over = matches!(facts.job_state.as_str(), "terminating" | "completed" | "deleting");
+    let is_job_over = matches!(
+        facts.job_state.known(),
+        Some(JobState::Terminating | JobState::Completed | JobState::Deleting)
+    );
     html! {
         div.head {
             h1 { a href=(link(&["jobs", job])) { (job) } " › " (inputs::name_by_id(ask, job, task)) }

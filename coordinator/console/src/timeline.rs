@@ -11,6 +11,7 @@ use super::layout::Page;
 use super::waiting::Outlook;
 use super::words::{count, counted, natural_key};
 use draw::{Bar, Holder, Reserved, Row, SPANS, Scale};
+use lote_api::states::MemberState;
 use lote_coordinator::api::native::status::host_state;
 use lote_coordinator::scheduling::{Forecast, Reservation};
 use lote_coordinator::state::{Cluster, HostRecord, TaskPlace};
@@ -137,12 +138,15 @@ impl Reader<'_> {
             by_job.entry(task.job).or_default().push(Bar { from, until, is_estimate, amounts });
         }
         let states = machine.hosts.iter().filter_map(|host| Some(host_state(cluster, cluster.host(*host)?)));
-        let states: Vec<&str> = states.collect();
+        let states: Vec<MemberState> = states.collect();
         let mut drains = machine.hosts.iter().filter_map(|host| cluster.planned_drain(*host));
         Row {
             name: machine.name.clone(),
             has: thousandths(&machine.has),
-            trouble: states.first().copied().filter(|_| !states.contains(&"joined")),
+            trouble: states
+                .first()
+                .filter(|_| !states.contains(&MemberState::Joined))
+                .map(|state| state.as_str()),
             drains_at: drains.find(|drain| !drain.has_begun).map(|drain| drain.at),
             running: by_job.into_iter().map(|(job, bars)| (self.holder(job), bars)).collect(),
             reserved: forecast

@@ -186,11 +186,6 @@ pub fn node(state: NodeState) -> Markup {
     self::state(node_class(state), word)
 }
 
-/// Parses a node state as API responses spell it.
-pub fn node_state(name: &str) -> NodeState {
-    NodeState::ALL.into_iter().find(|state| state.as_str() == name).unwrap_or(NodeState::Unknown)
-}
-
 /// Summarises a job's task counts in a sentence.
 pub fn said(counts: &TaskCounts, sense: Sense) -> String {
     let kinds = Kind::ALL.into_iter().filter(|kind| kind.count(counts) > 0);

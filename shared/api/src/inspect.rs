@@ -1,7 +1,9 @@
-//! The answers of `/lote/inspect` for a job and a task. States are text, because later builds may add some. Times are in RFC 3339.
+//! The answers of `/lote/inspect` for a job and a task. Times are in RFC 3339.
 
 use crate::jobs::{JobSummary, TaskCounts};
+use crate::states::Reported;
 use crate::tasks::TaskStatus;
+use lote_types::model::{JobState, TaskState};
 use lote_types::protocol::delivery::ResultsReport;
 use lote_types::spec::StartConditions;
 use serde::de::DeserializeOwned;
@@ -14,7 +16,7 @@ use serde_json::{Map, Value};
 pub struct JobDetails {
     pub job: String,
     pub number: u32,
-    pub state: String,
+    pub state: Reported<JobState>,
     pub pool: String,
     pub priority: i16,
     #[serde(flatten)]
@@ -52,10 +54,10 @@ pub struct WaitingTasks {
 #[serde(rename_all = "camelCase", default)]
 pub struct TaskDetails {
     pub job: String,
-    pub job_state: String,
+    pub job_state: Reported<JobState>,
     pub pool: String,
     pub task: String,
-    pub state: String,
+    pub state: Reported<TaskState>,
     #[serde(deserialize_with = "if_known")]
     pub standing: Option<TaskStatus>,
     pub waits_because: Option<String>,

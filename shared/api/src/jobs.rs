@@ -1,6 +1,8 @@
-//! Job lists, failure groups and the retention of jobs. States are text, because later builds may add some. Times are in RFC 3339.
+//! Job lists, failure groups and the retention of jobs. Times are in RFC 3339.
 
+use crate::states::Reported;
 use crate::views::JobStatus;
+use lote_types::model::JobState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -31,9 +33,9 @@ pub struct JobSummary {
     pub is_retry: bool,
     pub owner: Option<String>,
     /// The state in the Azure Batch API.
-    pub state: String,
-    /// The name of a [`JobStatus`]. Early releases do not send it.
-    pub standing: Option<String>,
+    pub state: Reported<JobState>,
+    /// Early releases do not send it.
+    pub standing: Option<Reported<JobStatus>>,
     pub waits_for: Option<String>,
     /// Whether results of the job are held up on their way to the submitter's folder.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -56,8 +58,11 @@ impl JobSummary {
 
     /// The job's status as text output names it.
     pub fn word(&self) -> &str {
-        let Some(standing) = self.standing.as_deref() else { return &self.state };
-        standing.parse().map_or(standing, |status: JobStatus| status.word())
+        match &self.standing {
+            Some(Reported::Known(status)) => status.word(),
+            Some(Reported::Other(name)) => name,
+            None => self.state.as_str(),
+        }
     }
 }
 
@@ -139,8 +144,7 @@ pub const SHOWN_MAX: usize = 10_000;
 /// The inputs for a job's one-word status (`JobStatus`). Clients can read all of them except `ended` through the Azure Batch API.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct JobStatusInputs<'a> {
-    /// The name of the job's state in the Azure Batch API.
-    pub state: &'a str,
+    pub state: JobState,
     pub terminate_reason: &'a str,
     /// Whether the disabled job will start automatically, after other jobs or at its begin time.
     pub waits_for_jobs: bool,
@@ -154,19 +158,28 @@ pub struct JobStatusInputs<'a> {
 impl JobStatusInputs<'_> {
     pub fn standing(&self) -> JobStatus {
         match (self.state, self.terminate_reason) {
-            ("deleting", _) => JobStatus::Deleting,
-            ("terminating", _) => JobStatus::Ending,
-            ("disabled" | "disabling", _) if self.waits_for_jobs => JobStatus::Waiting,
-            ("disabled" | "disabling", _) => JobStatus::Disabled,
-            ("completed", "JobDependencyFailed") => JobStatus::Skipped,
-            ("completed", "MaxWallClockTimeExpiry") => JobStatus::TimedOut,
+            (JobState::Deleting, _) => JobStatus::Deleting,
+            (JobState::Terminating, _) => JobStatus::Ending,
+            (JobState::Disabled | JobState::Disabling, _) if self.waits_for_jobs => JobStatus::Waiting,
+            (JobState::Disabled | JobState::Disabling, _) => JobStatus::Disabled,
+            (JobState::Completed, "JobDependencyFailed") => JobStatus::Skipped,
+            (JobState::Completed, "MaxWallClockTimeExpiry") => JobStatus::TimedOut,
             // Programs also terminate jobs that have nothing left to do; those jobs do not count as cancelled.
-            ("completed", "UserTerminate") if self.active > 0 || self.ended > 0 => JobStatus::Cancelled,
-            ("completed", _) if self.failed > 0 => JobStatus::Failed,
-            ("completed", _) => JobStatus::Done,
+            (JobState::Completed, "UserTerminate") if self.active > 0 || self.ended > 0 => {
+                JobStatus::Cancelled
+            }
+            (JobState::Completed, _) if self.failed > 0 => JobStatus::Failed,
+            (JobState::Completed, _) => JobStatus::Done,
             _ if self.running > 0 => JobStatus::Running,
             _ if self.active > 0 => JobStatus::Waiting,
             _ => JobStatus::Idle,
         }
     }
+}
+
+/// The answer of `/lote/jobs/{job}/array`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ArrayProgress {
+    pub tasks_to_come: u64,
 }

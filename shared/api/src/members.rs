@@ -1,7 +1,6 @@
 //! The members of a cluster, their join tokens, and the answers to changes of both. Times are RFC 3339 text.
-//!
-//! Roles and states are strings, so that the CLI can show values that a later build adds.
 
+use crate::states::{MemberState, Reported, TokenState};
 use lote_types::model::{MachineLoad, MemberRole};
 use serde::{Deserialize, Serialize};
 
@@ -34,10 +33,10 @@ pub struct Member {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Machine {
-    pub role: String,
+    pub role: Reported<MemberRole>,
     pub name: String,
     /// The member's state; `None` for a coordinator that is not leaving, and for a worker that has not connected yet.
-    pub state: Option<String>,
+    pub state: Option<Reported<MemberState>>,
     /// The worker's share of the machine's cores.
     pub cores: Option<u32>,
     /// The machine's cores, memory and GPUs that tasks can request, as text for display.
@@ -71,11 +70,11 @@ pub const ANY_SIZE: &str = "any size, ";
 
 impl Machine {
     pub fn is_worker(&self) -> bool {
-        self.role == MemberRole::Worker.as_str()
+        self.role == MemberRole::Worker
     }
 
-    pub fn is_in(&self, state: &str) -> bool {
-        self.state.as_deref() == Some(state)
+    pub fn is_in(&self, state: MemberState) -> bool {
+        self.state == Some(state.into())
     }
 }
 
@@ -146,8 +145,8 @@ pub struct Tokens {
 #[serde(rename_all = "camelCase", default)]
 pub struct TokenView {
     pub id: String,
-    pub role: String,
-    pub state: String,
+    pub role: Reported<MemberRole>,
+    pub state: Reported<TokenState>,
     pub uses_left: u32,
     pub made: String,
     pub expires: String,

@@ -1,6 +1,7 @@
 //! The pools of an account with their machines, for Slurm's commands.
 
-use lote_types::model::{HostCapacity, HostChoice};
+use crate::states::{MemberState, Reported};
+use lote_types::model::{HostCapacity, HostChoice, PoolState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -28,7 +29,7 @@ pub struct PersonLimits {
 #[serde(rename_all = "camelCase", default)]
 pub struct Partition {
     pub pool: String,
-    pub state: String,
+    pub state: Reported<PoolState>,
     pub slots_per_node: u32,
     /// Whether this partition gets the jobs that are submitted without `--partition`.
     pub is_default: bool,
@@ -46,7 +47,7 @@ pub struct Partition {
 pub struct Host {
     pub host: String,
     pub address: String,
-    pub state: String,
+    pub state: Reported<MemberState>,
     pub nodes: u32,
     pub usable: u32,
     pub slots: u32,

@@ -30,3 +30,10 @@ pub struct Removal {
     /// The number of storage containers whose links were revoked.
     pub containers: usize,
 }
+
+/// The answer to a logout on all machines.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct EndedLogins {
+    pub ended: u64,
+}

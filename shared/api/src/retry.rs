@@ -1,5 +1,7 @@
 //! Retries of a job's tasks, and the runs of a job that has retries.
 
+use crate::states::Reported;
+use lote_types::model::JobState;
 use lote_types::spec::folder::Snapshot;
 use lote_types::spec::process::FileSums;
 use serde::{Deserialize, Serialize};
@@ -91,7 +93,7 @@ pub struct Runs {
     /// The run that represents the job: the latest unfinished run, or the latest run if all have ended.
     pub current: String,
     /// The state of the job as a whole, as the Azure Batch API names it.
-    pub state: String,
+    pub state: Reported<JobState>,
     /// Why the job as a whole ended, as the Azure Batch API names it.
     pub terminate_reason: Option<String>,
     /// The number of tasks whose latest run is waiting to start.

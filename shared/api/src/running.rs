@@ -27,3 +27,11 @@ pub struct Signalled {
     /// Whether the signal was sent. False if the signal targeted `srun` steps and no such step is running.
     pub is_sent: bool,
 }
+
+/// The first message of a terminal's or a port's WebSocket.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct StreamStart {
+    /// The offset of the first byte that follows.
+    pub from: u64,
+}

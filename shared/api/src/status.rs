@@ -1,10 +1,10 @@
 //! The overview of a cluster: its health, members, pools and newest jobs.
-//!
-//! Roles and states are strings, so that the CLI can show values that a later build adds.
 
 use crate::jobs::JobSummary;
 use crate::members::{Drain, Load};
+use crate::states::{MemberState, Reported};
 use crate::upgrade::{Supported, Version};
+use lote_types::model::{AllocationState, MemberRole, PoolState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -95,7 +95,7 @@ pub struct Clocks {
 #[serde(rename_all = "camelCase", default)]
 pub struct Member {
     pub name: String,
-    pub role: String,
+    pub role: Reported<MemberRole>,
     pub peer: String,
     pub addresses: Vec<String>,
     #[serde(flatten)]
@@ -123,7 +123,7 @@ pub struct Host {
     pub host: u32,
     pub peer: String,
     pub name: String,
-    pub state: String,
+    pub state: Reported<MemberState>,
     pub software: String,
     /// The worker's share of the machine's cores.
     pub cores: u32,
@@ -169,8 +169,8 @@ pub fn shared_mark(shares_machine: bool) -> &'static str {
 #[serde(rename_all = "camelCase", default)]
 pub struct Pool {
     pub pool: String,
-    pub state: String,
-    pub allocation: String,
+    pub state: Reported<PoolState>,
+    pub allocation: Reported<AllocationState>,
     pub nodes: u32,
     pub target: u32,
     pub disabled: usize,

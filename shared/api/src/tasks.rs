@@ -1,5 +1,6 @@
 //! The tasks of a job with their inputs and results: the answer of `/lote/jobs/{job}/table`.
 
+use lote_types::model::TaskState;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,12 +54,12 @@ pub enum TaskStatus {
 }
 
 impl TaskStatus {
-    /// Derives a task's status. `state` is the task's state in the Azure Batch API.
-    pub fn of(state: &str, has_failed: bool, job_has_ended: bool) -> TaskStatus {
+    /// Derives a task's status.
+    pub fn of(state: TaskState, has_failed: bool, job_has_ended: bool) -> TaskStatus {
         match state {
-            "completed" if has_failed => TaskStatus::Failed,
-            "completed" => TaskStatus::Done,
-            "running" => TaskStatus::Running,
+            TaskState::Completed if has_failed => TaskStatus::Failed,
+            TaskState::Completed => TaskStatus::Done,
+            TaskState::Running => TaskStatus::Running,
             _ if job_has_ended => TaskStatus::NotRun,
             _ => TaskStatus::Waiting,
         }

@@ -1,4 +1,4 @@
-//! Current and recent usage: the answers of `/lote/turns` and `/lote/limits`.
+//! Usage and its limits: the requests and answers of `/lote/usage`, `/lote/turns` and `/lote/limits`.
 
 use serde::{Deserialize, Serialize};
 
@@ -38,4 +38,66 @@ pub struct LimitUse {
     /// The limit for each person.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub each: Option<u32>,
+}
+
+/// The body of `POST /lote/turns`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct FairShareChange {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub half_life_hours: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpu_cores: Option<u32>,
+}
+
+/// The body of `POST /lote/limits/{name}`: how much may be in use in total, by each person, or both.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct LimitChange {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub most: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub each: Option<PersonalLimit>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PersonalLimit {
+    All,
+    #[serde(untagged)]
+    Number(u32),
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct UsageReport {
+    pub by: String,
+    pub since: String,
+    pub usage: Vec<UsageLine>,
+    /// The number of lines that are left out.
+    pub left: usize,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct UsageLine {
+    #[serde(flatten)]
+    pub group: UsageGroup,
+    pub tasks: u64,
+    pub failures: u64,
+    pub core_seconds: u64,
+    pub gpu_seconds: u64,
+    pub cpu_seconds: u64,
+    #[serde(rename = "peakMemoryMiB")]
+    pub peak_memory_mib: u32,
+}
+
+/// What a line sums up. The jobs of an account's key have no person.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum UsageGroup {
+    Job { number: u32, job: String, person: Option<String>, pool: String },
+    Pool { pool: String },
+    Day { day: String },
+    Person { person: Option<String> },
 }

@@ -3,12 +3,14 @@
 use crate::times::{self, Since};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, stream};
+use lote_api::inspect::JobDetails;
 use lote_api::jobs::{JobStatusInputs, JobSummary, NewestJobs, QueuePosition, SHOWN_MAX, TaskCounts};
+use lote_api::states::NamedState;
 use lote_api::views::JobStatus;
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, code_of, part};
 use lote_jobs::follow::progress::batch_counts;
-use lote_shared::model::Timestamp;
+use lote_shared::model::{JobState, Timestamp};
 use lote_shared::words;
 use lote_terminal::output::{self, Column, Output, cell, one_line, or_dash};
 use serde::Deserialize;
@@ -83,8 +85,7 @@ impl Filter {
     fn passes(&self, job: &JobSummary) -> bool {
         let name = self.name.as_deref().unwrap_or_default().to_lowercase();
         let created = job.created.as_deref().and_then(Timestamp::parse).unwrap_or_default();
-        (self.standing.is_empty()
-            || self.standing.iter().any(|one| job.standing.as_deref() == Some(one.as_str())))
+        (self.standing.is_empty() || self.standing.iter().any(|one| job.standing == Some((*one).into())))
             && self.since.is_none_or(|Since(since)| created >= since)
             && job.job.to_lowercase().contains(&name)
     }
@@ -164,8 +165,12 @@ async fn one_by_one(client: &Client, only: &Filter, most: usize) -> anyhow::Resu
         // A job that has been deleted since it was listed has no counts.
         let counts = client.get(&format!("/jobs/{id}/taskcounts")).await.unwrap_or_default();
         let held = job["state"] == "disabled";
-        let details = if held { client.get(&format!("/lote/inspect/jobs/{id}")).await.ok() } else { None };
-        stood(job, &counts["taskCounts"], &details.unwrap_or_default()["awaits"])
+        let details = if held {
+            client.fetch::<JobDetails>(&format!("/lote/inspect/jobs/{id}")).await.ok()
+        } else {
+            None
+        };
+        summary_of(job, &counts["taskCounts"], &details.unwrap_or_default().awaits)
     });
     let mut shown: Vec<JobSummary> = asked.buffered(CALLS_AT_ONCE).collect().await;
     shown.retain(|job| only.passes(job));
@@ -175,14 +180,14 @@ async fn one_by_one(client: &Client, only: &Filter, most: usize) -> anyhow::Resu
     Ok((shown, more as u64))
 }
 
-fn stood(job: &Value, counts: &Value, awaits: &Value) -> JobSummary {
+fn summary_of(job: &Value, counts: &Value, awaits: &[String]) -> JobSummary {
     let (info, counts) = (&job["executionInfo"], TaskCounts::deserialize(counts).ok());
     let TaskCounts { active, running, failed, .. } = counts.unwrap_or_default();
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let facts = JobStatusInputs {
-        state: job["state"].as_str().unwrap_or_default(),
+        state: job["state"].as_str().and_then(JobState::from_name).unwrap_or_default(),
         terminate_reason: info["terminateReason"].as_str().unwrap_or_default(),
-        waits_for_jobs: awaits[0].is_string(),
+        waits_for_jobs: !awaits.is_empty(),
         active,
         running,
         failed,
@@ -190,8 +195,8 @@ fn stood(job: &Value, counts: &Value, awaits: &Value) -> JobSummary {
     };
     JobSummary {
         job: cell(&job["id"]),
-        standing: Some(facts.standing().as_str().to_owned()),
-        waits_for: text(&awaits[0]),
+        standing: Some(facts.standing().into()),
+        waits_for: awaits.first().cloned(),
         pool: cell(&info["poolId"]),
         counts,
         created: text(&job["creationTime"]),
@@ -279,11 +284,11 @@ mod tests {
     fn a_job_says_how_it_stands() {
         let job = |state: &str, reason: &str| json!({ "id": "j", "state": state, "executionInfo": { "poolId": "p", "terminateReason": reason } });
         let counts = json!({ "active": 5, "running": 0, "succeeded": 2, "failed": 0 });
-        let state = |job: &Value, awaits: &Value| row(&stood(job, &counts, awaits))[1].clone();
-        assert_eq!(state(&job("disabled", ""), &json!(["align"])), "waiting for align");
-        assert_eq!(state(&job("disabled", ""), &Value::Null), "held");
-        assert_eq!(state(&job("active", ""), &Value::Null), "waiting");
-        let mut cancelled = stood(&job("completed", "UserTerminate"), &counts, &Value::Null);
+        let state = |job: &Value, awaits: &[String]| row(&summary_of(job, &counts, awaits))[1].clone();
+        assert_eq!(state(&job("disabled", ""), &["align".to_owned()]), "waiting for align");
+        assert_eq!(state(&job("disabled", ""), &[]), "held");
+        assert_eq!(state(&job("active", ""), &[]), "waiting");
+        let mut cancelled = summary_of(&job("completed", "UserTerminate"), &counts, &[]);
         cancelled.ended = Some("2026-12-22T18:46:35Z".to_owned());
         assert_eq!(row(&cancelled)[1..7], ["cancelled", "p", "-", "0", "2", "0"]);
     }

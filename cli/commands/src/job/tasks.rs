@@ -2,10 +2,12 @@
 
 use crate::operate::node;
 use crate::{spreadsheet, times};
+use lote_api::states::NamedState;
 use lote_api::tasks::{TaskRow, TaskStatus};
 use lote_client::Client;
 use lote_client::jobs::runs::{self, Latest, by_number};
 use lote_client::options::{ClientOptions, client};
+use lote_shared::model::{JobState, TaskState};
 use lote_terminal::output::{self, Column, Output, cell};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -74,7 +76,7 @@ pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
     } else {
         found.sort_by(|one, other| by_number(&cell(&one["id"]), &cell(&other["id"])));
         let machines = machines_of(&client, &found).await;
-        let has_ended = runs::of(&client, &tasks.job).await?.state == "completed";
+        let has_ended = runs::of(&client, &tasks.job).await?.state == JobState::Completed;
         let (columns, rows) = table(&found, &machines, has_ended);
         let text = if rows.is_empty() { "no tasks".to_owned() } else { output::table(&columns, &rows) };
         println!("{text}");
@@ -139,7 +141,8 @@ fn table(
     let have_names = tasks.iter().any(|task| task["displayName"].is_string());
     let row = |task: &Value| {
         let info = &task["executionInfo"];
-        let status = TaskStatus::of(&cell(&task["state"]), info["result"] == "failure", job_has_ended);
+        let state = task["state"].as_str().and_then(TaskState::from_name).unwrap_or(TaskState::Active);
+        let status = TaskStatus::of(state, info["result"] == "failure", job_has_ended);
         let node = cell(&task["nodeInfo"]["nodeId"]);
         let machine = machines.get(&node).unwrap_or(&node).clone();
         // A requeued task still has the start time of its previous attempt.

@@ -1,10 +1,12 @@
 //! `lote account token`: access tokens, which programs use instead of the account's key.
 
+use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens, NewAccessToken};
+use lote_api::states::RightsKind;
 use lote_client::options::{ClientOptions, client};
 use lote_client::part;
 use lote_terminal::duration::Seconds;
-use lote_terminal::output::{self, cell};
-use serde_json::{Value, json};
+use lote_terminal::output::{self, one_line};
+use serde_json::json;
 use std::process::ExitCode;
 
 const DAY_S: u64 = 24 * 60 * 60;
@@ -46,31 +48,28 @@ pub async fn main(command: Token) -> anyhow::Result<ExitCode> {
     match command {
         Token::Issue { name, read_only, job, expires, common } => {
             let rights = match (&job, read_only) {
-                (Some(_), _) => "job",
-                (None, true) => "read",
-                (None, false) => "all",
+                (Some(_), _) => RightsKind::Job,
+                (None, true) => RightsKind::Read,
+                (None, false) => RightsKind::All,
             };
-            let mut wanted = json!({ "name": name, "rights": rights });
             // Older coordinators accept only whole days.
-            let (unit, number) =
-                if expires.0 % DAY_S == 0 { ("days", expires.0 / DAY_S) } else { ("seconds", expires.0) };
-            wanted[unit] = number.into();
-            if let Some(job) = job {
-                wanted["job"] = job.into();
-            }
-            let made: Value = serde_json::from_slice(&client(&common)?.post("/lote/access", &wanted).await?)?;
-            output::say(common.output, &made, made["token"].as_str().unwrap_or_default())?;
+            let days = (expires.0 % DAY_S == 0).then_some(expires.0 / DAY_S);
+            let seconds = days.is_none().then_some(expires.0);
+            let wanted = AccessTokenRequest { name, rights: rights.into(), job, days, seconds };
+
+            let answer = client(&common)?.post("/lote/access", &json!(wanted)).await?;
+            let made: NewAccessToken = serde_json::from_slice(&answer)?;
+            output::say(common.output, &json!(made), &made.token)?;
         }
         Token::List { common } => {
-            let found = client(&common)?.get("/lote/access").await?;
-            let tokens = found["tokens"].as_array().cloned().unwrap_or_default();
-            let row = |token: &Value| {
-                let rights = match (token["job"].as_str(), token["person"].as_str()) {
+            let AccessTokens { tokens } = client(&common)?.fetch("/lote/access").await?;
+            let row = |token: &AccessTokenSummary| {
+                let rights = match (&token.job, &token.person) {
                     (Some(job), _) => format!("job {job}"),
                     (None, Some(person)) => format!("user {person}"),
-                    (None, None) => cell(&token["rights"]),
+                    (None, None) => token.rights.to_string(),
                 };
-                vec![cell(&token["name"]), rights, cell(&token["expires"])]
+                vec![one_line(&token.name), one_line(&rights), one_line(&token.expires)]
             };
             output::list(common.output, "tokens", &tokens, &["TOKEN", "FOR", "EXPIRES"], row)?;
         }

@@ -2,12 +2,14 @@
 
 use crate::operate::access::{self, Token};
 use anyhow::{Context, ensure};
+use lote_api::accounts::{AccountKeys, AccountList, AccountSummary, NewAccount, NewKey};
 use lote_client::Client;
 use lote_client::data_dir::{self, CA_FILE, keep_out_of_git};
 use lote_client::env_file::{self, ENV_FILE, Endpoints, env_text};
 use lote_client::options::{ClientOptions, client, show};
 use lote_client::private_file::write_private;
-use lote_terminal::output::{self, Output, cell, say, table};
+use lote_terminal::output::{self, Output, one_line, say, table};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -97,14 +99,13 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::SUCCESS);
             }
             Account::List { common } => {
-                let found = client(&common)?.get("/lote/accounts").await?;
-                let accounts = found["accounts"].as_array().cloned().unwrap_or_default();
-                let row = |account: &Value| {
-                    let operator = if account["isOperator"] == true { "runs the cluster" } else { "" };
+                let AccountList { accounts } = client(&common)?.fetch("/lote/accounts").await?;
+                let row = |account: &AccountSummary| {
+                    let operator = if account.is_operator { "runs the cluster" } else { "" };
                     vec![
-                        cell(&account["name"]),
-                        cell(&account["pools"]),
-                        cell(&account["jobs"]),
+                        one_line(&account.name),
+                        account.pools.to_string(),
+                        account.jobs.to_string(),
                         operator.to_owned(),
                     ]
                 };
@@ -132,21 +133,20 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
         match command {
             Key::Add { common } => {
                 let made = client(&common)?.post("/lote/account/keys", &json!({})).await?;
-                let made: Value = serde_json::from_slice(&made)?;
-                let text = |name: &str| made[name].as_str().unwrap_or_default().to_owned();
-                say(common.output, &made, &text("key"))?;
+                let made: NewKey = serde_json::from_slice(&made)?;
+                say(common.output, &json!(made), &made.key)?;
                 if common.output == Output::Text {
                     eprintln!(
                         "lote: key {} is good from now on, and so is the one before until it is removed",
-                        text("id")
+                        made.id
                     );
                 }
             }
             Key::List { common } => {
                 let found = client(&common)?.get("/lote/account/keys").await?;
-                let rows = found["keys"].as_array().into_iter().flatten().map(|key| {
-                    let use_ = if key["isNewest"] == true { "newest" } else { "" };
-                    vec![key["id"].as_str().unwrap_or_default().to_owned(), use_.to_owned()]
+                let rows = AccountKeys::deserialize(&found)?.keys.into_iter().map(|key| {
+                    let mark = if key.is_newest { "newest" } else { "" };
+                    vec![key.id, mark.to_owned()]
                 });
                 match common.output {
                     Output::Json => show(&found)?,
@@ -205,8 +205,7 @@ fn write_settings(
     made: &[u8],
     authority: Option<&[u8]>,
 ) -> anyhow::Result<PathBuf> {
-    let made: Value = serde_json::from_slice(made)?;
-    let key = made["key"].as_str().context("the coordinator's answer has no key")?.to_owned();
+    let NewAccount { key, .. } = serde_json::from_slice(made).context("reading the new account's key")?;
     let account = data_dir::Account { name: name.to_owned(), key };
     let ca_file = authority.map(|_| folder.join(CA_FILE));
     if let Some((file, authority)) = ca_file.as_ref().zip(authority) {

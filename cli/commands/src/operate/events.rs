@@ -1,8 +1,11 @@
 //! `lote events`: prints task events as they happen.
 
+use lote_api::events::{AuditEntry, AuditLog, DiagnosticEvent, EventPage};
+use lote_api::states::AgentKind;
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, is_passing};
-use lote_terminal::output::{Output, cell};
+use lote_terminal::output::{Output, one_line, or_dash};
+use serde::Deserialize;
 use serde_json::Value;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -55,13 +58,13 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
             }
         }
         let first = arguments.tail.map_or(0, |tail| kept.len().saturating_sub(tail));
-        print(arguments.common.output, &kept[first..]);
+        print(arguments.common.output, &kept[first..])?;
         if !arguments.follow {
             return Ok(ExitCode::SUCCESS);
         }
         loop {
             match ask(&client, &arguments, &mut after, WAIT).await {
-                Ok(events) => print(arguments.common.output, &events),
+                Ok(events) => print(arguments.common.output, &events)?,
                 // The coordinator may be restarting, so retry transient errors only.
                 Err(error) if is_passing(&error) => {
                     eprintln!("lote: {error:#}");
@@ -79,40 +82,43 @@ async fn audit(client: &Client, arguments: &Arguments) -> anyhow::Result<ExitCod
     if let Some(job) = &arguments.job {
         path.push_str(&format!("&job={job}"));
     }
-    let found = client.get(&path).await?;
-    for entry in found["entries"].as_array().into_iter().flatten().rev() {
+    let AuditLog { entries } = client.fetch(&path).await?;
+    for entry in entries.iter().rev() {
         match arguments.common.output {
-            Output::Json => println!("{entry}"),
-            Output::Text => println!("{}", deed(entry)),
+            Output::Json => println!("{}", serde_json::to_value(entry)?),
+            Output::Text => println!("{}", audit_line(entry)),
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn deed(entry: &Value) -> String {
-    let by = match entry["kind"].as_str() {
-        Some("person") => cell(&entry["by"]),
-        Some("key") => "the account's key".to_owned(),
-        Some(kind) => format!("{kind} {}", cell(&entry["by"])),
-        None => String::new(),
+fn audit_line(entry: &AuditEntry) -> String {
+    let name = or_dash(entry.by.as_ref());
+    let by = match entry.kind.known() {
+        Some(AgentKind::Person) => name,
+        Some(AgentKind::Key) => "the account's key".to_owned(),
+        _ => format!("{} {name}", entry.kind),
     };
-    let mut line = format!("{} {by}: {}", cell(&entry["time"]), cell(&entry["action"]));
-    if let Some(object) = entry["object"].as_str().filter(|object| !object.is_empty()) {
-        line.push_str(&format!(" {object}"));
+
+    let mut line = format!("{} {by}: {}", entry.time, entry.action);
+    if !entry.object.is_empty() {
+        line.push_str(&format!(" {}", entry.object));
     }
-    match entry["count"].as_u64() {
-        Some(count @ 2..) => format!("{line}, {count} times since {}", cell(&entry["first"])),
-        _ => line,
+    if entry.count > 1 {
+        line.push_str(&format!(", {} times since {}", entry.count, entry.first));
     }
+    one_line(&line)
 }
 
-fn print(output: Output, events: &[Value]) {
+/// The events are raw, so that `--output json` keeps the fields of other builds.
+fn print(output: Output, events: &[Value]) -> anyhow::Result<()> {
     for event in events {
         match output {
             Output::Json => println!("{event}"),
-            Output::Text => println!("{}", line(event)),
+            Output::Text => println!("{}", line(&DiagnosticEvent::deserialize(event)?)),
         }
     }
+    Ok(())
 }
 
 /// Fetches the events that follow `after`, and advances `after` to the last of them.
@@ -128,43 +134,30 @@ async fn ask(
             path.push_str(&format!("&{name}={value}"));
         }
     }
-    let mut found = client.get(&path).await?;
-    if found["missed"] == true {
+    let page: EventPage<Value> = client.fetch(&path).await?;
+    if page.missed {
         eprintln!("lote: some events were missed");
     }
-    *after = found["next"].as_str().map(str::to_owned).or(after.take());
-    match found["events"].take() {
-        Value::Array(events) => Ok(events),
-        _ => Ok(Vec::new()),
-    }
+    *after = page.next.or(after.take());
+    Ok(page.events)
 }
 
-fn line(event: &Value) -> String {
-    let (what, of) = (&event["properties"], event["operationName"].as_str().unwrap_or_default());
-    let node = &what["nodeInfo"]["nodeId"];
-    let mut line = format!(
-        "{} {:<18} {}/{} attempt {}",
-        cell(&event["time"]),
-        of.trim_end_matches("Event"),
-        cell(&what["jobId"]),
-        cell(&what["id"]),
-        cell(&what["systemTaskVersion"]),
-    );
-    if !node.is_null() {
-        line.push_str(&format!(" on {}", cell(node)));
+fn line(event: &DiagnosticEvent) -> String {
+    let task = &event.properties;
+    let name = event.operation_name.trim_end_matches("Event");
+    let mut line =
+        format!("{} {name:<18} {}/{} attempt {}", event.time, task.job_id, task.id, task.system_task_version);
+
+    if let Some(node) = &task.node_info.node_id {
+        line.push_str(&format!(" on {node}"));
     }
-    let execution = &what["executionInfo"];
-    for (member, name) in [("exitCode", "exit code"), ("schedulingError", "because")] {
-        let value = &execution[member];
-        match value {
-            Value::Null => {}
-            Value::Object(error) => {
-                line.push_str(&format!(", {}", error.get("code").map(cell).unwrap_or_default()))
-            }
-            value => line.push_str(&format!(", {name} {}", cell(value))),
-        }
+    if let Some(code) = task.execution_info.exit_code {
+        line.push_str(&format!(", exit code {code}"));
     }
-    line
+    if let Some(Some(failure)) = &task.execution_info.scheduling_error {
+        line.push_str(&format!(", {}", failure.code));
+    }
+    one_line(&line)
 }
 
 #[cfg(test)]
@@ -178,9 +171,12 @@ mod tests {
             "jobId": "j", "id": "t", "systemTaskVersion": 2, "nodeInfo": { "nodeId": "tvm-1" },
             "executionInfo": { "exitCode": 3, "schedulingError": { "code": "FailureExitCode" } } } });
         let expected = "noon TaskFail           j/t attempt 2 on tvm-1, exit code 3, FailureExitCode";
-        assert_eq!(line(&event), expected);
+        assert_eq!(line(&DiagnosticEvent::deserialize(&event).unwrap()), expected);
         let entry = json!({ "time": "noon", "first": "dawn", "count": 2, "kind": "person", "by": "anna",
             "action": "retry tasks", "object": "fit" });
-        assert_eq!(deed(&entry), "noon anna: retry tasks fit, 2 times since dawn");
+        assert_eq!(
+            audit_line(&AuditEntry::deserialize(&entry).unwrap()),
+            "noon anna: retry tasks fit, 2 times since dawn"
+        );
     }
 }

@@ -2,12 +2,14 @@
 
 use anyhow::Context;
 use lote_api::inspect::{JobDetails, TaskDetails};
+use lote_api::jobs::JobSummary;
 use lote_api::measured::{JobUse, MachineUse};
+use lote_api::nodes::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
 use lote_api::tasks::TaskStatus;
 use lote_client::jobs::{details, runs};
 use lote_client::options::ClientOptions;
 use lote_client::{Client, part};
-use lote_terminal::output::{Output, cell, one_line, or_dash, plain, table};
+use lote_terminal::output::{Output, one_line, or_dash, plain, say, table};
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -15,6 +17,7 @@ use std::process::ExitCode;
 
 /// Maximum number of nodes whose failures are shown.
 const FAILURES_SHOWN: usize = 3;
+const NOT_THE_LEADER: &str = "another coordinator leads and gives out its tasks; ask that one for more (`lote status` shows who leads)";
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
@@ -24,11 +27,11 @@ pub struct Arguments {
     #[arg(long, value_enum, default_value_t, global = true)]
     output: Output,
     #[command(subcommand)]
-    what: What,
+    subject: Subject,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum Subject {
     /// Show what the tasks of a job wait for, and which will never start.
     Job {
         /// Id of the job
@@ -60,63 +63,80 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
 }
 
 pub async fn show_job(job: String, ClientOptions { data_dir, output }: ClientOptions) -> anyhow::Result<()> {
-    show(Arguments { data_dir, output, what: What::Job { job } }).await
+    show(Arguments { data_dir, output, subject: Subject::Job { job } }).await
 }
 
-async fn show(mut arguments: Arguments) -> anyhow::Result<()> {
+async fn show(arguments: Arguments) -> anyhow::Result<()> {
     let client = Client::of(&arguments.data_dir)?;
-    // Inspect the task's latest run. Fall back to the first run if the caller may not read the job's tasks.
-    if let What::Task { job, task } = &mut arguments.what
-        && let Ok(run) = runs::of_task(&client, job, task).await
-    {
-        *job = run;
-    }
-    let path = match &arguments.what {
-        What::Job { job } => format!("/lote/inspect/jobs/{job}"),
-        What::Task { job, task } => format!("/lote/inspect/tasks/{job}/{task}"),
-        What::Pool { pool } => format!("/lote/inspect/pools/{pool}"),
-        What::Node { pool, node } => format!("/lote/inspect/nodes/{pool}/{node}"),
-    };
-    let written = match &arguments.what {
-        What::Task { job, task } => {
-            Some(format!("/jobs/{}/tasks/{}?$select=commandLine,displayName", part(job), part(task)))
+    let output = arguments.output;
+    match &arguments.subject {
+        Subject::Job { job } => print_job(&client, job, output).await,
+        Subject::Task { job, task } => print_task(&client, job, task, output).await,
+        Subject::Pool { pool } => {
+            let answer = inspect(&client, &format!("pools/{pool}")).await?;
+            say(output, &answer, &of_pool(&PoolDetails::deserialize(&answer)?))
         }
-        _ => None,
-    };
-    let measured = match &arguments.what {
-        What::Job { job } => Some(format!("/lote/jobs/{}/use", part(job))),
-        What::Task { job, task } => Some(format!("/lote/jobs/{}/tasks/{}/use", part(job), part(task))),
-        What::Pool { .. } | What::Node { .. } => None,
-    };
-    let mut found = client.get(&path).await.context("asking the coordinator")?;
-    if let Some(path) = written {
-        let written = client.get(&path).await?;
-        (found["command"], found["name"]) = (written["commandLine"].clone(), written["displayName"].clone());
-    }
-    if let Some(path) = measured {
-        // Usage is optional: the caller may not be allowed to read it, and older coordinators lack it.
-        found["use"] = client.get(&path).await.unwrap_or_default();
-    }
-    let text = match (arguments.output, &arguments.what) {
-        (Output::Json, _) => serde_json::to_string_pretty(&found)?,
-        (Output::Text, What::Job { job }) => {
-            let mut shown = JobDetails::deserialize(&found)?;
-            let active_in_run = add_retries(&client, job, &mut shown).await?;
-            of_job(&shown, active_in_run, JobUse::deserialize(&found["use"]).ok())
+        Subject::Node { pool, node } => {
+            let answer = inspect(&client, &format!("nodes/{pool}/{node}")).await?;
+            say(output, &answer, &of_node(&NodeDetails::deserialize(&answer)?))
         }
-        (Output::Text, What::Task { .. }) => of_task(&found)?,
-        (Output::Text, What::Pool { .. }) => of_pool(&found),
-        (Output::Text, What::Node { .. }) => of_node(&found),
-    };
-    println!("{text}");
+    }
+}
+
+/// Returns the raw answer, so that `--output json` keeps the fields of other builds.
+async fn inspect(client: &Client, subject: &str) -> anyhow::Result<Value> {
+    client.get(&format!("/lote/inspect/{subject}")).await.context("asking the coordinator")
+}
+
+/// Usage is optional: the caller may not be allowed to read it, and older coordinators lack it.
+async fn usage(client: &Client, batch_path: &str) -> Value {
+    client.get(&format!("/lote{batch_path}/use")).await.unwrap_or_default()
+}
+
+async fn print_job(client: &Client, id: &str, output: Output) -> anyhow::Result<()> {
+    let mut answer = inspect(client, &format!("jobs/{id}")).await?;
+    let used = usage(client, &format!("/jobs/{}", part(id))).await;
+    if output == Output::Json {
+        answer["use"] = used;
+        return lote_client::options::show(&answer);
+    }
+
+    let mut job = JobDetails::deserialize(&answer)?;
+    let active_in_run = add_retries(client, id, &mut job).await?;
+    println!("{}", of_job(&job, active_in_run, JobUse::deserialize(&used).ok()));
     Ok(())
 }
 
-/// Gives a job the state and counts that `lote job list` shows, and the wait reasons of its current run.
+/// The properties of a task that only the Batch API has.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct TaskCommand {
+    command_line: Option<String>,
+    display_name: Option<String>,
+}
+
+async fn print_task(client: &Client, job: &str, task: &str, output: Output) -> anyhow::Result<()> {
+    // Inspect the task's latest run. Fall back to the first run if the caller may not read the job's tasks.
+    let run = runs::of_task(client, job, task).await.unwrap_or_else(|_| job.to_owned());
+    let mut answer = inspect(client, &format!("tasks/{run}/{task}")).await?;
+    let path = format!("/jobs/{}/tasks/{}", part(&run), part(task));
+    let command: TaskCommand = client.fetch(&format!("{path}?$select=commandLine,displayName")).await?;
+    let used = usage(client, &path).await;
+
+    let machines = Vec::<MachineUse>::deserialize(&used).unwrap_or_default();
+    let text = of_task(TaskDetails::deserialize(&answer)?, &command, &machines);
+
+    answer["command"] = command.command_line.into();
+    answer["name"] = command.display_name.into();
+    answer["use"] = used;
+    say(output, &answer, &text)
+}
+
+/// Gives a job the counts that `lote job list` shows, and the wait reasons of its current run.
 /// Returns the number of active tasks in that run.
 async fn add_retries(client: &Client, id: &str, job: &mut JobDetails) -> anyhow::Result<u64> {
     let Some(whole) = &job.with_retries else { return Ok(job.counts.active) };
-    (job.state, job.counts) = (whole.words(), whole.counts.unwrap_or(job.counts));
+    job.counts = whole.counts.unwrap_or(job.counts);
     let runs = runs::of(client, id).await?;
     if runs.retries.is_empty() {
         return Ok(job.counts.active);
@@ -132,16 +152,6 @@ fn aligned(pairs: &[(&str, String)]) -> Vec<String> {
     pairs.iter().map(|(name, value)| format!("{name:<width$}  {value}")).collect()
 }
 
-/// Formats the named JSON fields, one per line.
-fn facts(of: &Value, members: &[(&str, &str)]) -> Vec<String> {
-    aligned(&members.iter().map(|(name, member)| (*name, cell(&of[*member]))).collect::<Vec<_>>())
-}
-
-fn rows(list: &Value, headings: &[&str], members: &[&str], none: &str) -> String {
-    let list = list.as_array().into_iter().flatten();
-    table_or(none, headings, list.map(|row| members.iter().map(|member| cell(&row[*member])).collect()))
-}
-
 fn table_or(none: &str, headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let rows: Vec<_> = rows.collect();
     if rows.is_empty() { none.to_owned() } else { table(headings, &rows) }
@@ -149,10 +159,11 @@ fn table_or(none: &str, headings: &[&str], rows: impl Iterator<Item = Vec<String
 
 fn of_job(job: &JobDetails, active_in_run: u64, used: Option<JobUse>) -> String {
     let has_ended = job.with_retries.as_ref().is_some_and(|whole| whole.ended.is_some());
+    let state = job.with_retries.as_ref().map_or_else(|| job.state.to_string(), JobSummary::words);
     let active = if has_ended { TaskStatus::NotRun } else { TaskStatus::Waiting };
     let mut lines = aligned(&[
         ("job", one_line(&job.job)),
-        ("state", one_line(&job.state)),
+        ("state", one_line(&state)),
         ("pool", one_line(&job.pool)),
         ("priority", job.priority.to_string()),
         (active.word(), job.counts.active.to_string()),
@@ -183,8 +194,7 @@ fn of_job(job: &JobDetails, active_in_run: u64, used: Option<JobUse>) -> String 
     lines.join("\n")
 }
 
-fn of_task(found: &Value) -> anyhow::Result<String> {
-    let task = TaskDetails::deserialize(found)?;
+fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) -> String {
     let mut lines = aligned(&[
         ("task", one_line(&task.task)),
         ("job", one_line(&task.job)),
@@ -194,15 +204,14 @@ fn of_task(found: &Value) -> anyhow::Result<String> {
         ("slots", task.required_slots.to_string()),
     ]);
     let optional = [
-        ("name", found["name"].as_str()),
-        ("command", found["command"].as_str()),
+        ("name", command.display_name.as_deref()),
+        ("command", command.command_line.as_deref()),
         ("waits because", task.waits_because.as_deref()),
         ("waits for ever", task.waits_for_ever.as_deref()),
         ("failed with", task.failure.as_deref()),
     ];
     lines
         .extend(optional.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}", one_line(text?)))));
-    let machines = Vec::<MachineUse>::deserialize(&found["use"]).unwrap_or_default();
     lines.extend(machines.iter().flat_map(MachineUse::lines).map(|line| format!("uses on {}", plain(&line))));
     if let Some(input) = &task.input {
         lines.push(format!("takes {} large files, {} bytes", input.files, input.bytes));
@@ -231,111 +240,107 @@ fn of_task(found: &Value) -> anyhow::Result<String> {
     if more > 0 {
         lines.push(format!("{more} more: given back unstarted, or too long ago to be kept"));
     }
-    Ok(lines.join("\n"))
+    lines.join("\n")
 }
 
 /// Describes the failures of a pool's nodes, one on each line.
-pub fn failures(pool: &Value) -> Vec<String> {
-    let failed = pool["nodes"].as_array().into_iter().flatten().filter(|node| node["failure"].is_string());
-    let mut lines: Vec<String> = failed
-        .clone()
-        .take(FAILURES_SHOWN)
-        .map(|node| format!("{}: {}", cell(&node["node"]), cell(&node["failure"])))
-        .collect();
-    let more = failed.count().saturating_sub(FAILURES_SHOWN);
+pub fn failures(pool: &PoolDetails) -> Vec<String> {
+    let line = |node: &NodeSummary| Some(one_line(&format!("{}: {}", node.node, node.failure.as_ref()?)));
+    let mut failed = pool.nodes.iter().filter_map(line);
+    let mut lines: Vec<String> = failed.by_ref().take(FAILURES_SHOWN).collect();
+
+    let more = failed.count();
     if more > 0 {
         lines.push(format!("{more} more nodes failed"));
     }
     lines
 }
 
-fn of_pool(pool: &Value) -> String {
-    let mut lines = facts(
-        pool,
-        &[
-            ("pool", "pool"),
-            ("state", "state"),
-            ("allocation", "allocation"),
-            ("target nodes", "target"),
-            ("tasks ready", "tasksReady"),
-        ],
-    );
-    if let Some(why) = pool["noRoom"].as_str() {
-        lines.push(format!("gets no nodes: {why}"));
+fn of_pool(pool: &PoolDetails) -> String {
+    let mut lines = aligned(&[
+        ("pool", one_line(&pool.pool)),
+        ("state", one_line(pool.state.as_str())),
+        ("allocation", one_line(pool.allocation.as_str())),
+        ("target nodes", pool.target.to_string()),
+        ("tasks ready", or_dash(pool.tasks_ready)),
+    ]);
+    lines.extend(pool.no_room.iter().map(|why| format!("gets no nodes: {why}")));
+    lines.extend(pool.resize_errors.iter().map(|error| format!("resize error: {}", one_line(error))));
+    if let Some(run) = &pool.scaled_by_formula {
+        lines.extend(aligned(&[
+            ("formula ran", or_dash(run.last_run.as_ref())),
+            ("came to", or_dash(run.results.as_ref())),
+            ("failed", or_dash(run.error.as_ref())),
+            ("runs next", or_dash(run.next_run.as_ref())),
+        ]));
     }
-    for error in pool["resizeErrors"].as_array().into_iter().flatten() {
-        lines.push(format!("resize error: {}", cell(error)));
-    }
-    if !pool["scaledByFormula"].is_null() {
-        let scaling = &pool["scaledByFormula"];
-        let last = [
-            ("formula ran", "lastRun"),
-            ("came to", "results"),
-            ("failed", "error"),
-            ("runs next", "nextRun"),
-        ];
-        lines.extend(facts(scaling, &last));
-    }
+
     lines.push(String::new());
-    if pool["group"].is_null() {
-        lines.push(
-            "another coordinator leads and gives out its tasks; ask that one for more (`lote status` shows who leads)"
-                .to_owned(),
-        );
-    } else {
-        lines.extend(facts(
-            &pool["group"],
-            &[
-                ("group generation", "generation"),
-                ("restarts in the last minute", "restartsLastMinute"),
-                ("waits for its back-off", "waitsForBackOff"),
-                ("last failure", "lastFailure"),
-                ("nodes asking for work", "nodesAsking"),
-                ("proposals in flight", "proposalsInFlight"),
-                ("tasks assigned by this generation", "assignedByThisGeneration"),
-            ],
-        ));
-    }
+    lines.extend(pool.group.as_ref().map_or_else(|| vec![NOT_THE_LEADER.to_owned()], of_group));
+
+    let headings =
+        ["NODE", "STATE", "HOST", "SCHEDULING", "TAKES TASKS", "SLOTS", "RUNNING", "NOT STARTED", "ENDING"];
+    let rows = pool.nodes.iter().map(|node| {
+        vec![
+            one_line(&node.node),
+            one_line(node.state.as_str()),
+            or_dash(node.host.as_ref()),
+            one_line(node.scheduling.as_str()),
+            node.takes_tasks.to_string(),
+            node.slots.to_string(),
+            node.running.to_string(),
+            node.not_started.to_string(),
+            node.ending.to_string(),
+        ]
+    });
     lines.push(String::new());
-    lines.push(rows(
-        &pool["nodes"],
-        &["NODE", "STATE", "HOST", "SCHEDULING", "TAKES TASKS", "SLOTS", "RUNNING", "NOT STARTED", "ENDING"],
-        &["node", "state", "host", "scheduling", "takesTasks", "slots", "running", "notStarted", "ending"],
-        "no nodes",
-    ));
+    lines.push(table_or("no nodes", &headings, rows));
     lines.extend(failures(pool));
     lines.join("\n")
 }
 
-fn of_node(node: &Value) -> String {
-    let mut lines = facts(
-        node,
-        &[
-            ("node", "node"),
-            ("pool", "pool"),
-            ("host", "host"),
-            ("peer", "peer"),
-            ("state", "state"),
-            ("since", "stateChanged"),
-            ("scheduling", "scheduling"),
-            ("takes tasks", "takesTasks"),
-            ("slots", "slots"),
-            ("tasks run", "tasksRun"),
-        ],
-    );
-    if !node["failure"].is_null() {
-        lines.push(cell(&node["failure"]));
+fn of_group(group: &ActorGroup) -> Vec<String> {
+    aligned(&[
+        ("group generation", group.generation.to_string()),
+        ("restarts in the last minute", group.restarts_last_minute.to_string()),
+        ("waits for its back-off", group.waits_for_back_off.to_string()),
+        ("last failure", or_dash(group.last_failure.as_ref())),
+        ("nodes asking for work", or_dash(group.nodes_asking)),
+        ("proposals in flight", or_dash(group.proposals_in_flight)),
+        ("tasks assigned by this generation", or_dash(group.assigned_by_this_generation)),
+    ])
+}
+
+fn of_node(node: &NodeDetails) -> String {
+    let mut lines = aligned(&[
+        ("node", one_line(&node.node)),
+        ("pool", one_line(&node.pool)),
+        ("host", or_dash(node.host.as_ref())),
+        ("peer", or_dash(node.peer.as_ref())),
+        ("state", one_line(node.state.as_str())),
+        ("since", one_line(&node.state_changed)),
+        ("scheduling", one_line(node.scheduling.as_str())),
+        ("takes tasks", node.takes_tasks.to_string()),
+        ("slots", node.slots.to_string()),
+        ("tasks run", node.tasks_run.to_string()),
+    ]);
+    lines.extend(node.failure.as_deref().map(one_line));
+    for error in node.errors.iter().filter(|error| Some(*error) != node.failure.as_ref()) {
+        lines.push(format!("error: {}", one_line(error)));
     }
-    for error in node["errors"].as_array().into_iter().flatten().filter(|error| **error != node["failure"]) {
-        lines.push(format!("error: {}", cell(error)));
-    }
+
+    let rows = node.holds.iter().map(|held| {
+        vec![
+            or_dash(held.job.as_ref()),
+            one_line(&held.task),
+            held.attempt.to_string(),
+            held.slots.to_string(),
+            held.started.to_string(),
+            or_dash(held.ending.as_ref()),
+        ]
+    });
     lines.push(String::new());
-    lines.push(rows(
-        &node["holds"],
-        &["JOB", "TASK", "ATTEMPT", "SLOTS", "STARTED", "ENDING"],
-        &["job", "task", "attempt", "slots", "started", "ending"],
-        "it holds no task",
-    ));
+    lines.push(table_or("it holds no task", &["JOB", "TASK", "ATTEMPT", "SLOTS", "STARTED", "ENDING"], rows));
     lines.join("\n")
 }
 
@@ -363,6 +368,6 @@ mod tests {
             ATTEMPT  NODE   STARTED  ENDED  EXIT CODE  MEMORY   OUTCOME
             2        tvm-1  s        e      3          199 MiB  ended by itself, retried
             2 more: given back unstarted, or too long ago to be kept"]]
-        .assert_eq(&of_task(&found).unwrap());
+        .assert_eq(&of_task(TaskDetails::deserialize(&found).unwrap(), &TaskCommand::default(), &[]));
     }
 }

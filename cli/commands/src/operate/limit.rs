@@ -1,6 +1,6 @@
 //! `lote limit`: limits on resources that all jobs share, such as licences, and per-person quotas.
 
-use lote_api::usage::{LimitUse, Limits};
+use lote_api::usage::{LimitChange, LimitUse, Limits, PersonalLimit};
 use lote_client::options::{ClientOptions, client};
 use lote_client::part;
 use lote_shared::model::Mib;
@@ -94,19 +94,22 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
             Limit::Set { name, most, each, common } => {
-                let (mut asked, mut shown) = (json!({}), json!({ "name": name }));
-                if let Some(most) = most {
-                    (asked["most"], shown["most"]) = (json!(most), json!(most));
-                }
                 anyhow::ensure!(
                     counts_mib(&name) || !matches!(each, Some(Each::Memory(_))),
                     "--each of `{name}` is a number; only `{MEMORY_LIMIT}` and `storage` take a size"
                 );
-                if let Some(each) = each.map(Each::number) {
-                    (asked["each"], shown["each"]) =
-                        (each.map_or(json!("all"), |each| json!(each)), json!(each));
+                let personal =
+                    each.map(|each| each.number().map_or(PersonalLimit::All, PersonalLimit::Number));
+                let change = LimitChange { most, each: personal };
+                client(&common)?.post(&format!("/lote/limits/{}", part(&name)), &json!(change)).await?;
+
+                let mut shown = json!({ "name": name });
+                if let Some(most) = most {
+                    shown["most"] = json!(most);
                 }
-                client(&common)?.post(&format!("/lote/limits/{}", part(&name)), &asked).await?;
+                if let Some(each) = each {
+                    shown["each"] = json!(each.number());
+                }
                 output::say(common.output, &shown, &told(&name, most, each))?;
             }
             Limit::List { common } => {

@@ -6,6 +6,7 @@ use lote_api::members::{
     ANY_SIZE, Clock, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members, Removal,
     TokenView, Tokens,
 };
+use lote_api::states::MemberState;
 use lote_api::status::shared_mark;
 use lote_client::Client;
 use lote_client::members::{DRAIN_LOOK, find, keep_workers, maintain, members, role_and_state};
@@ -144,7 +145,8 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
                 let Tokens { tokens } = Tokens::deserialize(&found)?;
                 let row = |token: TokenView| {
                     let [id, role, state, note] =
-                        [token.id, token.role, token.state, token.note].map(|text| one_line(&text));
+                        [token.id, token.role.to_string(), token.state.to_string(), token.note]
+                            .map(|text| one_line(&text));
                     vec![
                         id,
                         role,
@@ -196,7 +198,7 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                 let body = Maintenance { begins: true, at: at.map(|at| at.0.0), reason };
                 let (client, peer, answer) = maintain(&common, &host, &body).await?;
                 if wait {
-                    let is_drained = |member: &Member| member.public.is_in("drained");
+                    let is_drained = |member: &Member| member.public.is_in(MemberState::Drained);
                     wait_until(&client, &peer, &host, |member| member.is_none_or(is_drained)).await?;
                 }
                 let done = Maintained::deserialize(&answer)?;
@@ -405,7 +407,7 @@ fn listing(members: &[Member]) -> String {
 /// The columns of the member table, and a function that formats a row. People need peer ids only for members that share a name.
 fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<String>) {
     let machines = || members.iter().map(|member| &member.public);
-    let mut names: Vec<_> = machines().map(|member| (&member.role, &member.name)).collect();
+    let mut names: Vec<_> = machines().map(|member| (member.role.as_str(), &member.name)).collect();
     names.sort_unstable();
     let have_namesakes = names.windows(2).any(|pair| pair[0] == pair[1]);
     let mut columns = vec![

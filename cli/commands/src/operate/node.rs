@@ -1,9 +1,10 @@
 //! `lote node`: operator actions on single nodes.
 
 use crate::operate::inspect;
+use lote_api::nodes::PoolDetails;
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, code_of, part};
-use lote_terminal::output::{self, Column, Output, cell, say};
+use lote_terminal::output::{self, Column, Output, cell, one_line, or_dash, say};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -135,13 +136,12 @@ pub async fn machines(client: &Client, pool: &str) -> BTreeMap<String, String> {
     machines_in(&inspected(client, pool).await)
 }
 
-async fn inspected(client: &Client, pool: &str) -> Value {
-    client.get(&format!("/lote/inspect/pools/{}", part(pool))).await.unwrap_or_default()
+async fn inspected(client: &Client, pool: &str) -> PoolDetails {
+    client.fetch(&format!("/lote/inspect/pools/{}", part(pool))).await.unwrap_or_default()
 }
 
-fn machines_in(inspected: &Value) -> BTreeMap<String, String> {
-    let nodes = inspected["nodes"].as_array().into_iter().flatten();
-    nodes.map(|node| (cell(&node["node"]), cell(&node["host"]))).collect()
+fn machines_in(inspected: &PoolDetails) -> BTreeMap<String, String> {
+    inspected.nodes.iter().map(|node| (one_line(&node.node), or_dash(node.host.as_ref()))).collect()
 }
 
 async fn list(common: &ClientOptions, pool: &str) -> anyhow::Result<()> {
@@ -149,7 +149,7 @@ async fn list(common: &ClientOptions, pool: &str) -> anyhow::Result<()> {
     let nodes = client.list(&format!("/pools/{}/nodes", part(pool)), usize::MAX).await?;
     let inspected = match common.output {
         Output::Text => inspected(&client, pool).await,
-        Output::Json => Value::Null,
+        Output::Json => PoolDetails::default(),
     };
     let machines = machines_in(&inspected);
     let row = |node: &Value| {

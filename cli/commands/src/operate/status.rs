@@ -2,8 +2,10 @@
 
 use crate::job;
 use anyhow::{Context, bail};
+use lote_api::states::MemberState;
 use lote_api::status::{Coordinator, Host, Member, PATH, Pool, Status};
 use lote_client::Client;
+use lote_shared::model::PoolState;
 use lote_shared::model::member::CLOCK_OFF_MS;
 use lote_shared::words;
 use lote_terminal::duration::Seconds;
@@ -198,13 +200,13 @@ fn coordinators(status: &Status) -> String {
 fn workers(status: &Status) -> String {
     let row = |host: &Host| {
         let state = match [host.silent_ms, host.lost_in_ms] {
-            [Some(silent), Some(0)] if host.state == "unknown" => {
+            [Some(silent), Some(0)] if host.state == MemberState::Unknown => {
                 format!("silent for {}", words::age(silent))
             }
-            [Some(silent), Some(left)] if host.state == "unknown" => {
+            [Some(silent), Some(left)] if host.state == MemberState::Unknown => {
                 format!("silent for {}, lost in {}", words::age(silent), words::age(left))
             }
-            _ => one_line(&host.state),
+            _ => one_line(host.state.as_str()),
         };
         vec![one_line(&host.name), state, host.cores_text(), host.nodes.to_string(), one_line(&host.software)]
     };
@@ -224,7 +226,8 @@ fn pools(status: &Status) -> String {
     let have_disabled = status.pools.iter().any(|pool| pool.disabled > 0);
     let have_failed = status.pools.iter().any(|pool| pool.last_failure.is_some());
     let row = |pool: &Pool| {
-        let state = if pool.state == "active" { &pool.allocation } else { &pool.state };
+        let state =
+            if pool.state == PoolState::Active { pool.allocation.as_str() } else { pool.state.as_str() };
         let mut row =
             vec![one_line(&pool.pool), one_line(state), format!("{} of {}", pool.nodes, pool.target)];
         row.extend(have_disabled.then(|| pool.disabled.to_string()));

@@ -1,10 +1,11 @@
 //! `lote fairshare`: the recent usage that orders the queue, and its settings.
 
-use anyhow::ensure;
-use lote_api::usage::{FairShare, Share};
+use anyhow::{Context, ensure};
+use lote_api::usage::{FairShare, FairShareChange, Share};
 use lote_client::options::{ClientOptions, client};
 use lote_terminal::duration::Seconds;
-use lote_terminal::output::{self, Column, cell};
+use lote_terminal::output::{self, Column};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -52,23 +53,20 @@ pub fn main(command: Turn) -> anyhow::Result<ExitCode> {
                 output::list(common.output, "people", &people, &columns, of_person)?;
             }
             Turn::Set { half_life, gpu_cores, common } => {
-                let mut asked = json!({});
+                let mut asked = FairShareChange { half_life_hours: None, gpu_cores };
                 if let Some(Seconds(seconds)) = half_life {
                     ensure!(
                         seconds > 0 && seconds % HOUR == 0,
                         "--half-life takes whole hours, as 12h or 7d"
                     );
-                    asked["halfLifeHours"] = json!(seconds / HOUR);
+                    asked.half_life_hours =
+                        Some((seconds / HOUR).try_into().context("--half-life is too long")?);
                 }
-                if let Some(cores) = gpu_cores {
-                    asked["gpuCores"] = json!(cores);
-                }
-                let answer = client(&common)?.post("/lote/turns", &asked).await?;
+                let answer = client(&common)?.post("/lote/turns", &json!(asked)).await?;
                 let rules: Value = serde_json::from_slice(&answer)?;
+                let FairShare { half_life_hours, gpu_cores, .. } = FairShare::deserialize(&rules)?;
                 let text = format!(
-                    "half of what people used is forgotten after {} hours, and a GPU counts as {} cores",
-                    cell(&rules["halfLifeHours"]),
-                    cell(&rules["gpuCores"])
+                    "half of what people used is forgotten after {half_life_hours} hours, and a GPU counts as {gpu_cores} cores"
                 );
                 output::say(common.output, &rules, &text)?;
             }

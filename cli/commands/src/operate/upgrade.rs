@@ -4,7 +4,6 @@ use lote_api::status::{PATH, Status};
 use lote_api::upgrade::{Awaited, Version};
 use lote_client::options::{ClientOptions, client, show};
 use lote_terminal::output::Output;
-use serde::Deserialize;
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -38,11 +37,11 @@ pub fn main(command: Upgrade) -> anyhow::Result<ExitCode> {
         if let Some(path) = order {
             client.post(path, &json!({})).await?;
         }
-        let status = client.get(PATH).await?;
+        let status: Status = client.fetch(PATH).await?;
         match common.output {
-            Output::Json => show(&status["version"])?,
+            Output::Json => show(&json!(status.version))?,
             Output::Text => {
-                println!("the cluster is at version {}", sentence(&Status::deserialize(&status)?))
+                println!("the cluster is at version {}", sentence(&status))
             }
         }
         Ok(ExitCode::SUCCESS)

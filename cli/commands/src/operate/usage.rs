@@ -2,10 +2,10 @@
 
 use crate::times::Since;
 use anyhow::Context;
+use lote_api::usage::{UsageGroup, UsageLine, UsageReport};
 use lote_client::options::{ClientOptions, client};
 use lote_shared::model::Mib;
-use lote_terminal::output::{self, Column, Output, cell};
-use serde_json::Value;
+use lote_terminal::output::{self, Column, Output, one_line};
 use std::process::ExitCode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -54,9 +54,9 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         path.push_str(&format!("&since={at}"));
     }
     let client = client(common)?;
-    let found = lote_client::runtime::block_on(async move { client.get(&path).await })?
-        .context("asking who used what")?;
-    let lines = found["usage"].as_array().cloned().unwrap_or_default();
+    let UsageReport { usage: lines, left, .. } =
+        lote_client::runtime::block_on(client.fetch(&path))?.context("asking who used what")?;
+
     if *csv {
         write_csv(std::io::stdout(), names, &lines)?;
     } else {
@@ -71,49 +71,63 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             .collect();
         let numbers = ["TASKS", "FAILED", "CORE HOURS", "GPU HOURS", "CPU USED", "MOST MEMORY"];
         columns.extend(numbers.map(Column::Number));
-        output::list(common.output, "usage", &lines, &columns, |line| row(names, line))?;
+        output::list(common.output, "usage", &lines, &columns, row)?;
     }
-    let left = found["left"].as_u64().unwrap_or(0);
     if left > 0 && (*csv || common.output == Output::Text) {
         eprintln!("lote: {left} more lines are not shown; --since and --by make it fewer");
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn row(names: &[&str], line: &Value) -> Vec<String> {
-    let number = |name: &str| line[name].as_u64().unwrap_or(0);
+/// The cells that identify a line, in the order of [`By::names`]. `no_person` stands for the account's key.
+fn group_cells(group: &UsageGroup, no_person: &str) -> Vec<String> {
+    let name = |person: &Option<String>| one_line(person.as_deref().unwrap_or(no_person));
+    match group {
+        UsageGroup::Person { person } => vec![name(person)],
+        UsageGroup::Pool { pool } => vec![one_line(pool)],
+        UsageGroup::Job { job, person, pool, .. } => vec![one_line(job), name(person), one_line(pool)],
+        UsageGroup::Day { day } => vec![one_line(day)],
+    }
+}
+
+fn row(line: &UsageLine) -> Vec<String> {
     let hours = |seconds: u64| match seconds {
         1..180 => "<0.1".to_owned(),
         _ => format!("{:.1}", seconds as f64 / 3_600.0),
     };
-    let named = names.iter().map(|name| match (*name, &line[*name]) {
-        ("person", Value::Null) => "(the account)".to_owned(),
-        (_, value) => cell(value),
-    });
     // This can exceed 100 %, because tasks may use more cores than they requested.
-    let used = match number("coreSeconds") {
+    let used = match line.core_seconds {
         0 => "-".to_owned(),
-        asked => format!("{} %", number("cpuSeconds").saturating_mul(100) / asked),
+        asked => format!("{} %", line.cpu_seconds.saturating_mul(100) / asked),
     };
-    let memory = match number("peakMemoryMiB") {
+    let memory = match line.peak_memory_mib {
         0 => "-".to_owned(),
-        mib => Mib(mib).to_string(),
+        mib => Mib(mib.into()).to_string(),
     };
     let numbers = [
-        number("tasks").to_string(),
-        number("failures").to_string(),
-        hours(number("coreSeconds")),
-        hours(number("gpuSeconds")),
+        line.tasks.to_string(),
+        line.failures.to_string(),
+        hours(line.core_seconds),
+        hours(line.gpu_seconds),
         used,
         memory,
     ];
-    named.chain(numbers).collect()
+    group_cells(&line.group, "(the account)").into_iter().chain(numbers).collect()
 }
 
-fn write_csv(out: impl std::io::Write, names: &[&str], lines: &[Value]) -> anyhow::Result<()> {
+fn write_csv(out: impl std::io::Write, names: &[&str], lines: &[UsageLine]) -> anyhow::Result<()> {
     let columns: Vec<&str> = names.iter().copied().chain(NUMBERS).collect();
-    let text = |value: &Value| if value.is_null() { String::new() } else { cell(value) };
-    let rows = lines.iter().map(|line| columns.iter().map(|name| text(&line[*name])).collect());
+    let rows = lines.iter().map(|line| {
+        let numbers = [
+            line.tasks,
+            line.failures,
+            line.core_seconds,
+            line.gpu_seconds,
+            line.cpu_seconds,
+            line.peak_memory_mib.into(),
+        ];
+        group_cells(&line.group, "").into_iter().chain(numbers.map(|number| number.to_string())).collect()
+    });
     crate::spreadsheet::write(out, &columns, rows)
 }
 
@@ -128,14 +142,20 @@ mod tests {
             "person": "anna", "tasks": 12, "failures": 1, "coreSeconds": 36_000, "gpuSeconds": 5_400,
             "cpuSeconds": 3_600, "peakMemoryMiB": 1_536,
         });
-        assert_eq!(row(&["person"], &line), ["anna", "12", "1", "10.0", "1.5", "10 %", "1.5 GiB"]);
-        assert_eq!(row(&["person"], &json!({})), ["(the account)", "0", "0", "0.0", "0.0", "-", "-"]);
-        let of_job = json!({ "job": "a,b", "person": null, "pool": "p", "tasks": 1 });
+        let line: UsageLine = serde_json::from_value(line).unwrap();
+        assert_eq!(row(&line), ["anna", "12", "1", "10.0", "1.5", "10 %", "1.5 GiB"]);
+
+        let of_job = json!({
+            "number": 1, "job": "a,b", "person": null, "pool": "p", "tasks": 1, "failures": 0,
+            "coreSeconds": 0, "gpuSeconds": 0, "cpuSeconds": 0, "peakMemoryMiB": 0,
+        });
+        let of_job: UsageLine = serde_json::from_value(of_job).unwrap();
+        assert_eq!(row(&of_job), ["a,b", "(the account)", "p", "1", "0", "0.0", "0.0", "-", "-"]);
         let mut written = Vec::new();
         write_csv(&mut written, By::Job.names(), &[of_job]).unwrap();
         assert_eq!(
             String::from_utf8(written).unwrap(),
-            "job,person,pool,tasks,failures,coreSeconds,gpuSeconds,cpuSeconds,peakMemoryMiB\n\"a,b\",,p,1,,,,,\n"
+            "job,person,pool,tasks,failures,coreSeconds,gpuSeconds,cpuSeconds,peakMemoryMiB\n\"a,b\",,p,1,0,0,0,0,0\n"
         );
     }
 }

@@ -2,9 +2,10 @@
 
 use super::copy::below;
 use super::place::{Remote, remote};
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::BinaryBytes;
+use lote_api::storage::SignedLink;
 use lote_client::{Client, path};
 use lote_terminal::duration::Seconds;
 use lote_terminal::output::{self, Column, Output};
@@ -94,8 +95,7 @@ pub async fn link(client: &Client, place: &str, expires: Seconds) -> anyhow::Res
     let Remote { container, name } = remote(place)?;
     ensure!(!name.is_empty(), "`{place}` is a container; a link opens one file");
     let body = json!({ "container": container, "blob": name, "expiresInSeconds": expires.0 });
-    let made: Value = serde_json::from_slice(&client.post("/lote/storage/links", &body).await?)?;
-    let query = made["query"].as_str().context("the answer has no signature")?;
+    let SignedLink { query } = serde_json::from_slice(&client.post("/lote/storage/links", &body).await?)?;
     Ok(format!("{}/{container}/{}?{query}", client.current().blob, path(&name)))
 }
 

@@ -8,10 +8,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::inspect::JobDetails;
 use lote_api::jobs::{JobSummary, TaskCounts};
 use lote_api::retry::Runs;
+use lote_api::states::Reported;
 use lote_client::jobs::{details, why_it_waits};
 use lote_client::options::show;
 use lote_client::{Client, code_of, hints, part, refused};
-use lote_terminal::output::{Output, cell};
+use lote_shared::model::JobState;
+use lote_terminal::output::Output;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -114,7 +116,7 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
 struct Progress {
     /// The id of the job, or of its current retry.
     run: String,
-    state: String,
+    state: Reported<JobState>,
     terminate_reason: Option<String>,
     counts: TaskCounts,
 }
@@ -135,7 +137,12 @@ async fn progress(client: &Client, job: &str) -> anyhow::Result<Progress> {
     let counts = client.get_patiently(&format!("/jobs/{}/taskcounts", part(job))).await?;
     let counts = TaskCounts::deserialize(&counts["taskCounts"])?;
     let terminate_reason = found["executionInfo"]["terminateReason"].as_str().map(str::to_owned);
-    Ok(Progress { run: job.to_owned(), state: cell(&found["state"]), terminate_reason, counts })
+    Ok(Progress {
+        run: job.to_owned(),
+        state: Reported::deserialize(&found["state"])?,
+        terminate_reason,
+        counts,
+    })
 }
 
 /// Shows a job's progress until all of its tasks are completed, and returns their counts.
@@ -161,7 +168,7 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             ensure!(!now.is_ok_and(|now| now["state"] == "deleting"), "the job `{job}` is being deleted");
             return Ok(counts);
         }
-        if state == "disabled" && !awaits(client, &run).await {
+        if state == JobState::Disabled && !awaits(client, &run).await {
             // The job's dependency may have ended a moment ago, so the state is read again.
             let now = client.get(&format!("/jobs/{run}")).await.unwrap_or_default();
             if now["state"] != "disabled" {
@@ -172,7 +179,7 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
                 "the job `{job}` is held, {completed} of its {all} tasks are completed; `lote job release {job}` lets it continue"
             );
         }
-        if ["completed", "terminating", "deleting"].contains(&state.as_str()) {
+        if matches!(state.known(), Some(JobState::Completed | JobState::Terminating | JobState::Deleting)) {
             bar.finish_and_clear();
             let how = match terminate_reason.as_deref() {
                 Some("JobDependencyFailed") => why_skipped(client, &run).await,

@@ -1,9 +1,11 @@
 //! Follows one task: waits for its start or its end, and prints its output.
 
 use anyhow::{bail, ensure};
+use lote_api::events::EventPage;
 use lote_api::inspect::TaskDetails;
 use lote_client::jobs::why_it_waits;
 use lote_client::{Client, code_of, is_passing, part};
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::pin::Pin;
@@ -212,7 +214,7 @@ struct TaskEvents<'a> {
     client: &'a Client,
     job: String,
     after: Option<String>,
-    asked: Option<Pin<Box<dyn Future<Output = anyhow::Result<Value>> + 'a>>>,
+    asked: Option<Pin<Box<dyn Future<Output = anyhow::Result<EventPage<IgnoredAny>>> + 'a>>>,
 }
 
 impl<'a> TaskEvents<'a> {
@@ -226,12 +228,12 @@ impl<'a> TaskEvents<'a> {
         let asked = self.asked.get_or_insert_with(|| {
             let after = after.as_ref().map_or_else(String::new, |after| format!("&after={after}"));
             let path = format!("/lote/events?wait={NEWS_WAIT_S}&job={}{after}", self.job);
-            Box::pin(async move { client.get(&path).await })
+            Box::pin(async move { client.fetch(&path).await })
         });
         let Ok(news) = tokio::time::timeout(most, asked).await else { return };
         self.asked = None;
         match news {
-            Ok(news) => self.after = news["next"].as_str().map(str::to_owned).or(self.after.take()),
+            Ok(news) => self.after = news.next.or(self.after.take()),
             Err(_) => tokio::time::sleep(most).await,
         }
     }

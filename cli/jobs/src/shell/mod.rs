@@ -12,11 +12,12 @@ use crate::follow::task::code_of_task;
 use actix_http::ws::Message;
 use anyhow::bail;
 use futures::SinkExt;
+use lote_api::running::StreamStart;
 use lote_client::interrupts::Interrupts;
 use lote_client::socket::{Received, Receiver, Sender, next_of};
 use lote_client::{Client, code_of, part};
 use lote_terminal::tty::{LocalTerminal, RawMode};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -191,8 +192,9 @@ async fn show(
                 }
             }
             Ok(Received::Text(text)) => {
-                let text: Value = serde_json::from_slice(&text).unwrap_or_default();
-                *seen = text["from"].as_u64().or(*seen);
+                if let Ok(StreamStart { from }) = serde_json::from_slice(&text) {
+                    *seen = Some(from);
+                }
             }
             Ok(Received::End) => return Ok(true),
             Err(error) => {

@@ -3,6 +3,7 @@
 use super::after;
 use anyhow::{Context, anyhow};
 use indicatif::{ProgressBar, ProgressStyle};
+use lote_api::jobs::ArrayProgress;
 use lote_api::submission::{PATH, Receipt, Submission};
 use lote_client::outage::{EXPLAIN_AFTER, REPEAT_EVERY, repeating};
 use lote_client::person::{Person, vouched_body};
@@ -81,8 +82,8 @@ pub async fn all(
 async fn follow_array(client: &Client, job: &str, bar: &ProgressBar) {
     loop {
         sleep(REPEAT_EVERY).await;
-        let answer = client.get(&format!("/lote/jobs/{}/array", part(job))).await.unwrap_or_default();
-        let Some(left @ 1..) = answer["tasksToCome"].as_u64() else { return };
+        let answer = client.fetch(&format!("/lote/jobs/{}/array", part(job))).await;
+        let Ok(ArrayProgress { tasks_to_come: left @ 1.. }) = answer else { return };
         bar.set_position(bar.length().unwrap_or(0).saturating_sub(left));
     }
 }

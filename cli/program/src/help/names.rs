@@ -4,6 +4,7 @@
 
 use anyhow::Context;
 use clap::{Arg, Command};
+use lote_api::usage::Limits;
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, part};
 use lote_commands::job::list::{Filter, newest};
@@ -105,12 +106,10 @@ async fn names(client: &Client, id: &str, known: &BTreeMap<String, String>) -> a
         }
         "task" | "tasks" => ids(client.list(&format!("/jobs/{}/tasks", of("job")?), SHOWN_MAX).await?),
         "node" => ids(client.list(&format!("/pools/{}/nodes", of("pool")?), SHOWN_MAX).await?),
-        "host" | "needs" => {
-            let (path, list) =
-                if id == "host" { ("/lote/status", "hosts") } else { ("/lote/limits", "limits") };
-            let found = client.get(path).await?;
-            let all = found[list].as_array().into_iter().flatten();
-            all.filter_map(|one| one["name"].as_str().map(str::to_owned)).collect()
+        "host" => lote_client::members::hosts(client).await?.into_iter().map(|host| host.name).collect(),
+        "needs" => {
+            let Limits { limits } = client.fetch("/lote/limits").await?;
+            limits.into_iter().map(|limit| limit.name).collect()
         }
         _ => Vec::new(),
     })

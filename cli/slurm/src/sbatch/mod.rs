@@ -23,7 +23,7 @@ use lote_jobs::submit::send::Unconfirmed;
 use lote_jobs::submit::slurm::Lines;
 use lote_jobs::submit::{self, Submit};
 use lote_shared::clock;
-use lote_shared::model::{HostChoice, OutputTo, Timestamp};
+use lote_shared::model::{HostChoice, OutputTo, PoolState, Timestamp};
 use lote_shared::spec::process::Limit;
 use lote_shared::spec::{Hold, IfNever, StartConditions};
 use std::fs;
@@ -452,8 +452,10 @@ pub async fn prepare(script: Script, lines: Lines, kind: Kind) -> Result<(Client
     crate::elements::resolve_dependencies(&client, &mut draft.wishes.start.after).await?;
     let named = partitions.named(&draft.wishes.partitions);
     let wanted = named.or_else(|| partitions.usual());
-    let found =
-        partitions.partitions.iter().find(|one| Some(one.pool.as_str()) == wanted && one.state == "active");
+    let found = partitions
+        .partitions
+        .iter()
+        .find(|one| Some(one.pool.as_str()) == wanted && one.state == PoolState::Active);
     let (pool, pool_slots) =
         (named.or(found.map(|found| found.pool.as_str())), found.map(|found| found.slots_per_node));
     let of_machines = found.is_some_and(|found| found.of_machines);

@@ -3,9 +3,9 @@
 use super::blobs::version_of;
 use super::call::Call;
 use super::error::{Code, Error};
+use super::lease;
 use super::respond::{self, BlobFacts};
 use super::xml::{self, ContainerEntry, ListQuery};
-use super::{lease, people};
 use crate::auth::rights::Right;
 use crate::data::container_rights;
 use crate::state::Outcome;

@@ -10,6 +10,7 @@ use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use lote_api::accounts::{AccountKeys, AccountList, AccountSummary, KeySummary, NewAccount, NewKey};
 use lote_shared::model::AccountId;
 use rand::RngCore;
 use serde_json::{Value, json};
@@ -41,9 +42,10 @@ fn keys_of(api: &BatchApi, account: AccountId) -> Vec<Vec<u8>> {
         .unwrap_or_default()
 }
 
-fn shown(api: &BatchApi, account: AccountId) -> Value {
+fn shown(api: &BatchApi, account: AccountId) -> AccountKeys {
     let keys = keys_of(api, account);
-    json!({ "keys": keys.iter().enumerate().map(|(at, key)| json!({ "id": id_of(key), "isNewest": at == 0 })).collect::<Vec<_>>() })
+    let keys = keys.iter().enumerate().map(|(at, key)| KeySummary { id: id_of(key), is_newest: at == 0 });
+    AccountKeys { keys: keys.collect() }
 }
 
 async fn change(api: &BatchApi, account: AccountId, change: KeyChange, good: Value) -> HttpResponse {
@@ -61,8 +63,8 @@ async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpR
 /// Creates a further key; the existing key stays valid.
 async fn add(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let key = new_key();
-    let made = json!({ "id": id_of(&key), "key": STANDARD.encode(&key) });
-    change(&api, account, KeyChange::Add(key), made).await
+    let made = NewKey { id: id_of(&key), key: STANDARD.encode(&key) };
+    change(&api, account, KeyChange::Add(key), json!(made)).await
 }
 
 async fn remove(
@@ -87,21 +89,17 @@ fn new_key() -> Vec<u8> {
 }
 
 async fn accounts(api: web::Data<BatchApi>) -> HttpResponse {
-    let all: Vec<Value> = api.engine.read(|cluster| {
-        let shown = |(id, account): (AccountId, &AccountRecord)| {
-            let (pools, jobs) = (cluster.pools(id, None).count(), cluster.job_count(id));
-            let users: Vec<&str> = cluster.account_users(id).collect();
-            let mut shown = json!({
-                "name": account.name, "isOperator": cluster.operator() == Some(id), "pools": pools, "jobs": jobs,
-            });
-            if !users.is_empty() {
-                shown["users"] = users.into();
-            }
-            shown
+    let accounts = api.engine.read(|cluster| {
+        let shown = |(id, account): (AccountId, &AccountRecord)| AccountSummary {
+            name: account.name.clone(),
+            is_operator: cluster.operator() == Some(id),
+            pools: cluster.pools(id, None).count(),
+            jobs: cluster.job_count(id),
+            users: cluster.account_users(id).map(str::to_owned).collect(),
         };
         cluster.accounts().map(shown).collect()
     });
-    HttpResponse::Ok().json(json!({ "accounts": all }))
+    HttpResponse::Ok().json(AccountList { accounts })
 }
 
 /// Applies Azure's rules for account names, which become parts of host names.
@@ -129,7 +127,7 @@ async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpR
         cluster.account_by_name(&name).is_some_and(|(_, account)| account.keys.first() == Some(&key))
     });
     match is_new {
-        true => HttpResponse::Ok().json(json!({ "name": *name, "key": STANDARD.encode(&key) })),
+        true => HttpResponse::Ok().json(NewAccount { name: name.clone(), key: STANDARD.encode(&key) }),
         false => refuse(&Error::property("name", &name, "there is such an account already")),
     }
 }

@@ -11,10 +11,10 @@ use crate::state::command::PackageChange;
 use crate::state::{Action, ApplicationRecord, Cluster};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_shared::model::Owner;
-use lote_shared::model::{AccountId, ApplicationId, PackageVersion};
+use lote_api::applications::{ApplicationList, ApplicationSummary, PackageSummary};
+use lote_shared::model::{AccountId, ApplicationId, Owner, PackageVersion};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 pub use lote_shared::model::application::blob_name;
 
@@ -62,32 +62,30 @@ fn version(text: &str) -> Result<PackageVersion, Error> {
     PackageVersion::new(text).map_err(|error| Error::property("version", text, error.to_string()))
 }
 
-fn shown(record: &ApplicationRecord, owner: Option<&str>) -> Value {
-    let package = |package: &crate::state::PackageRecord| {
-        json!({
-            "version": package.version.as_str(),
-            "lastActivationTime": package.activated.to_string(),
-            "container": package.container,
-        })
+fn shown(record: &ApplicationRecord, owner: Option<&str>) -> ApplicationSummary {
+    let package = |package: &crate::state::PackageRecord| PackageSummary {
+        version: package.version.to_string(),
+        last_activation_time: package.activated.to_string(),
+        container: Some(package.container.clone()),
     };
-    json!({
-        "id": record.id.as_str(),
-        "displayName": record.display_name,
-        "owner": owner,
-        "allowUpdates": record.allow_updates,
-        "defaultVersion": record.default_version.as_ref().map(|version| version.as_str()),
-        "packages": record.packages.iter().map(package).collect::<Vec<_>>(),
-    })
+    ApplicationSummary {
+        id: record.id.to_string(),
+        display_name: record.display_name.clone(),
+        owner: owner.map(str::to_owned),
+        allow_updates: record.allow_updates,
+        default_version: record.default_version.as_ref().map(ToString::to_string),
+        packages: record.packages.iter().map(package).collect(),
+    }
 }
 
 async fn list(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let account = caller.account;
-    let all: Vec<Value> = api.engine.read(|cluster| {
+    let all = api.engine.read(|cluster| {
         let shown =
             |record| shown(record, owner(cluster, account, record).map(|owner| owner.name).as_deref());
         cluster.applications(account).map(shown).collect()
     });
-    HttpResponse::Ok().json(json!({ "applications": all, "container": container_of(&caller) }))
+    HttpResponse::Ok().json(ApplicationList { applications: all, container: Some(container_of(&caller)) })
 }
 
 async fn change(

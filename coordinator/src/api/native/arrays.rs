@@ -10,9 +10,10 @@ use crate::state::Action;
 use crate::state::command::{SteppedRange, TaskArray};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::jobs::ArrayProgress;
 use lote_shared::model::{AccountId, JobId};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -90,7 +91,7 @@ async fn tasks_left(api: &BatchApi, account: AccountId, job: &str) -> HttpRespon
     let left =
         api.engine.read(|cluster| lookup::job_key(cluster, account, job).map(|job| cluster.array_left(job)));
     match left {
-        Ok(left) => HttpResponse::Ok().json(json!({ "tasksToCome": left })),
+        Ok(left) => HttpResponse::Ok().json(ArrayProgress { tasks_to_come: left }),
         Err(error) => refuse(&error),
     }
 }

@@ -9,10 +9,11 @@ use crate::state::audit::{Agent, KEPT_MAX, Noted};
 use crate::state::{Cluster, ROW_VERSION, keys};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::events::{AuditEntry, AuditLog};
+use lote_api::states::AgentKind;
 use lote_shared::model::JobId;
 use lote_shared::protocol::codec;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 /// Maximum number of entries in a response.
 const SHOWN_MAX: usize = 10_000;
@@ -36,13 +37,13 @@ async fn list(caller: Caller, wanted: web::Query<AuditQuery>, api: web::Data<Bat
     }
     let (engine, wanted) = (api.engine.clone(), wanted.into_inner());
     match web::block(move || find(&engine, &caller, &wanted)).await {
-        Ok(entries) => HttpResponse::Ok().json(json!({ "entries": entries })),
+        Ok(entries) => HttpResponse::Ok().json(AuditLog { entries }),
         Err(error) => refuse(&Error::new(Code::InternalError).because(error.to_string())),
     }
 }
 
 /// Reads the matching audit entries from the store, newest first.
-fn find(engine: &Engine, caller: &Caller, wanted: &AuditQuery) -> Vec<Value> {
+fn find(engine: &Engine, caller: &Caller, wanted: &AuditQuery) -> Vec<AuditEntry> {
     let most = wanted.most.unwrap_or(SHOWN_MAX).min(SHOWN_MAX);
     let (who, numbers) =
         engine.read(|cluster| (caller.who(cluster), cluster.audit_rows().take(KEPT_MAX).collect::<Vec<_>>()));
@@ -74,20 +75,20 @@ fn is_of_jobs(noted: &Noted) -> bool {
     noted.deed.action.ends_with(" job") || noted.deed.action.ends_with(" tasks")
 }
 
-fn shown(noted: &Noted) -> Value {
+fn shown(noted: &Noted) -> AuditEntry {
     let (kind, by) = match &noted.deed.agent {
-        Agent::Key => ("key", None),
-        Agent::Person(name) => ("person", Some(name)),
-        Agent::Token(name) => ("token", Some(name)),
-        Agent::Task(job) => ("task", Some(job)),
+        Agent::Key => (AgentKind::Key, None),
+        Agent::Person(name) => (AgentKind::Person, Some(name)),
+        Agent::Token(name) => (AgentKind::Token, Some(name)),
+        Agent::Task(job) => (AgentKind::Task, Some(job)),
     };
-    json!({
-        "time": noted.last.to_string(),
-        "first": noted.first.to_string(),
-        "count": noted.count,
-        "kind": kind,
-        "by": by,
-        "action": noted.deed.action,
-        "object": noted.deed.object,
-    })
+    AuditEntry {
+        time: noted.last.to_string(),
+        first: noted.first.to_string(),
+        count: noted.count,
+        kind: kind.into(),
+        by: by.map(ToString::to_string),
+        action: noted.deed.action.clone(),
+        object: noted.deed.object.clone(),
+    }
 }

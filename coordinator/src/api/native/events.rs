@@ -10,10 +10,14 @@ use crate::engine::Engine;
 use crate::state::{Event, TaskEvent, TaskEventKind, TaskKind};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::events::{
+    DiagnosticEvent, EventConstraints, EventExecution, EventFailure, EventInstances, EventNode, EventPage,
+    EventProperties,
+};
 use lote_shared::model::{AccountId, FailureCategory, FailureInfo, JobId};
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::VecDeque;
 use std::fmt;
 use std::str::FromStr;
@@ -196,29 +200,33 @@ async fn list(
         let told = found.iter().map(|(place, event)| {
             let mut told = shown(*place, event);
             if event.failure.is_some() && !caller.may_read(cluster, event.job.as_str()) {
-                told["properties"]["executionInfo"]["schedulingError"].take();
+                told.properties.execution_info.scheduling_error = Some(None);
             }
             told
         });
         told.collect::<Vec<_>>()
     });
-    HttpResponse::Ok().json(json!({
-        "events": told,
-        "next": next.map(|next| next.to_string()),
-        "missed": is_missing,
-    }))
+    HttpResponse::Ok().json(EventPage {
+        events: told,
+        next: next.map(|next| next.to_string()),
+        missed: is_missing,
+    })
 }
 
-fn failure(failure: &FailureInfo) -> Value {
+fn failure(failure: &FailureInfo) -> EventFailure {
     let category = match failure.category {
         FailureCategory::UserError => "UserError",
         FailureCategory::ServerError => "ServerError",
     };
-    json!({ "category": category, "code": failure.code, "message": failure.message })
+    EventFailure {
+        category: category.to_owned(),
+        code: failure.code.clone(),
+        message: failure.message.clone(),
+    }
 }
 
 /// Formats an event like Azure's diagnostic events (`pools-and-nodes.md` §17.1), with an added id.
-fn shown(place: EventId, event: &TaskEvent) -> Value {
+fn shown(place: EventId, event: &TaskEvent) -> DiagnosticEvent {
     let name = match event.happened {
         TaskEventKind::Start => "TaskStartEvent",
         TaskEventKind::Complete => "TaskCompleteEvent",
@@ -234,45 +242,52 @@ fn shown(place: EventId, event: &TaskEvent) -> Value {
         TaskKind::JobPreparation => "JobPreparation",
         TaskKind::JobRelease => "JobRelease",
     };
-    let mut execution = json!({ "retryCount": event.retry_count, "requeueCount": event.requeue_count });
-    if let Some(started) = event.started {
-        execution["startTime"] = json!(started.to_string());
-    }
-    let has_ended = !matches!(event.happened, TaskEventKind::Start | TaskEventKind::SpecialStart);
-    if let Some(ended) = event.ended.filter(|_| has_ended) {
-        execution["endTime"] = json!(ended.to_string());
-        execution["result"] = json!(if event.failure.is_none() { "Success" } else { "Failure" });
-    }
-    if let Some(exit_code) = event.exit_code.filter(|_| has_ended) {
-        execution["exitCode"] = json!(exit_code);
-    }
-    if let Some(why) = event.failure.as_ref().filter(|_| has_ended) {
-        execution["schedulingError"] = failure(why);
-    }
-    let mut shown = json!({
-        "id": place.to_string(),
-        "time": event.at.to_string(),
-        "category": "ServiceLog",
-        "operationName": name,
-        "operationVersion": "2017-06-01",
-        "properties": {
-            "jobId": event.job.as_str(),
-            "id": event.task.as_str(),
-            "taskType": kind,
-            "systemTaskVersion": event.attempt,
-            "requiredSlots": event.slots,
-            "nodeInfo": {
-                "poolId": event.pool.as_ref().map(|pool| pool.as_str()),
-                "nodeId": event.node,
-            },
-            "constraints": { "maxTaskRetryCount": event.max_retry_count },
-            "executionInfo": execution,
+
+    let properties = EventProperties {
+        job_id: event.job.to_string(),
+        id: event.task.to_string(),
+        task_type: kind.to_owned(),
+        system_task_version: event.attempt,
+        required_slots: event.slots,
+        node_info: EventNode {
+            pool_id: event.pool.as_ref().map(ToString::to_string),
+            node_id: event.node.clone(),
         },
-    });
-    if let Some(instances) = event.instances {
-        shown["properties"]["multiInstanceSettings"] = json!({ "numberOfInstances": instances });
+        constraints: EventConstraints { max_task_retry_count: event.max_retry_count },
+        execution_info: execution(event),
+        multi_instance_settings: event
+            .instances
+            .map(|number_of_instances| EventInstances { number_of_instances }),
+    };
+    DiagnosticEvent {
+        id: place.to_string(),
+        time: event.at.to_string(),
+        category: "ServiceLog".to_owned(),
+        operation_name: name.to_owned(),
+        operation_version: "2017-06-01".to_owned(),
+        properties,
     }
-    shown
+}
+
+fn execution(event: &TaskEvent) -> EventExecution {
+    let at_start = EventExecution {
+        retry_count: event.retry_count,
+        requeue_count: event.requeue_count,
+        start_time: event.started.map(|at| at.to_string()),
+        ..EventExecution::default()
+    };
+    if matches!(event.happened, TaskEventKind::Start | TaskEventKind::SpecialStart) {
+        return at_start;
+    }
+
+    let result = if event.failure.is_none() { "Success" } else { "Failure" };
+    EventExecution {
+        end_time: event.ended.map(|at| at.to_string()),
+        result: event.ended.is_some().then(|| result.to_owned()),
+        exit_code: event.exit_code,
+        scheduling_error: event.failure.as_ref().map(|why| Some(failure(why))),
+        ..at_start
+    }
 }
 
 #[cfg(test)]
@@ -315,7 +330,7 @@ mod tests {
         w.gang("j", task_add("t"), 3);
         w.terminate_task("j", "t").unwrap();
         let told = w.take_events().into_iter().find_map(|event| match event {
-            Event::Task(event) => Some(shown(EventId::default(), &event)),
+            Event::Task(event) => Some(json!(shown(EventId::default(), &event))),
             _ => None,
         });
         let settings = &told.expect("an event")["properties"]["multiInstanceSettings"];

@@ -14,6 +14,8 @@ use crate::state::Action;
 use crate::state::access::{AccessChange, AccessToken, Rights};
 use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse, web};
+use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens, NewAccessToken};
+use lote_api::states::RightsKind;
 use lote_shared::model::{AccountId, JobId, Timestamp};
 use rand::RngCore;
 use serde::Deserialize;
@@ -110,65 +112,53 @@ async fn client(web::Form(wanted): web::Form<Credentials>, api: web::Data<BatchA
     }))
 }
 
-/// A request to issue an access token.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct TokenRequest {
-    name: String,
-    /// `all`, `read` or `job`. With `job`, the field `job` must hold the job's id.
-    rights: String,
-    job: Option<String>,
-    /// The token's lifetime in days. Exactly one of `days` and `seconds` must be set.
-    days: Option<u64>,
-    /// The token's lifetime in seconds.
-    seconds: Option<u64>,
+fn lasts_ms(wanted: &AccessTokenRequest) -> Result<u64, Error> {
+    let (name, given, unit_ms) = match (wanted.days, wanted.seconds) {
+        (Some(days), None) => ("days", days, DAY_MS),
+        (None, Some(seconds)) => ("seconds", seconds, 1_000),
+        _ => return Err(Error::property("days", "", "either days or seconds must be given")),
+    };
+    let most = DAYS_MAX * DAY_MS / unit_ms;
+    match (1..=most).contains(&given) {
+        true => Ok(given * unit_ms),
+        false => Err(Error::property(name, &given.to_string(), format!("must be 1 to {most}"))),
+    }
 }
 
-impl TokenRequest {
-    fn lasts_ms(&self) -> Result<u64, Error> {
-        let (name, given, unit_ms) = match (self.days, self.seconds) {
-            (Some(days), None) => ("days", days, DAY_MS),
-            (None, Some(seconds)) => ("seconds", seconds, 1_000),
-            _ => return Err(Error::property("days", "", "either days or seconds must be given")),
-        };
-        let most = DAYS_MAX * DAY_MS / unit_ms;
-        match (1..=most).contains(&given) {
-            true => Ok(given * unit_ms),
-            false => Err(Error::property(name, &given.to_string(), format!("must be 1 to {most}"))),
+async fn granted_rights(
+    wanted: &AccessTokenRequest,
+    api: &BatchApi,
+    caller: &Caller,
+) -> Result<Rights, Error> {
+    let account = caller.account;
+    match (wanted.rights.known(), &wanted.job) {
+        (Some(RightsKind::All), None) => Ok(Rights::All),
+        (Some(RightsKind::Read), None) => Ok(Rights::Read),
+        (Some(RightsKind::Job), Some(job)) => {
+            let unknown = || Error::new(Code::JobNotFound).because(format!("There is no job `{job}`."));
+            let id = JobId::new(job).map_err(|_| unknown())?;
+            let key = api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key));
+            let key = key.ok_or_else(unknown)?;
+            // The token acts as the job's owner, so only a caller who may change the job may issue it.
+            let who = api.engine.read(|cluster| caller.who(cluster));
+            access::judge_job(api, (&who, account), Right::Change, job).await?;
+            Ok(Rights::Job(key))
         }
-    }
-
-    async fn rights(&self, api: &BatchApi, caller: &Caller) -> Result<Rights, Error> {
-        let account = caller.account;
-        match (self.rights.as_str(), &self.job) {
-            ("all", None) => Ok(Rights::All),
-            ("read", None) => Ok(Rights::Read),
-            ("job", Some(job)) => {
-                let unknown = || Error::new(Code::JobNotFound).because(format!("There is no job `{job}`."));
-                let id = JobId::new(job).map_err(|_| unknown())?;
-                let key = api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key));
-                let key = key.ok_or_else(unknown)?;
-                // The token acts as the job's owner, so only a caller who may change the job may issue it.
-                let who = api.engine.read(|cluster| caller.who(cluster));
-                access::judge_job(api, (&who, account), Right::Change, job).await?;
-                Ok(Rights::Job(key))
-            }
-            _ => Err(Error::property("rights", &self.rights, "all, read, or job with the job's id")),
-        }
+        _ => Err(Error::property("rights", wanted.rights.as_str(), "all, read, or job with the job's id")),
     }
 }
 
 async fn issue(
     caller: Caller,
-    batch::SignedJson(wanted): batch::SignedJson<TokenRequest>,
+    batch::SignedJson(wanted): batch::SignedJson<AccessTokenRequest>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
-    let lasts_ms = match wanted.lasts_ms() {
+    let lasts_ms = match lasts_ms(&wanted) {
         Ok(lasts_ms) => lasts_ms,
         Err(error) => return refuse(&error),
     };
     let account = caller.account;
-    let rights = match wanted.rights(&api, &caller).await {
+    let rights = match granted_rights(&wanted, &api, &caller).await {
         Ok(rights) => rights,
         Err(error) => return refuse(&error),
     };
@@ -179,8 +169,8 @@ async fn issue(
     let text = api.engine.read(|cluster| signed_token(cluster, account, number, expires));
     let Some(text) = text else { return refuse(&Code::InternalError.into()) };
     let change = AccessChange::Issue(token);
-    let made = json!({ "name": wanted.name, "token": text, "expires": expires.to_string() });
-    propose(&api, account, change, made).await
+    let made = NewAccessToken { name: wanted.name, token: text, expires: expires.to_string() };
+    propose(&api, account, change, json!(made)).await
 }
 
 async fn propose(api: &BatchApi, account: AccountId, change: AccessChange, good: Value) -> HttpResponse {
@@ -193,27 +183,22 @@ async fn propose(api: &BatchApi, account: AccountId, change: AccessChange, good:
 
 async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let now = (api.clock)();
-    let tokens: Vec<Value> = api.engine.read(|cluster| {
-        let shown = |token: &AccessToken| {
-            let (rights, job) = match &token.rights {
-                Rights::All => ("all", None),
-                Rights::Read => ("read", None),
-                Rights::Job(job) => ("job", cluster.job(*job).map(|job| job.id.to_string())),
-                Rights::Person(_) => ("person", None),
-            };
-            let mut shown = json!({
-                "name": token.name, "rights": rights, "job": job, "expires": token.expires.to_string(),
-            });
-            if let Some(person) = token.rights.person() {
-                shown["person"] = person.into();
-            }
-            shown
+    let tokens = api.engine.read(|cluster| {
+        let shown = |token: &AccessToken| AccessTokenSummary {
+            name: token.name.clone(),
+            rights: kind_of(&token.rights).into(),
+            job: match token.rights {
+                Rights::Job(job) => cluster.job(job).map(|job| job.id.to_string()),
+                _ => None,
+            },
+            expires: token.expires.to_string(),
+            person: token.rights.person().map(str::to_owned),
         };
         // Omit console sign-in links: users do not keep these single-use tokens.
         let kept = |token: &&AccessToken| now < token.expires && Door::of(token) != Door::Link;
         cluster.access_tokens(account).filter(kept).map(shown).collect()
     });
-    HttpResponse::Ok().json(json!({ "tokens": tokens }))
+    HttpResponse::Ok().json(AccessTokens { tokens })
 }
 
 async fn revoke(
@@ -222,4 +207,13 @@ async fn revoke(
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     propose(&api, account, AccessChange::Revoke(name.clone()), json!({ "revoked": *name })).await
+}
+
+pub(super) fn kind_of(rights: &Rights) -> RightsKind {
+    match rights {
+        Rights::All => RightsKind::All,
+        Rights::Read => RightsKind::Read,
+        Rights::Job(_) => RightsKind::Job,
+        Rights::Person(_) => RightsKind::Person,
+    }
 }

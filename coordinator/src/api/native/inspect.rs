@@ -7,7 +7,6 @@ use super::node_failures;
 use super::status::StatusSources;
 use crate::api::batch::{Caller, For, Pages};
 use crate::auth::rights::Right;
-use crate::clock;
 use crate::engine::Engine;
 use crate::scheduling::near::Held;
 use crate::scheduling::{Forecast, explain_turn, no_room};
@@ -16,11 +15,12 @@ use crate::state::{
     Cluster, Ending, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome, PoolRecord,
     ROW_VERSION, TaskPlace, TaskRecord, keys,
 };
-use crate::store;
+use crate::{clock, store};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::inspect::{AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTasks};
 use lote_api::jobs::JobSummary;
+use lote_api::nodes::{ActorGroup, AttemptOnNode, FormulaRun, NodeDetails, NodeSummary, PoolDetails};
 use lote_shared::model::{
     Attempt, JobId, JobState, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey, TaskResult,
 };
@@ -172,10 +172,10 @@ fn of_task(cluster: &Cluster, caller: &Caller, job: &JobRecord, task: &TaskRecor
     let failure = task.failure.as_ref().filter(|_| caller.may_read(cluster, job.id.as_str()));
     TaskDetails {
         job: job.id.to_string(),
-        job_state: job.state.as_str().to_owned(),
+        job_state: job.state.into(),
         pool: job.spec.pool.to_string(),
         task: task.id.to_string(),
-        state: task.state().as_str().to_owned(),
+        state: task.state().into(),
         standing: Some(super::task_table::status(cluster, task)),
         waits_because: cluster.explain_task(task.key).map(|why| reason(cluster, caller, Some(job), &why)),
         waits_for_ever: cluster.never(task.key).map(|never| never.to_string()),
@@ -213,7 +213,7 @@ fn of_job(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobDetails {
     JobDetails {
         job: job.id.to_string(),
         number: job.key.0,
-        state: job.state.as_str().to_owned(),
+        state: job.state.into(),
         pool: job.spec.pool.to_string(),
         priority: job.spec.priority,
         counts: super::jobs::counts(job),
@@ -324,35 +324,35 @@ async fn pool(caller: Caller, path: web::Path<String>, watch: web::Data<StatusSo
         return not_found("pool", &path);
     };
     let group = groups.iter().find(|group| group.pool == key.0);
-    body["group"] = json!(group.map(|group| json!({
-        "generation": group.generation,
-        "restartsLastMinute": group.restarts,
-        "lastFailure": group.last_failure,
-        "waitsForBackOff": group.waiting,
-        "nodesAsking": group.dispatcher.as_ref().map(|status| status.nodes),
-        "proposalsInFlight": group.dispatcher.as_ref().map(|status| status.proposals_in_flight),
-        "assignedByThisGeneration": group.dispatcher.as_ref().map(|status| status.assigned),
-    })));
+    body.group = group.map(|group| ActorGroup {
+        generation: group.generation,
+        restarts_last_minute: group.restarts,
+        last_failure: group.last_failure.clone(),
+        waits_for_back_off: group.waiting,
+        nodes_asking: group.dispatcher.as_ref().map(|status| status.nodes),
+        proposals_in_flight: group.dispatcher.as_ref().map(|status| status.proposals_in_flight),
+        assigned_by_this_generation: group.dispatcher.as_ref().map(|status| status.assigned),
+    });
     HttpResponse::Ok().json(body)
 }
 
-/// The last result of a pool's autoscale formula and the time of its next evaluation; `null` if the pool has no formula.
-fn scaling(cluster: &Cluster, pool: PoolKey) -> Value {
+/// The last result of a pool's autoscale formula and the time of its next evaluation; `None` if the pool has no formula.
+fn scaling(cluster: &Cluster, pool: PoolKey) -> Option<FormulaRun> {
     let scaling = cluster.pool_scaling(pool).filter(|scaling| scaling.settings.is_some());
-    scaling.map_or(Value::Null, |scaling| {
+    scaling.map(|scaling| {
         let run = scaling.last_run.as_ref();
         let error = run.and_then(|run| run.error.as_ref());
-        json!({
-            "lastRun": run.map(|run| run.at.to_string()),
-            "results": run.map(|run| run.results.as_str()),
-            "error": error.map(|error| format!("{}: {}", error.code, error.detail)),
-            "nextRun": scaling.due().map(|due| due.to_string()),
-        })
+        FormulaRun {
+            last_run: run.map(|run| run.at.to_string()),
+            results: run.map(|run| run.results.clone()),
+            error: error.map(|error| format!("{}: {}", error.code, error.detail)),
+            next_run: scaling.due().map(|due| due.to_string()),
+        }
     })
 }
 
 /// Returns a pool with all its nodes; `None` if the pool does not exist.
-pub async fn whole_pool(engine: &Engine, caller: &Caller, id: &str) -> Option<(PoolKey, Value)> {
+pub async fn whole_pool(engine: &Engine, caller: &Caller, id: &str) -> Option<(PoolKey, PoolDetails)> {
     let id = PoolId::new(id).ok()?;
     let (pool, mut body) = engine.read(|cluster| {
         let pool = cluster.pool_by_id(caller.account, &id)?;
@@ -370,43 +370,45 @@ pub async fn whole_pool(engine: &Engine, caller: &Caller, id: &str) -> Option<(P
         ControlFlow::Break(())
     });
     listing.await;
-    body["nodes"] = nodes.into();
+    body.nodes = nodes;
     Some((pool, body))
 }
 
-fn in_pool(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> Value {
+fn in_pool(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> NodeSummary {
     let load = cluster.node_load(node.key);
-    json!({
-        "node": node.id,
-        "state": node.state.as_str(),
-        "host": cluster.host(node.host).map(|host| host.name.clone()),
-        "slots": node.slots,
-        "running": load.running,
-        "runningSlots": load.running_slots,
-        "notStarted": load.assigned,
-        "notStartedSlots": load.assigned_slots,
-        "ending": load.closing,
-        "scheduling": node.scheduling.as_str(),
-        "takesTasks": cluster.node_accepts(node.key),
-        "failure": node_failures::of_node(cluster, caller, node),
-    })
+    NodeSummary {
+        node: node.id.clone(),
+        state: node.state.into(),
+        host: cluster.host(node.host).map(|host| host.name.clone()),
+        slots: node.slots,
+        running: load.running,
+        running_slots: load.running_slots,
+        not_started: load.assigned,
+        not_started_slots: load.assigned_slots,
+        ending: load.closing,
+        scheduling: node.scheduling.into(),
+        takes_tasks: cluster.node_accepts(node.key),
+        failure: node_failures::of_node(cluster, caller, node),
+    }
 }
 
-fn of_pool(cluster: &Cluster, pool: &PoolRecord) -> Value {
+fn of_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
     let ready = cluster.pool_ready(pool.key);
     let ready = ready.map(|view| {
         view.jobs_by_use().flat_map(|job| view.tasks(job.job).map(|(_, tasks)| tasks.len())).sum::<usize>()
     });
-    json!({
-        "pool": pool.id.to_string(),
-        "state": pool.state.as_str(),
-        "allocation": pool.allocation.as_str(),
-        "target": pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority),
-        "resizeErrors": pool.resize_errors.iter().map(said).collect::<Vec<_>>(),
-        "noRoom": no_room(cluster, pool),
-        "scaledByFormula": scaling(cluster, pool.key),
-        "tasksReady": ready,
-    })
+    PoolDetails {
+        pool: pool.id.to_string(),
+        state: pool.state.into(),
+        allocation: pool.allocation.into(),
+        target: pool.spec.target_dedicated.saturating_add(pool.spec.target_low_priority),
+        resize_errors: pool.resize_errors.iter().map(said).collect(),
+        no_room: no_room(cluster, pool),
+        scaled_by_formula: scaling(cluster, pool.key),
+        tasks_ready: ready,
+        group: None,
+        nodes: Vec::new(),
+    }
 }
 
 async fn node(
@@ -421,7 +423,7 @@ async fn node(
     }
 }
 
-pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Option<Value> {
+pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Option<NodeDetails> {
     let pool = cluster.pool_by_id(caller.account, &PoolId::new(pool).ok()?)?;
     let node = cluster.node_by_id(pool.key, name)?;
     let host = cluster.host(node.host);
@@ -432,30 +434,30 @@ pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Op
             Some(subtask) => format!("{}, subtask {}", task.id, subtask.number),
             None => task.id.to_string(),
         };
-        Some(json!({
-            "job": cluster.job(task.job).map(|job| job.id.to_string()),
-            "task": name,
-            "attempt": held.attempt.attempt.0,
-            "slots": held.slots,
-            "started": held.started,
-            "ending": held.ending.map(|ending| format!("{ending:?}").to_lowercase()),
-        }))
+        Some(AttemptOnNode {
+            job: cluster.job(task.job).map(|job| job.id.to_string()),
+            task: name,
+            attempt: held.attempt.attempt.0,
+            slots: held.slots,
+            started: held.started,
+            ending: held.ending.map(|ending| format!("{ending:?}").to_lowercase()),
+        })
     });
-    Some(json!({
-        "pool": pool.id.to_string(),
-        "node": node.id,
-        "state": node.state.as_str(),
-        "stateChanged": node.state_changed.to_string(),
-        "host": host.map(|host| host.name.clone()),
-        "peer": host.map(|host| host.peer.clone()),
-        "slots": node.slots,
-        "takesTasks": cluster.node_accepts(node.key),
-        "scheduling": node.scheduling.as_str(),
-        "failure": node_failures::of_node(cluster, caller, node),
-        "leaving": node.leaving.is_some() && !cluster.is_renewed(node.key),
-        "errors": node.errors.iter().map(|error| format!("{}: {}", error.code, error.message)).collect::<Vec<_>>(),
-        "tasksRun": node.tasks_run,
-        "tasksSucceeded": node.tasks_succeeded,
-        "holds": held.collect::<Vec<_>>(),
-    }))
+    Some(NodeDetails {
+        pool: pool.id.to_string(),
+        node: node.id.clone(),
+        state: node.state.into(),
+        state_changed: node.state_changed.to_string(),
+        host: host.map(|host| host.name.clone()),
+        peer: host.map(|host| host.peer.clone()),
+        slots: node.slots,
+        takes_tasks: cluster.node_accepts(node.key),
+        scheduling: node.scheduling.into(),
+        failure: node_failures::of_node(cluster, caller, node),
+        leaving: node.leaving.is_some() && !cluster.is_renewed(node.key),
+        errors: node.errors.iter().map(|error| format!("{}: {}", error.code, error.message)).collect(),
+        tasks_run: node.tasks_run,
+        tasks_succeeded: node.tasks_succeeded,
+        holds: held.collect(),
+    })
 }

@@ -39,7 +39,7 @@ pub fn standing(cluster: &Cluster, job: &JobRecord) -> JobStatus {
     let explained = || cluster.failure_groups(job.key).map(|(.., tasks)| tasks).sum::<u64>();
     let may_be_ended = job.state == JobState::Completed && counts.failed > 0;
     JobStatusInputs {
-        state: job.state.as_str(),
+        state: job.state,
         terminate_reason: job.terminate_reason.as_deref().unwrap_or_default(),
         waits_for_jobs: !cluster.start_conditions(job).hold.is_whole(),
         active: counts.active,
@@ -69,8 +69,8 @@ pub fn shown(cluster: &Cluster, job: &JobRecord) -> JobSummary {
         number: job.key.0,
         is_retry,
         owner: cluster.owner(job.key).map(str::to_owned),
-        state: job.state.as_str().to_owned(),
-        standing: Some(standing(cluster, job).as_str().to_owned()),
+        state: job.state.into(),
+        standing: Some(standing(cluster, job).into()),
         results_wait: cluster.results_delay(job.key, None, crate::clock::wall()).is_some(),
         waits_for: awaited(cluster, job),
         pool: job.spec.pool.to_string(),
@@ -259,22 +259,22 @@ mod tests {
             };
             facts.standing().as_str()
         };
-        assert_eq!(job("active", "", [5, 1, 1, 0]), "running");
-        assert_eq!(job("active", "", [5, 0, 0, 0]), "waiting");
-        assert_eq!(job("active", "", [0, 0, 9, 0]), "idle");
-        assert_eq!(job("disabled", "", [5, 0, 0, 0]), "disabled");
+        assert_eq!(job(JobState::Active, "", [5, 1, 1, 0]), "running");
+        assert_eq!(job(JobState::Active, "", [5, 0, 0, 0]), "waiting");
+        assert_eq!(job(JobState::Active, "", [0, 0, 9, 0]), "idle");
+        assert_eq!(job(JobState::Disabled, "", [5, 0, 0, 0]), "disabled");
         let awaits =
-            JobStatusInputs { state: "disabled", waits_for_jobs: true, ..JobStatusInputs::default() };
+            JobStatusInputs { state: JobState::Disabled, waits_for_jobs: true, ..JobStatusInputs::default() };
         assert_eq!(awaits.standing(), JobStatus::Waiting);
-        assert_eq!(job("completed", "AllTasksCompleted", [0, 0, 0, 0]), "done");
-        assert_eq!(job("completed", "AllTasksCompleted", [0, 0, 3, 1]), "failed");
-        assert_eq!(job("completed", "UserTerminate", [99_972, 0, 0, 0]), "cancelled");
-        assert_eq!(job("completed", "UserTerminate", [0, 0, 2, 1]), "cancelled");
+        assert_eq!(job(JobState::Completed, "AllTasksCompleted", [0, 0, 0, 0]), "done");
+        assert_eq!(job(JobState::Completed, "AllTasksCompleted", [0, 0, 3, 1]), "failed");
+        assert_eq!(job(JobState::Completed, "UserTerminate", [99_972, 0, 0, 0]), "cancelled");
+        assert_eq!(job(JobState::Completed, "UserTerminate", [0, 0, 2, 1]), "cancelled");
         // A program ended a job that had nothing left to do.
-        assert_eq!(job("completed", "UserTerminate", [0, 0, 0, 0]), "done");
-        assert_eq!(job("completed", "UserTerminate", [0, 0, 2, 0]), "failed");
-        assert_eq!(job("completed", "JobDependencyFailed", [5, 0, 0, 0]), "skipped");
-        assert_eq!(job("completed", "MaxWallClockTimeExpiry", [0, 0, 1, 1]), "timeout");
+        assert_eq!(job(JobState::Completed, "UserTerminate", [0, 0, 0, 0]), "done");
+        assert_eq!(job(JobState::Completed, "UserTerminate", [0, 0, 2, 0]), "failed");
+        assert_eq!(job(JobState::Completed, "JobDependencyFailed", [5, 0, 0, 0]), "skipped");
+        assert_eq!(job(JobState::Completed, "MaxWallClockTimeExpiry", [0, 0, 1, 1]), "timeout");
         for standing in JobStatus::ALL {
             assert_eq!(standing.as_str().parse(), Ok(standing));
         }

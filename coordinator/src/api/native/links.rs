@@ -13,9 +13,10 @@ use crate::state::blobs::{AccessPolicy, BlobAction};
 use crate::state::{Action, Condition};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::storage::SignedLink;
 use lote_shared::model::AccountId;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// Id of the access policy that links refer to.
 const POLICY: &str = "lote-links";
@@ -44,7 +45,7 @@ async fn make(
     batch::SignedJson(wanted): batch::SignedJson<LinkRequest>,
 ) -> HttpResponse {
     match link(&api, &caller, &wanted).await {
-        Ok(query) => HttpResponse::Ok().json(json!({ "query": query })),
+        Ok(query) => HttpResponse::Ok().json(SignedLink { query }),
         Err(error) => refuse(&error),
     }
 }

@@ -5,11 +5,11 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Who;
 use crate::passes::Passes;
-use crate::state::access::{Rights, User};
+use crate::state::access::User;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
+use lote_api::accounts::CallerIdentity;
 use serde::Deserialize;
-use serde_json::json;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig, passes: Passes) {
@@ -22,16 +22,13 @@ pub fn service(config: &mut web::ServiceConfig, passes: Passes) {
 }
 
 async fn whoami(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
-    let rights = match caller.rights {
-        Rights::All => "all",
-        Rights::Read => "read",
-        Rights::Job(_) => "job",
-        Rights::Person(_) => "person",
-    };
     let is_operator = api.engine.read(|cluster| caller.who(cluster) == Who::Operator);
-    HttpResponse::Ok().json(json!({
-        "account": caller.name, "person": caller.person_name(), "rights": rights, "isOperator": is_operator,
-    }))
+    HttpResponse::Ok().json(CallerIdentity {
+        account: caller.name.to_string(),
+        person: caller.person_name().map(str::to_owned),
+        rights: super::identity::kind_of(&caller.rights).into(),
+        is_operator,
+    })
 }
 
 #[derive(Debug, Deserialize)]

@@ -4,21 +4,20 @@
 use super::status::{busy_nodes, drain, host_state, sharing_hosts};
 use crate::api::batch::{self, For, Pages};
 use crate::auth::rights::Right;
-use crate::clock;
 use crate::data::others::Farewells;
 use crate::engine::{Engine, Unavailable};
 use crate::join::server::JoinPort;
 use crate::join::token::{self, Token};
-use crate::members;
 use crate::scheduling::{Forecast, room};
 use crate::state::{Action, Cluster, MembershipCode, Refusal, RefusalCode, keys};
-use actix_web::http::Method;
-use actix_web::http::StatusCode;
+use crate::{clock, members};
+use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::members::{
     ANY_SIZE, Clock, Endpoints, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members,
     Removal, TokenView, Tokens,
 };
+use lote_api::states::{MemberState, Reported, TokenState};
 use lote_shared::model::{AccountId, MemberRole, Timestamp, TokenId};
 use rand::RngCore;
 use serde::{Deserialize, Serialize};
@@ -208,15 +207,15 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
     // Also use the wall clock: cluster time advances only with commands, so it lags in an idle cluster.
     let now = cluster.clock().max(clock::wall());
     let state = |token: &crate::state::TokenRecord| match token {
-        token if token.revoked => "revoked",
-        token if now >= token.expires => "expired",
-        token if token.uses_left == 0 => "used",
-        _ => "valid",
+        token if token.revoked => TokenState::Revoked,
+        token if now >= token.expires => TokenState::Expired,
+        token if token.uses_left == 0 => TokenState::Used,
+        _ => TokenState::Valid,
     };
     let shown = cluster.tokens().map(|token| TokenView {
         id: token.id.to_string(),
-        role: token.role.to_string(),
-        state: state(token).to_owned(),
+        role: token.role.into(),
+        state: state(token).into(),
         uses_left: token.uses_left,
         made: token.made.to_string(),
         expires: token.expires.to_string(),
@@ -242,11 +241,12 @@ fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member> {
         let machine = host.and_then(|host| cluster.machine_of(host.key));
         let condition = host.and_then(|host| cluster.host_condition(host.key));
         let is_leaving = cluster.is_leaving(&member.peer);
-        let state = if is_leaving { Some("leaving") } else { host.map(|host| host_state(cluster, host)) };
+        let state =
+            if is_leaving { Some(MemberState::Leaving) } else { host.map(|host| host_state(cluster, host)) };
         let public = Machine {
-            role: member.role.to_string(),
+            role: member.role.into(),
             name: member.name.clone(),
-            state: state.map(str::to_owned),
+            state: state.map(Reported::Known),
             cores: host.map(|host| host.capacity.real_cores()),
             machine: machine.map(|(has, _)| has.to_string()),
             free: machine.map(|(_, free)| free.to_string()),

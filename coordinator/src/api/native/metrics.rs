@@ -217,7 +217,7 @@ fn set_by_state(family: &Family<StateLabels, Gauge>, counts: BTreeMap<&'static s
 fn hosts_by_state(cluster: &Cluster) -> BTreeMap<&'static str, i64> {
     let mut hosts = BTreeMap::new();
     for host in cluster.present_hosts() {
-        *hosts.entry(status::host_state(cluster, host)).or_insert(0) += 1;
+        *hosts.entry(status::host_state(cluster, host).as_str()).or_insert(0) += 1;
     }
     hosts
 }

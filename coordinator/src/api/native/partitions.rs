@@ -71,7 +71,7 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
         }
         let shown = Partition {
             pool: pool.id.to_string(),
-            state: pool.state.as_str().to_owned(),
+            state: pool.state.into(),
             slots_per_node: pool.spec.task_slots_per_node.into(),
             is_default: cluster.default_pool(pool.account).is_some_and(|default| default.key == pool.key),
             default_time_s: pool.spec.rules.default_time_s.map(u64::from),
@@ -103,7 +103,7 @@ fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Host> {
     Some(Host {
         host: host.name.clone(),
         address: host.address.clone(),
-        state: host_state(cluster, host).to_owned(),
+        state: host_state(cluster, host).into(),
         nodes: on.nodes,
         usable: on.usable,
         slots: on.slots,

@@ -8,7 +8,7 @@ use crate::auth::rights::Right;
 use crate::state::Action;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::usage::{LimitUse, Limits};
+use lote_api::usage::{LimitChange, LimitUse, Limits, PersonalLimit};
 use lote_shared::model::{AccountId, Demand, JobId, Resources};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -53,28 +53,6 @@ impl From<&Demand> for ResourcesBody {
         let Resources { cores, memory_mib, gpus } = resources;
         ResourcesBody { cores, memory_mib, gpus, memory_growth, limits }
     }
-}
-
-/// How many tasks may use a limited resource at once: in total, per person, or both.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Most {
-    most: Option<u32>,
-    each: Option<Each>,
-}
-
-#[derive(Debug, Clone, Copy, Deserialize)]
-#[serde(untagged)]
-enum Each {
-    Number(u32),
-    Word(All),
-}
-
-#[derive(Debug, Clone, Copy, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum All {
-    /// No per-person limit.
-    All,
 }
 
 pub(super) async fn propose(api: &BatchApi, account: AccountId, action: Action, good: Value) -> HttpResponse {
@@ -139,7 +117,7 @@ async fn list(api: web::Data<BatchApi>) -> HttpResponse {
 async fn set(
     Caller { account, .. }: Caller,
     name: web::Path<String>,
-    batch::SignedJson(Most { most, each }): batch::SignedJson<Most>,
+    batch::SignedJson(LimitChange { most, each }): batch::SignedJson<LimitChange>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let good = json!({ "name": *name, "most": most });
@@ -157,8 +135,8 @@ async fn set(
         }
     }
     let each = match each {
-        Each::Number(each) => Some(each),
-        Each::Word(All::All) => None,
+        PersonalLimit::Number(each) => Some(each),
+        PersonalLimit::All => None,
     };
     let good = json!({ "name": *name, "most": most, "each": each });
     propose(&api, account, Action::LimitEach { name: name.clone(), each }, good).await

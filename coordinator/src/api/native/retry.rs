@@ -51,7 +51,7 @@ async fn runs(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) 
         Ok::<_, Error>(Runs {
             retries: cluster.runs(job.key).skip(1).map(|run| run.id.to_string()).collect(),
             current: cluster.current_run(job).id.to_string(),
-            state: whole.state.as_str().to_owned(),
+            state: whole.state.into(),
             terminate_reason: match caller.may_read(cluster, job.id.as_str()) {
                 true => whole.terminate_reason.clone(),
                 false => whole.public_reason(),

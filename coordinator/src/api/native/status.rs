@@ -17,6 +17,7 @@ use crate::versions::{CoordinatorBuild, Versions};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::members::{Drain, Load};
+use lote_api::states::MemberState;
 use lote_api::status::{self as view, PATH, Status};
 use lote_shared::model::{AccountId, CONTAINERS_LABEL, HostKey, USER_LABEL, USERS_LABEL};
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,7 +126,7 @@ fn members(
 ) -> Vec<view::Member> {
     let member = |record: &MemberRecord| view::Member {
         name: record.name.clone(),
-        role: record.role.to_string(),
+        role: record.role.into(),
         peer: record.peer.clone(),
         addresses: record.addresses.clone(),
         coordinator: record.member.map(|member| {
@@ -148,15 +149,15 @@ pub fn busy_nodes(cluster: &Cluster, host: HostKey) -> usize {
     cluster.nodes_on_host(host).filter(|node| cluster.node_load(node.key).tasks() > 0).count()
 }
 
-pub fn host_state(cluster: &Cluster, host: &HostRecord) -> &'static str {
+pub fn host_state(cluster: &Cluster, host: &HostRecord) -> MemberState {
     match host.state {
         HostState::Joined if cluster.is_draining(host.key) => {
             let is_done = cluster.is_in_maintenance(host.key) && busy_nodes(cluster, host.key) == 0;
-            if is_done { "drained" } else { "draining" }
+            if is_done { MemberState::Drained } else { MemberState::Draining }
         }
-        HostState::Joined => "joined",
-        HostState::Unknown => "unknown",
-        HostState::Lost => "lost",
+        HostState::Joined => MemberState::Joined,
+        HostState::Unknown => MemberState::Unknown,
+        HostState::Lost => MemberState::Lost,
     }
 }
 
@@ -193,7 +194,7 @@ fn of_host(
         host: host.key.0,
         peer: host.peer.clone(),
         name: host.name.clone(),
-        state: host_state(cluster, host).to_owned(),
+        state: host_state(cluster, host).into(),
         software: host.software.clone(),
         cores,
         machine_cores: Some(machine_cores(cluster, host)).filter(|all| *all != cores),
@@ -236,8 +237,8 @@ fn pools(cluster: &Cluster, account: AccountId, groups: &[GroupStatus]) -> Vec<v
         let nodes = cluster.node_counts(pool.key);
         view::Pool {
             pool: pool.id.to_string(),
-            state: pool.state.as_str().to_owned(),
-            allocation: pool.allocation.as_str().to_owned(),
+            state: pool.state.into(),
+            allocation: pool.allocation.into(),
             nodes: nodes.total(true) + nodes.total(false),
             target: pool.spec.target_dedicated + pool.spec.target_low_priority,
             disabled: cluster.nodes_disabled(pool.key),

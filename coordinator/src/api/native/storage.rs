@@ -5,8 +5,7 @@ use super::members::{Admin, change_of};
 use crate::api::batch::{self, Caller, For, Pages};
 use crate::data::copies::{self, CopiesStatus};
 use crate::data::others::{Roll, keepers};
-use crate::data::upkeep::Upkeep;
-use crate::data::upkeep::asking;
+use crate::data::upkeep::{Upkeep, asking};
 use crate::engine::Engine;
 use crate::state::Action;
 use crate::state::blobs::{BlobAction, Blobs};
@@ -14,10 +13,11 @@ use crate::versions::Versions;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::future::join_all;
+use lote_api::storage::{ChunkStoreStatus, CoordinatorStorage, MaintenancePass, StorageStatus};
 use lote_shared::model::{AccountId, Timestamp};
 use lote_shared::network::{Network, PeerId};
 use lote_shared::protocol::storage::{Pass, Request, Response, Status, Work};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 /// Timeout for a coordinator's answer. A slower coordinator is shown as not answering.
@@ -94,9 +94,8 @@ async fn free(Caller { account, .. }: Caller, stores: web::Data<Stores>) -> Http
 async fn begin(account: AccountId, stores: &Stores, work: Work) -> HttpResponse {
     let mut before = shown(stores, account).await;
     let begun = begin_everywhere(stores, work).await;
-    for one in before["coordinators"].as_array_mut().into_iter().flatten() {
-        let has_begun = begun.iter().any(|peer| one["peer"] == peer.to_string());
-        one["begun"] = has_begun.into();
+    for coordinator in &mut before.coordinators {
+        coordinator.begun = Some(begun.iter().any(|peer| coordinator.peer == peer.to_string()));
     }
     HttpResponse::Accepted().json(before)
 }
@@ -118,7 +117,7 @@ async fn ask(network: &Network, peer: PeerId, request: Request) -> Option<Respon
         .ok()
 }
 
-pub async fn shown(stores: &Stores, account: AccountId) -> Value {
+pub async fn shown(stores: &Stores, account: AccountId) -> StorageStatus {
     let own = stores.network.peer();
     let known = (stores.others)();
     let staying = known.staying.len() + usize::from(!known.own_leaves);
@@ -149,27 +148,31 @@ pub async fn shown(stores: &Stores, account: AccountId) -> Value {
         (status.sampled * 100 / status.sampled_distinct) as f64 / 100.0
     });
     let sum = |of: fn(&Status) -> u64| known.iter().map(|status| of(status)).sum::<u64>();
-    json!({
-        "files": files,
-        "fileBytes": bytes,
-        "copies": staying.min(usize::from(copies)),
-        "copiesWanted": copies,
-        "chunks": sum(|status| status.chunks),
-        "bytes": sum(|status| status.bytes),
-        "unreferencedChunks": sum(|status| status.unreferenced),
-        "unreferencedBytes": sum(|status| status.unreferenced_bytes),
+    StorageStatus {
+        files: files as u64,
+        file_bytes: bytes,
+        copies: staying.min(usize::from(copies)),
+        copies_wanted: Some(copies),
+        chunks: sum(|status| status.chunks),
+        bytes: sum(|status| status.bytes),
+        unreferenced_chunks: sum(|status| status.unreferenced),
+        unreferenced_bytes: sum(|status| status.unreferenced_bytes),
         // Whether all copies exist, as far as is known now; true only if all chunks were checked.
-        "areWhole": found.are_whole,
-        "underReplicated": found.missing,
-        "lost": found.lost,
-        "damaged": sum(|status| status.damaged),
-        "deduplicationRatio": ratio,
-        "coordinators": all.iter().map(|(peer, status)| json!({
-            "name": name(peer),
-            "peer": peer.to_string(),
-            "storage": status.as_ref().map(one),
-        })).collect::<Vec<_>>(),
-    })
+        are_whole: Some(found.are_whole),
+        under_replicated: found.missing,
+        lost: found.lost,
+        damaged: sum(|status| status.damaged),
+        deduplication_ratio: ratio,
+        coordinators: all
+            .iter()
+            .map(|(peer, status)| CoordinatorStorage {
+                name: name(peer),
+                peer: peer.to_string(),
+                storage: status.as_ref().map(one),
+                begun: None,
+            })
+            .collect(),
+    }
 }
 
 /// Counts the blobs and their bytes, before deduplication.
@@ -177,33 +180,33 @@ fn files(blobs: &Blobs) -> (usize, u64) {
     (blobs.counts().1, blobs.bytes())
 }
 
-fn one(status: &Status) -> Value {
-    json!({
-        "chunks": status.chunks,
-        "bytes": status.bytes,
-        "unreferencedChunks": status.unreferenced,
-        "unreferencedBytes": status.unreferenced_bytes,
-        "collectedChunks": status.collected,
-        "collectedBytes": status.collected_bytes,
-        "references": status.references,
-        "underReplicated": status.under_replicated,
-        "lost": status.lost,
-        "repaired": status.repaired,
-        "damaged": status.damaged,
-        "collection": pass(&status.collection),
-        "repair": pass(&status.repair),
-        "verification": pass(&status.verification),
-    })
+fn one(status: &Status) -> ChunkStoreStatus {
+    ChunkStoreStatus {
+        chunks: status.chunks,
+        bytes: status.bytes,
+        unreferenced_chunks: status.unreferenced,
+        unreferenced_bytes: status.unreferenced_bytes,
+        collected_chunks: status.collected,
+        collected_bytes: status.collected_bytes,
+        references: status.references,
+        under_replicated: status.under_replicated,
+        lost: status.lost,
+        repaired: status.repaired,
+        damaged: status.damaged,
+        collection: pass(&status.collection),
+        repair: pass(&status.repair),
+        verification: pass(&status.verification),
+    }
 }
 
-fn pass(pass: &Pass) -> Value {
+fn pass(pass: &Pass) -> MaintenancePass {
     let time = |ms: Option<u64>| ms.map(|ms| Timestamp(ms.min(Timestamp::MAX.0)).to_string());
-    json!({
-        "running": pass.running,
-        "started": time(pass.started_ms),
-        "finished": time(pass.finished_ms),
-        "done": pass.done,
-        "total": pass.total,
-        "trouble": pass.trouble,
-    })
+    MaintenancePass {
+        running: pass.running,
+        started: time(pass.started_ms),
+        finished: time(pass.finished_ms),
+        done: pass.done,
+        total: pass.total,
+        trouble: pass.trouble.clone(),
+    }
 }

@@ -45,7 +45,7 @@ async fn get(
 pub(super) fn status(cluster: &Cluster, task: &TaskRecord) -> TaskStatus {
     let has_failed = task.place == TaskPlace::Completed { result: TaskResult::Failure };
     let job_has_ended = cluster.job(task.job).is_none_or(|job| job.takes_tasks().is_err());
-    TaskStatus::of(task.state().as_str(), has_failed, job_has_ended)
+    TaskStatus::of(task.state(), has_failed, job_has_ended)
 }
 
 /// Builds one page of the table. Reads from disk.

@@ -24,7 +24,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::{Bytes, BytesMut};
 use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt, TryStreamExt};
-use lote_api::running::guest_path;
+use lote_api::running::{StreamStart, guest_path};
 use lote_shared::model::{AccountId, Terminal, TerminalSize, Timestamp, UserIdentity};
 use lote_shared::network::Stream;
 use lote_shared::protocol::tunnel::{BLOCK_MAX, Frame, Request, To};
@@ -248,7 +248,7 @@ async fn carry(payload: web::Payload, mut client: mpsc::Sender<Bytes>, from: u64
     let mut messages = Box::pin(FramedRead::new(payload, ws::Codec::new().max_size(BLOCK_MAX)));
     let mut pongs = client.clone();
     let writes = async {
-        let mut message = Message::Text(json!({ "from": from }).to_string().into());
+        let mut message = Message::Text(json!(StreamStart { from }).to_string().into());
         let code = loop {
             if client.send(encoded(message)).await.is_err() {
                 return;

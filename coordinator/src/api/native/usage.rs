@@ -13,10 +13,10 @@ use crate::state::people::turns::PersonUsage;
 use crate::state::{Action, keys};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::usage::{FairShare, Share};
+use lote_api::usage::{FairShare, FairShareChange, Share, UsageGroup, UsageLine, UsageReport};
 use lote_shared::model::{AccountId, JobKey, Timestamp};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -97,7 +97,7 @@ impl Sums {
     }
 
     /// The lines, highest usage first (by day: newest first), and the number of lines left out.
-    fn shown(self) -> (Vec<Value>, usize) {
+    fn shown(self) -> (Vec<UsageLine>, usize) {
         let mut lines: Vec<(Key, Line)> = self.lines.into_iter().collect();
         if self.by != GroupBy::Day {
             lines.sort_by_key(|(_, line)| Reverse((line.spent.core_us, line.spent.gpu_ms, line.spent.tasks)));
@@ -107,26 +107,25 @@ impl Sums {
     }
 }
 
-fn shown((key, Line { spent, job }): (Key, Line)) -> Value {
-    let mut line = json!({
-        "tasks": spent.tasks,
-        "failures": spent.failures,
-        "coreSeconds": spent.core_us / 1_000_000,
-        "gpuSeconds": spent.gpu_ms / 1_000,
-        "cpuSeconds": spent.cpu_ms / 1_000,
-        "peakMemoryMiB": spent.peak_mib,
-    });
-    match key {
-        Key::Person(person) => line["person"] = json!(person),
-        Key::Pool(pool) => line["pool"] = json!(pool),
-        Key::Day(Reverse(day)) => line["day"] = json!(date(day)),
+fn shown((key, Line { spent, job }): (Key, Line)) -> UsageLine {
+    let group = match key {
+        Key::Person(person) => UsageGroup::Person { person },
+        Key::Pool(pool) => UsageGroup::Pool { pool },
+        Key::Day(Reverse(day)) => UsageGroup::Day { day: date(day) },
         Key::Job(number) => {
             let (job, person, pool) = job.unwrap_or_default();
-            line["number"] = json!(number.0);
-            (line["job"], line["person"], line["pool"]) = (json!(job), json!(person), json!(pool));
+            UsageGroup::Job { number: number.0, job, person, pool }
         }
+    };
+    UsageLine {
+        tasks: spent.tasks,
+        failures: spent.failures,
+        core_seconds: spent.core_us / 1_000_000,
+        gpu_seconds: spent.gpu_ms / 1_000,
+        cpu_seconds: spent.cpu_ms / 1_000,
+        peak_memory_mib: spent.peak_mib,
+        group,
     }
-    line
 }
 
 /// Formats a day like `2026-12-01`.
@@ -180,7 +179,12 @@ async fn usage(
         Ok(Err(why)) => return refuse(&Error::new(Code::InternalError).because(why)),
         Err(error) => return refuse(&Error::new(Code::InternalError).because(error.to_string())),
     };
-    HttpResponse::Ok().json(json!({ "by": by.as_str(), "since": date(since), "usage": lines, "left": left }))
+    HttpResponse::Ok().json(UsageReport {
+        by: by.as_str().to_owned(),
+        since: date(since),
+        usage: lines,
+        left,
+    })
 }
 
 /// Sums all entries from day `since` on. May block, so call it on a blocking thread.
@@ -250,16 +254,9 @@ async fn turns(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> Http
     })
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Rules {
-    half_life_hours: Option<u32>,
-    gpu_cores: Option<u32>,
-}
-
 async fn change_turns(
     Caller { account, .. }: Caller,
-    batch::SignedJson(asked): batch::SignedJson<Rules>,
+    batch::SignedJson(asked): batch::SignedJson<FairShareChange>,
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let old = api.engine.read(|cluster| cluster.turn_rules());
@@ -278,6 +275,7 @@ mod tests {
     use crate::state::{Cluster, ROW_VERSION};
     use crate::store::{MemoryStore, Store};
     use lote_shared::protocol::codec;
+    use serde_json::Value;
     use std::sync::Arc;
 
     fn entry(n: u32) -> Entry {
@@ -297,7 +295,7 @@ mod tests {
     fn sum(by: GroupBy, since: Day) -> Vec<Value> {
         let mut sums = Sums { by, since, lines: BTreeMap::new() };
         (0..12).for_each(|n| sums.add(entry(n)));
-        sums.shown().0
+        sums.shown().0.iter().map(|line| json!(line)).collect()
     }
 
     #[test]

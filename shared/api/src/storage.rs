@@ -1,0 +1,73 @@
+//! The answers of `/lote/storage`. Times are in RFC 3339.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StorageStatus {
+    pub files: u64,
+    pub file_bytes: u64,
+    pub copies: usize,
+    pub copies_wanted: Option<u8>,
+    pub chunks: u64,
+    pub bytes: u64,
+    pub unreferenced_chunks: u64,
+    pub unreferenced_bytes: u64,
+    /// Whether every chunk is known to have its copies. Early releases do not report it.
+    pub are_whole: Option<bool>,
+    pub under_replicated: u64,
+    pub lost: u64,
+    pub damaged: u64,
+    pub deduplication_ratio: Option<f64>,
+    pub coordinators: Vec<CoordinatorStorage>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CoordinatorStorage {
+    pub name: Option<String>,
+    pub peer: String,
+    /// `None` if the coordinator does not answer.
+    pub storage: Option<ChunkStoreStatus>,
+    /// In the answer to a request for maintenance: whether this coordinator accepted the request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub begun: Option<bool>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ChunkStoreStatus {
+    pub chunks: u64,
+    pub bytes: u64,
+    pub unreferenced_chunks: u64,
+    pub unreferenced_bytes: u64,
+    pub collected_chunks: u64,
+    pub collected_bytes: u64,
+    pub references: u64,
+    pub under_replicated: u64,
+    pub lost: u64,
+    pub repaired: u64,
+    pub damaged: u64,
+    pub collection: MaintenancePass,
+    pub repair: MaintenancePass,
+    pub verification: MaintenancePass,
+}
+
+/// The current or last pass over all chunks.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MaintenancePass {
+    pub running: bool,
+    pub started: Option<String>,
+    pub finished: Option<String>,
+    pub done: u64,
+    pub total: u64,
+    pub trouble: Option<String>,
+}
+
+/// The answer of `POST /lote/storage/links`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SignedLink {
+    pub query: String,
+}
