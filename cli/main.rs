@@ -5,9 +5,10 @@ use std::process::ExitCode;
 
 static DOCS: Dir = include_dir!("$CARGO_MANIFEST_DIR/../docs");
 /// Other pages that the manual links to, by their paths in the repository.
-const OTHERS: [(&str, &[u8]); 3] = [
+const OTHERS: [(&str, &[u8]); 4] = [
     ("README.md", include_bytes!("../README.md")),
     ("ARCHITECTURE.md", include_bytes!("../ARCHITECTURE.md")),
+    ("CONTRIBUTING.md", include_bytes!("../CONTRIBUTING.md")),
     ("deploy/README.md", include_bytes!("../deploy/README.md")),
 ];
 

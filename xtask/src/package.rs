@@ -35,9 +35,10 @@ const UNITS: [&str; 4] =
     ["lote-up.service", "lote-coordinator.service", "lote-worker.service", "var-lib-lote-worker.mount"];
 
 /// The manual's files outside `docs`. They keep their relative paths, so that links between pages work.
-const MANUAL: [&str; 6] = [
+const MANUAL: [&str; 7] = [
     "README.md",
     "ARCHITECTURE.md",
+    "CONTRIBUTING.md",
     "LICENSE",
     "deploy/README.md",
     "deploy/alerts.yml",

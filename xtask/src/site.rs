@@ -19,7 +19,7 @@ pub fn write() -> Result<()> {
     // Keep the repository's layout, so that links between pages work.
     let pages = site.join("src");
     fs::create_dir_all(pages.join("deploy"))?;
-    for path in ["ARCHITECTURE.md", "deploy/README.md"] {
+    for path in ["ARCHITECTURE.md", "CONTRIBUTING.md", "deploy/README.md"] {
         fs::copy(root().join(path), pages.join(path))?;
     }
     workspace::run(Command::new("cp").arg("--recursive").arg(root().join("docs")).arg(&pages))?;

@@ -96,7 +96,7 @@ impl Section<'_> {
 
 /// Whether the search covers this page. Developers' notes are left out: they use words such as "sweep" and "pipeline" in other senses.
 fn is_for_users(path: &str) -> bool {
-    !path.starts_with("docs/development/") && path != "ARCHITECTURE.md"
+    !path.starts_with("docs/development/") && !["ARCHITECTURE.md", "CONTRIBUTING.md"].contains(&path)
 }
 
 impl Manual {

@@ -42,7 +42,7 @@ const GENERATED: [&str; 6] = [
 fn is_written(file: &&File) -> bool {
     let path = file.path.as_str();
     let is_page = path.starts_with("docs/") && path.ends_with(".md");
-    (is_page || ["README.md", "ARCHITECTURE.md", "deploy/README.md"].contains(&path))
+    (is_page || ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "deploy/README.md"].contains(&path))
         && !GENERATED.contains(&path)
 }
 
