@@ -212,3 +212,28 @@ def test_schedules(farm, visit):
     press(page, "Delete …")
     page.wait_for_url(re.compile("/lote/ui/schedules$"))
     playwright.expect(page.locator("#schedules")).to_contain_text("None.", timeout=20_000)
+
+
+def test_a_copy_keeps_the_folder_and_the_script(farm, visit):
+    submit = [
+        binary(),
+        "job",
+        "submit",
+        "--data-dir",
+        farm.data_dir,
+        "--pool",
+        "farm",
+        "--id",
+        "piped",
+        "--cwd",
+        "/usr",
+    ]
+    subprocess.run(submit, input=b'echo "$PWD $TEAM"', check=True, timeout=60)
+
+    page = visit(link(farm))
+    settled(page, "/new/job?like=piped")
+    assert page.get_by_label("Start like the job").input_value() == "piped"
+    page.get_by_text("More", exact=True).click()
+    page.get_by_label("Variables").fill("TEAM=blue")
+    create(page)
+    assert written(farm, job_of(page), "1") == "/usr blue\n"

@@ -76,6 +76,9 @@ def test_a_command_runs_in_an_image(job, tmp_path):
     assert lote("job", "cat", "look-retry-1")[1] == printed
     assert lote(*run, input="ls /etc/of-the-image\n")[:2] == (0, printed)
     assert "cannot be used with" in lote(*run, "--here", "--", "pwd")[2]
+    assert lote("schedule", "create", "looks", *run[1:], input="ls /etc/of-the-image\n")[0] == 0
+    lote("job", "wait", "looks:job-1")
+    assert lote("job", "cat", "looks:job-1")[1] == printed
     lote("pool", "delete", "images")
 
 

@@ -103,6 +103,23 @@ def test_who_submits_is_who_runs(cluster, folder, ann):
     assert {path.stat().st_uid for path in folder.glob("[0-9]*")} == {ann}
 
 
+def test_her_schedule_runs_as_her_and_no_key_changes_its_command(cluster, folder, ann):
+    options = ["--here", "--start-after", "1d", "--env", "A=b", "--file", "data.txt", "--stdout", "log"]
+    made = lote(cluster, folder, ann, "schedule", "create", "hers", *options, input="echo $(id -u) $A")
+    assert made.returncode == 0, made.stderr
+
+    batch = RawBatch(cluster.endpoints)
+    job = batch.send("GET", "/jobschedules/hers").json()["jobSpecification"]
+    put = lambda job: batch.send("PUT", "/jobschedules/hers", body={"schedule": {}, "jobSpecification": job})
+    with promise(RIGHTS_ARE_KEPT):
+        assert put(job | {"jobManagerTask": job["jobManagerTask"] | {"commandLine": "id"}}).status == 400
+        assert put(job | {"commonEnvironmentSettings": [{"name": "B", "value": "c"}]}).status == 400
+    put(job).expect(200)
+
+    cluster.lote("job", "wait", "hers:job-1")
+    assert (folder / "log").read_text() == f"{ann} b\n"
+
+
 def test_set_user_id_programs_work_in_her_folder_on_a_worker_with_nosuid(folder, ann):
     """Rootless podman needs `newuidmap`."""
     cluster = Cluster("nosuid", workers=1, variables={"LOTE_TASK_USERS": "people"})

@@ -5,10 +5,14 @@ from __future__ import annotations
 import json
 
 import pytest
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from harness.unix_users import new_user_id
 from lote_cluster import Cluster, wait_for
 from raw import RawBatch
 from test_backup import POOL
+from test_rights import Person
 from test_up import run
+from typed import typed
 
 pytestmark = pytest.mark.once
 
@@ -75,10 +79,75 @@ def test_what_is_refused_is_named(own):
         (["--every", "10s"], "it must be a minute or more"),
         (["--start-after", "tonight"], "`tonight` is no time"),
         (["--array", "1-3"], "several tasks cannot be used with a schedule"),
-        (["--memory", "4G"], "--slots"),
+        (["--preemptible"], "never preempted"),
+        (["--hold"], "the schedule's own times"),
+        (["--needs", "licence"], "no limit `licence`"),
+        (["--image", "two words"], "not the name of an image"),
     ]:
         code, said = lote(own, *create, *arguments, "--", "true")
         assert code != 0 and why in said, said
     code, said = lote(own, "schedule", "change", "none", "--every", "1h")
     assert code != 0 and "none" in said, said
     assert lote(own, "schedule", "list") == (0, "no schedules\n")
+
+
+@pytest.fixture
+def machine(own_cluster):
+    cluster = own_cluster("scheduled", workers=1, cores=4, variables={"LOTE_GPUS": "2", "LOTE_TASK_USERS": "worker"})
+    cluster.start()
+    cluster.lote("pool", "create", "all", "--machines", "--wait")
+    return cluster
+
+
+def test_options_outlive_a_restart_and_a_change_through_azure(machine, tmp_path):
+    options = ["--start-after=1d", "--gpus=1", "--cores=1", "--memory=200M"]
+    options += ["--no-requeue", "--time-limit=9m", "--signal=USR1"]
+    line = 'echo "$PWD gpu $CUDA_VISIBLE_DEVICES"'
+    code, said = lote(machine, "schedule", "create", "fit", *options, "--cwd", str(tmp_path), "--", "sh", "-c", line)
+    assert code == 0, said
+    machine.stop()
+    machine.start()
+
+    job = shown(machine, "fit")["jobSpecification"]
+    assert job["jobManagerTask"]["commandLine"] == f"sh -c '{line}'"
+    changed = {"schedule": {}, "jobSpecification": job | {"priority": 5}}
+    RawBatch(machine.endpoints).send("PUT", "/jobschedules/fit", body=changed).expect(200)
+
+    machine.lote("job", "wait", "fit:job-1")
+    assert machine.lote("job", "cat", "fit:job-1") == f"{tmp_path} gpu 0\n"
+    assert typed(machine.data_dir, tmp_path)("slurm", "sacct", "-anXP", "-o", "ReqMem")[1] == "200M\n"
+
+
+def test_a_job_of_a_schedule_waits_for_what_it_reserves(machine, gate):
+    machine.lote("limit", "set", "licence", "1")
+    assert lote(machine, "job", "submit", "--gpus", "2", "--needs", "licence", "--", *gate.words)[0] == 0
+    wait_for("the task that holds both GPUs", gate.waiting)
+
+    waiting = {"gpu": "--gpus=1", "licence": "--needs=licence", "whole": "--exclusive"}
+    for name, option in ({"far": "--label=far"} | waiting | {"free": "--priority=9"}).items():
+        assert lote(machine, "schedule", "create", name, option, "--", "true")[0] == 0
+    machine.lote("job", "wait", "free:job-1")
+    state = lambda name: RawBatch(machine.endpoints).send("GET", f"/jobs/{name}:job-1/tasks/1").json()["state"]
+    assert [state(name) for name in waiting] == ["active"] * 3
+
+    gate.open()
+    machine.lote("job", "wait", *(f"{name}:job-1" for name in waiting))
+    assert state("far") == "active"
+    assert "nothing runs" in lote(machine, "schedule", "create", "huge", "--gpus", "9", "--", "true")[1]
+
+
+def test_the_route_keeps_owners_and_applies_a_request_once(machine, tmp_path):
+    anna, ben = (Person(machine, tmp_path, name, new_user_id()) for name in ("anna", "ben"))
+    job = {"key": "once", "pool": "all", "command": ["true"]}
+    request = {"id": "hers", "times": {"everyS": 86_400}, "job": job}
+    post = lambda **fields: anna.send("POST", "/lote/schedules", request | {"job": job | fields})
+    assert [post().status, post().status, post(key="other").status] == [200, 200, 409]
+    assert "--max-parallel cannot be used with a schedule" in post(maxParallel=2).message
+
+    replace = ["schedule", "create", "hers", "--replace", "--every", "1d"]
+    with promise(RIGHTS_ARE_KEPT):
+        assert "belongs to `anna`" in ben(*replace, "--", "date")[2]
+        assert anna(*replace, "--priority", "5", "--", "date")[0] == 1
+    assert lote(machine, *replace, "--priority", "5", "--", "date")[0] == 0
+    assert shown(machine, "hers")["jobSpecification"]["owner"] == "anna"
+    assert anna(*replace, "--priority", "5", "--", "id")[0] == 0

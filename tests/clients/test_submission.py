@@ -309,6 +309,9 @@ def test_below_version_11_jobs_are_stored_as_the_release_stores_them(members, mo
     assert lote("job", "submit", "--id", "many", "--wait", *many, "--", "echo", "{}")[0] == 0
     assert slurm.read("many/101") == "101\n"
     wait_for("the notification", (tmp_path / "told").exists)
+    assert "newer cluster version" in lote("schedule", "create", "nightly", "--cores", "1", "--", "true")[2]
+    assert lote("schedule", "create", "nightly", "--here", "--", "touch", "scheduled")[0] == 0
+    wait_for("the schedule's job", (tmp_path / "scheduled").exists)
     task = RawBatch(members.endpoints("c1")).send("GET", "/jobs/many/tasks/7").expect(200).json()
     assert task["commandLine"].startswith("/bin/sh -c ") and members.operate("status")["version"]["cluster"] == 10
     assert slurm.states(held) == {str(held): "PENDING"}

@@ -40,6 +40,11 @@ const SECOND_RETRY: (&str, &str) = (
     "a second retry leaves alone what the first has repaired",
 );
 
+/// The reason for skipping tests that expect a schedule to refuse these options.
+const SCHEDULE_OPTIONS: &str = "a schedule takes --cores, --memory and --stdout";
+const SCHEDULE_REFUSALS: (&str, &str) =
+    ("test_schedule_command.py::test_what_is_refused_is_named", SCHEDULE_OPTIONS);
+
 /// Further tests that are skipped for both releases 07d097f and 430dd06.
 const CORRECTED_IN_BOTH: [(&str, &str); 7] = [
     SECOND_RETRY,
@@ -106,6 +111,7 @@ const RELEASES: [Release; 4] = [
             ),
             ("test_console_actions.py::test_pools", "the console says `1 node`, not `1 nodes`"),
             SECOND_RETRY,
+            SCHEDULE_REFUSALS,
             (
                 "test_slurm_inside.py::test_a_file_that_cannot_be_opened_fails_the_task",
                 "the missing folder of an output file is created",
@@ -123,10 +129,17 @@ const RELEASES: [Release; 4] = [
     Release {
         commit: "7732dae",
         is_before_task_users: false,
-        corrected: &[(
-            "test_console_timeline.py::test_a_retry_waits_behind_an_estimate",
-            "no start time is shown behind a task of unknown length",
-        )],
+        corrected: &[
+            (
+                "test_console_timeline.py::test_a_retry_waits_behind_an_estimate",
+                "no start time is shown behind a task of unknown length",
+            ),
+            SCHEDULE_REFUSALS,
+            (
+                "test_combinations.py::test_each_part_works_or_is_refused_with_its_reason[schedule-",
+                SCHEDULE_OPTIONS,
+            ),
+        ],
     },
 ];
 

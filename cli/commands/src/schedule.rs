@@ -2,10 +2,11 @@
 
 use crate::times::{self, Coming};
 use anyhow::{Context, ensure};
+use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
 use lote_client::options::{ClientOptions, client, show};
-use lote_client::{Client, code_of, part};
+use lote_client::{Client, part};
 use lote_jobs::files;
-use lote_jobs::submit::{Submit, repeated};
+use lote_jobs::submit::{self, Submit};
 use lote_terminal::duration::Seconds;
 use lote_terminal::output::{self, Column, Output, cell};
 use serde_json::{Value, json};
@@ -88,6 +89,17 @@ pub struct Create {
     submit: Submit,
 }
 
+impl From<Times> for ScheduleTimes {
+    fn from(times: Times) -> ScheduleTimes {
+        ScheduleTimes {
+            every_s: times.every.map(|Seconds(seconds)| seconds),
+            window_s: times.window.map(|Seconds(seconds)| seconds),
+            start_after: times.start_after.map(|Coming(at)| at),
+            end: times.end.map(|Coming(at)| at),
+        }
+    }
+}
+
 impl Times {
     /// Writes the given options into the schedule, and keeps its other values.
     fn apply(self, schedule: &mut Value) {
@@ -166,25 +178,19 @@ impl One {
 async fn create(create: Create) -> anyhow::Result<()> {
     let Create { schedule, times, replace, mut submit } = create;
     let client = client(&submit.common)?;
-    let mut when = json!({});
-    times.apply(&mut when);
-    let specification = repeated::specification(&client, &mut submit).await?;
-    let mut body = json!({ "schedule": when, "jobSpecification": specification });
-    let before = match replace {
-        true => match client.get(&path(&schedule)).await {
-            Err(error) if code_of(&error) == "JobScheduleNotFound" => None,
-            found => Some(found?),
-        },
-        false => None,
+    let request = ScheduleSubmission {
+        id: schedule.clone(),
+        times: times.into(),
+        replaces: replace,
+        ..Default::default()
     };
-    if let Some(before) = before {
-        client.patch(&path(&schedule), &body).await?;
-        if let Some(container) = files::of_job(&before["jobSpecification"]) {
-            files::clean_up(&client, container).await.context("removing the files of the old command")?;
-        }
-    } else {
-        body["id"] = json!(schedule);
-        client.make("/jobschedules", &body, &schedule).await?;
+    let receipt = submit::schedule::send(&client, &mut submit, request).await?;
+
+    for warning in &receipt.warnings {
+        eprintln!("lote: {}", output::plain(warning));
+    }
+    if let Some(container) = &receipt.replaced_files {
+        files::clean_up(&client, container).await.context("removing the files of the old command")?;
     }
     say(&client, &schedule, submit.common.output).await
 }

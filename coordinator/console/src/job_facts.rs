@@ -1,7 +1,7 @@
 //! The Events and Settings tabs of a job.
 
 use super::address::link;
-use super::forms::like;
+use super::forms::copy_of;
 use super::specs::{self, SpecRedaction};
 use super::words::{moment, state};
 use super::{PageRequest, inputs};
@@ -72,7 +72,7 @@ pub async fn settings(ask: &PageRequest, job: &JobId) -> Markup {
     let key =
         ask.console.api.engine.read(|cluster| Some(cluster.job_by_id(ask.visitor.caller.account, job)?.key));
     let veil = key.map_or_else(|| SpecRedaction::of(ask), |key| SpecRedaction::of_job(ask, key));
-    let again = if ask.visitor.may_act { like(ask, job).await.ok() } else { None };
+    let again = if ask.visitor.may_act { copy_of(ask, job).ok() } else { None };
     html! {
         @if let Some(again) = again {
             h2 { "The same again" }

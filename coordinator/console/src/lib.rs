@@ -277,7 +277,7 @@ async fn page(ask: &PageRequest) -> Option<Page> {
         ["jobs", job, task] => task::page(ask, &address, job, task).await,
         ["schedules"] => Some(schedules::page(ask).await),
         ["schedules", id] => schedules::one(ask, id).await,
-        ["new", what] => forms::page(ask, &address, what).await,
+        ["new", what] => forms::page(ask, &address, what),
         // `silent` is the page's old name, kept for saved links.
         ["stuck" | "silent"] => Some(stuck::page(ask, &address).await),
         ["nodes"] => Some(nodes::page(ask, &address).await),

@@ -4,6 +4,7 @@ pub mod batch;
 pub mod blob;
 pub mod console_tokens;
 pub mod content;
+#[doc(hidden)]
 pub mod made;
 pub mod management;
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::batch::access::{self, AccessProperties};
 use super::batch::errors::{Code, Error};
 use super::batch::{BatchApi, Caller, lookup};
 use super::native::folders;
-use super::native::submission::Steps;
+use super::native::submission::JobWriter;
 use crate::auth::rights::{Right, Thing, Who};
 use crate::state::command::{FirstTasks, WholeJob};
 use crate::state::{Action, Cluster, ClusterVersion, Condition, JobRecord, RETRIES_MAX};
@@ -273,28 +273,29 @@ impl Retrier<'_> {
 
     /// Creates the job with its tasks: in one command if they fit, and otherwise in several commands.
     async fn create(&self, old: &JobRecord, spec: JobSpec, copier: &Copier<'_>) -> Result<(), Error> {
-        let steps = Steps::new(self.api, old.account, spec.id.clone(), uuid::Uuid::new_v4().to_string());
+        let writer = JobWriter::new(self.api, old.account, spec.id.clone(), uuid::Uuid::new_v4().to_string());
         if self.api.engine.version() >= ClusterVersion::V10
             && let Some(tasks) = copier.few(&spec)?
         {
             let spec = JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..spec };
             let jobs = vec![WholeJob { spec, after: Vec::new(), tasks: FirstTasks::Few(tasks) }];
-            return steps.propose(Action::JobsMake { jobs }).await.map(drop);
+            return writer.propose(Action::JobsMake { jobs }).await.map(drop);
         }
         let (job, is_partial) = (spec.id.clone(), self.api.engine.version() >= ClusterVersion::V11);
-        steps.propose(Action::JobAdd { spec: Box::new(JobSpec { is_partial, ..spec }) }).await?;
+        writer.propose(Action::JobAdd { spec: Box::new(JobSpec { is_partial, ..spec }) }).await?;
         let filled = async {
             let mut failure = None;
             let singles = copier.singles().map_while(|task| task.map_err(|error| failure = Some(error)).ok());
-            steps.add(copier.arrays()?.into_iter(), singles.fuse().peekable(), false).await?;
+            writer.add(copier.arrays()?.into_iter(), singles.fuse().peekable(), false).await?;
             failure.map_or(Ok(()), Err)?;
-            steps.add(std::iter::empty(), std::iter::empty().peekable(), true).await
+            writer.add(std::iter::empty(), std::iter::empty().peekable(), true).await
         };
         let filled = filled.await;
         if filled.is_err() {
             // The job is useless without its tasks. Ignore a failed deletion, because the caller needs the first error.
-            let _ =
-                steps.propose(Action::JobDelete { job, condition: Condition::default(), force: false }).await;
+            let _ = writer
+                .propose(Action::JobDelete { job, condition: Condition::default(), force: false })
+                .await;
         }
         filled
     }

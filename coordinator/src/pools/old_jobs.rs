@@ -52,7 +52,8 @@ fn is_sent_for(cluster: &Cluster, job: &JobRecord, name: &str) -> bool {
         && container.is_ok_and(|found| found.owner() == cluster.exact_owner(job.key))
 }
 
-fn files_in(metadata: &[MetadataItem]) -> Option<&str> {
+/// The container with the files that were sent with a job.
+pub(crate) fn files_in(metadata: &[MetadataItem]) -> Option<&str> {
     metadata.iter().find(|item| item.name == FILES_METADATA).map(|item| item.value.as_str())
 }
 

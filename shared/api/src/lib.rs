@@ -20,6 +20,7 @@ pub mod people;
 pub mod pools;
 pub mod retry;
 pub mod running;
+pub mod schedule;
 pub mod sizes;
 pub mod states;
 pub mod status;

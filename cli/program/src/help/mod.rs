@@ -62,23 +62,16 @@ const OPTIONS: [(&str, &[&str]); 9] = [
 ];
 
 /// Options that `lote schedule create` does not support.
-const NOT_OF_SCHEDULE: [&str; 37] = [
+const NOT_OF_SCHEDULE: [&str; 21] = [
     "after_any",
     "hold",
     "begin",
-    "if_cut_off",
-    "no_requeue",
-    "exclusive",
     "preemptible",
-    "host",
-    "not_host",
-    "label",
     "bring",
     "with",
     "sync",
     "resume",
     "header",
-    "image",
     "id",
     "array",
     "each",
@@ -86,17 +79,8 @@ const NOT_OF_SCHEDULE: [&str; 37] = [
     "after",
     "notify",
     "max_parallel",
-    "cores",
-    "memory",
-    "gpus",
-    "retry_memory",
-    "needs",
     "patterns",
     "store_in",
-    "stdout",
-    "stderr",
-    "append",
-    "signal",
     "collect",
     "wait",
     "no_stdin",
@@ -286,21 +270,12 @@ mod tests {
         let lists = |path: &str, option: &str| {
             help(path).lines().any(|line| line.split_whitespace().take(2).any(|word| word == option))
         };
-        for option in [
-            "--after-any",
-            "--hold",
-            "--begin",
-            "--if-cut-off",
-            "--no-requeue",
-            "--exclusive",
-            "--preemptible",
-            "--host",
-            "--not-host",
-            "--label",
-        ] {
+        for option in ["--after-any", "--hold", "--begin", "--preemptible"] {
             assert!(lists("job submit", option) && !lists("schedule create", option), "{option}");
         }
-        assert!(lists("schedule create", "--time-limit"));
+        for option in ["--time-limit", "--gpus", "--label", "--no-requeue"] {
+            assert!(lists("schedule create", option), "{option}");
+        }
     }
 
     #[test]

@@ -1,16 +1,16 @@
 //! The form for a new job, which can also start as a copy of an existing job.
 
 use super::new_job::{Many, NewJob};
-use super::{Field, Typed, like};
+use super::{Field, Typed, copy_of};
 use crate::PageRequest;
 use crate::address::{Address, link};
 use crate::results::stored;
 use lote_api::submission::{Store, Submission};
 use lote_coordinator::api::batch::errors::Error;
-use lote_coordinator::api::made;
 use lote_coordinator::api::native::results;
 use lote_coordinator::api::native::submission::{self, specs::ENTRY};
 use lote_coordinator::auth::rights::Right;
+use lote_shared::model::file::FILES_PREFIX;
 use lote_shared::model::{Demand, JobId, Resources};
 use lote_shared::typed::duration::Seconds;
 use lote_shared::typed::numbers::Numbers;
@@ -19,21 +19,29 @@ use maud::{Markup, html};
 
 const CONTAINERS_SHOWN: usize = 200;
 
-pub async fn begin(ask: &PageRequest, address: &Address) -> Typed {
+pub fn begin(ask: &PageRequest, address: &Address) -> Typed {
     let mut typed = Typed::default();
     let pools = pools(ask);
     if let [only] = &pools[..] {
         typed.set("pool", only);
     }
     typed.set("many", "one");
-    if let Ok(id) = JobId::new(address.get("like")) {
-        match like(ask, &id).await {
-            Ok(Ok(job)) => fill(&mut typed, &job),
-            Ok(Err(obstacle)) => typed.refuse("", obstacle.text()),
-            Err(error) => typed.refuse("", error.text()),
-        }
+    if let Ok(id) = JobId::new(address.get("like"))
+        && let Some(job) = original(ask, &mut typed, &id)
+    {
+        fill(&mut typed, &job);
     }
     typed
+}
+
+/// Reads the job to copy, or records why it cannot be copied.
+fn original(ask: &PageRequest, typed: &mut Typed, id: &JobId) -> Option<NewJob> {
+    match copy_of(ask, id) {
+        Ok(Ok(job)) => return Some(job),
+        Ok(Err(obstacle)) => typed.refuse("", obstacle.text()),
+        Err(error) => typed.refuse("", error.text()),
+    }
+    None
 }
 
 /// Fills the form's fields from a job.
@@ -41,6 +49,9 @@ fn fill(typed: &mut Typed, job: &NewJob) {
     let Demand { resources, limits, .. } = &job.request;
     let optional = |number: i64, usual: i64| if number == usual { String::new() } else { number.to_string() };
     typed.set("pool", &job.pool);
+    if let Some(copied) = &job.copied {
+        typed.set("starts_like", &copied.job);
+    }
     typed.set("command", shell::typed(&job.words));
     match &job.many {
         Many::One => typed.set("many", "one"),
@@ -104,11 +115,16 @@ pub fn read(typed: &mut Typed) -> NewJob {
     job.stores = (patterns.map(str::to_owned).collect(), typed.get("store_in").to_owned());
     job.max_parallel =
         u32::try_from(typed.number("max_parallel", (1, i32::MAX.into()), 0)).ok().filter(|most| *most > 0);
+    job
+}
+
+fn demand(typed: &mut Typed) -> Demand {
     let cores = typed.number("cores", (1, 65_536), 0);
     let gpus = typed.number("gpus", (1, 65_536), 0);
     let memory: Option<Memory> = typed.read("memory");
     let needs = typed.get("needs").split(',').map(str::trim).filter(|limit| !limit.is_empty());
-    job.request = Demand {
+
+    Demand {
         resources: Resources {
             cores: u32::try_from(cores).unwrap_or(0),
             memory_mib: memory.map_or(0, Memory::mib),
@@ -116,8 +132,7 @@ pub fn read(typed: &mut Typed) -> NewJob {
         },
         limits: needs.map(str::to_owned).collect(),
         ..Demand::default()
-    };
-    job
+    }
 }
 
 /// Parses the fields that the schedule form shares: the command, and where and how it runs.
@@ -145,6 +160,7 @@ pub fn one(typed: &mut Typed) -> NewJob {
         retries: i32::try_from(typed.number("retries", (-1, i32::MAX.into()), 0)).unwrap_or(0),
         limit_s: limit.map(|Seconds(seconds)| seconds),
         variables,
+        request: demand(typed),
         ..NewJob::default()
     }
 }
@@ -164,13 +180,18 @@ fn containers(ask: &PageRequest) -> Vec<String> {
         let page = cluster.blobs().list_containers(account, "", "", CONTAINERS_SHOWN);
         page.items.iter().map(|one| one.name.to_string()).collect()
     });
-    let is_own =
-        |name: &String| !name.starts_with(made::FILES_PREFIX) && ask.has_container(Right::Read, name);
+    let is_own = |name: &String| !name.starts_with(FILES_PREFIX) && ask.has_container(Right::Read, name);
     names.into_iter().filter(is_own).collect()
 }
 
-/// Completes a job that has one task per line or file: lists the files, and prevents the shell from running their names as commands.
+/// Adds what the form only names: a copied process, and a container's files. Prevents the shell from running lines as commands.
 pub fn expand(ask: &PageRequest, typed: &mut Typed, job: &mut NewJob) {
+    match JobId::new(typed.get("starts_like")) {
+        Ok(id) => job.copied = original(ask, typed, &id).and_then(|original| original.copied),
+        Err(_) if typed.get("starts_like").is_empty() => {}
+        Err(error) => typed.refuse("starts_like", error.to_string()),
+    }
+
     list_files(ask, typed, job);
     if let (Many::Lines(lines), [_, _, script]) = (&job.many, &job.words[..])
         && shell::needs_shell(typed.get("command"))
@@ -212,14 +233,27 @@ pub fn first_fields(ask: &PageRequest, typed: &Typed) -> Markup {
 
 /// Whether the initially collapsed part of the form has input or an error.
 pub fn has_more(typed: &Typed, own: &[&str]) -> bool {
-    let names = own.iter().chain(&["slots", "retries", "time_limit", "priority", "variables"]);
+    let names =
+        own.iter().chain(&["gpus", "needs", "slots", "retries", "time_limit", "priority", "variables"]);
     names.into_iter().any(|name| !typed.get(name).is_empty() || typed.why(name).is_some())
+}
+
+pub fn size_fields(typed: &Typed) -> Markup {
+    let field = |name, label, hint| Field { name, label, hint, ..Field::default() }.shown(typed);
+    html! {
+        div.row {
+            (field("cores", "Cores", "For each task; empty: tasks share them"))
+            (field("memory", "Memory", "For each task, e.g. 4G"))
+        }
+    }
 }
 
 /// Renders the optional settings that any command can have.
 pub fn last_fields(typed: &Typed) -> Markup {
     let field = |name, label, hint| Field { name, label, hint, ..Field::default() }.shown(typed);
     html! {
+        (field("gpus", "GPUs", "For each task"))
+        (field("needs", "Limits", "That each task counts against, e.g. licences"))
         (field("slots", "Slots", "Of the node's, that each task takes; 1 if empty"))
         (field("retries", "Retries", "Of a task that fails; -1: until it succeeds"))
         (field("time_limit", "Time limit of a task", "For example 90s, 10m or 1h30m"))
@@ -243,6 +277,9 @@ pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
     };
     html! {
         (first_fields(ask, typed))
+        @if !typed.get("starts_like").is_empty() {
+            (field("starts_like", "Start like the job", "With its folder, standard input and script; a script gets the command's words after the first"))
+        }
         fieldset.choices {
             legend { "Tasks" }
             (choice("one", "One")) (choice("numbers", "One for each number")) (choice("lines", "One for each line"))
@@ -256,15 +293,10 @@ pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
             (field("store", "Results to keep", "Files that are stored when a task ends, e.g. out/*.png"))
             (Field { name: "store_in", label: "In the container", hint: "Below JOB/TASK/; your default container if empty", choices: &containers, ..Field::default() }.shown(typed))
         }
-        div.row {
-            (field("cores", "Cores", "For each task; empty: tasks share them"))
-            (field("memory", "Memory", "For each task, e.g. 4G"))
-        }
-        details open[has_more(typed, &["id", "gpus", "needs", "max_parallel"])] {
+        (size_fields(typed))
+        details open[has_more(typed, &["id", "max_parallel"])] {
             summary { "More" }
             (field("id", "Id of the job", "A generated one if empty"))
-            (field("gpus", "GPUs", "For each task"))
-            (field("needs", "Limits", "That each task counts against, e.g. licences"))
             (field("max_parallel", "Most tasks at once", ""))
             (last_fields(typed))
         }

@@ -6,8 +6,8 @@
 //!             └─► valid: create the object as the CLI would, and redirect to its page
 //! ```
 
+mod copy;
 mod job;
-mod like;
 pub mod new_job;
 mod pool;
 mod schedule;
@@ -18,7 +18,7 @@ use super::layout::{self, Page};
 use super::{PageRequest, guarded};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};
-pub use like::like;
+pub use copy::copy_of;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::audit;
 use maud::{Markup, html};
@@ -152,9 +152,9 @@ impl Kind {
     }
 
     /// Returns the form's initial values.
-    async fn begin(self, ask: &PageRequest, address: &Address) -> Typed {
+    fn begin(self, ask: &PageRequest, address: &Address) -> Typed {
         match self {
-            Kind::Job => job::begin(ask, address).await,
+            Kind::Job => job::begin(ask, address),
             Kind::Pool => pool::begin(),
             Kind::Schedule => Typed::default(),
         }
@@ -192,9 +192,9 @@ impl Kind {
 }
 
 /// Renders the form `name`; `None` if there is no such form.
-pub async fn page(ask: &PageRequest, address: &Address, name: &str) -> Option<Page> {
+pub fn page(ask: &PageRequest, address: &Address, name: &str) -> Option<Page> {
     let kind = Kind::of(name)?;
-    let mut typed = kind.begin(ask, address).await;
+    let mut typed = kind.begin(ask, address);
     // A form that was not filled in yet shows no errors.
     let command = kind.command(ask, &mut typed.clone());
     typed.wrong.retain(|(name, _)| name.is_empty());

@@ -1,8 +1,10 @@
 //! The description of a new job, as entered in a form or passed to `lote job submit`. This module does no I/O.
 
 use lote_api::submission::{Store, Submission, Tasks};
-use lote_coordinator::api::made;
-use lote_shared::model::{Demand, EnvironmentSetting};
+use lote_coordinator::api::blob::reserved::RESULTS;
+use lote_shared::model::file::FILES_PREFIX;
+use lote_shared::model::{Demand, EnvironmentSetting, JobId};
+use lote_shared::spec::process::Process;
 use lote_shared::typed::duration::Seconds;
 use lote_shared::typed::lists::List;
 use lote_shared::typed::numbers::Numbers;
@@ -37,10 +39,18 @@ pub struct NewJob {
     pub max_parallel: Option<u32>,
     pub request: Demand,
     pub variables: Vec<(String, String)>,
-    /// The input files, in the syntax of [`made::input`].
+    /// The input files, as `CONTAINER` or `CONTAINER/PREFIX`.
     pub inputs: Vec<String>,
     /// The patterns of the output files to store, and the target container. An empty container name means the user's default.
     pub stores: (Vec<String>, String),
+    pub copied: Option<CopiedProcess>,
+}
+
+/// The folder, script and input that a copy takes from its original job. The form has no fields for them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CopiedProcess {
+    pub job: JobId,
+    pub process: Process,
 }
 
 impl NewJob {
@@ -59,6 +69,7 @@ impl NewJob {
             ("--needs", Some(limits.join(",")).filter(|limits| !limits.is_empty())),
             ("--retries", number(self.retries.into(), 0)),
             ("--time-limit", self.limit_s.map(|seconds| Seconds(seconds).to_string())),
+            ("--cwd", self.copied.as_ref().and_then(|copied| copied.process.folder.clone())),
         ];
         options.extend(self.variables.iter().map(|(name, value)| ("--env", Some(format!("{name}={value}")))));
         options.extend(self.inputs.iter().map(|input| ("--input", Some(input.clone()))));
@@ -68,6 +79,14 @@ impl NewJob {
 
     /// The CLI command that submits this job.
     pub fn command(&self) -> String {
+        if let Some(CopiedProcess { job, process }) = &self.copied
+            && (process.start.file().is_some() || process.has_tree || !process.functions.is_empty())
+        {
+            return format!(
+                "# No option names the script or the files of `{job}`; `lote job retry --tasks` runs its tasks again."
+            );
+        }
+
         let mut own = Vec::new();
         let mut option = |name: &str, value: String| own.extend([name.to_owned(), value]);
         if !self.id.is_empty() {
@@ -78,7 +97,7 @@ impl NewJob {
         }
         let (patterns, container) = &self.stores;
         patterns.iter().for_each(|pattern| option("--store", pattern.clone()));
-        if !patterns.is_empty() && !container.is_empty() && container != made::RESULTS {
+        if !patterns.is_empty() && !container.is_empty() && container != RESULTS {
             option("--store-in", container.clone());
         }
         if let Some(most) = self.max_parallel {
@@ -123,8 +142,9 @@ impl NewJob {
             pool: self.pool.clone(),
             command: self.words.clone(),
             tasks,
+            process: self.copied.as_ref().map(|copied| copied.process.clone()).unwrap_or_default(),
             environment: variables.map(|(name, value)| EnvironmentSetting { name, value }).collect(),
-            sent: self.inputs.iter().find(|input| input.starts_with(made::FILES_PREFIX)).cloned(),
+            sent: self.inputs.iter().find(|input| input.starts_with(FILES_PREFIX)).cloned(),
             inputs: self.inputs.clone(),
             store,
             slots: Some(self.slots.max(1)),

@@ -3,9 +3,9 @@
 use super::{Field, Typed};
 use crate::PageRequest;
 use crate::address::link;
+use lote_api::azure_pool;
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::made;
 use lote_coordinator::scheduling::GIVES_WAY;
 use lote_shared::typed::shell;
 use maud::{Markup, html};
@@ -73,14 +73,14 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
         return Ok(None);
     }
     let id = typed.get("id").to_owned();
-    let mut pool = made::pool_of_machines(&id);
+    let mut pool = azure_pool::pool_of_machines(&id);
     if typed.get("of") == "nodes" {
-        made::set_cores(&mut pool, u32::try_from(typed.number("cores", CORES, 1)).unwrap_or(1));
+        azure_pool::set_cores(&mut pool, u32::try_from(typed.number("cores", CORES, 1)).unwrap_or(1));
         pool["targetDedicatedNodes"] = json!(typed.number("nodes", NODES, 0));
         pool["metadata"] = json!([{ "name": GIVES_WAY, "value": "true" }]);
     }
     if !typed.get("start").is_empty() {
-        pool["startTask"] = made::start_task(&start(typed));
+        pool["startTask"] = azure_pool::start_task(&start(typed));
     }
     ask.perform(Operation::PoolAdd, &[], &pool).await?;
     Ok(Some(link(&["pools", &id])))

@@ -3,20 +3,18 @@
 use super::{Field, Typed, job};
 use crate::PageRequest;
 use crate::address::link;
+use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
+use lote_api::submission::Submission;
 use lote_coordinator::api::batch::errors::Error;
-use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::api::native::submission::specs::for_schedule;
+use lote_coordinator::api::native::submission::schedule;
 use lote_shared::model::Timestamp;
 use lote_shared::typed::duration::Seconds;
 use lote_shared::typed::{moment, shell};
 use maud::{Markup, html};
-use serde_json::{Value, json};
 
-/// The duration fields, each with its names in the CLI and in the Azure Batch API.
-const SPANS: [(&str, &str, &str); 2] =
-    [("every", "--every", "recurrenceInterval"), ("window", "--window", "startWindow")];
-const TIMES: [(&str, &str, &str); 2] =
-    [("start_after", "--start-after", "doNotRunUntil"), ("end", "--end", "doNotRunAfter")];
+/// The fields for times, each with its option of `lote schedule create`.
+const TIME_OPTIONS: [(&str, &str); 4] =
+    [("every", "--every"), ("window", "--window"), ("start_after", "--start-after"), ("end", "--end")];
 
 pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
     let field = |name, label, hint| Field { name, label, hint, ..Field::default() }.shown(typed);
@@ -28,6 +26,7 @@ pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
             (field("start_after", "First job", "2026-12-24T02:00Z, or 8h from now; now if empty"))
             (field("end", "No jobs after", "2026-12-31, or 30d from now"))
         }
+        (job::size_fields(typed))
         details open[job::has_more(typed, &["window"])] {
             summary { "More" }
             (field("window", "Skip if late", "Skip a job that could not start within this time, e.g. 5m, because the one before still ran"))
@@ -36,27 +35,26 @@ pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
     }
 }
 
-/// Builds the schedule's timing in the Azure Batch API's format.
-fn times(typed: &mut Typed, now: Timestamp) -> Value {
-    let mut times = json!({});
-    for (name, _, member) in SPANS {
-        if let Some(Seconds(seconds)) = typed.read(name) {
-            times[member] = json!(format!("PT{seconds}S"));
-            if seconds < 60 {
-                typed.refuse(name, "it must be a minute or more");
-            }
-        }
+fn times(typed: &mut Typed, now: Timestamp) -> ScheduleTimes {
+    ScheduleTimes {
+        every_s: seconds(typed, "every"),
+        window_s: seconds(typed, "window"),
+        start_after: time(typed, "start_after", now),
+        end: time(typed, "end", now),
     }
-    for (name, _, member) in TIMES {
-        match typed.get(name).to_owned().as_str() {
-            "" => {}
-            text => match moment::coming(text, now) {
-                Ok(at) => times[member] = json!(at.to_string()),
-                Err(why) => typed.refuse(name, why),
-            },
-        }
+}
+
+fn seconds(typed: &mut Typed, name: &'static str) -> Option<u64> {
+    let Seconds(seconds) = typed.read(name)?;
+    if seconds < 60 {
+        typed.refuse(name, "it must be a minute or more");
     }
-    times
+    Some(seconds)
+}
+
+fn time(typed: &mut Typed, name: &'static str, now: Timestamp) -> Option<Timestamp> {
+    let text: String = typed.read(name)?;
+    moment::coming(&text, now).map_err(|why| typed.refuse(name, why)).ok()
 }
 
 pub fn command(typed: &mut Typed, now: Timestamp) -> String {
@@ -64,7 +62,7 @@ pub fn command(typed: &mut Typed, now: Timestamp) -> String {
     times(typed, now);
     let mut words = ["lote", "schedule", "create"].map(str::to_owned).to_vec();
     words.push(typed.needed("id", "What is it called?"));
-    for (name, option, _) in SPANS.into_iter().chain(TIMES) {
+    for (name, option) in TIME_OPTIONS {
         if !typed.get(name).is_empty() {
             words.extend([option.to_owned(), typed.get(name).to_owned()]);
         }
@@ -82,9 +80,13 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
     if !typed.is_good() {
         return Ok(None);
     }
+
     // `submission` cannot fail here: it only rejects invalid task numbers, and a schedule's job has a single task.
-    let specification = for_schedule(&job.submission("", None).unwrap_or_default());
-    let body = json!({ "id": id, "schedule": times, "jobSpecification": specification });
-    ask.perform(Operation::ScheduleAdd, &[], &body).await?;
-    Ok(Some(link(&["schedules", &id])))
+    let job = Submission {
+        key: uuid::Uuid::new_v4().simple().to_string(),
+        ..job.submission("", None).unwrap_or_default()
+    };
+    let request = ScheduleSubmission { id, times, replaces: false, job };
+    schedule::submit(&ask.console.api, &ask.visitor.caller, &request, None).await?;
+    Ok(Some(link(&["schedules", &request.id])))
 }

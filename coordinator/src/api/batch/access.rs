@@ -76,6 +76,13 @@ pub fn take(who: &Who, spec: &mut JobSpec) -> Result<(), Error> {
     Ok(())
 }
 
+/// Checks that the caller may give a schedule this job. The owner is stored in the job that is replaced, so it is copied over.
+pub fn keep_owner(who: &Who, schedule: &AccessProperties, job: &mut JobSpec) -> Result<(), Error> {
+    check_job(who, schedule, Some(job.priority), job.auto_pool.is_some())?;
+    job.set_owner(schedule.owner.as_ref());
+    Ok(())
+}
+
 impl Caller {
     /// Whether this caller may read a job. For routes that hide a job's details from other callers.
     pub fn may_read(&self, cluster: &Cluster, id: &str) -> bool {

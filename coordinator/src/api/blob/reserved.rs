@@ -2,12 +2,14 @@
 //!
 //! Lote writes to these containers by default, so a person who owned one would get other users' files.
 
-use crate::api::made::{FILES_PREFIX, RESULTS};
 pub use crate::state::blobs::owners::SNAPSHOTS;
+use lote_shared::model::file::FILES_PREFIX;
 
 pub use lote_shared::model::application::APPLICATIONS;
 
 const PREFIX: &str = "lote-";
+/// Where the account's results are stored by default.
+pub const RESULTS: &str = "results";
 
 /// The default container for the results of the person with this user id, or of the account.
 pub fn results_of(user: Option<u32>) -> String {

@@ -6,7 +6,7 @@
 
 use super::arrays::Array;
 use super::refuse;
-use crate::api::batch::access;
+use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::task;
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
@@ -89,10 +89,17 @@ impl VouchedRequest {
         api: &BatchApi,
         caller: &Caller,
     ) -> Result<(T, Option<Person>), Error> {
+        // Every request is read from a `Value`, so that its large deserializer is compiled only once.
+        let (request, person) = VouchedRequest::verify(body, api, caller)?;
+        Ok((T::deserialize(request).map_err(|error| invalid(error.to_string()))?, person))
+    }
+
+    fn verify(body: Value, api: &BatchApi, caller: &Caller) -> Result<(Value, Option<Person>), Error> {
         let invalid = |error: serde_json::Error| invalid(error.to_string());
         if body.get("voucher").is_none() {
-            return Ok((T::deserialize(body).map_err(invalid)?, None));
+            return Ok((body, None));
         }
+
         let vouched = VouchedRequest::deserialize(body).map_err(invalid)?;
         let person = vouched.person(api, &api.engine.read(|cluster| caller.who(cluster)))?.clone();
         Ok((serde_json::from_str(&vouched.request).map_err(invalid)?, Some(person)))
@@ -161,10 +168,18 @@ pub(super) async fn may_add(
     person: Option<&Person>,
 ) -> Result<(), Error> {
     let subject = access::judge_job(api, caller, Right::Change, id).await?;
-    // A task that runs as this user must not take variables and names from another user's job.
-    match subject.owner.zip(person) {
+    check_same_person(api, &subject, person)
+}
+
+/// Refuses tasks that would run as `person` in another user's job, from which they would take variables and names.
+pub(super) fn check_same_person(
+    api: &BatchApi,
+    job: &AccessProperties,
+    person: Option<&Person>,
+) -> Result<(), Error> {
+    match job.owner.as_ref().zip(person) {
         Some((owner, person))
-            if owner != api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)) =>
+            if *owner != api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)) =>
         {
             Err(refused(format!(
                 "The voucher is for `{}`, and the job belongs to another person.",

@@ -5,8 +5,9 @@ use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson};
+use crate::api::blob::people::policy_of;
 use crate::api::blob::reserved;
-use crate::api::made;
+use crate::auth::blob::sas::{ContainerSas, sign_container, sign_under_policy};
 use crate::auth::rights::{Right, Thing};
 use crate::data::address::is_container_name;
 use crate::state::blobs::BlobAction;
@@ -15,6 +16,10 @@ use crate::state::{Action, Cluster, ClusterVersion, RefusalCode};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::submission::{StoreGrant, StoreRequest};
+use lote_shared::model::{Owner, Timestamp};
+
+/// Lifetime of the signature with which tasks store their results; tasks may wait for a long time.
+const STORE_MS: u64 = 400 * 24 * 60 * 60 * 1_000;
 
 /// Registers the route. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -61,7 +66,7 @@ pub async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) -> Resu
         let key = record.keys.first().ok_or(Code::InternalError)?;
         // Use the owner's access policy only from cluster version 11 on, because older coordinators do not know it.
         let owner = caller.person.as_ref().filter(|_| cluster.version() >= ClusterVersion::V11);
-        let query = made::store_query((&record.name, key), &container, owner, (api.clock)());
+        let query = store_query((&record.name, key), &container, owner, (api.clock)());
         Ok(StoreGrant { container: container.clone(), query })
     })
 }
@@ -78,4 +83,17 @@ pub(crate) fn check_use(cluster: &Cluster, caller: &Caller, name: &str) -> Resul
 
 fn forbidden(why: String) -> Error {
     Error::new(Code::InsufficientAccountPermissions).because(why)
+}
+
+/// Returns a signed URL query that gives tasks write-only access to a container. With `owner`, the signature is valid only while that
+/// person owns the container.
+pub fn store_query(
+    (account, key): (&str, &[u8]),
+    container: &str,
+    owner: Option<&Owner>,
+    now: Timestamp,
+) -> String {
+    let expiry = now.plus_ms(STORE_MS);
+    let sas = ContainerSas { account, key, container, permissions: "cw", expiry, protocol: None };
+    owner.map_or_else(|| sign_container(&sas), |owner| sign_under_policy(&sas, &policy_of(owner)))
 }

@@ -1,14 +1,11 @@
 //! Parses container settings in requests, and formats them for responses (`pools-and-nodes.md` §14).
 
-use super::Members;
+use super::{Members, checks};
 use crate::api::batch::errors::Error;
 use lote_shared::model::{Container, ContainerSettings, Mount, MountSource, Registry};
 use serde_json::{Value, json};
 
 const MOUNTS: &str = "containerHostBatchBindMounts";
-/// Image name prefixes that make podman load the image from the host's own files or stores.
-const FILES: [&str; 7] =
-    ["containers-storage", "dir", "docker-archive", "docker-daemon", "oci", "oci-archive", "sif"];
 
 /// Parses the task's `containerSettings`, if present.
 pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
@@ -18,10 +15,7 @@ pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
     let listed = settings.has(MOUNTS);
     let mounts = settings.objects(MOUNTS).into_iter().map(mount).collect::<Result<Vec<Mount>, Error>>()?;
     let image = settings.required_text("imageName")?;
-    let is_file = image.split_once(':').is_some_and(|(kind, _)| FILES.contains(&kind));
-    if image.starts_with('-') || image.contains(char::is_whitespace) || is_file {
-        return Err(Error::property(&settings.path("imageName"), &image, "it is not the name of an image"));
-    }
+    checks::image(&settings.path, &image)?;
     let run_options = settings.text("containerRunOptions").unwrap_or_default();
     let in_image_directory = settings.text("workingDirectory").as_deref() == Some("containerImageDefault");
     if listed && !in_image_directory && !mounts.iter().any(|mount| mount.source == MountSource::Task) {

@@ -2,8 +2,8 @@
 
 use super::parts::{display_name, environment, metadata, name, retry_count, wall_clock};
 use super::special::SpecialTasks;
-use super::{Members, body, optional_body, pool, special, unread};
-use crate::api::batch::errors::{Code, Error};
+use super::{Members, body, checks, optional_body, pool, special, unread};
+use crate::api::batch::errors::Error;
 use lote_shared::model::{AllTasksAction, DisableTasks, JobConstraints, JobId, PoolId, TaskFailureAction};
 use lote_shared::spec::{AutoPool, JobPatch, JobSpec, PoolLifetime};
 
@@ -19,7 +19,7 @@ const MADE_POOL: &str = "/poolInfo/autoPoolSpecification/pool";
 /// Parses the body of `POST /jobs`.
 pub fn add(bytes: &[u8]) -> Result<JobSpec, Error> {
     let mut job = body(bytes, "BatchJobCreateOptions")?;
-    let id = name(&mut job, "id", new_id)?;
+    let id = name(&mut job, "id", checks::new_job_id)?;
     let spec = spec(&mut job, id)?;
     if spec.auto_pool.as_ref().is_some_and(|auto| auto.lifetime == PoolLifetime::JobSchedule) {
         let reason = "a pool for all jobs of a schedule can be made by a schedule only";
@@ -69,15 +69,6 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
         metadata: metadata(job)?,
         others: job.others(&OTHERS),
     })
-}
-
-/// Parses the id of a new job. Refuses `:`, which is reserved for the ids that schedules generate.
-fn new_id(text: &str) -> Result<JobId, lote_shared::model::InvalidName> {
-    if text.contains(':') {
-        let name = text.to_owned();
-        return Err(lote_shared::model::InvalidName::Character { name, character: ':' });
-    }
-    JobId::new(text)
 }
 
 /// Parses the body of `PATCH /jobs/{id}`. Only the given properties change.
@@ -199,21 +190,11 @@ fn pool_info(job: &mut Members) -> Result<Option<PoolInfo>, Error> {
 }
 
 fn priority(job: &mut Members) -> Result<Option<i16>, Error> {
-    let Some(number) = job.integer("priority") else { return Ok(None) };
-    let priority = i16::try_from(number).ok().filter(|priority| (-1000..=1000).contains(priority));
-    let refused = || {
-        let reason = "it must be from -1000 to 1000";
-        Error::of_property(Code::OutOfRangePriority, &job.path("priority"), &number.to_string(), reason)
-    };
-    priority.map(Some).ok_or_else(refused)
+    job.integer("priority").map(|number| checks::priority(&job.path, number)).transpose()
 }
 
 fn max_parallel_tasks(job: &mut Members) -> Result<Option<i32>, Error> {
-    let Some(number) = job.integer("maxParallelTasks") else { return Ok(None) };
-    let count = i32::try_from(number).ok().filter(|count| *count == -1 || *count >= 1);
-    let refused =
-        || Error::property(&job.path("maxParallelTasks"), &number.to_string(), "it must be -1, or 1 or more");
-    count.map(Some).ok_or_else(refused)
+    job.integer("maxParallelTasks").map(|number| checks::max_parallel_tasks(&job.path, number)).transpose()
 }
 
 fn constraints(job: &mut Members) -> Result<Option<JobConstraints>, Error> {

@@ -6,6 +6,7 @@
 
 pub mod autoscale;
 pub mod certificate;
+pub(crate) mod checks;
 pub mod container;
 pub mod job;
 pub mod node;
@@ -67,7 +68,7 @@ impl Members {
 
     /// A property's path in the body, for error messages.
     pub fn path(&self, name: &str) -> String {
-        if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) }
+        checks::path(&self.path, name)
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -84,17 +85,13 @@ impl Members {
     /// Reads a required string, which must not be empty or contain a NUL.
     pub fn required_text(&mut self, name: &str) -> Result<String, Error> {
         let text = self.text(name).ok_or_else(|| Error::missing(&self.path(name)))?;
-        if text.is_empty() {
-            return Err(Error::property(&self.path(name), "", "it is empty"));
-        }
-        self.without_nul(name, text)
+        checks::required_text(&self.path, name, &text)?;
+        Ok(text)
     }
 
     /// Refuses a string with a NUL, which cannot be passed to a process.
     pub fn without_nul(&self, name: &str, text: String) -> Result<String, Error> {
-        if text.contains('\0') {
-            return Err(Error::property(&self.path(name), &text, "it contains a NUL character"));
-        }
+        checks::without_nul(&self.path, name, &text)?;
         Ok(text)
     }
 
@@ -104,12 +101,7 @@ impl Members {
 
     /// Reads an integer in the range `least..=most`.
     pub fn within(&mut self, name: &str, least: i64, most: i64) -> Result<Option<i64>, Error> {
-        let Some(number) = self.integer(name) else { return Ok(None) };
-        if (least..=most).contains(&number) {
-            return Ok(Some(number));
-        }
-        let reason = format!("it must be from {least} to {most}");
-        Err(Error::property(&self.path(name), &number.to_string(), reason))
+        self.integer(name).map(|number| checks::within(&self.path, name, number, least..=most)).transpose()
     }
 
     pub fn boolean(&mut self, name: &str) -> Option<bool> {

@@ -1,8 +1,8 @@
 //! Parsers that several requests share: names, metadata, environments, identities, files.
 
-use super::Members;
 use super::container::container;
 use super::task::command_line;
+use super::{Members, checks};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::identity;
 use lote_shared::model::{
@@ -12,9 +12,6 @@ use lote_shared::model::{
 };
 use lote_shared::spec::StartTask;
 
-/// Maximum size of metadata in bytes, summed over names and values (`pools-and-nodes.md` §2.1).
-const METADATA_BYTES_MAX: usize = 32 * 1024;
-const DISPLAY_NAME_MAX: usize = 1_024;
 /// Maximum size of a start task as JSON, in characters (`pools-and-nodes.md` §2.2).
 const START_TASK_CHARACTERS_MAX: usize = 32_768;
 /// Headers that an upload may set (`files-and-storage.md` §5).
@@ -39,37 +36,20 @@ pub fn name<T>(
     new: impl Fn(&str) -> Result<T, InvalidName>,
 ) -> Result<T, Error> {
     let text = members.text(member).ok_or_else(|| Error::missing(&members.path(member)))?;
-    new(&text).map_err(|error| Error::property(&members.path(member), &text, error.to_string()))
+    checks::id(&members.path, member, &text, new)
 }
 
 pub fn display_name(members: &mut Members) -> Result<Option<String>, Error> {
-    let Some(text) = members.text("displayName") else { return Ok(None) };
-    if text.chars().count() > DISPLAY_NAME_MAX {
-        let reason = format!("it has more than {DISPLAY_NAME_MAX} characters");
-        return Err(Error::property(&members.path("displayName"), &text, reason));
-    }
-    Ok(Some(text))
+    members.text("displayName").map(|text| checks::display_name(&members.path, text)).transpose()
 }
 
 pub fn metadata(members: &mut Members) -> Result<Vec<MetadataItem>, Error> {
-    let mut items = Vec::new();
-    let mut bytes = 0;
-    for mut item in members.objects("metadata") {
-        let name = item.text("name").unwrap_or_default();
-        let value = item.text("value").unwrap_or_default();
-        if name.is_empty() {
-            return Err(Error::new(Code::EmptyMetadataKey).with("PropertyName", item.path("name")));
-        }
-        let is_control = |c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r');
-        if name.chars().chain(value.chars()).any(is_control) {
-            return Err(Error::new(Code::InvalidMetadata).with("PropertyName", item.path("name")));
-        }
-        bytes += name.len() + value.len();
-        if bytes > METADATA_BYTES_MAX {
-            return Err(Error::new(Code::MetadataTooLarge).with("PropertyName", item.path("name")));
-        }
-        items.push(MetadataItem { name, value });
-    }
+    let read = |mut item: Members| MetadataItem {
+        name: item.text("name").unwrap_or_default(),
+        value: item.text("value").unwrap_or_default(),
+    };
+    let items: Vec<_> = members.objects("metadata").into_iter().map(read).collect();
+    checks::metadata(&members.path, &items)?;
     Ok(items)
 }
 
@@ -77,12 +57,9 @@ pub fn environment(members: &mut Members, member: &str) -> Result<Vec<Environmen
     let mut settings = Vec::new();
     for mut item in members.objects(member) {
         let name = item.required_text("name")?;
-        if name.contains('=') {
-            return Err(Error::property(&item.path("name"), &name, "it contains `=`"));
-        }
-        let value = item.text("value").unwrap_or_default();
-        let value = item.without_nul("value", value)?;
-        settings.push(EnvironmentSetting { name, value });
+        let setting = EnvironmentSetting { name, value: item.text("value").unwrap_or_default() };
+        checks::variable(&item.path, &setting)?;
+        settings.push(setting);
     }
     Ok(settings)
 }
@@ -242,26 +219,13 @@ pub fn start_task(members: &mut Members) -> Result<Option<StartTask>, Error> {
 
 /// Parses `maxTaskRetryCount`, which must be −1 or more.
 pub fn retry_count(members: &mut Members) -> Result<Option<i32>, Error> {
-    let Some(given) = members.integer("maxTaskRetryCount") else { return Ok(None) };
-    let count = i32::try_from(given).ok().filter(|count| *count >= -1);
-    match count {
-        Some(count) => Ok(Some(count)),
-        None => Err(constraint(members, "maxTaskRetryCount", &given.to_string(), "it must be -1 or more")),
-    }
+    members.integer("maxTaskRetryCount").map(|count| checks::retry_count(&members.path, count)).transpose()
 }
 
 /// Parses `maxWallClockTime`, which must be positive; unlimited if absent.
 pub fn wall_clock(members: &mut Members) -> Result<Span, Error> {
-    let span = members.span("maxWallClockTime").unwrap_or(Span::UNLIMITED);
-    if span <= Span::default() {
-        return Err(constraint(
-            members,
-            "maxWallClockTime",
-            &span.to_string(),
-            "it must be longer than nothing",
-        ));
-    }
-    Ok(span)
+    let span = members.span("maxWallClockTime");
+    checks::wall_clock(&members.path, span)
 }
 
 /// The error for a constraint that is out of range.

@@ -1,13 +1,12 @@
 //! Lote's extensions to Azure Batch for a task's process: output files, a warning signal before the time limit, and a terminal.
 
-use super::Members;
+use super::{Members, checks};
 use crate::api::batch::errors::Error;
-use lote_shared::model::{OutputTo, Terminal, TerminalSize, WarnBefore, signal_number};
+use lote_shared::model::{OutputTo, Terminal, WarnBefore};
 use serde_json::{Map, Value, json};
 
 /// Maximum length of a path in bytes, as on Linux.
 const PATH_MAX: usize = 4_095;
-const TERM_MAX: usize = 64;
 
 /// Validates `outputTo`, `warnBefore` and `terminal`, and returns them in the form in which they are stored and shown.
 pub fn process(task: &mut Members, is_in_container: bool) -> Result<Map<String, Value>, Error> {
@@ -33,17 +32,10 @@ pub fn process(task: &mut Members, is_in_container: bool) -> Result<Map<String, 
 }
 
 fn terminal(mut terminal: Members) -> Result<Terminal, Error> {
-    let mut side = |name: &str| {
-        let side = terminal.within(name, 1, Terminal::SIDE_MAX.into())?;
-        Ok::<u16, Error>(side.and_then(|side| u16::try_from(side).ok()).unwrap_or(1))
-    };
-    let size = TerminalSize { rows: side("rows")?, columns: side("columns")? };
+    let rows = terminal.integer("rows").unwrap_or(1);
+    let columns = terminal.integer("columns").unwrap_or(1);
     let term = terminal.text("term").unwrap_or_default();
-    let is_name = |letter: u8| letter.is_ascii_alphanumeric() || b"-+._".contains(&letter);
-    if term.len() > TERM_MAX || !term.bytes().all(is_name) {
-        return Err(Error::property(&terminal.path("term"), &term, "it is no name of a terminal"));
-    }
-    Ok(Terminal { size, term })
+    checks::terminal(&terminal.path, rows, columns, term)
 }
 
 fn output_to(mut to: Members) -> Result<OutputTo, Error> {
@@ -65,16 +57,9 @@ fn output_to(mut to: Members) -> Result<OutputTo, Error> {
 
 fn warn_before(mut warning: Members) -> Result<WarnBefore, Error> {
     let signal = warning.required_text("signal")?;
-    if signal_number(&signal).is_none() {
-        return Err(Error::property(
-            &warning.path("signal"),
-            &signal,
-            "it is no signal, as `USR1` or `10` are",
-        ));
-    }
-    let seconds = warning.within("seconds", 0, WarnBefore::SECONDS_MAX.into())?;
-    let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok()).unwrap_or_default();
-    Ok(WarnBefore { signal, seconds, shell_only: warning.boolean("shellOnly").unwrap_or(false) })
+    let seconds = warning.integer("seconds").unwrap_or(0);
+    let shell_only = warning.boolean("shellOnly").unwrap_or(false);
+    checks::warning(&warning.path, signal, seconds, shell_only)
 }
 
 #[cfg(test)]

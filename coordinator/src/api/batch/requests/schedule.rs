@@ -1,15 +1,15 @@
 //! Parses job schedule requests: add, patch, put (`jobs-and-tasks.md` §10).
 
 use super::parts::{display_name, metadata, name};
-use super::{Members, body, job, unread};
+use super::{Members, body, checks, job, unread};
 use crate::api::batch::errors::Error;
-use lote_shared::model::{JobId, Recurrence, ScheduleId, Span};
+use lote_shared::model::{JobId, Recurrence, ScheduleId};
 use lote_shared::spec::{JobSpec, SchedulePatch, ScheduleSpec};
 
 /// JSON pointer to the auto pool in a schedule's body.
 const MADE_POOL: &str = "/jobSpecification/poolInfo/autoPoolSpecification/pool";
-/// Minimum start window and recurrence interval.
-const SHORTEST: Span = Span::from_secs(60);
+/// The id in a schedule's job specification. Each job gets its own id when the schedule creates it.
+pub(crate) const PLACEHOLDER_ID: &str = "job";
 
 /// Parses the body of `POST /jobschedules`.
 pub fn add(bytes: &[u8]) -> Result<ScheduleSpec, Error> {
@@ -48,8 +48,7 @@ pub fn put(bytes: &[u8]) -> Result<SchedulePatch, Error> {
 
 fn specification(schedule: &mut Members) -> Result<Option<JobSpec>, Error> {
     let Some(mut members) = schedule.object("jobSpecification") else { return Ok(None) };
-    // The id is a placeholder: each job gets its own id when the schedule creates it.
-    let placeholder = JobId::new("job").map_err(|error| Error::property("id", "job", error.to_string()))?;
+    let placeholder = checks::id("", "id", PLACEHOLDER_ID, JobId::new)?;
     job::spec(&mut members, placeholder).map(Some)
 }
 
@@ -58,22 +57,8 @@ fn recurrence(schedule: &mut Members) -> Result<Option<Recurrence>, Error> {
     let recurrence = Recurrence {
         not_before: times.time("doNotRunUntil"),
         not_after: times.time("doNotRunAfter"),
-        start_window: at_least_a_minute(&mut times, "startWindow")?,
-        interval: at_least_a_minute(&mut times, "recurrenceInterval")?,
+        start_window: times.span("startWindow"),
+        interval: times.span("recurrenceInterval"),
     };
-    if let Some((before, after)) = recurrence.not_before.zip(recurrence.not_after)
-        && after <= before
-    {
-        let reason = format!("it is not after doNotRunUntil, {before}");
-        return Err(Error::property(&times.path("doNotRunAfter"), &after.to_string(), reason));
-    }
-    Ok(Some(recurrence))
-}
-
-fn at_least_a_minute(times: &mut Members, name: &str) -> Result<Option<Span>, Error> {
-    let Some(span) = times.span(name).filter(|span| !span.is_unlimited()) else { return Ok(None) };
-    if span >= SHORTEST {
-        return Ok(Some(span));
-    }
-    Err(Error::property(&times.path(name), &span.to_string(), "it must be a minute or more"))
+    checks::recurrence(&times.path, recurrence).map(Some)
 }

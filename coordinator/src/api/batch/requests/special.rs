@@ -1,9 +1,10 @@
 //! A job's special tasks: manager, preparation and release (`jobs-and-tasks.md` §9, `task-execution.md` §11, §12).
 
-use super::Members;
 use super::container::container;
 use super::parts::{display_name, environment, name, output_files, resource_files, user_identity};
+use super::process::process;
 use super::task::{CommandSetup, Constraints, command_line, constraints, setup};
+use super::{Members, checks};
 use crate::api::batch::errors::{Code, Error};
 use lote_shared::model::{Container, Others, Span, TaskConstraints, TaskId};
 use lote_shared::spec::{ManagerTask, PreparationTask, ReleaseTask, TaskSpec};
@@ -45,14 +46,16 @@ pub fn tasks(job: &mut Members) -> Result<SpecialTasks, Error> {
 fn manager(mut task: Members) -> Result<ManagerTask, Error> {
     let id = name(&mut task, "id", TaskId::new)?;
     let (max_wall_clock, retention, max_retry_count) = constraints(&mut task)?;
-    let slots = task.within("requiredSlots", 1, u16::MAX.into())?;
-    let CommandSetup { packages, has_token, container, shown } = setup(&mut task)?;
+    let slots = task.integer("requiredSlots");
+    let slots = checks::slots(&task.path, slots, false)?;
+    let CommandSetup { packages, has_token, container, mut shown } = setup(&mut task)?;
+    shown.extend(process(&mut task, container.is_some())?);
     let spec = spec(&mut task, id, container)?;
     let output_files = output_files(&mut task)?;
     let spec = TaskSpec { packages, has_token, output_files, others: Others::new(shown), ..spec };
     Ok(ManagerTask {
         spec,
-        slots: slots.and_then(|slots| u16::try_from(slots).ok()).unwrap_or(1),
+        slots,
         max_wall_clock,
         retention,
         max_retry_count,

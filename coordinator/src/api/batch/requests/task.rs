@@ -7,16 +7,15 @@ use super::parts::{
 };
 use super::process::process;
 use super::ties::ties;
-use super::{Members, body, json};
+use super::{Members, body, checks, json};
 use crate::api::batch::errors::{Code, Error};
-use crate::state::INSTANCES_MAX;
 use crate::state::command::TaskAdd;
 use lote_shared::model::{Container, Others, PackageReference, Span, TaskConstraints, TaskId, Terminal};
 use lote_shared::spec::{MultiInstance, TaskSpec};
 use serde_json::{Map, Value};
 
 const TOKEN: &str = "authenticationTokenSettings";
-const MULTI_INSTANCE: &str = "multiInstanceSettings";
+pub(crate) const MULTI_INSTANCE: &str = "multiInstanceSettings";
 
 /// Maximum number of tasks in one `addtaskcollection` request.
 pub const COLLECTION_MAX: usize = 100;
@@ -77,12 +76,9 @@ fn build(mut task: Members) -> Result<TaskAdd, Error> {
     shown.extend(process(&mut task, container.is_some())?);
     let id = name(&mut task, "id", TaskId::new)?;
     let (max_wall_clock, retention, max_retry_count) = constraints(&mut task)?;
-    let slots = task.within("requiredSlots", 1, u16::MAX.into())?;
+    let slots = task.integer("requiredSlots");
+    let slots = checks::slots(&task.path, slots, multi_instance.is_some())?;
     if let Some(as_sent) = as_sent {
-        if let Some(slots) = slots.filter(|slots| *slots != 1) {
-            let reason = "a multi-instance task takes one slot on each of its nodes";
-            return Err(Error::property("requiredSlots", &slots.to_string(), reason));
-        }
         if shown.contains_key(Terminal::MEMBER) {
             let reason = "a multi-instance task cannot have a terminal";
             return Err(Error::property(Terminal::MEMBER, "", reason));
@@ -91,7 +87,7 @@ fn build(mut task: Members) -> Result<TaskAdd, Error> {
     }
     let affinity = task.object("affinityInfo").and_then(|mut affinity| affinity.text("affinityId"));
     Ok(TaskAdd {
-        slots: slots.and_then(|slots| u16::try_from(slots).ok()).unwrap_or(1),
+        slots,
         max_wall_clock,
         retention,
         max_retry_count,
@@ -121,11 +117,12 @@ fn build(mut task: Members) -> Result<TaskAdd, Error> {
 fn multi_instance(task: &mut Members) -> Result<Option<(MultiInstance, Value)>, Error> {
     let shown = task.peek(MULTI_INSTANCE).cloned();
     let (Some(mut settings), Some(mut shown)) = (task.object(MULTI_INSTANCE), shown) else { return Ok(None) };
-    let instances = settings.within("numberOfInstances", 1, INSTANCES_MAX.into())?;
+    let instances = settings.integer("numberOfInstances").unwrap_or(1);
+    let instances = checks::instances(&settings.path, instances)?;
     let common_files = settings.objects("commonResourceFiles").into_iter().map(resource_file);
     let settings = MultiInstance {
         common_files: common_files.collect::<Result<_, _>>()?,
-        instances: instances.and_then(|instances| u16::try_from(instances).ok()).unwrap_or(1),
+        instances,
         coordination_command: settings.required_text("coordinationCommandLine")?,
     };
     shown["numberOfInstances"] = settings.instances.into();
@@ -142,18 +139,27 @@ pub struct CommandSetup {
 }
 
 pub fn setup(task: &mut Members) -> Result<CommandSetup, Error> {
-    let (packages, has_token, container) = (packages(task)?, has_token(task)?, container(task)?);
-    let mut shown = Map::new();
-    if !packages.is_empty() {
-        shown.insert("applicationPackageReferences".into(), packages.iter().map(shown_package).collect());
+    Ok(CommandSetup::new(packages(task)?, has_token(task)?, container(task)?))
+}
+
+impl CommandSetup {
+    pub fn new(
+        packages: Vec<PackageReference>,
+        has_token: bool,
+        container: Option<Container>,
+    ) -> CommandSetup {
+        let mut shown = Map::new();
+        if !packages.is_empty() {
+            shown.insert("applicationPackageReferences".into(), packages.iter().map(shown_package).collect());
+        }
+        if has_token {
+            shown.insert(TOKEN.into(), serde_json::json!({ "access": ["job"] }));
+        }
+        if let Some(container) = &container {
+            shown.insert("containerSettings".into(), shown_container(container));
+        }
+        CommandSetup { packages, has_token, container: container.map(Box::new), shown }
     }
-    if has_token {
-        shown.insert(TOKEN.into(), serde_json::json!({ "access": ["job"] }));
-    }
-    if let Some(container) = &container {
-        shown.insert("containerSettings".into(), shown_container(container));
-    }
-    Ok(CommandSetup { packages, has_token, container: container.map(Box::new), shown })
 }
 
 /// Reads `commandLine`. `may_be_empty` is for container tasks, because only an image has a default command.

@@ -1,7 +1,7 @@
 //! Job schedules (`jobs-and-tasks.md` §10).
 
 use super::{collect, created, expand_stats, field, page_of, selected, written};
-use crate::api::batch::access::{AccessProperties, check_job, take};
+use crate::api::batch::access::{AccessProperties, keep_owner, take};
 use crate::api::batch::answers::schedule as answers;
 use crate::api::batch::call::Call;
 use crate::api::batch::errors::{Code, Error};
@@ -13,8 +13,8 @@ use crate::api::batch::views::{JobView, ScheduleView};
 use crate::api::odata::{Field, Kind, Operators};
 use crate::state::command::ScheduleChange;
 use crate::state::{Action, Cluster};
-use lote_shared::model::ScheduleId;
-use lote_shared::spec::SchedulePatch;
+use lote_shared::model::{ScheduleId, UserIdentity};
+use lote_shared::spec::{JobSpec, SchedulePatch};
 
 const FIELDS: [Field; 8] = [
     field("id", Kind::Text, Operators::OrderedAndPrefix),
@@ -112,11 +112,40 @@ async fn change(call: &Call<'_>, change: ScheduleChange) -> Result<Answer, Error
 
 async fn change_whole(call: &Call<'_>, mut patch: SchedulePatch) -> Result<Answer, Error> {
     if let Some(job) = &mut patch.job {
-        check_job(&call.who, &call.subject, Some(job.priority), job.auto_pool.is_some())?;
-        // The owner is stored in the job specification, which this request replaces, so copy the owner over.
-        job.set_owner(call.subject.owner.as_ref());
+        keep_owner(&call.who, &call.subject, job)?;
+        let stored =
+            call.read(|cluster| lookup::schedule(cluster, call.account, call.parameter(0))).await??;
+        keep_hidden_settings(&stored.record.spec.job, job)?;
     }
     change(call, ScheduleChange::Patch(Box::new(patch))).await
+}
+
+/// Keeps the settings of `lote schedule create` that Azure's JSON cannot express, if a client writes back the command that it has read.
+fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error> {
+    let (Some(old), Some(new)) = (&stored.manager, &mut job.manager) else { return Ok(()) };
+    let is_same_command = new.spec.command_line == old.spec.command_line;
+    let names_person = matches!(
+        (&old.spec.user_identity, &new.spec.user_identity),
+        (UserIdentity::Person(person), UserIdentity::UserName(name)) if person.name == *name
+    );
+    if names_person {
+        new.spec.user_identity.clone_from(&old.spec.user_identity);
+        new.spec.is_person_optional = old.spec.is_person_optional;
+    }
+
+    if is_same_command && new.spec.user_identity == old.spec.user_identity {
+        new.spec.process.clone_from(&old.spec.process);
+        job.request.clone_from(&stored.request);
+        job.faults = stored.faults;
+        job.worker_protocol = stored.worker_protocol;
+    }
+
+    // The person's voucher covered the stored job, and no other.
+    if names_person && job != stored {
+        let why = "the jobs run as a person, who has to change them with `lote schedule create --replace`";
+        return Err(Error::property("jobSpecification", "", why));
+    }
+    Ok(())
 }
 
 pub async fn patch(call: &Call<'_>) -> Result<Answer, Error> {

@@ -4,8 +4,11 @@
 //! disconnects. Each command's idempotency key is derived from the submission's key, so a repeated request applies nothing twice, and
 //! completes a job that another coordinator began. Such a job is partial until its last command (`state/jobs/partial.rs`).
 
+pub mod files;
 mod resume;
+pub mod schedule;
 pub mod specs;
+mod template;
 mod versions;
 
 use super::people::{self, VouchedRequest};
@@ -40,9 +43,10 @@ const KEY_MAX: usize = 128;
 /// Interval for polling whether a job can accept its next array.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Registers the route; call this before registering any catch-all route.
+/// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {
     config.page(For::May(Right::Add), Method::POST, PATH, post);
+    config.page(For::May(Right::Add), Method::POST, lote_api::schedule::PATH, schedule::post);
     config.page(For::May(Right::See), Method::GET, "/lote/jobs/{job}/resume", resume::next_run);
 }
 
@@ -71,13 +75,11 @@ pub async fn submit(
     submission: &Submission,
     person: Option<&Person>,
 ) -> Result<Receipt, Error> {
-    if submission.key.is_empty() || submission.key.len() > KEY_MAX {
-        return Err(Error::property("key", &submission.key, format!("it must have 1 to {KEY_MAX} bytes")));
-    }
+    check_key(submission)?;
     let who = api.engine.read(|cluster| caller.who(cluster));
     let version = api.engine.version();
-    // Below cluster version 11, ignore `person` if the tasks need not run as that user: earlier releases lack `is_person_optional`.
-    let person = person.filter(|_| !submission.is_person_optional || version >= ClusterVersion::V11);
+    let person = effective_person(submission, person, version);
+
     let mut specs = Specs::of(submission, &who, person)?;
     specs.job.is_interactive = submission.terminal.is_some() && version >= ClusterVersion::V12;
     if let Some(wanted) = &submission.snapshot {
@@ -90,38 +92,36 @@ pub async fn submit(
         }
     }
     let resumed = api.engine.read(|cluster| {
-        check_image(cluster, caller.account, &specs)?;
+        check_image(cluster, caller.account, submission, &specs.job)?;
         let resumes = submission.resumes.as_ref();
         resumes.map(|resumes| resume::attach(cluster, caller, &resumes.job, &mut specs.job)).transpose()
     })?;
-    let steps = Steps {
-        api,
-        account: caller.account,
-        job: specs.job.id.clone(),
-        // The idempotency key is scoped to one caller, and a dry run does not use up the key.
-        key: format!("{:?} {who:?} {} {}", caller.account, submission.dry_run, submission.key),
-        count: Cell::new(0),
-    };
+
+    // The idempotency key is scoped to one caller, and a dry run does not use up the key.
+    let key = format!("{:?} {who:?} {} {}", caller.account, submission.dry_run, submission.key);
+    let writer = JobWriter::new(api, caller.account, specs.job.id.clone(), key);
     if submission.continues {
         people::may_add(api, (&who, caller.account), &submission.id, person).await?;
         if submission.dry_run {
             return Ok(Receipt::default());
         }
     }
+
     if version < ClusterVersion::V11 {
-        versions::submit(&steps, &mut specs, version).await?;
+        versions::submit(&writer, &mut specs, version).await?;
     } else if submission.continues {
-        steps.add(specs.arrays(), specs.singles().peekable(), !submission.has_more).await?;
+        writer.add(specs.arrays(), specs.singles().peekable(), !submission.has_more).await?;
     } else {
         let pool =
             |cluster: &Cluster| cluster.pool_by_id(caller.account, &specs.job.pool)?.spec.rules.if_cut_off;
         specs.set_fault_rules(api.engine.read(pool));
-        steps.create(&specs).await?;
+        writer.create(&specs).await?;
     }
     if submission.dry_run {
         return Ok(Receipt::default());
     }
-    let job = steps.number()?;
+
+    let job = writer.number()?;
     let mut receipt = api.engine.read(|cluster| Receipt {
         number: job.0.into(),
         tasks_to_come: cluster.array_left(job),
@@ -138,12 +138,35 @@ pub async fn submit(
     Ok(receipt)
 }
 
+fn check_key(submission: &Submission) -> Result<(), Error> {
+    if submission.key.is_empty() || submission.key.len() > KEY_MAX {
+        return Err(Error::property("key", &submission.key, format!("it must have 1 to {KEY_MAX} bytes")));
+    }
+    Ok(())
+}
+
+/// Below cluster version 11, ignores `person` if the tasks need not run as that user: earlier releases lack `is_person_optional`.
+fn effective_person<'a>(
+    submission: &Submission,
+    person: Option<&'a Person>,
+    version: ClusterVersion,
+) -> Option<&'a Person> {
+    if submission.is_person_optional && version < ClusterVersion::V11 { None } else { person }
+}
+
 /// Refuses a job whose containers every worker would refuse.
-fn check_image(cluster: &Cluster, account: AccountId, specs: &Specs<'_>) -> Result<(), Error> {
-    let Some(image) = specs.submission.image.as_ref().filter(|_| specs.job.owner().is_some()) else {
+fn check_image(
+    cluster: &Cluster,
+    account: AccountId,
+    submission: &Submission,
+    job: &JobSpec,
+) -> Result<(), Error> {
+    let Some(image) = &submission.image else { return Ok(()) };
+    if job.owner().is_none() {
         return Ok(());
-    };
-    match cluster.pool_by_id(account, &specs.job.pool).filter(|pool| !pool.spec.has_container_configuration()) {
+    }
+
+    match cluster.pool_by_id(account, &job.pool).filter(|pool| !pool.spec.has_container_configuration()) {
         None => Ok(()),
         Some(pool) => Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
             "The pool `{}` does not let users run images such as `{image}`; an operator creates one with `lote pool create NAME --machines --allow-images`.",
@@ -172,8 +195,21 @@ fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     any_gpu.into_iter().chain(never.map(|reason| format!("nothing runs: {reason}"))).collect()
 }
 
+/// Proposes a command that is applied only once for each `key`.
+async fn propose_once(
+    api: &BatchApi,
+    account: AccountId,
+    key: String,
+    action: Action,
+) -> Result<Outcome, Error> {
+    let hash = blake3::hash(key.as_bytes());
+    let key = IdempotencyKey(hash.as_bytes().first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes)));
+    let action = audit::signed(action, || api.engine.version());
+    Ok(api.engine.propose_command(Command { account, key, action }).await??)
+}
+
 /// Proposes the commands of one submission.
-pub(crate) struct Steps<'a> {
+pub(crate) struct JobWriter<'a> {
     api: &'a BatchApi,
     account: AccountId,
     job: JobId,
@@ -182,20 +218,16 @@ pub(crate) struct Steps<'a> {
     count: Cell<u64>,
 }
 
-impl Steps<'_> {
-    pub(crate) fn new(api: &BatchApi, account: AccountId, job: JobId, key: String) -> Steps<'_> {
-        Steps { api, account, job, key, count: Cell::new(0) }
+impl JobWriter<'_> {
+    pub(crate) fn new(api: &BatchApi, account: AccountId, job: JobId, key: String) -> JobWriter<'_> {
+        JobWriter { api, account, job, key, count: Cell::new(0) }
     }
 
     /// Proposes a command. Assigns its idempotency key before the future runs, so concurrent commands get the same keys in a repeated
     /// request.
     pub(crate) fn propose(&self, action: Action) -> impl Future<Output = Result<Outcome, Error>> + use<'_> {
-        let hash =
-            blake3::hash(format!("{} {}", self.count.replace(self.count.get() + 1), self.key).as_bytes());
-        let key =
-            IdempotencyKey(hash.as_bytes().first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes)));
-        let action = audit::signed(action, || self.api.engine.version());
-        async move { Ok(self.api.engine.propose_command(Command { account: self.account, key, action }).await??) }
+        let number = self.count.replace(self.count.get() + 1);
+        propose_once(self.api, self.account, format!("{number} {}", self.key), action)
     }
 
     pub(crate) fn number(&self) -> Result<JobKey, Error> {

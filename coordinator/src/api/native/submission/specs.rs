@@ -1,19 +1,16 @@
 //! Turns a [`Submission`] into the specs of its job and its tasks. Pure.
-//!
-//! Fields that the Azure Batch API also has are validated by its parsers, once for the job and once for the task template.
 
+use super::files::PLACEHOLDER;
+use super::template;
 use crate::api::batch::access;
-use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::requests::{job, task};
-use crate::api::made;
-use crate::api::native::people;
+use crate::api::batch::errors::Error;
 use crate::auth::rights::Who;
 use crate::state::Cluster;
 use crate::state::command::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJob};
 use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, Tasks};
 use lote_shared::model::{
-    AccountId, AllTasksAction, EnvironmentSetting, FILES_METADATA, FaultRules, IfCutOff, JobEnd, JobId,
-    MetadataItem, NOTIFY_METADATA, Person, ResourceSource, TaskConstraints, TaskId, Terminal, WarnBefore,
+    AccountId, AllTasksAction, EnvironmentSetting, FaultRules, IfCutOff, JobEnd, JobId, MetadataItem,
+    NOTIFY_METADATA, Person, ResourceSource, TaskId,
 };
 use lote_shared::protocol::folder::FOLDER_PROTOCOL;
 use lote_shared::protocol::results::RESULTS_PROTOCOL;
@@ -24,27 +21,17 @@ use lote_shared::spec::{JobSpec, TaskSpec};
 use lote_shared::typed::numbers::Range;
 use lote_shared::typed::shell;
 use lote_shared::versions::process::to_shell_line;
-use serde_json::{Value, json};
 
 /// The environment variable that gives a task its array index.
 pub const INDEX: &str = "LOTE_ARRAY_INDEX";
 /// The environment variable that gives a task its input line.
 pub const ENTRY: &str = "LOTE_ENTRY";
-const PLACEHOLDER: &str = "{}";
 /// Maximum length of a task's name, in characters.
 const NAME_MAX: usize = 1_000;
-/// Maximum size of the variables in bytes, because no log command can hold more.
-const VARIABLES_MAX: usize = 256 * 1_024;
 /// Maximum length of a task's id.
 const WIDTH_MAX: usize = 64;
 /// Number of retries of a notification, because the receiving service may be briefly unavailable.
 const NOTIFICATION_RETRIES: i32 = 5;
-/// The first host protocol version that supports Slurm scripts, terminals and warning signals (release 8974e15).
-const SLURM_PROTOCOL: u32 = 10;
-/// The first protocol version that supports the current multi-machine steps, `--input` and `--ntasks-per-gpu`.
-const STEPS_PROTOCOL: u32 = 11;
-/// The coordination command that connects the nodes of a job from `sbatch --nodes`.
-const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
 
 /// The specs of one submission.
 #[derive(Debug, Clone)]
@@ -64,48 +51,12 @@ impl<'a> Specs<'a> {
     /// Builds the specs. `person` is the user whose identity a worker has confirmed.
     pub fn of(submission: &'a Submission, who: &Who, person: Option<&Person>) -> Result<Specs<'a>, Error> {
         check_tasks(submission)?;
-        check_variables(submission)?;
-        let (job, task) = parse(submission, who, person)?;
-        let notification = submission.notification.as_ref().map(|wanted| {
-            let Process { folder, umask, functions, checks_tmpdir, .. } = submission.process.clone();
-            let mails_about = submission.process.slurm.clone().filter(|_| wanted.is_mail);
-            let mail = mails_about.as_ref().and_then(|order| order.rare().mail.as_ref());
-            let end = if mail.is_some_and(|mail| !mail.is_for_any(&[Event::End])) {
-                JobEnd::Failed
-            } else {
-                JobEnd::Any
-            };
-            let own = Submission {
-                name: wanted.is_mail.then(|| "mail".to_owned()),
-                id: Notification::id(&submission.id),
-                pool: submission.pool.clone(),
-                priority: submission.priority,
-                command: wanted.command.clone(),
-                process: Process {
-                    folder,
-                    umask,
-                    functions,
-                    checks_tmpdir,
-                    mails_about,
-                    ..Process::default()
-                },
-                environment: submission.environment.clone(),
-                retries: NOTIFICATION_RETRIES,
-                is_person_optional: submission.is_person_optional,
-                ..Submission::default()
-            };
-            let (mut spec, mut task) = parse(&own, who, person)?;
-            spec.on_all_tasks_complete = AllTasksAction::TerminateJob;
-            spec.metadata
-                .push(MetadataItem { name: NOTIFY_METADATA.to_owned(), value: submission.id.clone() });
-            task.spec.environment.extend(wanted.environment.iter().cloned());
-            let after = vec![(job.id.clone(), end)];
-            Ok::<_, Error>(WholeJob { spec, after, tasks: FirstTasks::Few(vec![task]) })
-        });
-        let notification = notification.transpose()?;
-        // The keeper (the process that starts tasks) cannot apply process settings inside a container, so convert them to a shell line.
-        let convert: fn(&mut TaskSpec) = if submission.image.is_some() { to_shell_line } else { |_| {} };
-        Ok(Specs { submission, job, after: Vec::new(), task, notification, convert })
+        let (job, task) = owned_job(submission, who, person)?;
+        let notification = match &submission.notification {
+            Some(wanted) => Some(notification_job(submission, wanted, &job.id, who, person)?),
+            None => None,
+        };
+        Ok(Specs { submission, job, after: Vec::new(), task, notification, convert: conversion(submission) })
     }
 
     /// Sets the job's folder snapshot. The `--notify` command runs in the same snapshot, with the job's results.
@@ -246,18 +197,6 @@ impl<'a> Specs<'a> {
     }
 }
 
-fn check_variables(submission: &Submission) -> Result<(), Error> {
-    let all = || submission.environment.iter().chain(&submission.process.functions);
-    let bytes: usize = all().map(super::weigh).sum();
-    match all().max_by_key(|variable| variable.value.len()).filter(|_| bytes > VARIABLES_MAX) {
-        None => Ok(()),
-        Some(largest) => Err(Error::new(Code::RequestBodyTooLarge).because(format!(
-            "The job's variables have {bytes} bytes, and the limit is {VARIABLES_MAX}; the largest is `{}`. Unset some, or name those that the job needs with --export or --env.",
-            largest.name
-        ))),
-    }
-}
-
 fn check_tasks(submission: &Submission) -> Result<(), Error> {
     let refuse = |why: &str| Err(Error::property("tasks", "", why));
     let is_number = |number: u64| i32::try_from(number).is_ok();
@@ -297,116 +236,53 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
     }
 }
 
-fn parse(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<(JobSpec, TaskAdd), Error> {
-    let process = &submission.process;
-    process.check().map_err(|why| Error::property("process", "", why))?;
-    if submission.terminal.is_some() && process.output.is_some() {
-        return Err(Error::property(
-            Terminal::MEMBER,
-            "",
-            "a task with files for its output cannot have a terminal",
-        ));
-    }
-    let needs_host = process.folder.is_some() || process.output.is_some() || process.slurm.is_some();
-    if let Some(image) = submission.image.as_ref().filter(|_| needs_host || submission.terminal.is_some()) {
-        let why = "a task in a container has no terminal, and no folder or output file on the host";
-        return Err(Error::property("image", image, why));
-    }
-    let grows = submission.request.as_ref().is_some_and(|demand| demand.memory_growth > 0);
-    if submission.no_requeue && (submission.retries != 0 || grows) {
-        return Err(Error::property(
-            "noRequeue",
-            "true",
-            "a job that must not run twice cannot have retries",
-        ));
-    }
-    let (job, mut task) = bodies(submission, person.is_some());
-    // Take the terminal out before parsing: `salloc --nodes` needs a terminal, but the Batch parser refuses one for a multi-instance task.
-    let terminal = (submission.nodes() > 1).then(|| task[Terminal::MEMBER].take());
-    let mut job = job::add(job.to_string().as_bytes())?;
-    let mut task = task::add(task.to_string().as_bytes())?;
-    terminal.into_iter().for_each(|terminal| task.spec.others.set(Terminal::MEMBER, terminal));
+/// Builds a job that belongs to the caller, and the template of its tasks.
+fn owned_job(
+    submission: &Submission,
+    who: &Who,
+    person: Option<&Person>,
+) -> Result<(JobSpec, TaskAdd), Error> {
+    let (mut job, task) = template::build(submission, who, person)?;
     access::take(who, &mut job)?;
-    job.request = submission.request.clone().map(Box::new);
-    job.slurm.clone_from(&process.slurm);
-    job.start = submission.start.clone().for_spec();
-    if process.slurm.is_some() || submission.terminal.is_some() || submission.warning.is_some() {
-        job.worker_protocol = SLURM_PROTOCOL;
-    }
-    if submission.nodes() > 1 || process.slurm.as_ref().is_some_and(|order| order.rare().needs_version_11()) {
-        job.worker_protocol = STEPS_PROTOCOL;
-    }
-    let is_preemptible = submission.request.as_ref().is_some_and(|demand| demand.is_preemptible);
-    let process =
-        Process { warns_of_requeue: is_preemptible && submission.warning.is_some(), ..process.clone() };
-    task.spec.process = (process != Process::default()).then(|| Box::new(process));
-    person.map_or(Ok(()), |person| people::run_as(&mut task, person, who))?;
-    task.spec.is_person_optional = submission.is_person_optional && person.is_some();
     Ok((job, task))
 }
 
-/// The job and the template of its tasks as the Azure Batch API takes them, without the fields that only Lote has.
-fn bodies(submission: &Submission, is_vouched: bool) -> (Value, Value) {
-    let Submission { id, process, environment, .. } = submission;
-    let metadata =
-        submission.sent.as_ref().map(|container| json!([{ "name": FILES_METADATA, "value": container }]));
-    // Store the variables in the task's spec if the task runs as a person, because another user could create a job of this name with other
-    // variables. Do the same for a single Slurm script to save memory: job specs stay in memory, but task specs only on disk.
-    let is_in_task = is_vouched || (process.slurm.is_some() && submission.tasks == Tasks::One);
-    let (of_job, of_task) = if is_in_task { (None, Some(environment)) } else { (Some(environment), None) };
-    let job = json!({
-        "id": id,
-        "displayName": submission.name,
-        "poolInfo": { "poolId": submission.pool },
-        "priority": submission.priority,
-        "maxParallelTasks": submission.max_parallel,
-        "commonEnvironmentSettings": of_job.filter(|all| !all.is_empty()),
-        "metadata": metadata,
-        "hosts": submission.hosts,
-        "constraints": submission.deadline_s.map(|seconds| json!({ "maxWallClockTime": format!("PT{seconds}S") })),
-        "share": submission.share.then_some(true),
-        "keep": submission.keep.then_some(true),
-    });
-    let command = match &submission.tasks {
-        Tasks::List { entries, .. } => entries.first().map_or(&submission.command, |entry| &entry.command),
-        Tasks::One | Tasks::Numbers { .. } => &submission.command,
+/// Builds the job that reports on the end of the job `about`.
+fn notification_job(
+    submission: &Submission,
+    wanted: &Notification,
+    about: &JobId,
+    who: &Who,
+    person: Option<&Person>,
+) -> Result<WholeJob, Error> {
+    let Process { folder, umask, functions, checks_tmpdir, slurm, .. } = submission.process.clone();
+    let mails_about = if wanted.is_mail { slurm } else { None };
+    let mail = mails_about.as_ref().and_then(|order| order.rare().mail.as_ref());
+    let is_for_failures = mail.is_some_and(|mail| !mail.is_for_any(&[Event::End]));
+    let end = if is_for_failures { JobEnd::Failed } else { JobEnd::Any };
+
+    let own = Submission {
+        name: wanted.is_mail.then(|| "mail".to_owned()),
+        id: Notification::id(&submission.id),
+        pool: submission.pool.clone(),
+        priority: submission.priority,
+        command: wanted.command.clone(),
+        process: Process { folder, umask, functions, checks_tmpdir, mails_about, ..Process::default() },
+        environment: submission.environment.clone(),
+        retries: NOTIFICATION_RETRIES,
+        is_person_optional: submission.is_person_optional,
+        ..Submission::default()
     };
-    let inputs: Vec<Value> = submission.inputs.iter().map(|from| made::input(from)).collect();
-    let nodes = Some(submission.nodes()).filter(|nodes| *nodes > 1);
-    let kept_s =
-        TaskConstraints::KEPT_RETENTION.as_limit_ms().filter(|_| submission.keep).map(|ms| ms / 1_000);
-    let whole_job = submission.resumes.as_ref().map_or(id, |resume| &resume.job);
-    let task = json!({
-        "id": "1",
-        // Nodes split the line with the same quoting rules, so every argument arrives unchanged.
-        "commandLine": shell::join(command),
-        "requiredSlots": submission.slots.unwrap_or(1),
-        "constraints": {
-            "maxTaskRetryCount": submission.retries,
-            "retentionTime": submission.output_time_s.or(kept_s).map(|seconds| format!("PT{seconds}S")),
-            "maxWallClockTime": submission.time_limit_s.map(|seconds| format!("PT{seconds}S")),
-        },
-        "environmentSettings": of_task,
-        "containerSettings": submission.image.as_ref().map(|image| json!({ "imageName": image })),
-        "resourceFiles": Some(inputs).filter(|all| !all.is_empty()),
-        "outputFiles": submission.store.as_ref().map(|store| made::stores(&store.url, whole_job, &store.patterns)),
-        // `scontrol requeue` inside the job authenticates with this token.
-        "authenticationTokenSettings": process.slurm.as_ref().map(|_| json!({ "access": ["job"] })),
-        "multiInstanceSettings": nodes.map(|nodes| json!({ "numberOfInstances": nodes, "coordinationCommandLine": GATHER })),
-        WarnBefore::MEMBER: submission.warning,
-        Terminal::MEMBER: submission.terminal,
-    });
-    (job, task)
+    let (mut spec, mut task) = owned_job(&own, who, person)?;
+
+    spec.on_all_tasks_complete = AllTasksAction::TerminateJob;
+    spec.metadata.push(MetadataItem { name: NOTIFY_METADATA.to_owned(), value: submission.id.clone() });
+    task.spec.environment.extend(wanted.environment.iter().cloned());
+    Ok(WholeJob { spec, after: vec![(about.clone(), end)], tasks: FirstTasks::Few(vec![task]) })
 }
 
-/// The `jobSpecification` of a schedule whose jobs run the submission's command. Schedules have only the Azure Batch API, so the process is
-/// converted to a shell line.
-pub fn for_schedule(submission: &Submission) -> Value {
-    let (job, mut task) = bodies(submission, false);
-    let plain = TaskSpec::new(TaskId::of_number(1), shell::join(&submission.command));
-    let mut spec = TaskSpec { process: Some(Box::new(submission.process.clone())), ..plain };
-    to_shell_line(&mut spec);
-    task["commandLine"] = spec.command_line.into();
-    task["environmentSettings"] = json!(Some(spec.environment).filter(|all| !all.is_empty()));
-    made::specification(&job, &task)
+/// Returns the function that gives a finished task its stored form.
+pub(super) fn conversion(submission: &Submission) -> fn(&mut TaskSpec) {
+    // The keeper cannot apply process settings inside a container, so convert them to a shell line.
+    if submission.image.is_some() { to_shell_line } else { |_| {} }
 }

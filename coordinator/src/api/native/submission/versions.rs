@@ -1,12 +1,13 @@
 //! Handles submissions while the cluster version is below 11. This module creates the job in the format of earlier releases, and refuses
 //! options that the old format cannot express.
 
-use super::Steps;
+use super::JobWriter;
 use super::specs::Specs;
 use crate::api::batch::errors::{Code, Error};
 use crate::state::command::{FirstTasks, WholeJob};
 use crate::state::{Action, ClusterVersion, Condition};
-use lote_shared::model::{AllTasksAction, DisableTasks, IfCutOff, JobEnd, JobId, UserIdentity};
+use lote_api::submission::Submission;
+use lote_shared::model::{AllTasksAction, DisableTasks, FaultRules, IfCutOff, JobEnd, JobId, UserIdentity};
 use lote_shared::spec::{IfNever, JobDependency, JobSpec, OtherJob, StartConditions, Until};
 use lote_shared::versions::process::to_shell_line;
 
@@ -20,7 +21,7 @@ fn not_yet(what: &str, version: ClusterVersion) -> Error {
 }
 
 pub(super) async fn submit(
-    steps: &Steps<'_>,
+    writer: &JobWriter<'_>,
     specs: &mut Specs<'_>,
     version: ClusterVersion,
 ) -> Result<(), Error> {
@@ -52,7 +53,7 @@ pub(super) async fn submit(
     if version < ClusterVersion::V9 && (is_of_person || submission.request.is_some() || !after.is_empty()) {
         return Err(not_yet("A job that runs as you, reserves resources or waits for another job", version));
     }
-    let after = after.iter().map(|on| awaited(steps, on).ok_or_else(|| not_yet("This dependency", version)));
+    let after = after.iter().map(|on| awaited(writer, on).ok_or_else(|| not_yet("This dependency", version)));
     specs.after = after.collect::<Result<_, _>>()?;
     (specs.job.start, specs.job.worker_protocol) = (None, 0);
     specs.job.move_order_to_metadata();
@@ -68,55 +69,77 @@ pub(super) async fn submit(
     }
     specs.convert = to_shell_line;
     if submission.continues {
-        return fill(steps, specs, is_of_slurm).await;
+        return fill(writer, specs, is_of_slurm).await;
     }
     if version == ClusterVersion::V10 && !is_of_slurm && !is_disabled {
-        return steps.create(specs).await;
+        return writer.create(specs).await;
     }
     // Create the job first, because the task of a Slurm script needs the job's number.
-    let job = &steps.job;
-    steps.propose(Action::JobAdd { spec: Box::new(JobSpec { request: None, ..specs.job.clone() }) }).await?;
+    let job = &writer.job;
+    writer.propose(Action::JobAdd { spec: Box::new(JobSpec { request: None, ..specs.job.clone() }) }).await?;
     let rest = async {
         if let Some(request) = specs.job.request.clone() {
-            steps
+            writer
                 .propose(Action::JobRequest { job: job.clone(), request: Box::new((*request).into()) })
                 .await?;
         }
         if !specs.after.is_empty() {
-            steps.propose(Action::JobFollow { job: job.clone(), others: specs.after.clone() }).await?;
+            writer.propose(Action::JobFollow { job: job.clone(), others: specs.after.clone() }).await?;
         }
         if is_disabled {
             let (condition, tasks) = (Condition::default(), DisableTasks::Requeue);
-            steps.propose(Action::JobDisable { job: job.clone(), condition, tasks }).await?;
+            writer.propose(Action::JobDisable { job: job.clone(), condition, tasks }).await?;
         }
         if let Some(WholeJob { spec, after, tasks: FirstTasks::Few(tasks) }) = specs.notification.clone() {
-            let own = Steps {
+            let own = JobWriter {
                 job: spec.id.clone(),
-                key: format!("notify {}", steps.key),
+                key: format!("notify {}", writer.key),
                 count: 0.into(),
-                ..*steps
+                ..*writer
             };
             let spec = Box::new(JobSpec { on_all_tasks_complete: AllTasksAction::NoAction, ..spec });
             own.propose(Action::JobAdd { spec }).await?;
             own.propose(Action::JobFollow { job: own.job.clone(), others: after }).await?;
             own.add(std::iter::empty(), tasks.into_iter().peekable(), true).await?;
         }
-        fill(steps, specs, is_of_slurm).await
+        fill(writer, specs, is_of_slurm).await
     };
-    steps.or_delete(rest.await, specs).await
+    writer.or_delete(rest.await, specs).await
+}
+
+/// Gives the job of a schedule the form of earlier releases.
+pub(super) fn convert_scheduled_job(
+    submission: &Submission,
+    job: &mut JobSpec,
+    version: ClusterVersion,
+) -> Result<(), Error> {
+    if job.request.is_some() || submission.hosts.is_some() {
+        return Err(not_yet("A schedule that reserves resources or chooses machines", version));
+    }
+    if job.faults != FaultRules::default() || submission.warning.is_some() {
+        return Err(not_yet("A schedule with --if-cut-off run, --no-requeue or --signal", version));
+    }
+
+    if let Some(manager) = &mut job.manager {
+        if matches!(manager.spec.user_identity, UserIdentity::Person(_)) {
+            return Err(not_yet("A schedule that runs as you", version));
+        }
+        to_shell_line(&mut manager.spec);
+    }
+    Ok(())
 }
 
 /// Adds the tasks to a job that exists.
-async fn fill(steps: &Steps<'_>, specs: &Specs<'_>, is_of_slurm: bool) -> Result<(), Error> {
+async fn fill(writer: &JobWriter<'_>, specs: &Specs<'_>, is_of_slurm: bool) -> Result<(), Error> {
     let mut numbered = specs.clone();
-    numbered.task.spec.set_slurm_numbers(steps.number()?.0.into(), 0);
+    numbered.task.spec.set_slurm_numbers(writer.number()?.0.into(), 0);
     let singles = numbered.singles_and(is_of_slurm);
     let arrays = numbered.arrays().filter(|_| !is_of_slurm);
-    steps.add(arrays, singles.peekable(), !specs.submission.has_more).await
+    writer.add(arrays, singles.peekable(), !specs.submission.has_more).await
 }
 
 /// Converts a dependency to the format of earlier releases; `None` if that format cannot express it.
-fn awaited(steps: &Steps<'_>, dependency: &JobDependency) -> Option<(JobId, JobEnd)> {
+fn awaited(writer: &JobWriter<'_>, dependency: &JobDependency) -> Option<(JobId, JobEnd)> {
     let end = match dependency.until {
         _ if dependency.task.is_some() => return None,
         Until::Succeeded => JobEnd::Succeeded,
@@ -126,8 +149,8 @@ fn awaited(steps: &Steps<'_>, dependency: &JobDependency) -> Option<(JobId, JobE
     };
     let id = match &dependency.on {
         OtherJob::Id(id) => id.clone(),
-        OtherJob::Number(key) => steps.api.engine.read(|cluster| {
-            cluster.job(*key).filter(|job| job.account == steps.account).map(|job| job.id.clone())
+        OtherJob::Number(key) => writer.api.engine.read(|cluster| {
+            cluster.job(*key).filter(|job| job.account == writer.account).map(|job| job.id.clone())
         })?,
         OtherJob::Singleton => return None,
     };

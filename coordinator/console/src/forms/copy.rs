@@ -1,0 +1,340 @@
+//! Fills in the job form (`NewJob`) from the stored specs of a job, so that a user can submit a copy. Not every job can be copied.
+
+use super::new_job::{CopiedProcess, Many, NewJob};
+use crate::PageRequest;
+use lote_coordinator::api::batch::errors::{Code, Error};
+use lote_coordinator::api::native::submission::files;
+use lote_coordinator::api::native::submission::specs::{ENTRY, INDEX};
+use lote_coordinator::auth::rights::Right;
+use lote_coordinator::state::{Cluster, JobRecord};
+use lote_shared::model::{
+    ElevationLevel, EnvironmentSetting, JobId, TaskConstraints, TaskKey, UserIdentity, WarnBefore,
+};
+use lote_shared::spec::{JobSpec, TaskSpec};
+use lote_shared::typed::lists::List;
+use lote_shared::typed::shell;
+use std::sync::Arc;
+
+/// Maximum number of individual tasks in a job that is copied.
+const TASKS_MAX: usize = 1_000;
+
+/// Why a job cannot be copied into the job form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NotCopyable {
+    /// The job or its tasks have settings that the job form has no field for.
+    HasMore,
+    /// The job's tasks differ in more than their index or their line of an input list.
+    Differ,
+    TooMany,
+}
+
+impl NotCopyable {
+    pub fn text(self) -> &'static str {
+        match self {
+            NotCopyable::HasMore => {
+                "The console cannot copy this job: it has files from elsewhere, dependencies or other settings."
+            }
+            NotCopyable::Differ => {
+                "The console cannot copy this job: its form fills in only `{}`, and these tasks differ in other ways."
+            }
+            NotCopyable::TooMany => "The console cannot copy this job: it has too many different tasks.",
+        }
+    }
+}
+
+/// What the state holds in memory about the job to copy.
+struct Original {
+    spec: Arc<JobSpec>,
+    /// The numbers and the command line of the array, if the job consists of one array.
+    array: Option<(Many, String)>,
+    /// The tasks whose specs are compared.
+    tasks: Vec<TaskKey>,
+    slots: u16,
+    constraints: TaskConstraints,
+}
+
+/// Returns the form values for a copy of job `id`. The copy's id is left empty, because the existing job already uses it.
+pub fn copy_of(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCopyable>, Error> {
+    // Check the right here: the code below reads the command directly from the state, without a route's access check.
+    ask.check(Right::Read, id.as_str())?;
+
+    let engine = &ask.console.api.engine;
+    let account = ask.visitor.caller.account;
+    let found = engine.read(|cluster| cluster.job_by_id(account, id).map(|job| Original::of(cluster, job)));
+    let original = match found.ok_or(Code::JobNotFound)? {
+        Ok(original) => original,
+        Err(why) => return Ok(Err(why)),
+    };
+
+    let mut tasks = Vec::new();
+    for key in &original.tasks {
+        tasks.extend(engine.task_spec(account, *key)?);
+    }
+    // The state sorts task ids as text, so restore the numeric order.
+    tasks.sort_by_key(|task| task.id.as_str().parse::<u64>().ok());
+    Ok(original.describe(&tasks))
+}
+
+impl Original {
+    fn of(cluster: &Cluster, job: &JobRecord) -> Result<Original, NotCopyable> {
+        let array = only_array(cluster, job);
+        if array.is_none() && cluster.task_count(job.key) > TASKS_MAX {
+            return Err(NotCopyable::TooMany);
+        }
+
+        let first = cluster.tasks_of(job.key, None).next().ok_or(NotCopyable::HasMore)?;
+        if cluster.task_ties(first).is_some() {
+            return Err(NotCopyable::HasMore);
+        }
+
+        // Two tasks of an array show which inputs depend on the task's number.
+        let compared = if array.is_some() { 2 } else { TASKS_MAX };
+        Ok(Original {
+            spec: Arc::clone(&job.spec),
+            array,
+            tasks: cluster.tasks_of(job.key, None).take(compared).map(|task| task.key).collect(),
+            slots: first.slots,
+            constraints: first.constraints,
+        })
+    }
+
+    fn describe(self, tasks: &[TaskSpec]) -> Result<NewJob, NotCopyable> {
+        let job = &self.spec;
+        let first = tasks.first().ok_or(NotCopyable::HasMore)?;
+        if !form_holds_job(job) || !tasks.iter().all(form_holds_task) {
+            return Err(NotCopyable::HasMore);
+        }
+
+        let (many, line) = self.array.or_else(|| many(tasks)).ok_or(NotCopyable::Differ)?;
+        let variables = job.environment.iter().chain(&first.environment).filter(|one| !is_per_task(one));
+        Ok(NewJob {
+            id: String::new(),
+            pool: job.pool.to_string(),
+            words: shell::split(&line).ok_or(NotCopyable::HasMore)?,
+            many,
+            priority: job.priority,
+            slots: self.slots,
+            retries: self.constraints.max_retry_count,
+            limit_s: self.constraints.max_wall_clock.as_limit_ms().map(|ms| ms.div_ceil(1_000)),
+            max_parallel: u32::try_from(job.max_parallel_tasks).ok(),
+            request: job.request.as_deref().cloned().unwrap_or_default(),
+            variables: variables.map(|one| (one.name.clone(), one.value.clone())).collect(),
+            inputs: inputs(tasks)?,
+            stores: stores(job, first).ok_or(NotCopyable::HasMore)?,
+            copied: first
+                .process
+                .clone()
+                .map(|process| CopiedProcess { job: job.id.clone(), process: *process }),
+        })
+    }
+}
+
+fn only_array(cluster: &Cluster, job: &JobRecord) -> Option<(Many, String)> {
+    let mut arrays = cluster.arrays_of(job.key);
+    let array = arrays.next()?;
+    let numbers = array.numbers;
+    // Deleted tasks may leave the job with fewer tasks than its array has.
+    if arrays.next().is_some() || cluster.task_count(job.key) as u64 > u64::from(numbers.count) {
+        return None;
+    }
+
+    let step = if numbers.step == 1 { String::new() } else { format!(":{}", numbers.step) };
+    let range = format!("{}-{}{step}", numbers.first, numbers.last()?);
+    Some((Many::Numbers(range), array.task.spec.command_line.clone()))
+}
+
+fn form_holds_job(job: &JobSpec) -> bool {
+    let others = job.others.members();
+    job.manager.is_none()
+        && job.preparation.is_none()
+        && job.release.is_none()
+        && !job.uses_task_dependencies
+        && !others.contains_key("hosts")
+        && !others.contains_key("networkConfiguration")
+}
+
+fn form_holds_task(task: &TaskSpec) -> bool {
+    // A browser cannot prove a Unix user's identity. A task that may run as a person also holds its job's variables.
+    let has_default_user =
+        matches!(task.user_identity, UserIdentity::AutoUser { elevation: ElevationLevel::NonAdmin, .. });
+    let is_plain = task.is_person_optional || (has_default_user && task.environment.iter().all(is_per_task));
+
+    is_plain
+        && task.packages.is_empty()
+        && task.container.is_none()
+        && task.multi_instance.is_none()
+        && task.output_to().is_none()
+        && !task.is_of_slurm()
+        && task.others.get::<WarnBefore>(WarnBefore::MEMBER).is_none()
+}
+
+/// Whether the variable gives a task its own number or input line.
+fn is_per_task(variable: &EnvironmentSetting) -> bool {
+    variable.name == INDEX || variable.name == ENTRY
+}
+
+fn own_variable(task: &TaskSpec) -> Option<&EnvironmentSetting> {
+    // The task's own variable comes last; an earlier one was exported by the submitter.
+    task.environment.iter().rfind(|variable| is_per_task(variable))
+}
+
+/// Returns the patterns of the files that the task stores, and their one container.
+fn stores(job: &JobSpec, task: &TaskSpec) -> Option<(Vec<String>, String)> {
+    let container_of = |file| files::store_container_of(file, job.id.as_str(), task.id.as_str());
+    let container = task.output_files.first().map_or(Some(""), container_of)?;
+    if task.output_files.iter().any(|file| container_of(file) != Some(container)) {
+        return None;
+    }
+
+    let patterns = task.output_files.iter().map(|file| file.pattern.clone());
+    Some((patterns.collect(), container.to_owned()))
+}
+
+/// Returns the containers from which the tasks get files; `{}` stands for each task's own value.
+fn inputs(tasks: &[TaskSpec]) -> Result<Vec<String>, NotCopyable> {
+    let (Some(first), Some(last)) = (tasks.first(), tasks.last()) else { return Ok(Vec::new()) };
+    let inputs_of = |task: &TaskSpec| {
+        let inputs: Option<Vec<String>> = task.resource_files.iter().map(files::input_of).collect();
+        inputs.ok_or(NotCopyable::HasMore)
+    };
+    let own_suffix = |task: &TaskSpec| own_variable(task).map(|own| format!("/{}", own.value));
+
+    let mut inputs = inputs_of(first)?;
+    for input in &mut inputs {
+        if let Some(container) = own_suffix(first).and_then(|suffix| input.strip_suffix(&suffix)) {
+            *input = format!("{container}/{{}}");
+        }
+    }
+
+    let suffix = own_suffix(last).unwrap_or_default();
+    if inputs.iter().map(|input| input.replace("/{}", &suffix)).ne(inputs_of(last)?) {
+        return Err(NotCopyable::Differ);
+    }
+    Ok(inputs)
+}
+
+/// Returns each task's index or input line, and the command line template that the tasks share.
+fn many(tasks: &[TaskSpec]) -> Option<(Many, String)> {
+    let first = tasks.first()?;
+    let Some(kind) = own_variable(first).map(|own| &own.name) else {
+        return (tasks.len() == 1).then(|| (Many::One, first.command_line.clone()));
+    };
+
+    let mut lines = Vec::new();
+    for task in tasks {
+        let own = own_variable(task).filter(|own| own.name == *kind)?;
+        lines.push((own.value.clone(), task.command_line.clone()));
+    }
+
+    let common = template(&lines, kind == INDEX)?;
+    let values = lines.into_iter().map(|(value, _)| value);
+    let many = if kind == INDEX { Many::Numbers(ranges(values)) } else { Many::Lines(values.collect()) };
+    Some((many, common))
+}
+
+/// Finds a command line template that yields each task's command line when `{}` is replaced by the task's value. If `is_plain` is set, `{}`
+/// is the only placeholder.
+fn template(tasks: &[(String, String)], is_plain: bool) -> Option<String> {
+    let split = |(_, line): &(String, String)| shell::split(line);
+    let all = tasks.iter().map(split).collect::<Option<Vec<Vec<String>>>>()?;
+    // Derive the template from the task with the longest value, which is the least likely to match unrelated text.
+    let longest = (0..tasks.len()).max_by_key(|at| tasks[*at].0.len())?;
+    let differs = |at: usize| all.len() == 1 || all.iter().any(|words| words.get(at) != all[0].get(at));
+    let words = all[longest].iter().enumerate();
+    let command: Vec<String> = words
+        .map(|(at, word)| if differs(at) { word.replace(&tasks[longest].0, "{}") } else { word.clone() })
+        .collect();
+    let entries = tasks.iter().map(|(value, _)| vec![value.clone()]).collect();
+    let list = List { command, entries, is_plain };
+    let is_same =
+        all.len() == list.count() && list.entries().zip(&all).all(|(entry, words)| entry.command == *words);
+    is_same.then(|| shell::join(&list.command))
+}
+
+/// Formats ascending numbers as the ranges that a user would type: `1-12`, `3,7-9`.
+fn ranges(numbers: impl Iterator<Item = String>) -> String {
+    let mut found: Vec<(String, String)> = Vec::new();
+    for number in numbers {
+        let follows = |last: &str| last.parse::<u64>().ok().map(|last| last + 1) == number.parse().ok();
+        match found.last_mut() {
+            Some((_, last)) if follows(last) => *last = number,
+            _ => found.push((number.clone(), number)),
+        }
+    }
+    let texts =
+        found.into_iter().map(|(first, last)| if first == last { first } else { format!("{first}-{last}") });
+    texts.collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lote_coordinator::api::native::submission::specs::Specs;
+    use lote_coordinator::auth::rights::Who;
+    use lote_shared::spec::process::Process;
+
+    fn form(line: &str, many: Many) -> NewJob {
+        NewJob {
+            pool: "p".to_owned(),
+            words: shell::split(line).unwrap(),
+            many,
+            slots: 1,
+            ..NewJob::default()
+        }
+    }
+
+    /// Builds the form's specs, changes the last task, and reads them back.
+    fn copied(form: &NewJob, change: fn(&mut TaskSpec)) -> Result<NewJob, NotCopyable> {
+        let submission = form.submission("j", None).unwrap();
+        let specs = Specs::of(&submission, &Who::Operator, None).unwrap();
+        let mut tasks: Vec<_> = specs.singles().map(|task| task.spec).collect();
+        change(tasks.last_mut().unwrap());
+
+        let task = specs.task;
+        let constraints = TaskConstraints {
+            max_wall_clock: task.max_wall_clock,
+            retention: task.retention,
+            max_retry_count: task.max_retry_count.unwrap(),
+        };
+        let original = Original {
+            spec: Arc::new(specs.job),
+            array: None,
+            tasks: Vec::new(),
+            slots: task.slots,
+            constraints,
+        };
+        original.describe(&tasks)
+    }
+
+    #[test]
+    fn a_copy_has_the_values_of_the_form_that_made_the_job() {
+        let process = Process { folder: Some("/data".to_owned()), ..Process::default() };
+        let numbered = NewJob {
+            priority: 7,
+            retries: 2,
+            limit_s: Some(90),
+            variables: vec![("TEAM".to_owned(), "a b".to_owned())],
+            copied: Some(CopiedProcess { job: JobId::new("j").unwrap(), process }),
+            ..form("x 1 {}", Many::Numbers("3-4,10-11".to_owned()))
+        };
+        let options = "--priority 7 --retries 2 --time-limit 1m30s --cwd /data --env 'TEAM=a b' -- x 1 {}";
+        assert!(numbered.command().ends_with(options), "{}", numbered.command());
+
+        let listed = NewJob {
+            inputs: vec!["tools".to_owned(), "scenes/{}".to_owned()],
+            ..form("x {} -o {}.png", Many::Lines(vec!["a b".to_owned(), "c".to_owned()]))
+        };
+        for form in [numbered, listed, form("x", Many::One)] {
+            assert_eq!(copied(&form, |_| {}), Ok(form));
+        }
+    }
+
+    #[test]
+    fn tasks_that_the_form_cannot_describe_are_not_copied() {
+        let form = NewJob { inputs: vec!["c".to_owned()], ..form("x {}", Many::Numbers("1-2".to_owned())) };
+        assert_eq!(copied(&form, |task| task.command_line = "y".to_owned()), Err(NotCopyable::Differ));
+        assert_eq!(copied(&form, |task| task.environment.clear()), Err(NotCopyable::Differ));
+        assert_eq!(copied(&form, |task| task.resource_files.clear()), Err(NotCopyable::Differ));
+        assert_eq!(copied(&form, |task| task.resource_files[0].file_mode = 0), Err(NotCopyable::HasMore));
+    }
+}

@@ -1,0 +1,67 @@
+//! Converts a submission's `--input` and `--store` into the files of a task, and back.
+
+use crate::api::batch::errors::Error;
+use crate::api::batch::requests::checks;
+use lote_api::submission::Store;
+use lote_shared::model::{ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition};
+
+/// Stands for each task's own number or input line.
+pub(super) const PLACEHOLDER: &str = "{}";
+/// Any input may be a program.
+const INPUT_MODE: u32 = 0o755;
+
+/// Builds a task's resource file from `CONTAINER` or `CONTAINER/PREFIX`. The files keep their names.
+pub fn input(from: &str) -> Result<ResourceFile, Error> {
+    let (container, prefix) = from.split_once('/').unwrap_or((from, ""));
+    checks::required_text("resourceFiles", "autoStorageContainerName", container)?;
+
+    let source = ResourceSource::AutoStorage { container: container.to_owned(), prefix: prefix.to_owned() };
+    Ok(ResourceFile { source, file_path: String::new(), file_mode: INPUT_MODE })
+}
+
+/// The inverse of [`input`]; `None` if the file has another form.
+pub fn input_of(file: &ResourceFile) -> Option<String> {
+    let ResourceSource::AutoStorage { container, prefix } = &file.source else { return None };
+    let from = if prefix.is_empty() { container.clone() } else { format!("{container}/{prefix}") };
+    (input(&from).ok()? == *file).then_some(from)
+}
+
+/// Builds the files that each task stores when it ends, below the ids of the job and the task.
+pub(super) fn outputs(store: &Store, job: &str) -> Result<Vec<OutputFile>, Error> {
+    store.patterns.iter().map(|pattern| output(&store.url, pattern, job, PLACEHOLDER)).collect()
+}
+
+fn output(url: &str, pattern: &str, job: &str, task: &str) -> Result<OutputFile, Error> {
+    checks::required_text("outputFiles", "filePattern", pattern)?;
+    checks::required_text("outputFiles", "containerUrl", url)?;
+
+    let destination =
+        ContainerDestination { url: url.to_owned(), path: format!("{job}/{task}/"), headers: Vec::new() };
+    Ok(OutputFile { pattern: pattern.to_owned(), destination, condition: UploadCondition::TaskCompletion })
+}
+
+/// The container of a file that `--store` gave to this task; `None` if the file has another form.
+pub fn store_container_of<'a>(file: &'a OutputFile, job: &str, task: &str) -> Option<&'a str> {
+    if output(&file.destination.url, &file.pattern, job, task).ok()? != *file {
+        return None;
+    }
+    let (address, _signature) = file.destination.url.split_once('?')?;
+    address.rsplit('/').next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_read_back_as_they_were_submitted() {
+        for from in ["scenes", "scenes/shot-12/", "scenes/{}"] {
+            assert_eq!(input_of(&input(from).unwrap()).as_deref(), Some(from));
+        }
+        assert_eq!(input_of(&ResourceFile { file_path: "x".to_owned(), ..input("scenes").unwrap() }), None);
+
+        let file = output("http://h/a/frames?sig=x", "out/*.png", "job", "7").unwrap();
+        assert_eq!(store_container_of(&file, "job", "7"), Some("frames"));
+        assert_eq!(store_container_of(&file, "job", "8"), None);
+    }
+}

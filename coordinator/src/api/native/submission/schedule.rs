@@ -1,0 +1,148 @@
+//! `/lote/schedules`: creates or replaces the schedule of a [`ScheduleSubmission`].
+//!
+//! The submission's task becomes the manager task of each job, because that is the only task which a schedule stores.
+
+use super::template::{self, span};
+use super::{check_image, check_key, effective_person, propose_once, specs, versions, warnings};
+use crate::api::batch::access::{self, AccessProperties};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::requests::checks;
+use crate::api::batch::requests::schedule::PLACEHOLDER_ID;
+use crate::api::batch::{BatchApi, Caller, SignedJson};
+use crate::api::native::people::{self, VouchedRequest};
+use crate::api::native::refuse;
+use crate::auth::rights::{Right, Thing, Who};
+use crate::pools::old_jobs::files_in;
+use crate::state::command::ScheduleChange;
+use crate::state::{Action, Cluster, ClusterVersion, Condition, ScheduleRecord};
+use actix_web::{HttpResponse, web};
+use lote_api::schedule::{ScheduleReceipt, ScheduleSubmission, ScheduleTimes, UnfitOption};
+use lote_api::submission::Submission;
+use lote_shared::model::{AccountId, IfCutOff, Person, Recurrence, ScheduleId, Timestamp};
+use lote_shared::spec::{JobSpec, ManagerTask, SchedulePatch, ScheduleSpec};
+use serde_json::Value;
+
+pub(super) async fn post(
+    caller: Caller,
+    SignedJson(body): SignedJson<Value>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let receipt = async {
+        let (request, person) = VouchedRequest::open(body, &api, &caller)?;
+        submit(&api, &caller, &request, person.as_ref()).await
+    };
+    match receipt.await {
+        Ok(receipt) => HttpResponse::Ok().json(receipt),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// Creates or replaces the schedule. `person` is the user whose identity a worker has confirmed; the jobs run as that user.
+pub async fn submit(
+    api: &BatchApi,
+    caller: &Caller,
+    request: &ScheduleSubmission,
+    person: Option<&Person>,
+) -> Result<ScheduleReceipt, Error> {
+    check_key(&request.job)?;
+    let id = checks::id("", "id", &request.id, ScheduleId::new)?;
+    let recurrence = recurrence(request.times)?;
+
+    // Catch up with the leader to see the latest schedules and limits.
+    api.engine.linearize().await?;
+    let who = api.engine.read(|cluster| caller.who(cluster));
+    let version = api.engine.version();
+    let person = effective_person(&request.job, person, version);
+    let mut job = job_spec(&request.job, &who, person)?;
+    if version < ClusterVersion::V11 {
+        versions::convert_scheduled_job(&request.job, &mut job, version)?;
+    }
+
+    let existing = api.engine.read(|cluster| find(cluster, caller.account, &id).cloned());
+    let replaced = if request.replaces { existing } else { None };
+    match &replaced {
+        Some(old) => inherit_owner(api, &who, person, old, &mut job)?,
+        None => access::take(&who, &mut job)?,
+    }
+    api.engine.read(|cluster| {
+        // The state checks a job's request when the job is added, but not when a schedule creates the job.
+        job.request = job.request.as_deref().map(|demand| cluster.read_request(demand)).transpose()?;
+        check_image(cluster, caller.account, &request.job, &job)
+    })?;
+
+    let action = if replaced.is_some() {
+        let patch = SchedulePatch { recurrence: Some(recurrence), job: Some(job), metadata: None };
+        let change = ScheduleChange::Patch(Box::new(patch));
+        Action::ScheduleChange { schedule: id.clone(), condition: Condition::default(), change }
+    } else {
+        Action::ScheduleAdd { spec: Box::new(ScheduleSpec::new(id.clone(), recurrence, job)) }
+    };
+    let key = format!("schedule {id} {:?} {who:?} {}", caller.account, request.job.key);
+    propose_once(api, caller.account, key, action).await?;
+
+    let mut receipt = ScheduleReceipt::default();
+    if let Some(old) = replaced {
+        receipt.replaced_files = files_in(&old.spec.job.metadata).map(str::to_owned);
+    } else if let Some((first, _)) =
+        api.engine.read(|cluster| find(cluster, caller.account, &id)?.latest.clone())
+    {
+        receipt.warnings = api.engine.read(|cluster| warnings(cluster, first));
+    }
+    Ok(receipt)
+}
+
+fn find<'a>(cluster: &'a Cluster, account: AccountId, id: &ScheduleId) -> Option<&'a ScheduleRecord> {
+    cluster.schedule(cluster.schedule_by_id(account, id)?)
+}
+
+fn recurrence(times: ScheduleTimes) -> Result<Recurrence, Error> {
+    let recurrence = Recurrence {
+        not_before: times.start_after.map(|at| at.min(Timestamp::MAX)),
+        not_after: times.end.map(|at| at.min(Timestamp::MAX)),
+        start_window: times.window_s.map(span),
+        interval: times.every_s.map(span),
+    };
+    checks::recurrence("schedule", recurrence)
+}
+
+/// Builds the spec from which the schedule creates its jobs.
+fn job_spec(submission: &Submission, who: &Who, person: Option<&Person>) -> Result<JobSpec, Error> {
+    if let Some(option) = UnfitOption::of(submission) {
+        return Err(Error::new(Code::InvalidPropertyValue).because(option.to_string()));
+    }
+
+    let submission = Submission { id: PLACEHOLDER_ID.to_owned(), ..submission.clone() };
+    let (mut job, mut task) = template::build(&submission, who, person)?;
+    task.spec.fill_outputs();
+    specs::conversion(&submission)(&mut task.spec);
+
+    // The pool's rule does not apply: a schedule never runs two copies of its command, unless its user has accepted that.
+    job.faults.outlives_lease = submission.if_cut_off == Some(IfCutOff::Run);
+    job.faults.runs_once = submission.no_requeue;
+
+    job.manager = Some(Box::new(ManagerTask {
+        spec: task.spec,
+        slots: task.slots,
+        max_wall_clock: task.max_wall_clock,
+        retention: task.retention,
+        max_retry_count: task.max_retry_count,
+        kill_job_on_completion: true,
+        run_exclusive: false,
+        allow_low_priority_node: true,
+    }));
+    Ok(job)
+}
+
+/// Checks that the caller may replace the job of the schedule `old`, and gives `job` the same owner.
+fn inherit_owner(
+    api: &BatchApi,
+    who: &Who,
+    person: Option<&Person>,
+    old: &ScheduleRecord,
+    job: &mut JobSpec,
+) -> Result<(), Error> {
+    let subject = AccessProperties::of(&old.spec.job);
+    access::check(who, Right::Change, Thing::Schedule(old.id.as_str()), &subject)?;
+    people::check_same_person(api, &subject, person)?;
+    access::keep_owner(who, &subject, job)
+}

@@ -1,0 +1,304 @@
+//! Builds the spec of a [`Submission`]'s job, and the template of its tasks. Pure.
+
+use super::{files, weigh};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::requests::checks;
+use crate::api::batch::requests::task::{CommandSetup, MULTI_INSTANCE};
+use crate::api::native::people;
+use crate::auth::rights::Who;
+use crate::state::command::TaskAdd;
+use crate::state::people::SHARE;
+use lote_api::submission::{Submission, Tasks};
+use lote_shared::model::{
+    Container, ContainerSettings, FILES_METADATA, MetadataItem, Others, Person, PoolId, Span,
+    TaskConstraints, TaskId, TaskTies, Terminal, WarnBefore,
+};
+use lote_shared::spec::process::Process;
+use lote_shared::spec::{JobSpec, MultiInstance, TaskSpec};
+use lote_shared::typed::shell;
+use serde_json::json;
+
+/// Maximum size of the variables in bytes, because no log command can hold more.
+const VARIABLES_MAX: usize = 256 * 1_024;
+/// The first host protocol version that supports Slurm scripts, terminals and warning signals (release 8974e15).
+const SLURM_PROTOCOL: u32 = 10;
+/// The first protocol version that supports the current multi-machine steps, `--input` and `--ntasks-per-gpu`.
+const STEPS_PROTOCOL: u32 = 11;
+/// The coordination command that connects the nodes of a job from `sbatch --nodes`.
+const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
+
+/// Builds the job, which has no owner yet, and the template of its tasks. `person` is the user whose identity a worker has confirmed.
+pub(super) fn build(
+    submission: &Submission,
+    who: &Who,
+    person: Option<&Person>,
+) -> Result<(JobSpec, TaskAdd), Error> {
+    check_size_of_variables(submission)?;
+    submission.process.check().map_err(|why| Error::property("process", "", why))?;
+    check_combinations(submission)?;
+
+    let mut job = job(submission)?;
+    let mut task = task(submission)?;
+
+    // Store the variables in the task's spec if the task runs as a person, because another user could create a job of this name with other
+    // variables. Do the same for a single Slurm script to save memory: job specs stay in memory, but task specs only on disk.
+    let is_single_script = submission.process.slurm.is_some() && submission.tasks == Tasks::One;
+    let (property, variables) = if person.is_some() || is_single_script {
+        ("environmentSettings", &mut task.spec.environment)
+    } else {
+        ("commonEnvironmentSettings", &mut job.environment)
+    };
+    for (index, variable) in submission.environment.iter().enumerate() {
+        checks::variable(&format!("{property}[{index}]"), variable)?;
+    }
+    variables.clone_from(&submission.environment);
+
+    if let Some(person) = person {
+        people::run_as(&mut task, person, who)?;
+        task.spec.is_person_optional = submission.is_person_optional;
+    }
+    Ok((job, task))
+}
+
+fn check_size_of_variables(submission: &Submission) -> Result<(), Error> {
+    let all = || submission.environment.iter().chain(&submission.process.functions);
+    let bytes: usize = all().map(weigh).sum();
+    if bytes > VARIABLES_MAX
+        && let Some(largest) = all().max_by_key(|variable| variable.value.len())
+    {
+        return Err(Error::new(Code::RequestBodyTooLarge).because(format!(
+            "The job's variables have {bytes} bytes, and the limit is {VARIABLES_MAX}; the largest is `{}`. \
+             Unset some, or name those that the job needs with --export or --env.",
+            largest.name
+        )));
+    }
+    Ok(())
+}
+
+fn check_combinations(submission: &Submission) -> Result<(), Error> {
+    let Submission { process, terminal, .. } = submission;
+    if terminal.is_some() && process.output.is_some() {
+        let why = "a task with files for its output cannot have a terminal";
+        return Err(Error::property(Terminal::MEMBER, "", why));
+    }
+
+    let needs_host =
+        process.folder.is_some() || process.output.is_some() || process.slurm.is_some() || terminal.is_some();
+    if needs_host && let Some(image) = &submission.image {
+        let why = "a task in a container has no terminal, and no folder or output file on the host";
+        return Err(Error::property("image", image, why));
+    }
+
+    let grows = submission.request.as_ref().is_some_and(|demand| demand.memory_growth > 0);
+    if submission.no_requeue && (submission.retries != 0 || grows) {
+        let why = "a job that must not run twice cannot have retries";
+        return Err(Error::property("noRequeue", "true", why));
+    }
+    Ok(())
+}
+
+fn job(submission: &Submission) -> Result<JobSpec, Error> {
+    let id = checks::id("", "id", &submission.id, checks::new_job_id)?;
+    let pool = checks::id("poolInfo", "poolId", &submission.pool, PoolId::new)?;
+    let mut job = JobSpec {
+        priority: checks::priority("", submission.priority.into())?,
+        max_parallel_tasks: checks::max_parallel_tasks("", submission.max_parallel.map_or(-1, i64::from))?,
+        display_name: submission.name.clone().map(|name| checks::display_name("", name)).transpose()?,
+        request: submission.request.clone().map(Box::new),
+        slurm: submission.process.slurm.clone(),
+        start: submission.start.clone().for_spec(),
+        worker_protocol: worker_protocol(submission),
+        ..JobSpec::new(id, pool)
+    };
+    job.constraints.max_wall_clock = checks::wall_clock("constraints", submission.deadline_s.map(span))?;
+
+    if let Some(container) = &submission.sent {
+        job.metadata.push(MetadataItem { name: FILES_METADATA.to_owned(), value: container.clone() });
+        checks::metadata("", &job.metadata)?;
+    }
+
+    if let Some(hosts) = &submission.hosts {
+        job.others.set("hosts", json!(hosts));
+    }
+    if submission.share {
+        job.others.set(SHARE, true.into());
+    }
+    if submission.keep {
+        job.others.set("keep", true.into());
+    }
+    Ok(job)
+}
+
+/// The oldest version of the hosts' protocol whose workers can run the job.
+fn worker_protocol(submission: &Submission) -> u32 {
+    let slurm = submission.process.slurm.as_ref();
+    if submission.nodes() > 1 || slurm.is_some_and(|order| order.rare().needs_version_11()) {
+        STEPS_PROTOCOL
+    } else if slurm.is_some() || submission.terminal.is_some() || submission.warning.is_some() {
+        SLURM_PROTOCOL
+    } else {
+        0
+    }
+}
+
+fn task(submission: &Submission) -> Result<TaskAdd, Error> {
+    let retention = match submission.output_time_s {
+        Some(seconds) => span(seconds),
+        None if submission.keep => TaskConstraints::KEPT_RETENTION,
+        None => TaskConstraints::DEFAULT_RETENTION,
+    };
+
+    Ok(TaskAdd {
+        spec: task_spec(submission)?,
+        max_wall_clock: checks::wall_clock("constraints", submission.time_limit_s.map(span))?,
+        retention,
+        max_retry_count: Some(checks::retry_count("constraints", submission.retries.into())?),
+        slots: checks::slots("", submission.slots.map(i64::from), submission.nodes() > 1)?,
+        ties: TaskTies::default(),
+    })
+}
+
+fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
+    // `scontrol requeue` inside the job authenticates with this token.
+    let has_token = submission.process.slurm.is_some();
+    let setup =
+        CommandSetup::new(Vec::new(), has_token, submission.image.as_deref().map(container).transpose()?);
+    let mut spec = TaskSpec {
+        process: process(submission),
+        container: setup.container,
+        has_token,
+        resource_files: submission.inputs.iter().map(|from| files::input(from)).collect::<Result<_, _>>()?,
+        others: Others::new(setup.shown),
+        ..TaskSpec::new(TaskId::of_number(1), command_line(submission)?)
+    };
+
+    if let Some(store) = &submission.store {
+        let whole_job = submission.resumes.as_ref().map_or(&submission.id, |resume| &resume.job);
+        spec.output_files = files::outputs(store, whole_job)?;
+    }
+
+    if submission.nodes() > 1 {
+        let instances = checks::instances(MULTI_INSTANCE, submission.nodes().into())?;
+        let settings =
+            MultiInstance { instances, coordination_command: GATHER.to_owned(), common_files: Vec::new() };
+        spec.multi_instance = Some(Box::new(settings));
+
+        let shown = json!({ "numberOfInstances": instances, "coordinationCommandLine": GATHER });
+        spec.others.set(MULTI_INSTANCE, shown);
+    }
+
+    if let Some(WarnBefore { signal, seconds, shell_only }) = submission.warning.clone() {
+        let warning = checks::warning(WarnBefore::MEMBER, signal, seconds.into(), shell_only)?;
+        spec.others.set(WarnBefore::MEMBER, json!(warning));
+    }
+    if let Some(Terminal { size, term }) = submission.terminal.clone() {
+        let terminal = checks::terminal(Terminal::MEMBER, size.rows.into(), size.columns.into(), term)?;
+        spec.others.set(Terminal::MEMBER, json!(terminal));
+    }
+    Ok(spec)
+}
+
+fn command_line(submission: &Submission) -> Result<String, Error> {
+    let command = match &submission.tasks {
+        Tasks::List { entries, .. } => entries.first().map_or(&submission.command, |entry| &entry.command),
+        Tasks::One | Tasks::Numbers { .. } => &submission.command,
+    };
+    // Nodes split the line with the same quoting rules, so every argument arrives unchanged.
+    let line = shell::join(command);
+
+    let runs_command_of_image = line.is_empty() && submission.image.is_some();
+    if !runs_command_of_image {
+        checks::required_text("", "commandLine", &line)?;
+    }
+    Ok(line)
+}
+
+fn container(image: &str) -> Result<Container, Error> {
+    checks::image("containerSettings", image)?;
+    let settings =
+        ContainerSettings { image: image.to_owned(), run_options: String::new(), in_image_directory: false };
+    Ok(Container { settings, registries: Vec::new(), mounts: None })
+}
+
+fn process(submission: &Submission) -> Option<Box<Process>> {
+    let is_preemptible = submission.request.as_ref().is_some_and(|demand| demand.is_preemptible);
+    let warns_of_requeue = is_preemptible && submission.warning.is_some();
+    let process = Process { warns_of_requeue, ..submission.process.clone() };
+    (process != Process::default()).then(|| Box::new(process))
+}
+
+pub(super) fn span(seconds: u64) -> Span {
+    i64::try_from(seconds).map_or(Span::UNLIMITED, Span::from_secs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::batch::requests;
+    use serde_json::Value;
+
+    fn build_with(fields: Value) -> Result<(JobSpec, TaskAdd), Error> {
+        let mut all = json!({ "id": "j", "pool": "p", "command": ["echo", "a b"] });
+        all.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        build(&serde_json::from_value(all).unwrap(), &Who::Operator, None)
+    }
+
+    #[test]
+    fn a_submission_gives_the_specs_of_the_same_job_from_azure() {
+        let hosts = json!({ "names": ["a"], "except": [], "labels": ["fast"] });
+        let variables = json!([{ "name": "A", "value": "b" }]);
+        let (job, task) = build_with(json!({
+            "name": "fit", "priority": 3, "maxParallel": 2, "deadlineS": 600, "share": true, "keep": true,
+            "hosts": hosts, "environment": variables, "sent": "files", "inputs": ["files/a"],
+            "slots": 2, "retries": -1, "timeLimitS": 90, "outputTimeS": 60, "image": "alpine",
+            "store": { "url": "http://h/c?s", "patterns": ["*.png"] },
+        }))
+        .unwrap();
+
+        let azure_job = json!({
+            "id": "j", "poolInfo": { "poolId": "p" }, "displayName": "fit", "priority": 3, "maxParallelTasks": 2,
+            "constraints": { "maxWallClockTime": "PT10M" }, "share": true, "keep": true, "hosts": hosts,
+            "commonEnvironmentSettings": variables, "metadata": [{ "name": FILES_METADATA, "value": "files" }],
+        });
+        assert_eq!(Ok(job), requests::job::add(azure_job.to_string().as_bytes()));
+
+        let azure_task = json!({
+            "id": "1", "commandLine": "echo 'a b'", "requiredSlots": 2, "containerSettings": { "imageName": "alpine" },
+            "constraints": { "maxTaskRetryCount": -1, "maxWallClockTime": "PT90S", "retentionTime": "PT1M" },
+            "resourceFiles": [{ "autoStorageContainerName": "files", "blobPrefix": "a", "fileMode": "0755" }],
+            "outputFiles": [{
+                "filePattern": "*.png",
+                "destination": { "container": { "containerUrl": "http://h/c?s", "path": "j/{}/" } },
+                "uploadOptions": { "uploadCondition": "taskcompletion" },
+            }],
+        });
+        assert_eq!(Ok(task), requests::task::add(azure_task.to_string().as_bytes()));
+    }
+
+    #[test]
+    fn a_wrong_value_is_refused_by_its_name() {
+        for (wrong, property) in [
+            (json!({ "id": "a:job-1" }), "id"),
+            (json!({ "pool": "" }), "poolId"),
+            (json!({ "name": "n".repeat(1_025) }), "displayName"),
+            (json!({ "priority": 1_001 }), "priority"),
+            (json!({ "maxParallel": 0 }), "maxParallelTasks"),
+            (json!({ "deadlineS": 0 }), "maxWallClockTime"),
+            (json!({ "timeLimitS": 0 }), "maxWallClockTime"),
+            (json!({ "retries": -2 }), "maxTaskRetryCount"),
+            (json!({ "slots": 0 }), "requiredSlots"),
+            (json!({ "command": [] }), "commandLine"),
+            (json!({ "command": ["a\0"] }), "commandLine"),
+            (json!({ "sent": "a\0" }), "metadata[0].name"),
+            (json!({ "environment": [{ "name": "a=b", "value": "" }] }), "Settings[0].name"),
+            (json!({ "inputs": ["/a"] }), "autoStorageContainerName"),
+            (json!({ "store": { "url": "u", "patterns": [""] } }), "filePattern"),
+            (json!({ "image": "dir:/a" }), "imageName"),
+            (json!({ "terminal": { "rows": 0, "columns": 80 } }), "rows"),
+            (json!({ "warning": { "signal": "USR9", "seconds": 1, "shellOnly": false } }), "signal"),
+        ] {
+            let error = build_with(wrong).unwrap_err();
+            assert!(error.values.iter().any(|(_, value)| value.ends_with(property)), "{property}: {error:?}");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! A schedule as a user submits it: a job, and the times at which it is created.
+
+use crate::submission::{Submission, Tasks};
+use lote_types::model::Timestamp;
+use serde::{Deserialize, Serialize};
+
+pub const PATH: &str = "/lote/schedules";
+
+/// A request to create a schedule. Azure's routes show, disable and delete it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct ScheduleSubmission {
+    pub id: String,
+    pub times: ScheduleTimes,
+    /// Whether to replace the times and the job of an existing schedule with this id.
+    pub replaces: bool,
+    /// What each job runs. Its key is the idempotency key of this request, and its id is not used.
+    pub job: Submission,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct ScheduleTimes {
+    /// The interval between jobs; `None` creates one job.
+    pub every_s: Option<u64>,
+    /// How late a job may be created; `None` is until the next job is due.
+    pub window_s: Option<u64>,
+    pub start_after: Option<Timestamp>,
+    pub end: Option<Timestamp>,
+}
+
+/// An option of a job that a schedule cannot take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UnfitOption {
+    Id,
+    SeveralTasks,
+    MaxParallel,
+    StartConditions,
+    Preemptible,
+    Store,
+    Snapshot,
+    Notify,
+    Wait,
+    OfOtherCommands,
+}
+
+impl UnfitOption {
+    /// Finds an option of `job` that a schedule cannot take.
+    pub fn of(job: &Submission) -> Option<UnfitOption> {
+        let is_of_slurm = job.process.slurm.is_some() || job.process.mails_about.is_some();
+        let options = [
+            (job.resumes.is_some(), UnfitOption::Id),
+            (job.tasks != Tasks::One || job.continues || job.has_more, UnfitOption::SeveralTasks),
+            (job.max_parallel.is_some(), UnfitOption::MaxParallel),
+            (job.start.clone().for_spec().is_some(), UnfitOption::StartConditions),
+            (job.request.as_ref().is_some_and(|demand| demand.is_preemptible), UnfitOption::Preemptible),
+            (job.store.is_some(), UnfitOption::Store),
+            (job.snapshot.is_some(), UnfitOption::Snapshot),
+            (job.notification.is_some(), UnfitOption::Notify),
+            (is_of_slurm || job.terminal.is_some() || job.dry_run, UnfitOption::OfOtherCommands),
+        ];
+        options.into_iter().find_map(|(is_given, option)| is_given.then_some(option))
+    }
+}
+
+impl std::fmt::Display for UnfitOption {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        const ONE_COMMAND: &str =
+            "each job of a schedule runs one command, which may be a script that does it all";
+
+        let (option, why) = match self {
+            UnfitOption::Id => ("--id and --resume", "jobs get their ids from the schedule"),
+            UnfitOption::SeveralTasks => ("several tasks", ONE_COMMAND),
+            UnfitOption::MaxParallel => ("--max-parallel", ONE_COMMAND),
+            UnfitOption::StartConditions => {
+                ("--after, --begin and --hold", "the schedule's own times start its jobs")
+            }
+            UnfitOption::Preemptible => {
+                ("--preemptible", "its jobs are never preempted; a lower --priority lets others start first")
+            }
+            UnfitOption::Store => {
+                ("--store", "each job would replace the files of the one before; `lote job collect` has them")
+            }
+            UnfitOption::Snapshot => {
+                ("--bring, --with and --sync", "its jobs take no snapshot; --folder sends files")
+            }
+            UnfitOption::Notify => ("--notify", "its jobs end without a notice"),
+            UnfitOption::Wait => (
+                "--wait and --collect",
+                "`lote job cat` shows what the jobs write, and `lote job collect` has their files",
+            ),
+            UnfitOption::OfOtherCommands => {
+                ("a terminal, a dry run and Slurm's options", "it takes the options of `lote job submit`")
+            }
+        };
+        write!(f, "{option} cannot be used with a schedule: {why}")
+    }
+}
+
+/// The answer to a [`ScheduleSubmission`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ScheduleReceipt {
+    /// The container with the files that were sent with the replaced job.
+    pub replaced_files: Option<String>,
+    /// Why the schedule's first job cannot run, if that job exists already.
+    pub warnings: Vec<String>,
+}
