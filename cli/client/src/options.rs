@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct ClientOptions {
     /// Data folder of a running coordinator
     #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = data_dir::parser())]

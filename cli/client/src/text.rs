@@ -1,14 +1,15 @@
 //! Decodes text files with the encodings and line ends of any operating system.
 
 use anyhow::{Context, ensure};
-use lote_api::sizes::TEXT_FILE_BYTES_MAX;
+use lote_api::sizes::{LIST_FILE_BYTES_MAX, TEXT_FILE_BYTES_MAX};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
 /// Reads and decodes a text file.
 pub fn read(file: &Path) -> anyhow::Result<String> {
-    read_up_to(file, TEXT_FILE_BYTES_MAX)
+    // A generated file may be large. Only a device or a pipe can be endless.
+    read_up_to(file, if file.is_file() { LIST_FILE_BYTES_MAX } else { TEXT_FILE_BYTES_MAX })
 }
 
 /// Like [`read`], with another limit. The limit also stops endless input, such as `/dev/zero`.
@@ -24,8 +25,13 @@ pub fn read_up_to(file: &Path, bytes_max: u64) -> anyhow::Result<String> {
     decoded(&bytes).with_context(|| format!("reading {}", file.display()))
 }
 
-/// Decodes text and converts its line ends to `\n`. UTF-16 is recognised by its byte order mark.
+/// Decodes text and converts its line ends to `\n`.
 pub fn decoded(bytes: &[u8]) -> anyhow::Result<String> {
+    Ok(unicode(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark.
+fn unicode(bytes: &[u8]) -> anyhow::Result<String> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
         String::from_utf16(&units).context("its text is neither UTF-8 nor UTF-16; save it as UTF-8")
@@ -39,19 +45,27 @@ pub fn decoded(bytes: &[u8]) -> anyhow::Result<String> {
         }
     };
     ensure!(!text.contains('\0'), "it is no text, or UTF-16 without a mark; save it as UTF-8");
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(text)
 }
 
 /// Normalises a script for sending. In an unknown encoding, only Windows line ends are converted.
 pub fn of_script(bytes: Vec<u8>) -> Vec<u8> {
     let lines = || bytes.split(|byte| *byte == b'\n');
-    match decoded(&bytes) {
-        Ok(text) => text.into_bytes(),
+    match unicode(&bytes) {
+        Ok(text) => with_unix_line_ends(&text).into_bytes(),
         Err(_) if bytes.starts_with(b"#!") && lines().next().is_some_and(|first| first.ends_with(b"\r")) => {
             lines().map(|line| line.strip_suffix(b"\r").unwrap_or(line)).collect::<Vec<_>>().join(&b'\n')
         }
         Err(_) => bytes,
     }
+}
+
+/// Converts a script's line ends. Where line feeds end the lines, a lone carriage return is the user's text, such as an argument of `tr`.
+fn with_unix_line_ends(script: &str) -> String {
+    let script = script.replace("\r\n", "\n");
+    let returns_end_lines =
+        script.split_once('\n').is_none_or(|(first, _)| first.starts_with('#') && first.contains('\r'));
+    if returns_end_lines { script.replace('\r', "\n") } else { script }
 }
 
 /// Whether the `#!` line ends in a carriage return, so that the kernel cannot find the interpreter.
@@ -70,6 +84,26 @@ mod tests {
     fn an_endless_file_is_refused() {
         let error = read(Path::new("/dev/zero")).unwrap_err();
         assert_eq!(error.to_string(), "/dev/zero has more than 16 MiB; split it");
+    }
+
+    #[test]
+    fn a_regular_file_may_be_larger_than_a_stream() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "x".repeat(17 << 20)).unwrap();
+        assert_eq!(read(file.path()).unwrap().len(), 17 << 20);
+    }
+
+    #[test]
+    fn a_script_keeps_the_carriage_returns_that_end_no_line() {
+        for (saved, expected) in [
+            ("#!/bin/sh\ntr -d '\r'\n", "#!/bin/sh\ntr -d '\r'\n"),
+            ("#!/bin/sh\r\ntr -d '\r'\r\n", "#!/bin/sh\ntr -d '\r'\n"),
+            ("tr -d '\r'\n", "tr -d '\r'\n"),
+            ("#!/bin/sh\rtrue\n", "#!/bin/sh\ntrue\n"),
+            ("true\rtrue\r", "true\ntrue\n"),
+        ] {
+            assert_eq!(of_script(saved.into()), expected.as_bytes(), "{saved:?}");
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ use lote_coordinator::service::Coordinator;
 use lote_coordinator::state::Admission;
 use lote_shared::model::MemberRole;
 use lote_shared::network::Identity;
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -74,18 +75,7 @@ impl KeptWorkers {
         for (home, Admission { name, .. }) in
             self.0.into_iter().filter(|(_, admission)| is_member(&admission.peer))
         {
-            // Apply variables such as `LOTE_TASK_USERS`, but override the settings that describe the coordinator.
-            let variables = WorkerArguments::augment_args(clap::Command::new("worker"))
-                .try_get_matches_from(["worker"])?;
-            let arguments = WorkerArguments {
-                config: None,
-                data_dir: Some(home.clone()),
-                join: None,
-                name: None,
-                p2p_bind: Some(SocketAddr::new(settings.p2p_bind.ip(), 0)),
-                advertise: settings.advertise.clone(),
-                ..WorkerArguments::from_arg_matches(&variables)?
-            };
+            let arguments = worker_arguments(&home, settings)?;
             let signals = Signals::listen()?;
             running.push(actix_rt::spawn(async move {
                 let ran = async { worker::run(arguments.resolve()?, Some(signals)).await };
@@ -100,4 +90,22 @@ impl KeptWorkers {
         }
         Ok(running)
     }
+}
+
+/// The settings of `lote worker --data-dir HOME --p2p-bind ADDRESS`, so that variables such as `LOTE_TASK_USERS` apply as they do there.
+fn worker_arguments(home: &Path, settings: &CoordinatorSettings) -> anyhow::Result<WorkerArguments> {
+    let mut data_dir = OsString::from("--data-dir=");
+    data_dir.push(home);
+    let p2p_bind = format!("--p2p-bind={}", SocketAddr::new(settings.p2p_bind.ip(), 0));
+    let command = WorkerArguments::augment_args(clap::Command::new("worker"));
+    let matches = command.try_get_matches_from(["worker".into(), data_dir, p2p_bind.into()])?;
+
+    // In this process, the variables for these settings describe the coordinator.
+    Ok(WorkerArguments {
+        config: None,
+        join: None,
+        name: None,
+        advertise: settings.advertise.clone(),
+        ..WorkerArguments::from_arg_matches(&matches)?
+    })
 }

@@ -3,7 +3,7 @@
 use crate::VERSION;
 use anyhow::anyhow;
 use lote_client::{Client, Silence, refused, silence};
-use lote_jobs::submit::getopt::{self, Does, OptionSpec, Part, Takes};
+use lote_jobs::submit::getopt::{self, Does, OptionSpec, ParsedArgument, Takes};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
@@ -56,9 +56,9 @@ impl Command {
         let mut call = Call::default();
         for part in getopt::read(self.options, words, stops) {
             match part {
-                Part::Option { name, value } => call.options.push((name, value)),
-                Part::Operand(word) => call.operands.push(word),
-                Part::Wrong { why, .. } => {
+                ParsedArgument::Option { name, value } => call.options.push((name, value)),
+                ParsedArgument::Operand(word) => call.operands.push(word),
+                ParsedArgument::Wrong { why, .. } => {
                     let name = self.name;
                     return Err(End::Failed(format!(
                         "{name}: {why}\nTry \"{name} --help\" for more information"

@@ -1,6 +1,6 @@
 //! Entry points to the option parsers for `tests/fuzz`.
 
-use crate::sbatch::{self, Draft, Kind, Script};
+use crate::sbatch::{self, JobDraft};
 use crate::selection::Selection;
 use crate::srun;
 use lote_steps::layout::JobNode;
@@ -9,11 +9,10 @@ use lote_steps::request::StepRequest;
 /// Reads the words as ids of jobs, and as the options of `sbatch` and of `srun`.
 pub fn read_options(words: &[String]) {
     let _ = Selection::of_ids(words.iter().map(String::as_str));
-    let lines =
-        sbatch::COMMAND.read(words, true).and_then(|call| sbatch::lines(&call, "", std::iter::empty()));
-    let draft = lines
-        .and_then(|lines| Draft::read(Script::of_words("", "", vec![]), lines, Kind::Files, "/".as_ref()));
-    let _ = draft.and_then(|draft| draft.on(1 + words.len() as u32 % 3));
+    let options = sbatch::COMMAND
+        .read(words, true)
+        .and_then(|call| sbatch::merge_options(&call, "", std::iter::empty()));
+    let _ = options.and_then(|options| JobDraft::read(&options)?.size_on(1 + words.len() as u32 % 3));
 
     let nodes: Vec<JobNode> =
         (1..=3).map(|n| JobNode { host: format!("n{n}"), cores: 2 * n, gpus: n }).collect();

@@ -3,7 +3,7 @@
 //! The command given to `salloc` runs on the job's host, like the shell with Slurm's `use_interactive_step`.
 
 use crate::call::{self, Call, Command, End};
-use crate::sbatch::{self, Kind, Script};
+use crate::sbatch::{self, Script, SubmitMode};
 use crate::srun::{request, take_input};
 use lote_client::Client;
 use lote_jobs::follow::task::code_of_task;
@@ -11,8 +11,8 @@ use lote_jobs::submit::Submit;
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, works};
 use lote_jobs::submit::run::{attend, begin};
-use lote_jobs::submit::sbatch::OPTIONS;
 use lote_jobs::submit::shell::open;
+use lote_jobs::submit::slurm::OPTIONS;
 use lote_shared::spec::process::INPUT_FILE;
 use lote_steps::environment::variable;
 use lote_steps::launcher::terminal_size;
@@ -121,8 +121,9 @@ impl Allocation {
         }
         let says = command == "salloc" && !call.has("quiet");
         // The parser has already warned of the options that have no effect.
-        let lines = sbatch::lines(&call.only(|name| sbatch::COMMAND.follows(name)), "", std::iter::empty())?;
-        let (client, mut submit) = sbatch::prepare(script, lines, Kind::Attended(command)).await?;
+        let options =
+            sbatch::merge_options(&call.only(|name| sbatch::COMMAND.follows(name)), "", std::iter::empty())?;
+        let (client, mut submit) = sbatch::prepare(script, &options, SubmitMode::Attended(command)).await?;
         if let Some(batch) = &mut submit.batch {
             (batch.input, batch.patience) = (input, patience);
         }

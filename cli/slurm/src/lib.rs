@@ -3,9 +3,7 @@
 //! `lote` runs them if it is started by one of their names, or as `lote slurm NAME`.
 
 mod call;
-mod choice;
 mod columns;
-mod dependency;
 mod elements;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;

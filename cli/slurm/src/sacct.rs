@@ -12,6 +12,8 @@ use anyhow::Context;
 use lote_api::filter::TaskDetail;
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
+use lote_jobs::submit::slurm::moments;
+use lote_jobs::submit::slurm::rare::PRIORITY_BASE;
 use lote_shared::clock;
 use std::process::ExitCode;
 
@@ -170,10 +172,11 @@ async fn list(call: Call) -> anyhow::Result<String> {
     let now = clock::wall().0;
     let time = |name: &str| {
         let read =
-            |text| times::read(text, now).with_context(|| format!("Invalid time specification: {text}"));
+            |text| moments::read(text, now).with_context(|| format!("Invalid time specification: {text}"));
         call.get(name).map(read).transpose()
     };
-    let since = time("starttime")?.or_else(|| times::read("today", now).filter(|_| selection.ids.is_empty()));
+    let since =
+        time("starttime")?.or_else(|| moments::read("today", now).filter(|_| selection.ids.is_empty()));
     let (since, until) = (since.unwrap_or(0), time("endtime")?.unwrap_or(u64::MAX));
     let client = call::client()?;
     let is_of_all = call.has("allusers") || !selection.ids.is_empty() || user::own().0 == 0;
@@ -271,7 +274,7 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
         "GID" => order.gid.to_string(),
         "Group" => user::group(order.gid),
         "QOS" => order.qos.clone().unwrap_or_else(|| "normal".to_owned()),
-        "Priority" => (job.priority + crate::update::PRIORITY_BASE).to_string(),
+        "Priority" => (job.priority + PRIORITY_BASE).to_string(),
         "Comment" => order.comment.clone().unwrap_or_default(),
         "Constraints" => features(row).replace("(null)", ""),
         "WCKey" => order.wckey.clone().unwrap_or_default(),

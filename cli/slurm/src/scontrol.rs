@@ -4,15 +4,16 @@ use crate::call::{self, Call, Command, End};
 use crate::machines::{self, SlurmNode};
 use crate::record::{Part, Row};
 use crate::selection::{Selection, split};
-use crate::squeue::{JOB_AGE_MS, Style, ask, covers, features, number, tres, uid, value};
+use crate::squeue::{JOB_AGE_MS, Style, ask, covers, features, tres, uid, value};
 use crate::times::{self, Clock};
-use crate::{VERSION, dependency, elements, hostlist, update};
+use crate::{VERSION, elements, hostlist, update};
 use lote_api::filter::{JobQuery, TaskDetail};
 use lote_api::retry::{Retry, Which};
 use lote_client::jobs::runs::Latest;
 use lote_client::{Client, code_of, jobs, part};
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_jobs::submit::slurm::dependency::{self, job_and_index};
 use lote_shared::model::{HostChoice, PoolState};
 use lote_shared::spec::StartChange;
 use lote_terminal::output::one_line;
@@ -408,7 +409,7 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
     let unknown = |text: &str| End::Failed(format!("Invalid job id specified for job {text}"));
     let client = connect().await?;
     for text in texts {
-        let named = number(text.trim_start_matches("JobId=")).ok_or_else(|| unknown(&text))?;
+        let named = job_and_index(text.trim_start_matches("JobId=")).ok_or_else(|| unknown(&text))?;
         let (job, index) = elements::resolve_one(&client, named).await?;
         let queue = ask(&client, JobQuery::numbers([job])).await?;
         let rows = queue.rows(true);

@@ -2,13 +2,13 @@
 
 use crate::call::Call;
 use crate::record::{Part, Queue, Row};
-use crate::squeue::number;
 use crate::state::State;
 use crate::{elements, hostlist};
 use anyhow::{Context, anyhow};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::views::JobView;
 use lote_client::Client;
+use lote_jobs::submit::slurm::dependency::job_and_index;
 use lote_shared::typed::numbers::Range;
 use lote_steps::environment::variable;
 
@@ -31,7 +31,7 @@ pub struct Id {
 
 impl Id {
     fn read(text: &str) -> Option<Id> {
-        let (job, index) = number(text)?;
+        let (job, index) = job_and_index(text)?;
         let step = match text.split_once('.').map(|(_, step)| step) {
             None => None,
             Some("batch") => Some(StepId::Batch),

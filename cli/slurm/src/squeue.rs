@@ -4,8 +4,6 @@ mod of_steps;
 
 use crate::call::{self, Call, Command, End};
 use crate::columns::{self, Piece};
-use crate::elements::JobAndIndex;
-use crate::order::job_of;
 use crate::record::{Queue, Row};
 use crate::selection::{Selection, admits};
 use crate::state::State;
@@ -16,6 +14,7 @@ use lote_api::filter::{JobQuery, TaskDetail};
 use lote_client::Client;
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
+use lote_jobs::submit::slurm::dependency;
 use lote_shared::clock;
 use serde_json::json;
 use std::process::ExitCode;
@@ -193,15 +192,6 @@ pub fn main(words: &[String]) -> ExitCode {
 /// Fetches all jobs of a query. Unknown job numbers are ignored.
 pub async fn ask(client: &Client, query: JobQuery) -> Result<Queue, End> {
     Ok(client.jobs(query).await?.into())
-}
-
-/// Parses `12`, `12_3`, `12_[4-9]` and the long job numbers of array tasks. [`crate::elements::resolve`] resolves their short numbers.
-pub fn number(text: &str) -> Option<JobAndIndex> {
-    let (number, index) = text.split_once(['_', '.']).map_or((text, None), |(job, rest)| (job, Some(rest)));
-    let (job, own) = job_of(number.parse().ok()?);
-    let index = index.filter(|_| text.contains('_')).and_then(|index| index.split('.').next());
-    let index = index.map(|index| index.trim_matches(['[', ']']).to_owned());
-    Some((job, own.map(|own| own.to_string()).or(index)))
 }
 
 const VARIABLES: [(&str, &str); 6] = [
@@ -400,7 +390,7 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         }
         "prioritylong" => (job.priority + 1_000).to_string(),
         "prioritynormalized" => format!("{:.6}", (job.priority + 1_000) as f64 / 2_000.0),
-        "dependency" => crate::dependency::shown(&job.start).unwrap_or_else(none),
+        "dependency" => dependency::shown(&job.start).unwrap_or_else(none),
         "licenses" => {
             if job.limits.is_empty() {
                 none()
@@ -498,6 +488,7 @@ fn json(rows: &[Row]) -> String {
 mod tests {
     use super::*;
     use crate::record::tests::{array, queue};
+    use dependency::job_and_index;
 
     /// Returns the output of `squeue` with these options for a sample array.
     fn printed(line: &str) -> String {
@@ -535,11 +526,11 @@ mod tests {
     fn rows_are_found_by_what_people_call_them() {
         let rows = queue(&json!([array()])).rows(false);
         assert!(covers(&rows[0], "7") && !covers(&rows[0], "4") && covers(&rows[1], "2"));
-        assert_eq!(number("12_3"), Some((12, Some("3".to_owned()))));
-        assert_eq!(number("120000000003"), number("12_3"));
-        assert_eq!(number("12_[4-9]"), Some((12, Some("4-9".to_owned()))));
+        assert_eq!(job_and_index("12_3"), Some((12, Some("3".to_owned()))));
+        assert_eq!(job_and_index("120000000003"), job_and_index("12_3"));
+        assert_eq!(job_and_index("12_[4-9]"), Some((12, Some("4-9".to_owned()))));
         assert_eq!(
-            (number("12"), number("12.batch"), number("x")),
+            (job_and_index("12"), job_and_index("12.batch"), job_and_index("x")),
             (Some((12, None)), Some((12, None)), None)
         );
     }

@@ -1,25 +1,26 @@
 //! `scontrol update JobId=N NAME=VALUE…`: changes a job that waits or runs. With `NodeName=` it drains or resumes hosts.
 
 use crate::call::End;
+use crate::elements;
 use crate::record::{Part, Row};
-use crate::squeue::{ask, covers, number};
+use crate::squeue::{ask, covers};
 use crate::state::State;
-use crate::{choice, dependency, elements, times};
 use lote_api::filter::JobQuery;
 use lote_api::labels::{self, Label};
 use lote_client::{Client, jobs, part};
-use lote_jobs::submit::sbatch::seconds;
+use lote_jobs::submit::slurm::dependency::{self, JobNaming, job_and_index};
+use lote_jobs::submit::slurm::rare::{self, PRIORITY_BASE};
+use lote_jobs::submit::slurm::{hosts, moments};
 use lote_shared::clock;
 use lote_shared::model::{HostChoice, Timestamp};
 use lote_shared::spec::StartChange;
 use lote_shared::typed::Memory;
+use lote_shared::typed::duration::slurm_seconds;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// One command changes the time limit of at most this many unfinished tasks, because it must update each task separately.
 const TASKS_MAX: usize = 1_000;
-/// Slurm's priority equals Lote's priority plus this offset.
-pub const PRIORITY_BASE: i64 = 1_000;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOKS_MAX: u32 = 200;
 /// How long a job is kept from starting while it moves to another pool.
@@ -53,12 +54,14 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
     let count = || value.parse::<u32>().ok().filter(|count| *count > 0).ok_or_else(wrong);
     let text = || Some(value.to_owned()).filter(|text| !text.is_empty());
     Ok(match name.to_lowercase().as_str() {
-        "timelimit+" => Change::MoreTime(seconds(value).ok_or_else(wrong)?.cast_signed()),
-        "timelimit-" => Change::MoreTime(-seconds(value).ok_or_else(wrong)?.cast_signed()),
+        "timelimit+" => Change::MoreTime(slurm_seconds(value).ok_or_else(wrong)?.cast_signed()),
+        "timelimit-" => Change::MoreTime(-slurm_seconds(value).ok_or_else(wrong)?.cast_signed()),
         "timelimit" if value.starts_with(['+', '-']) => {
             return read_change(&format!("{name}{}", &value[..1]), &value[1..], now);
         }
-        "timelimit" => Change::TimeLimit(Some(seconds(value).ok_or_else(wrong)?).filter(|limit| *limit > 0)),
+        "timelimit" => {
+            Change::TimeLimit(Some(slurm_seconds(value).ok_or_else(wrong)?).filter(|limit| *limit > 0))
+        }
         "priority" => match value.parse::<i64>() {
             Ok(priority @ 1..=2_000) => Change::Priority(priority - PRIORITY_BASE),
             Ok(0) => return Err("`scontrol hold` keeps a job from starting".to_owned()),
@@ -66,12 +69,12 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
         },
         "partition" => Change::Partition(value.to_owned()),
         "dependency" => {
-            let (jobs, any) =
-                dependency::parse(value).map_err(|why| format!("Job dependency problem: {why}"))?;
+            let (jobs, any) = dependency::parse(value, JobNaming::Numbers)
+                .map_err(|why| format!("Job dependency problem: {why}"))?;
             Change::Start(StartChange::After { jobs, any })
         }
         "starttime" | "eligibletime" => {
-            let at = times::read_coming(value, now).ok_or_else(wrong)?;
+            let at = moments::read_coming(value, now).ok_or_else(wrong)?;
             Change::Start(StartChange::NotBefore((at > now).then_some(Timestamp(at))))
         }
         "arraytaskthrottle" => {
@@ -85,7 +88,7 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
         "account" => Change::Label(Label::Account(text())),
         "qos" => Change::Label(Label::Qos(text())),
         "jobname" | "name" => Change::Label(Label::Name(value.to_owned())),
-        "nice" => Change::Label(Label::Nice(crate::sbatch::rare::nice(value)?)),
+        "nice" => Change::Label(Label::Nice(rare::nice(value)?)),
         "minmemorynode" => Change::Label(Label::MemoryPerNode(value.parse::<Memory>()?.mib())),
         "minmemorycpu" => Change::Label(Label::MemoryPerCpu(value.parse::<Memory>()?.mib())),
         "mincpusnode" => Change::Label(Label::CpusPerNode(count()?)),
@@ -159,7 +162,7 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
     }
     let (text, changes) = read(words, clock::wall().0).map_err(failed)?;
     let unknown = || End::Failed(format!("Invalid job id specified for job {text}"));
-    let (job, index) = elements::resolve_one(client, number(&text).ok_or_else(unknown)?).await?;
+    let (job, index) = elements::resolve_one(client, job_and_index(&text).ok_or_else(unknown)?).await?;
     let mut rows = ask(client, JobQuery::numbers([job])).await?.rows(true);
     rows.retain(|row| index.as_ref().is_none_or(|index| covers(row, index)));
     let first = rows.first().ok_or_else(unknown)?;
@@ -225,7 +228,7 @@ async fn of_job(client: &Client, rows: &[Row], change: Change, hosts: &mut HostC
     let job = &rows[0].job;
     let path = format!("/jobs/{}", part(&job.id));
     let choose = |constraint: Option<&str>, names: Option<&str>, except: Option<&str>| {
-        choice::read(constraint, names, except).map(Option::unwrap_or_default).map_err(failed)
+        hosts::read(constraint, names, except).map(Option::unwrap_or_default).map_err(failed)
     };
     let body = match change {
         Change::TimeLimit(_) | Change::MoreTime(_) | Change::Cpus(_) => return Ok(()),

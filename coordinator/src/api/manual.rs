@@ -60,8 +60,11 @@ fn the_manual_has_all_sizes() {
             "standard input of a submission, also for `--each -`",
             format!("{} MiB", sizes::INPUT_BYTES_MAX / MIB),
         ),
-        ("a file of `--each` or `::::`", format!("{} MiB", number(sizes::LIST_FILE_BYTES_MAX / MIB))),
-        ("a file of `--env-file` or `--config`", format!("{} MiB", sizes::TEXT_FILE_BYTES_MAX / MIB)),
+        (
+            "a file of `--each`, `::::` or `--env-file`",
+            format!("{} MiB", number(sizes::LIST_FILE_BYTES_MAX / MIB)),
+        ),
+        ("a pipe as `--env-file` or `--config`", format!("{} MiB", sizes::TEXT_FILE_BYTES_MAX / MIB)),
         ("nodes of a multi-instance task", number(state::INSTANCES_MAX.into())),
         ("a task with all its files and settings", format!("{} KiB", state::command::SIZE_MAX / 1024)),
         ("a request of the Batch interface", format!("{} MiB", batch::BODY_MAX as u64 / MIB)),

@@ -6,7 +6,7 @@ pub const LIST_TASKS_MAX: usize = 1_000_000;
 pub const SCRIPT_BYTES_MAX: u64 = 4 << 20;
 /// Standard input.
 pub const INPUT_BYTES_MAX: u64 = 256 << 20;
-/// A file of `--each` or `::::`. The limit allows ten million lines.
+/// A list of `--each` or `::::`, and any other regular text file. The limit allows ten million lines.
 pub const LIST_FILE_BYTES_MAX: u64 = 1 << 30;
-/// Any other text file, such as that of `--env-file`.
+/// A pipe or a device in place of another text file, such as that of `--env-file`.
 pub const TEXT_FILE_BYTES_MAX: u64 = 16 << 20;

@@ -2,14 +2,15 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_jobs::submit::sbatch::{directives, of_others, seconds};
+use lote_jobs::submit::slurm::{directives, foreign_directive};
+use lote_shared::typed::duration::slurm_seconds;
 
 fuzz_target!(|text: &str| {
     let found = directives(&format!("\n{text}"));
     assert_eq!(directives(&format!("  # remark\n{text}")), found);
     for directive in found {
         assert!(text.lines().nth(directive.line - 2).is_some_and(|line| line.starts_with("#SBATCH")));
-        seconds(&directive.value);
+        slurm_seconds(&directive.value);
     }
-    of_others(text);
+    foreign_directive(text);
 });

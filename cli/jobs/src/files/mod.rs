@@ -27,6 +27,9 @@ use std::path::{Component, Path, PathBuf};
 
 /// The key of the job's metadata item that names the container.
 pub use lote_shared::model::FILES_METADATA as METADATA;
+
+#[doc(hidden)]
+pub use self::FileOptions as Carried;
 const FILES_MAX: usize = 100_000;
 /// How many containers are searched for files that are already uploaded.
 const LOOKED_AT: usize = 20;
@@ -35,7 +38,7 @@ const MODE: u32 = 0o770;
 const AT_ONCE: usize = 8;
 
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct Carried {
+pub struct FileOptions {
     /// Send these files or folders along; tasks find them under the same names in their working directory
     #[arg(long = "file", value_name = "PATH", num_args = 1..)]
     files: Vec<PathBuf>,
@@ -48,7 +51,7 @@ pub struct Carried {
     pub inputs: Vec<String>,
 }
 
-impl Carried {
+impl FileOptions {
     pub fn has_folder(&self) -> bool {
         self.folder.is_some()
     }
@@ -92,7 +95,7 @@ fn can_be_listed(name: &str) -> bool {
 }
 
 impl Files {
-    pub fn of(carried: &Carried) -> anyhow::Result<Files> {
+    pub fn of(carried: &FileOptions) -> anyhow::Result<Files> {
         let mut files = Files::default();
         if let Some(folder) = &carried.folder {
             ensure!(folder.is_dir(), "--folder {} is no folder", folder.display());
@@ -450,18 +453,19 @@ mod tests {
             std::os::unix::fs::symlink(target, folder.path().join("scene").join(link)).unwrap();
         }
         std::fs::create_dir_all(folder.path().join("results/deep")).unwrap();
-        let names = |carried: Carried| Files::of(&carried).unwrap().by_name.into_keys().collect::<Vec<_>>();
-        let whole = Carried { folder: Some(folder.path().to_owned()), ..Carried::default() };
+        let names =
+            |carried: FileOptions| Files::of(&carried).unwrap().by_name.into_keys().collect::<Vec<_>>();
+        let whole = FileOptions { folder: Some(folder.path().to_owned()), ..FileOptions::default() };
         let all =
             ["results/deep/", "scene/a.txt", "scene/deep/b c", "scene/disk/large", "scene/link", "tool"];
         assert_eq!(names(whole), all);
-        let from_elsewhere = Carried {
+        let from_elsewhere = FileOptions {
             folder: None,
             files: vec![folder.path().join("scene/deep"), folder.path().join("tool")],
-            ..Carried::default()
+            ..FileOptions::default()
         };
         assert_eq!(names(from_elsewhere), ["deep/b c", "tool"]);
-        let missing = Carried { files: vec!["not/there".into()], ..Carried::default() };
+        let missing = FileOptions { files: vec!["not/there".into()], ..FileOptions::default() };
         assert!(Files::of(&missing).unwrap_err().to_string().contains("not/there"));
     }
 
@@ -478,7 +482,8 @@ mod tests {
         write("cluster/deep/account.json", account);
         write("cluster/deep/state.snapshot", "");
         write("customers/account.json", r#"{"name": "Ann"}"#);
-        let files = || Files::of(&Carried { folder: Some(folder.path().to_owned()), ..Carried::default() });
+        let files =
+            || Files::of(&FileOptions { folder: Some(folder.path().to_owned()), ..FileOptions::default() });
         let names = || files().unwrap().by_name.into_keys().collect::<Vec<_>>();
         assert_eq!(names(), ["a.txt", "cluster/", "customers/account.json"]);
         write("lote.env", "");

@@ -10,6 +10,12 @@ use lote_terminal::output::cell;
 use std::convert::Infallible;
 use std::str::FromStr;
 
+#[doc(hidden)]
+pub use super::slurm::dependency::KINDS as SLURM_KINDS;
+
+#[doc(hidden)]
+pub use self::StartOptions as When;
+
 /// The cluster gives this code when a job cannot run because its dependency has failed.
 const REASON: &str = "JobDependencyFailed";
 const ENDINGS: [(&str, Until); 5] = [
@@ -18,14 +24,6 @@ const ENDINGS: [(&str, Until); 5] = [
     (":failed", Until::Failed),
     (":started", Until::Started),
     (":each", Until::Each),
-];
-/// Slurm's names for the kinds of dependency.
-pub const SLURM_KINDS: [(&str, Until); 5] = [
-    ("after", Until::Started),
-    ("afterany", Until::Ended),
-    ("afterok", Until::Succeeded),
-    ("afternotok", Until::Failed),
-    ("aftercorr", Until::Each),
 ];
 
 /// A dependency, written as `JOB`, `JOB:failed` or `JOB/TASK:any`.
@@ -50,7 +48,7 @@ impl FromStr for After {
 
 /// The start conditions besides `--after`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
-pub struct When {
+pub struct StartOptions {
     /// Start when one of the --after conditions is met, not all of them
     #[arg(long)]
     pub after_any: bool,
@@ -63,7 +61,7 @@ pub struct When {
 }
 
 /// The start conditions of a job. The cluster refuses the job if it can never start.
-pub fn conditions(others: &[After], when: &When) -> anyhow::Result<StartConditions> {
+pub fn conditions(others: &[After], when: &StartOptions) -> anyhow::Result<StartConditions> {
     ensure!(!when.after_any || !others.is_empty(), "--after-any needs --after");
     let dependency = |After { id, task, until }: &After| {
         let job = JobId::new(id).map_err(|_| anyhow!("--after: there is no job `{id}`"))?;

@@ -2,6 +2,8 @@
 
 use super::Submit;
 use super::place::PlaceOptions;
+use super::resources::ResourceOptions;
+use super::slurm::JobRequest;
 use lote_api::submission::{Notification, Submission};
 use lote_client::Client;
 use lote_client::options::ClientOptions;
@@ -12,12 +14,15 @@ use lote_shared::spec::slurm::Order;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
+#[doc(hidden)]
+pub use self::SlurmSettings as Batch;
+
 /// The variable that names the folder with a cluster's settings.
 const CLUSTER: &str = "LOTE_DATA_DIR";
 
 /// The settings of a job from Slurm's commands that `lote job submit` has no options for.
 #[derive(Debug, Default)]
-pub struct Batch {
+pub struct SlurmSettings {
     pub order: Order,
     /// The script's name and its arguments.
     pub command: Vec<String>,
@@ -48,19 +53,26 @@ pub struct Batch {
 }
 
 impl Submit {
-    /// A submission of this script with default options, for the caller to fill in.
-    pub fn of_batch(script: Vec<u8>, place: PlaceOptions) -> Submit {
-        let mut submit = usual::<Submit>();
-        submit.input = Some(script);
-        submit.place = place;
+    /// The options of a job from Slurm's commands. `resources` is its request for each machine.
+    pub fn for_slurm(
+        script: Vec<u8>,
+        request: &JobRequest,
+        resources: ResourceOptions,
+        pool: Option<String>,
+        settings: SlurmSettings,
+    ) -> Submit {
+        let mut submit = Submit {
+            pool,
+            slots: 1,
+            input: Some(script),
+            place: PlaceOptions::of_batch(PathBuf::from(&settings.order.work_dir), std::iter::empty()),
+            batch: Some(settings),
+            common: ClientOptions::from_environment(),
+            ..Submit::default()
+        };
+        submit.adopt(request, resources);
         submit
     }
-}
-
-/// Returns the arguments with all their defaults.
-pub(crate) fn usual<A: clap::Args>() -> A {
-    let typed = A::augment_args(clap::Command::new("lote")).get_matches_from(["lote"]);
-    A::from_arg_matches(&typed).unwrap_or_else(|error| error.exit())
 }
 
 /// A client for the default cluster, for commands that have no `--data-dir`.
@@ -73,21 +85,25 @@ fn folder() -> Option<PathBuf> {
     std::path::absolute(ClientOptions::from_environment().data_dir).ok().filter(|folder| folder.is_dir())
 }
 
-impl Batch {
+impl SlurmSettings {
     pub(super) fn complete(&self, submission: &mut Submission) {
         let own = |limit: &Limit| (*limit, rustix::process::getrlimit(limit.resource()).current);
         submission.process.limits = self.limits.iter().map(own).collect();
         submission.process.output.clone_from(&self.output);
         submission.process.slurm = Some(Box::new(self.order.clone()));
+
         if let Some(folder) = folder() {
             submission.environment.retain(|setting| setting.name != CLUSTER);
             let value = folder.to_string_lossy().into_owned();
             submission.environment.push(EnvironmentSetting { name: CLUSTER.to_owned(), value });
         }
+
         submission.warning.clone_from(&self.warning);
         submission.hosts.clone_from(&self.hosts);
         submission.start = self.start.clone();
-        (submission.priority, submission.deadline_s) = (self.priority, self.deadline_s);
+        submission.priority = self.priority;
+        submission.deadline_s = self.deadline_s;
+
         let mail =
             || Notification { command: vec!["/bin/true".to_owned()], environment: Vec::new(), is_mail: true };
         submission.notification = self.mails_summary.then(mail);

@@ -1,6 +1,9 @@
 //! Parses the options of Slurm's commands as `getopt_long` does: a long name may be shortened to a unique prefix, and short options may be
 //! combined.
 
+#[doc(hidden)]
+pub use self::ParsedArgument as Part;
+
 /// Whether an option takes a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Takes {
@@ -62,7 +65,7 @@ pub const fn same(name: &'static str, as_this: &'static str, takes: Takes) -> Op
 
 /// One parsed item of a command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Part {
+pub enum ParsedArgument {
     Option {
         name: &'static str,
         value: String,
@@ -76,12 +79,12 @@ pub enum Part {
 }
 
 /// Parses a command line. With `stops`, option parsing ends at the first operand.
-pub fn read(table: &'static [OptionSpec], words: &[String], stops: bool) -> Vec<Part> {
+pub fn read(table: &'static [OptionSpec], words: &[String], stops: bool) -> Vec<ParsedArgument> {
     let mut parts = Vec::new();
     let mut words = words.iter();
     while let Some(word) = words.next() {
         if word == "--" {
-            parts.extend(words.map(|word| Part::Operand(word.clone())));
+            parts.extend(words.map(|word| ParsedArgument::Operand(word.clone())));
             return parts;
         }
         if let Some(long) = word.strip_prefix("--") {
@@ -89,9 +92,9 @@ pub fn read(table: &'static [OptionSpec], words: &[String], stops: bool) -> Vec<
         } else if let Some(letters) = word.strip_prefix('-').filter(|letters| !letters.is_empty()) {
             of_letters(table, word, letters, &mut words, &mut parts);
         } else {
-            parts.push(Part::Operand(word.clone()));
+            parts.push(ParsedArgument::Operand(word.clone()));
             if stops {
-                parts.extend(words.map(|word| Part::Operand(word.clone())));
+                parts.extend(words.map(|word| ParsedArgument::Operand(word.clone())));
                 return parts;
             }
         }
@@ -123,8 +126,8 @@ fn of_long<'a>(
     word: &str,
     long: &str,
     words: &mut impl Iterator<Item = &'a String>,
-) -> Part {
-    let wrong = |why: String| Part::Wrong { word: word.to_owned(), why };
+) -> ParsedArgument {
+    let wrong = |why: String| ParsedArgument::Wrong { word: word.to_owned(), why };
     let (begin, value) = long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
     let found = match find(table, begin) {
         Ok(found) => found,
@@ -140,7 +143,7 @@ fn of_long<'a>(
         },
         (_, value) => value.unwrap_or_default().to_owned(),
     };
-    Part::Option { name: name(found), value }
+    ParsedArgument::Option { name: name(found), value }
 }
 
 fn find(table: &'static [OptionSpec], begin: &str) -> Result<&'static OptionSpec, String> {
@@ -163,10 +166,10 @@ fn of_letters<'a>(
     word: &str,
     letters: &str,
     words: &mut impl Iterator<Item = &'a String>,
-    parts: &mut Vec<Part>,
+    parts: &mut Vec<ParsedArgument>,
 ) {
     for (at, letter) in letters.char_indices() {
-        let wrong = |why: String| Part::Wrong { word: word.to_owned(), why };
+        let wrong = |why: String| ParsedArgument::Wrong { word: word.to_owned(), why };
         let Some(found) = table.iter().find(|option| option.short == Some(letter)) else {
             parts.push(wrong(format!("invalid option -- '{letter}'")));
             return;
@@ -174,7 +177,7 @@ fn of_letters<'a>(
         let rest = &letters[at + letter.len_utf8()..];
         let value = match found.takes {
             Takes::Nothing => {
-                parts.push(Part::Option { name: name(found), value: String::new() });
+                parts.push(ParsedArgument::Option { name: name(found), value: String::new() });
                 continue;
             }
             Takes::Value if rest.is_empty() => match words.next() {
@@ -186,7 +189,7 @@ fn of_letters<'a>(
             },
             _ => rest.to_owned(),
         };
-        parts.push(Part::Option { name: name(found), value });
+        parts.push(ParsedArgument::Option { name: name(found), value });
         return;
     }
 }
@@ -207,9 +210,9 @@ mod tests {
     fn told(line: &str, stops: bool) -> String {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let told = read(TABLE, &words, stops).into_iter().map(|part| match part {
-            Part::Option { name, value } => format!("{name}={value}"),
-            Part::Operand(word) => word,
-            Part::Wrong { why, .. } => format!("<{why}>"),
+            ParsedArgument::Option { name, value } => format!("{name}={value}"),
+            ParsedArgument::Operand(word) => word,
+            ParsedArgument::Wrong { why, .. } => format!("<{why}>"),
         });
         told.collect::<Vec<_>>().join("|")
     }

@@ -9,25 +9,26 @@ pub mod lists;
 pub mod notify;
 pub mod output;
 pub mod place;
-mod plan;
 mod pools;
+mod prepare;
 pub mod resources;
 mod results;
 mod resume;
 pub mod run;
-pub mod sbatch;
 pub mod schedule;
+mod script_options;
+mod script_variables;
 pub mod send;
 pub mod shell;
 pub mod slurm;
 pub mod table;
-pub(crate) mod what;
+mod task_command;
 
-use crate::files::{Carried, collect, sent};
+use crate::files::{FileOptions, collect, sent};
 use crate::{folder, follow};
 use after::After;
 use anyhow::{bail, ensure};
-use batch::Batch;
+use batch::SlurmSettings;
 use lote_api::submission::Tasks;
 use lote_client::options::{ClientOptions, client, show};
 use lote_client::{Client, code_of, hints, secret_arguments};
@@ -37,19 +38,28 @@ use lote_shared::typed::numbers::Numbers;
 use lote_terminal::duration::Seconds;
 use lote_terminal::output::Output;
 use place::PlaceOptions;
-use plan::{Plan, There};
-use resources::Wants;
-use resume::Resumed;
+use prepare::{Destination, PreparedJob};
+use resources::ResourceOptions;
+use resume::ResumedJob;
+use script_options::SubmittedScript;
 use serde_json::json;
+use slurm::JobRequest;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use table::Header;
 
+/// The paths that these items had in release 7732dae.
+#[doc(hidden)]
+pub mod sbatch {
+    pub use super::slurm::{Directive, OPTIONS, directives, foreign_directive as of_others};
+    pub use lote_shared::typed::duration::slurm_seconds as seconds;
+}
+
 /// How many characters of a job's name go into its id. Ids are limited to 64 characters, including a `-notify` suffix.
 const ID_BEGINS_MAX: usize = 48;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct Submit {
     /// Pool that runs the job; it may be created later [default: the default pool, or else the oldest]
     #[arg(long)]
@@ -91,7 +101,7 @@ pub struct Submit {
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
     pub after: Vec<After>,
     #[command(flatten)]
-    pub when: after::When,
+    pub when: after::StartOptions,
     /// When the job ends, run this shell command on a node, or post to this URL. LOTE_AFTER has the result
     #[arg(long, value_name = "COMMAND|URL", env = notify::VARIABLE, hide_env_values = true)]
     notify: Option<String>,
@@ -119,17 +129,17 @@ pub struct Submit {
     #[arg(long, value_name = "TIME")]
     keep_output: Option<Seconds>,
     #[command(flatten)]
-    pub wants: Wants,
+    pub wants: ResourceOptions,
     #[command(flatten)]
     place: PlaceOptions,
     #[command(flatten)]
     bringing: folder::Options,
     #[command(flatten)]
-    carried: Carried,
+    carried: FileOptions,
     #[command(flatten)]
-    stored: results::Stored,
+    stored: results::StoreOptions,
     #[command(flatten)]
-    streams: output::Streams,
+    streams: output::OutputOptions,
     /// Send standard input to the command. `lote run` sends piped input without this option
     #[arg(long)]
     stdin: bool,
@@ -139,15 +149,15 @@ pub struct Submit {
     /// The bytes from standard input: the script, or the command's input.
     #[arg(skip)]
     input: Option<Vec<u8>>,
-    /// The settings from the `#SBATCH` lines of a script.
+    /// The script that the job runs, unless it comes from Slurm's commands.
     #[arg(skip)]
-    asked: slurm::ScriptRequest,
+    script: Option<SubmittedScript>,
     /// The terminal that replaces the task's output files.
     #[arg(skip)]
     terminal: Option<Terminal>,
     /// Set by other commands that submit jobs.
     #[arg(skip)]
-    pub batch: Option<Batch>,
+    pub batch: Option<SlurmSettings>,
     /// Download matching files when the job ends, e.g. `out/*.png`; with several tasks, into a folder for each
     #[arg(long, value_name = "PATTERN")]
     collect: Vec<String>,
@@ -175,8 +185,10 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
             "lote: standard input is not sent to `{program}`; --stdin sends it, and without a command it is the script itself"
         );
     }
+
     submit.take_input()?;
-    slurm::follow(&mut submit)?;
+    script_options::follow(&mut submit)?;
+
     let begun = clock::wall();
     let client = client(&submit.common)?;
     let (id, count) = make(&client, &submit).await?;
@@ -186,6 +198,7 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
         collect::all(&client, &id, &submit.collect, Path::new("."), Some(begun)).await?;
         return ended;
     }
+
     match submit.common.output {
         Output::Json => show(&json!({ "job": id, "pool": submit.pool, "tasks": count }))?,
         Output::Text => {
@@ -211,6 +224,30 @@ fn named(name: &str) -> String {
 }
 
 impl Submit {
+    /// Takes the parts of a Slurm request that every submitting command treats the same. Options that are already set take precedence.
+    fn adopt(&mut self, request: &JobRequest, resources: ResourceOptions) {
+        self.wants = resources;
+        self.time_limit = self.time_limit.or(request.time_limit_s.map(Seconds));
+        self.no_requeue |= request.no_requeue;
+        if let Some(array) = &request.array {
+            self.array.get_or_insert_with(|| array.numbers.clone());
+            self.max_parallel = self.max_parallel.or(array.max_parallel);
+        }
+
+        self.place.export(request.exports.iter().map(String::as_str));
+        if let Some(folder) = &request.folder {
+            self.place.enter(folder);
+        }
+    }
+
+    /// The name that Slurm's options give the job.
+    fn job_name(&self) -> Option<&str> {
+        match &self.batch {
+            Some(batch) => Some(&batch.order.name),
+            None => self.script.as_ref()?.job_name.as_deref(),
+        }
+    }
+
     /// Reads standard input if it is the script or the command's input. First re-executes the program if the arguments contain a secret.
     fn take_input(&mut self) -> anyhow::Result<()> {
         if self.notify.as_deref().is_some_and(notify::is_url) {
@@ -237,27 +274,35 @@ impl Submit {
 /// Creates the job with all of its tasks. Returns the job's id and the number of tasks.
 pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u64)> {
     // The list is read first, so that an error in it leaves no job behind.
-    let mut many = Many::of(submit)?;
+    let mut task_set = TaskSet::of(submit)?;
     let mut resumed = None;
-    if let Some(job) = submit.id.as_ref().filter(|_| submit.resume) {
-        resumed = Resumed::find(client, job, &mut many).await?;
-        if many.tasks.count() == 0 {
+    if let Some(job) = submit.id.as_ref()
+        && submit.resume
+    {
+        resumed = ResumedJob::find(client, job, &mut task_set).await?;
+        if task_set.tasks.count() == 0 {
             return Ok((job.clone(), 0));
         }
     }
-    let mut there = There::find(client, submit).await?;
+
+    let mut destination = Destination::find(client, submit).await?;
     ensure!(
-        there.place.is_here() || !submit.bringing.is_typed(),
+        destination.place.is_here() || !submit.bringing.is_typed(),
         "--bring, --with and --sync are for a job that runs in your folder; add --here"
     );
     if submit.carried.has_folder() && submit.image.is_none() {
-        there.trees = folder::container_of_trees(client, &there.pool).await?;
+        destination.trees = folder::container_of_trees(client, &destination.pool).await?;
     }
-    let Plan { mut submission, origin, person } = Plan::make(client, submit, many, &there).await?;
-    if there.place.is_here() {
+
+    let PreparedJob { mut submission, origin, person } =
+        PreparedJob::make(client, submit, task_set, &destination).await?;
+    if destination.place.is_here() {
         folder::arrange(client, &submit.bringing, person.as_ref(), &mut submission).await?;
     }
-    let (id, count, sent) = (submission.id.clone(), submission.tasks.count(), submission.sent.clone());
+
+    let id = submission.id.clone();
+    let count = submission.tasks.count();
+    let sent = submission.sent.clone();
     if let Some(resumed) = resumed {
         resumed.apply(&mut submission);
     }
@@ -266,6 +311,7 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
             "lote: no worker on this machine writes as you; `lote job wait {id}` or `lote job pull {id}` brings the results back"
         );
     }
+
     let run = submission.id.clone();
     let receipt = match send::all(client, person.as_ref(), submission, &submit.after).await {
         Err(error) if run != id && code_of(&error) == "JobExists" => {
@@ -273,6 +319,7 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
         }
         receipt => receipt?,
     };
+
     if let Some(container) = &sent {
         origin.remember(client, &run, container);
     }
@@ -281,26 +328,26 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     } else if submit.when.hold {
         eprintln!("lote: the job is held; `lote job release {run}` lets it start");
     }
-    if there.found.is_err_and(|error| code_of(&error) == "PoolNotFound") {
-        eprintln!("lote: there is no pool `{}` yet; the job waits for it", there.pool);
+    if destination.found.is_err_and(|error| code_of(&error) == "PoolNotFound") {
+        eprintln!("lote: there is no pool `{}` yet; the job waits for it", destination.pool);
     }
     Ok((id, count))
 }
 
 /// The tasks of a job, and the command that they share.
-struct Many {
+struct TaskSet {
     tasks: Tasks,
     /// The command without its `:::` lists.
     command: Vec<String>,
 }
 
-impl Many {
-    fn of(submit: &Submit) -> anyhow::Result<Many> {
+impl TaskSet {
+    fn of(submit: &Submit) -> anyhow::Result<TaskSet> {
         let command = submit.command.clone();
         let list = match (&submit.array, &submit.each) {
             (Some(numbers), _) => {
                 let tasks = Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() };
-                return Ok(Many { tasks, command });
+                return Ok(TaskSet { tasks, command });
             }
             (None, Some(file)) => {
                 let header = submit
@@ -311,11 +358,11 @@ impl Many {
             (None, None) => lists::of_words(&command)?,
         };
         Ok(match list {
-            Some(list) => Many {
+            Some(list) => TaskSet {
                 tasks: Tasks::List { first: 1, entries: list.entries().collect() },
                 command: list.command,
             },
-            None => Many { tasks: Tasks::One, command },
+            None => TaskSet { tasks: Tasks::One, command },
         })
     }
 }

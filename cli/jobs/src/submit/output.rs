@@ -9,11 +9,14 @@ use lote_shared::typed::patterns;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+#[doc(hidden)]
+pub use self::{OutputOptions as Streams, PatternValues as Names, WarningSignal as Warning};
+
 /// The default lead time of `--signal`, as in Slurm.
 const SECONDS: u32 = 60;
 
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct Streams {
+pub struct OutputOptions {
     /// Write standard output to this file; the tasks must run as your user. `{}` is the task's number, `%N` its machine
     #[arg(long, value_name = "PATH")]
     stdout: Option<String>,
@@ -26,7 +29,7 @@ pub struct Streams {
     /// Send a signal before --time-limit or a preemption ends the task: `USR1@120` is 120 seconds before [default: 60]. With `B:`, only the
     /// main process gets it
     #[arg(long, value_name = "[B:]SIGNAL[@SECONDS]")]
-    signal: Option<Warning>,
+    signal: Option<WarningSignal>,
     /// The `#SBATCH` line that names the files, unless the command line named them.
     #[arg(skip)]
     line: Option<String>,
@@ -34,16 +37,16 @@ pub struct Streams {
 
 /// The values that replace the patterns in a script's output paths.
 #[derive(Debug)]
-pub struct Names<'a> {
+pub struct PatternValues<'a> {
     pub job: &'a str,
     pub name: Option<&'a str>,
     pub is_many: bool,
 }
 
-impl Names<'_> {
+impl PatternValues<'_> {
     /// Expands Slurm's patterns. As in the script's Slurm variables, the job's id stands in for its number.
     fn fill(&self, path: &str) -> String {
-        let Names { job, name, is_many } = self;
+        let PatternValues { job, name, is_many } = self;
         patterns::fill(path, |letter| {
             Some(match letter {
                 'j' | 'J' if *is_many => format!("{job}_{{}}"),
@@ -60,12 +63,12 @@ impl Names<'_> {
 
 /// The parsed value of `--signal`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Warning(WarnBefore);
+pub struct WarningSignal(WarnBefore);
 
-impl FromStr for Warning {
+impl FromStr for WarningSignal {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Warning, String> {
+    fn from_str(text: &str) -> Result<WarningSignal, String> {
         let (who, rest) = text.split_once(':').unwrap_or(("", text));
         let (signal, seconds) =
             rest.split_once('@').map_or((rest, None), |(signal, time)| (signal, Some(time)));
@@ -77,14 +80,14 @@ impl FromStr for Warning {
                     && seconds <= WarnBefore::SECONDS_MAX =>
             {
                 let signal = signal.to_owned();
-                Ok(Warning(WarnBefore { signal, seconds, shell_only: who.contains('B') }))
+                Ok(WarningSignal(WarnBefore { signal, seconds, shell_only: who.contains('B') }))
             }
             _ => Err(format!("`{text}` is no signal with seconds; write it like USR1@120 or B:TERM@60")),
         }
     }
 }
 
-impl Warning {
+impl WarningSignal {
     /// The value for the task's spec.
     pub fn member(&self) -> &WarnBefore {
         &self.0
@@ -95,20 +98,24 @@ impl Warning {
     }
 }
 
-impl Streams {
+impl OutputOptions {
     pub fn is_typed(&self) -> bool {
         self.stdout.is_some() || self.stderr.is_some()
     }
 
-    /// Adopts the output files that a script names. Without an error file, stderr goes to the output file.
+    /// Adopts the output files that a script names, unless the command line has named any. Without an error file, stderr goes to the output file.
     pub fn follow(&mut self, line: String, stdout: Option<String>, stderr: Option<String>, append: bool) {
+        if self.is_typed() || (stdout.is_none() && stderr.is_none()) {
+            return;
+        }
+
         let stderr = stderr.or_else(|| stdout.clone());
         let append = self.append || append;
-        *self = Streams { stdout, stderr, append, line: Some(line), ..self.clone() };
+        *self = OutputOptions { stdout, stderr, append, line: Some(line), ..self.clone() };
     }
 
     /// Sets the warning signal, unless the command line has set it.
-    pub fn warn(&mut self, warning: Warning) {
+    pub fn warn(&mut self, warning: WarningSignal) {
         self.signal.get_or_insert(warning);
     }
 
@@ -117,7 +124,7 @@ impl Streams {
             has_end || self.signal.is_none(),
             "--signal comes before the end of --time-limit, which is not given; add that or --preemptible"
         );
-        Ok(self.signal.as_ref().map(|Warning(warning)| warning))
+        Ok(self.signal.as_ref().map(|WarningSignal(warning)| warning))
     }
 
     /// The output files, relative to the task's working directory. A script's files are ignored if tasks run as another user, who should
@@ -127,7 +134,7 @@ impl Streams {
         client: &Client,
         place: &PlaceOptions,
         person: Option<&Person>,
-        names: &Names<'_>,
+        names: &PatternValues<'_>,
     ) -> anyhow::Result<Option<OutputTo>> {
         if !self.is_typed() {
             ensure!(!self.append, "--append adds to the files of --stdout and --stderr, which are not given");
@@ -178,7 +185,8 @@ mod tests {
 
     #[test]
     fn patterns_of_scripts_are_ids() {
-        let fill = |is_many, path: &str| Names { job: "fit-1", name: Some("fit"), is_many }.fill(path);
+        let fill =
+            |is_many, path: &str| PatternValues { job: "fit-1", name: Some("fit"), is_many }.fill(path);
         assert_eq!(fill(false, "slurm-%j.%N"), "slurm-fit-1.%N");
         assert_eq!(fill(true, "%x_%A_%a|%j"), "fit_fit-1_{}|fit-1_{}");
     }
@@ -186,7 +194,7 @@ mod tests {
     #[test]
     fn signals_are_written_as_for_slurm() {
         let of = |signal: &str, seconds, shell_only| {
-            Ok(Warning(WarnBefore { signal: signal.to_owned(), seconds, shell_only }))
+            Ok(WarningSignal(WarnBefore { signal: signal.to_owned(), seconds, shell_only }))
         };
         for (text, expected) in [
             ("USR1", of("USR1", 60, false)),
@@ -196,7 +204,7 @@ mod tests {
             assert_eq!(text.parse(), expected, "{text}");
         }
         for wrong in ["", "USR9", "USR1@", "USR1@1m", "X:USR1", "USR1@70000"] {
-            assert!(wrong.parse::<Warning>().unwrap_err().contains("like USR1@120"), "{wrong}");
+            assert!(wrong.parse::<WarningSignal>().unwrap_err().contains("like USR1@120"), "{wrong}");
         }
     }
 }

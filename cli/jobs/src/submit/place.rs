@@ -5,6 +5,7 @@ use crate::local_pool::HERE;
 use anyhow::{Context, ensure};
 use lote_client::{secrets, text};
 use lote_shared::spec::process::{FUNCTION_PREFIX as FUNCTION, Process};
+use lote_shared::spec::slurm::variables::is_of_a_job;
 use rustix::fs::Mode;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -31,6 +32,9 @@ pub struct PlaceOptions {
     /// Set for `sbatch`, which prints no extra notes because programs parse its output.
     #[arg(skip)]
     is_batch: bool,
+    /// Whether `--export-all` skips the variables that describe the Slurm job in which this command runs.
+    #[arg(skip)]
+    skips_slurm_job: bool,
 }
 
 impl PlaceOptions {
@@ -67,12 +71,25 @@ impl PlaceOptions {
         }
     }
 
+    /// Keeps the variables of an enclosing Slurm job from a job that gets its own.
+    pub(super) fn leave_out_slurm_job(&mut self) {
+        self.skips_slurm_job = true;
+    }
+
+    /// Whether a variable has this value only because `--export-all` has copied it.
+    pub(super) fn is_inherited(&self, name: &str, value: &str) -> bool {
+        let is_named = self.variables.iter().any(|variable| variable.split('=').next() == Some(name));
+        self.export_all && !is_named && std::env::var(name).is_ok_and(|own| own == value)
+    }
+
     /// Applies the items of `sbatch --export`: `ALL`, `NONE`, `NAME` and `NAME=VALUE`. The command line takes precedence.
     pub fn export<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
         for name in names {
             match name.to_uppercase().as_str() {
                 "ALL" => self.export_all = true,
                 "" | "NONE" | "NIL" => {}
+                // As in Slurm, a variable that is not set here is no error.
+                _ if !name.contains('=') && std::env::var(name).is_err() => {}
                 _ => self.variables.insert(0, name.to_owned()),
             }
         }
@@ -94,6 +111,7 @@ impl PlaceOptions {
         let mut found = BTreeMap::new();
         if self.export_all {
             let own = exported().filter(|(name, _)| is_exported(name) || name.starts_with(FUNCTION));
+            let own = own.filter(|(name, _)| !(self.skips_slurm_job && is_of_a_job(name)));
             let (secret, own): (Vec<_>, Vec<_>) =
                 own.partition(|(name, value)| secrets::is_variable(name, value, key));
             found.extend(own);

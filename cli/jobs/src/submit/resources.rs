@@ -4,16 +4,19 @@ use lote_shared::model::{Demand, HostChoice, Resources};
 pub use lote_shared::typed::Memory;
 use std::str::FromStr;
 
+#[doc(hidden)]
+pub use self::{MemoryGrowth as Growth, ResourceOptions as Wants};
+
 /// The factor of `--retry-memory`: `x2` or `2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Growth(u8);
+pub struct MemoryGrowth(u8);
 
-impl FromStr for Growth {
+impl FromStr for MemoryGrowth {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Growth, String> {
+    fn from_str(text: &str) -> Result<MemoryGrowth, String> {
         let times = text.trim_start_matches('x').parse().ok().filter(|times| (2..=16).contains(times));
-        times.map(Growth).ok_or_else(|| format!("`{text}` must be x2 to x16"))
+        times.map(MemoryGrowth).ok_or_else(|| format!("`{text}` must be x2 to x16"))
     }
 }
 
@@ -38,7 +41,7 @@ impl FromStr for Gpus {
 }
 
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct Wants {
+pub struct ResourceOptions {
     /// Cores reserved for each task [default: 1 in a pool of machines; in a pool of slots, tasks share the cores]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub cores: Option<u32>,
@@ -65,13 +68,13 @@ pub struct Wants {
     label: Vec<String>,
     /// Restart tasks that ran out of memory with their memory multiplied by this factor, e.g. x2, up to the largest machine's memory
     #[arg(long, value_name = "xN", requires = "memory")]
-    retry_memory: Option<Growth>,
+    retry_memory: Option<MemoryGrowth>,
     /// Limits that each task counts against while it runs (`lote limit set NAME N`)
     #[arg(long, value_name = "LIMIT", value_delimiter = ',')]
     pub needs: Vec<String>,
 }
 
-impl Wants {
+impl ResourceOptions {
     /// The constraints on hosts; `None` if any host is allowed.
     pub fn hosts(&self) -> Option<HostChoice> {
         let choice = HostChoice {
@@ -88,7 +91,7 @@ impl Wants {
 
     /// The resource request; `None` if tasks need only slots.
     pub fn request(&self) -> Option<Demand> {
-        let Wants { cores, memory, gpus, retry_memory, needs, .. } = self;
+        let ResourceOptions { cores, memory, gpus, retry_memory, needs, .. } = self;
         let resources = Resources {
             cores: cores.unwrap_or(0),
             memory_mib: memory.map_or(0, Memory::mib),
@@ -122,7 +125,7 @@ mod tests {
 
     #[test]
     fn memory_grows_by_a_factor() {
-        assert_eq!("x2".parse(), Ok(Growth(2)));
-        assert!("x1".parse::<Growth>().is_err() && "much".parse::<Growth>().is_err());
+        assert_eq!("x2".parse(), Ok(MemoryGrowth(2)));
+        assert!("x1".parse::<MemoryGrowth>().is_err() && "much".parse::<MemoryGrowth>().is_err());
     }
 }

@@ -5,7 +5,7 @@ use lote_api::submission::{Store, StoreGrant, StoreRequest};
 use lote_client::Client;
 
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct Stored {
+pub struct StoreOptions {
     /// When a task ends, store its files that match, e.g. `out/*.png`, in the cluster's storage, below `JOB/TASK/`
     #[arg(long = "store", value_name = "PATTERN")]
     patterns: Vec<String>,
@@ -14,7 +14,7 @@ pub struct Stored {
     store_in: Option<String>,
 }
 
-impl Stored {
+impl StoreOptions {
     pub fn is_nothing(&self) -> bool {
         self.patterns.is_empty()
     }

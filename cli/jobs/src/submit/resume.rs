@@ -1,6 +1,6 @@
 //! `--resume`: compares a submission's commands with the job's existing tasks, and keeps only the commands that still have to run.
 
-use super::Many;
+use super::TaskSet;
 use anyhow::{Context, ensure};
 use lote_api::submission::{NextRun, Resume, Submission, Tasks};
 use lote_api::tasks::{TaskRow, TaskStatus};
@@ -14,23 +14,27 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// An additional run of an existing job.
 #[derive(Debug)]
-pub(super) struct Resumed {
+pub(super) struct ResumedJob {
     run: NextRun,
     resume: Resume,
 }
 
-impl Resumed {
-    /// Removes the tasks that need not run from `many`. `None`: the job is new.
-    pub(super) async fn find(client: &Client, job: &str, many: &mut Many) -> anyhow::Result<Option<Resumed>> {
+impl ResumedJob {
+    /// Removes the tasks that need not run from `task_set`. `None`: the job is new.
+    pub(super) async fn find(
+        client: &Client,
+        job: &str,
+        task_set: &mut TaskSet,
+    ) -> anyhow::Result<Option<ResumedJob>> {
         // Get the new run's id before listing the tasks, so that a concurrent run that the list misses causes an id conflict.
         let run = match client.get(&format!("/lote/jobs/{}/resume", part(job))).await {
             Err(error) if code_of(&error) == "JobNotFound" => return Ok(None),
             answer => serde_json::from_value(answer?).context("reading the cluster's answer")?,
         };
-        let (rows, all) = (runs::rows(client, job).await?, many.tasks.count());
+        let (rows, all) = (runs::rows(client, job).await?, task_set.tasks.count());
         let mut earlier = Earlier::of(&rows);
-        let ids = earlier.narrow(many).with_context(|| format!("resuming the job `{job}`"))?;
-        let (done, left) = (earlier.done, many.tasks.count());
+        let ids = earlier.narrow(task_set).with_context(|| format!("resuming the job `{job}`"))?;
+        let (done, left) = (earlier.done, task_set.tasks.count());
         eprintln!(
             "lote: resuming {job}: {done} done, {} waiting or running, {left} to run",
             all - done - left
@@ -41,7 +45,7 @@ impl Resumed {
                 "lote: the job still counts {others} task(s) that did not succeed and are not among these commands"
             );
         }
-        Ok(Some(Resumed { run, resume: Resume { job: job.to_owned(), ids } }))
+        Ok(Some(ResumedJob { run, resume: Resume { job: job.to_owned(), ids } }))
     }
 
     pub(super) fn apply(self, submission: &mut Submission) {
@@ -71,13 +75,13 @@ impl<'a> Earlier<'a> {
     }
 
     /// Keeps only the tasks that have to run. Returns their ids if the tasks come from a list of inputs.
-    fn narrow(&mut self, many: &mut Many) -> anyhow::Result<Vec<u64>> {
-        let script = if many.command.is_empty() { vec![SCRIPT_FILE.to_owned()] } else { Vec::new() };
-        let command = [&script[..], &many.command].concat();
-        match &mut many.tasks {
+    fn narrow(&mut self, task_set: &mut TaskSet) -> anyhow::Result<Vec<u64>> {
+        let script = if task_set.command.is_empty() { vec![SCRIPT_FILE.to_owned()] } else { Vec::new() };
+        let command = [&script[..], &task_set.command].concat();
+        match &mut task_set.tasks {
             Tasks::List { entries, .. } => return Ok(self.narrow_list(entries, &script)),
             Tasks::One if self.runs_as("1", &command)? => {}
-            Tasks::One => many.tasks = Tasks::List { first: 1, entries: Vec::new() },
+            Tasks::One => task_set.tasks = Tasks::List { first: 1, entries: Vec::new() },
             Tasks::Numbers { ranges, width } => {
                 for range in std::mem::take(ranges) {
                     for number in range.numbers() {

@@ -1,7 +1,7 @@
 //! `lote run`: runs a command on a pool as if it were local. It forwards input, output and the exit code, and a signal that ends `lote`
 //! also ends the command.
 
-use super::{Submit, input, make, new_name, slurm};
+use super::{Submit, input, make, new_name, script_options};
 use crate::files::collect;
 use crate::follow;
 use crate::follow::task::{code_of_task, end};
@@ -26,7 +26,7 @@ pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
         submit.stdin = submit.command.first().is_some_and(|program| input::is_for(program));
     }
     submit.take_input()?;
-    slurm::pass_over(&mut submit);
+    script_options::pass_over(&mut submit, "`lote run`");
     let begun = clock::wall();
     let client = client(&submit.common)?;
     let task = match attend(&client, &mut submit, |_| {}).await? {

@@ -1,7 +1,7 @@
 //! Submits a command with the options of `lote job submit` as the job of a schedule.
 
-use super::plan::{Plan, There};
-use super::{Many, Submit, lists, slurm};
+use super::prepare::{Destination, PreparedJob};
+use super::{Submit, TaskSet, lists, script_options};
 use anyhow::{Context, bail};
 use lote_api::schedule::{PATH, ScheduleReceipt, ScheduleSubmission, UnfitOption};
 use lote_client::outage::repeating;
@@ -24,14 +24,14 @@ pub async fn send(
     }
 
     submit.take_input()?;
-    slurm::pass_over(submit);
-    let mut destination = There::find(client, submit).await?;
+    script_options::pass_over(submit, "a schedule");
+    let mut destination = Destination::find(client, submit).await?;
     // A schedule takes no snapshot, so a pool's default of --here must not send a person's jobs to a folder that the machines may lack.
     if destination.person.is_some() && destination.place.is_here() && !submit.place.is_here() {
         destination.person = Person::signed_in(client);
         destination.place = submit.place.clone();
     }
-    let prepared = Plan::make(client, submit, Many::of(submit)?, &destination).await?;
+    let prepared = PreparedJob::make(client, submit, TaskSet::of(submit)?, &destination).await?;
     request.job = prepared.submission;
 
     let body = vouched_body(prepared.person.as_ref(), &request).await?;

@@ -1,6 +1,9 @@
 //! Tests of the jobs that the options of `sbatch` describe.
 
 use super::*;
+use crate::order::{Array, Order};
+use lote_jobs::submit::Submit;
+use lote_shared::model::OutputTo;
 
 /// Builds the job's options from a command line, a script and variables.
 fn ordered(words: &str, script: &str, variables: &[(&str, &str)]) -> Result<(Order, Submit), String> {
@@ -11,11 +14,13 @@ fn ordered(words: &str, script: &str, variables: &[(&str, &str)]) -> Result<(Ord
     let call = COMMAND.read(&words, true).map_err(said)?;
     let text = format!("#!/bin/sh\n{script}\n");
     let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    let lines = lines(&call, &text, variables).map_err(said)?;
-    let draft =
-        Draft::read(Script::of_words("run.sh", "", vec![]), lines, Kind::Files, Path::new("/home/anna"))
-            .map_err(said)?;
-    draft.on(draft.order.nodes).map_err(said)
+    let job = JobDraft::read(&merge_options(&call, &text, variables).map_err(said)?).map_err(said)?;
+    let settings =
+        job.settings(&Script::of_words("run.sh", "", vec![]), "/home/anna".as_ref(), SubmitMode::Batch);
+    Ok((
+        settings.order.clone(),
+        Submit::for_slurm(text.into(), &job.request, job.size.resources, None, settings),
+    ))
 }
 
 #[test]
@@ -54,24 +59,16 @@ fn a_job_on_several_hosts_has_its_cores_on_each() {
 
 #[test]
 fn output_goes_where_the_user_wants_it() {
-    let wishes = |line: &str| {
-        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        let call = COMMAND.read(&words, true).unwrap();
-        Wishes::take(&mut lines(&call, "", std::iter::empty()).unwrap(), Kind::Files).unwrap()
-    };
-    let (order, _) = ordered("-a 0-3%2 -D out --error /dev/null", "", &[]).unwrap();
-    let line = "--signal=B:SIGUSR2@90 --open-mode=append --export=NONE,A='x,y'";
-    let script = Script::of_words("x", "", vec![]);
-    let made = batch(order.clone(), &script, &wishes(line));
+    let settings = |line: &str| ordered(line, "", &[]).unwrap().1.batch.unwrap();
+    let made = settings("-a 0-3%2 -D out --error /dev/null --signal=B:SIGUSR2@90 --open-mode=Append");
     let (stdout, stderr) = (Some("slurm-%A_%a.out".to_owned()), Some("/dev/null".to_owned()));
     assert_eq!(made.output, Some(OutputTo { stdout, stderr, append: true }));
     assert_eq!(made.order.work_dir, "/home/anna/out");
     assert_eq!(made.warning.map(|warning| (warning.seconds, warning.shell_only)), Some((90, true)));
-    assert_eq!(wishes(line).exports, ["NONE", "A=x,y"]);
-    let limits = ["", "--propagate=NONE", "--propagate=stack,NOFILE"].map(|line| wishes(line).limits.len());
+    let limits = ["", "--propagate=NONE", "--propagate=stack,NOFILE"].map(|line| settings(line).limits.len());
     assert_eq!(limits, [10, 0, 2]);
     assert_eq!(
-        order.array.as_deref().cloned(),
+        made.order.array.as_deref().cloned(),
         Some(Array { first_number: 0, min: 0, max: 3, step: 1, count: 4, most: Some(2) })
     );
 }
@@ -84,6 +81,8 @@ fn what_would_change_results_is_refused() {
         ("", "#SBATCH -N1\n#SBATCH --what=1", "line 3 of the script: unrecognized option 'what'"),
         ("", "#SBATCH hetjob", "submit a job for each"),
         ("--gres=fpga:1", "", "GPUs alone are counted"),
+        ("--gpus=a100:1,t4:1", "", "of one type"),
+        ("-d afterok:x", "", "Job dependency problem: `x` is no number"),
         ("--propagate=HEAP", "", "`HEAP` is no limit"),
         ("-Ntwo", "", "Invalid numeric value"),
         ("", "#SBATCH \u{2013}mem=1G", "a typographic dash (U+2013)"),

@@ -1,9 +1,8 @@
 //! Reads the step that the options and variables of `srun` ask for. Pure.
 
 use crate::call::Call;
-use crate::sbatch::exports;
-use lote_jobs::submit::sbatch::seconds;
-use lote_jobs::submit::slurm::gpus;
+use lote_jobs::submit::slurm::{export, gpus, node_range};
+use lote_shared::typed::duration::slurm_seconds;
 use lote_shared::typed::hostlist;
 use lote_steps::course::EndingRules;
 use lote_steps::layout::{GpuBinding, GpuDemand, StepDemand};
@@ -42,13 +41,6 @@ fn count(call: &Call, name: &str) -> Result<Option<u32>, String> {
     Ok(number(call, name)?.map(NonZeroU32::get))
 }
 
-/// Parses the minimum and maximum of `--nodes`: `2` or `2-4`.
-pub fn node_range(text: &str) -> Result<(u32, u32), String> {
-    let (least, most) = text.split_once('-').unwrap_or((text, text));
-    let (least, most): (NonZeroU32, NonZeroU32) = (parse("nodes", least)?, parse("nodes", most)?);
-    Ok((least.get(), most.max(least).get()))
-}
-
 /// How long `--immediate` allows the command to wait for resources.
 pub fn patience(call: &Call) -> Result<Option<Duration>, String> {
     let seconds = call
@@ -80,7 +72,7 @@ pub fn read(mut call: Call, variable: impl Fn(&str) -> Option<String>) -> Result
 
     let limit = call
         .get("time")
-        .map(|text| seconds(text).ok_or_else(|| format!("Invalid --time specification: {text}")));
+        .map(|text| slurm_seconds(text).ok_or_else(|| format!("Invalid --time specification: {text}")));
     let in_ms = |seconds: Option<u64>| {
         seconds.filter(|seconds| *seconds > 0).map(|seconds| seconds.saturating_mul(1_000))
     };
@@ -99,7 +91,7 @@ pub fn read(mut call: Call, variable: impl Fn(&str) -> Option<String>) -> Result
             is_relay: false,
         },
         folder: call.get("chdir").map(str::to_owned),
-        exports: exports(call.get("export").unwrap_or("ALL")),
+        exports: export::parse(call.get("export").unwrap_or("ALL")),
         keeps_job_sizes: call.has("preserve-env"),
         offers_mpi: match call.get("mpi") {
             None => !call.has("external-launcher"),

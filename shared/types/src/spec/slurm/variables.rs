@@ -87,62 +87,102 @@ pub fn is_for_one_node(name: &str, value: &str) -> bool {
     value == NO_SRUN && USUAL.contains(&(name, value))
 }
 
+/// The facts about a job that its [`Order`] leaves open. The ids are text, because `lote job submit` has no numbers for them.
+#[derive(Debug)]
+pub struct JobFacts {
+    pub job_id: String,
+    /// The id of the array, and the task's index in it.
+    pub array_ids: Option<(String, String)>,
+    pub cores_per_node: Option<u32>,
+    pub gpus_per_node: Option<u32>,
+}
+
 /// Returns Slurm's environment variables for the job's script.
 pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
-    let array = order.array.as_ref().zip(here.task.parse::<u64>().ok());
-    let id = array.map_or(order.number, |(_, index)| order.element_number(order.number, index)).to_string();
     let nodes = order.nodes.max(1);
-    let (cpus, gpus) = match order.is_exclusive {
-        true => (here.cores.max(1), u32::try_from(here.gpus.len()).ok()),
-        false => ((order.cpus / nodes).max(1), order.gpus),
+    let index = order.index(&here.task);
+    let (cores, gpus) = if order.is_exclusive {
+        (here.cores, u32::try_from(here.gpus.len()).ok())
+    } else {
+        (order.cpus / nodes, order.gpus)
     };
+    let facts = JobFacts {
+        job_id: index.map_or(order.number, |index| order.element_number(order.number, index)).to_string(),
+        array_ids: index.map(|index| (order.number.to_string(), index.to_string())),
+        cores_per_node: Some(cores.max(1)),
+        gpus_per_node: gpus,
+    };
+    let mut all = of_request(order, facts);
+
     let hosts = if here.hosts.is_empty() { here.host.clone() } else { hostlist::fold(&here.hosts) };
-    let asked = order.ntasks.or(order.ntasks_per_node.map(|tasks| tasks.saturating_mul(nodes)));
-    let number = |number: u32| number.to_string();
-    let mut all = vec![
+    all.extend([
         ("ENVIRONMENT", "BATCH".to_owned()),
         ("HOSTNAME", here.host.clone()),
         ("SLURMD_NODENAME", here.host.clone()),
         ("SLURM_CLUSTER_NAME", here.cluster.clone()),
-        ("SLURM_CPUS_ON_NODE", number(cpus)),
-        ("SLURM_GTIDS", "0".to_owned()),
-        ("SLURM_JOBID", id.clone()),
-        ("SLURM_JOB_CPUS_PER_NODE", per_node(&vec![cpus; nodes as usize])),
         ("SLURM_JOB_END_TIME", (here.now_s + order.time_limit_s.unwrap_or(LIMIT_S)).to_string()),
-        ("SLURM_JOB_GID", number(order.gid)),
-        ("SLURM_JOB_ID", id),
-        ("SLURM_JOB_NAME", order.name.clone()),
+        ("SLURM_JOB_GID", order.gid.to_string()),
         ("SLURM_JOB_NODELIST", hosts.clone()),
+        ("SLURM_JOB_START_TIME", here.now_s.to_string()),
+        ("SLURM_JOB_UID", order.uid.to_string()),
+        ("SLURM_JOB_USER", order.user.clone()),
+        ("SLURM_NODELIST", hosts),
+        ("SLURM_SUBMIT_HOST", order.submit_host.clone()),
+        (PROCESS_ID, here.process.to_string()),
+    ]);
+    if here.restarts > 0 {
+        all.push(("SLURM_RESTART_COUNT", here.restarts.to_string()));
+    }
+    if gpus.is_some_and(|count| count > 0) && !here.gpus.is_empty() {
+        all.push(("SLURM_JOB_GPUS", here.gpus.join(",")));
+    }
+
+    let usual = USUAL.into_iter().filter(|(name, _)| !here.set.contains(name));
+    let usual = usual.filter(|(name, value)| nodes == 1 || !is_for_one_node(name, value));
+    all.extend(usual.map(|(name, value)| (name, value.to_owned())));
+    all
+}
+
+/// The variables that describe what a job has asked for. They do not depend on where, when and as whom it runs.
+pub fn of_request(order: &Order, facts: JobFacts) -> Vec<(&'static str, String)> {
+    let nodes = order.nodes.max(1);
+    let asked = order.ntasks.or(order.ntasks_per_node.map(|tasks| tasks.saturating_mul(nodes)));
+    let number = |number: u32| number.to_string();
+    let mut all = vec![
+        ("SLURM_GTIDS", "0".to_owned()),
+        ("SLURM_JOBID", facts.job_id.clone()),
+        ("SLURM_JOB_ID", facts.job_id),
+        ("SLURM_JOB_NAME", order.name.clone()),
         ("SLURM_JOB_NUM_NODES", number(nodes)),
         ("SLURM_JOB_PARTITION", order.partition.clone()),
-        ("SLURM_JOB_START_TIME", here.now_s.to_string()),
-        ("SLURM_JOB_UID", number(order.uid)),
-        ("SLURM_JOB_USER", order.user.clone()),
         ("SLURM_LOCALID", "0".to_owned()),
         ("SLURM_NNODES", number(nodes)),
         ("SLURM_NODEID", "0".to_owned()),
-        ("SLURM_NODELIST", hosts),
         ("SLURM_PROCID", "0".to_owned()),
         ("SLURM_SUBMIT_DIR", order.submit_dir.clone()),
-        ("SLURM_SUBMIT_HOST", order.submit_host.clone()),
         ("SLURM_TASKS_PER_NODE", per_node(&spread(asked.unwrap_or(nodes), nodes))),
-        (PROCESS_ID, here.process.to_string()),
     ];
     let mut add = |name, value: Option<String>| all.extend(value.map(|value| (name, value)));
-    if let Some((array, index)) = array {
-        add("SLURM_ARRAY_JOB_ID", Some(order.number.to_string()));
-        add("SLURM_ARRAY_TASK_ID", Some(index.to_string()));
-        add("SLURM_ARRAY_TASK_MIN", Some(array.min.to_string()));
-        add("SLURM_ARRAY_TASK_MAX", Some(array.max.to_string()));
-        add("SLURM_ARRAY_TASK_STEP", Some(array.step.max(1).to_string()));
-        add("SLURM_ARRAY_TASK_COUNT", Some(array.count.to_string()));
+
+    if let Some((array_id, index)) = facts.array_ids {
+        let array = order.array.as_ref();
+        add("SLURM_ARRAY_JOB_ID", Some(array_id));
+        add("SLURM_ARRAY_TASK_ID", Some(index));
+        add("SLURM_ARRAY_TASK_MIN", array.map(|array| array.min.to_string()));
+        add("SLURM_ARRAY_TASK_MAX", array.map(|array| array.max.to_string()));
+        add("SLURM_ARRAY_TASK_STEP", array.map(|array| array.step.max(1).to_string()));
+        add("SLURM_ARRAY_TASK_COUNT", array.map(|array| array.count.to_string()));
     }
+
+    add("SLURM_CPUS_ON_NODE", facts.cores_per_node.map(number));
+    add("SLURM_JOB_CPUS_PER_NODE", facts.cores_per_node.map(|cores| per_node(&vec![cores; nodes as usize])));
     add("SLURM_CPUS_PER_TASK", order.cpus_per_task.map(number));
     add("SLURM_NTASKS", asked.map(number));
     add("SLURM_NPROCS", asked.map(number));
     add("SLURM_NTASKS_PER_NODE", order.ntasks_per_node.map(number));
     add("SLURM_MEM_PER_NODE", order.mem_per_node_mib.map(|mib| mib.to_string()));
     add("SLURM_MEM_PER_CPU", order.mem_per_cpu_mib.map(|mib| mib.to_string()));
+
     let rare = order.rare();
     add("SLURM_GPUS_PER_NODE", rare.gpus_per_node.clone());
     add("SLURM_GPUS_PER_TASK", rare.gpus_per_task.clone());
@@ -154,15 +194,11 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
     add("SLURM_EXPORT_ENV", rare.export.clone());
     add("SLURM_JOB_ACCOUNT", order.account.clone());
     add("SLURM_JOB_QOS", order.qos.clone());
-    add("SLURM_RESTART_COUNT", Some(here.restarts).filter(|count| *count > 0).map(|count| count.to_string()));
-    if let Some(count) = gpus.filter(|count| *count > 0) {
+
+    if let Some(count) = facts.gpus_per_node.filter(|count| *count > 0) {
         add("SLURM_GPUS_ON_NODE", Some(number(count)));
-        add("SLURM_JOB_GPUS", Some(here.gpus.join(",")).filter(|gpus| !gpus.is_empty()));
         add("SLURM_GPUS", order.gpus_asked.clone());
     }
-    let usual = USUAL.into_iter().filter(|(name, _)| !here.set.contains(name));
-    let usual = usual.filter(|(name, value)| nodes == 1 || !is_for_one_node(name, value));
-    all.extend(usual.map(|(name, value)| (name, value.to_owned())));
     all
 }
 

@@ -12,31 +12,21 @@ use std::path::{Component, Path};
 /// Maximum total size of the files that are sent just because the command line names them. Larger files need `--file`.
 const NAMED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
+/// The command that a job's tasks run, with the files that are sent for it.
 #[derive(Debug)]
-pub struct What {
+pub struct TaskCommand {
     pub start: Start,
     /// The command line. For a script, this is the script's name and its arguments.
     pub command: Vec<String>,
     pub files: Files,
 }
 
-impl What {
+impl TaskCommand {
     /// Builds the command line and collects its files. `command` is the command without its `:::` lists.
-    pub fn of(submit: &Submit, command: &[String], place: &PlaceOptions) -> anyhow::Result<What> {
+    pub fn of(submit: &Submit, command: &[String], place: &PlaceOptions) -> anyhow::Result<TaskCommand> {
         let mut files = Files::of(&submit.carried)?;
-        let Some(program) = command.first() else {
-            let script = text::of_script(submit.input.clone().unwrap_or_default());
-            let start = if script.starts_with(b"#!") { Start::Script } else { Start::ShellScript };
-            files.add_text(SCRIPT_FILE, script);
-            if let Some(input) = submit.batch.as_ref().and_then(|batch| batch.input.clone()) {
-                files.add_text(INPUT_FILE, input);
-            }
-            let command = submit
-                .batch
-                .as_ref()
-                .map_or_else(|| vec![SCRIPT_FILE.to_owned()], |batch| batch.command.clone());
-            return Ok(What { start, command, files });
-        };
+        let Some(program) = command.first() else { return Ok(TaskCommand::of_script(submit, files)) };
+
         if command.len() == 1 && program.contains(char::is_whitespace) && !Path::new(program).exists() {
             eprintln!(
                 "lote: `{program}` is taken for the name of a program; for a line of shell write: -- sh -c '{program}'"
@@ -49,8 +39,9 @@ impl What {
                  sed -i 's/\\r$//' {program} mends it"
             );
         }
+
         if !place.is_shared() && submit.carried.earlier().is_none() {
-            for file in named(command, &submit.collect, submit.carried.is_nothing()) {
+            for file in named_files(command, &submit.collect, submit.carried.is_nothing()) {
                 files.add(file)?;
             }
         }
@@ -61,12 +52,29 @@ impl What {
             }
             None => Start::Command,
         };
-        Ok(What { start, command: command.to_vec(), files })
+        Ok(TaskCommand { start, command: command.to_vec(), files })
+    }
+
+    /// The command of a job whose script is sent along as text.
+    fn of_script(submit: &Submit, mut files: Files) -> TaskCommand {
+        let script = submit.input.clone().unwrap_or_default();
+        let (script, command) = match &submit.batch {
+            // `sbatch` has decoded its file, and the text of `--wrap` stays as it was typed.
+            Some(batch) => (script, batch.command.clone()),
+            None => (text::of_script(script), vec![SCRIPT_FILE.to_owned()]),
+        };
+        let start = if script.starts_with(b"#!") { Start::Script } else { Start::ShellScript };
+
+        files.add_text(SCRIPT_FILE, script);
+        if let Some(input) = submit.batch.as_ref().and_then(|batch| batch.input.clone()) {
+            files.add_text(INPUT_FILE, input);
+        }
+        TaskCommand { start, command, files }
     }
 
     /// Protects the inputs of tasks that run as a person against tampering. A short script or input is embedded in the task, and files are
     /// checked against their hashes before the command starts.
-    pub fn bind(&mut self, process: &mut Process) -> anyhow::Result<()> {
+    pub fn protect_inputs(&mut self, process: &mut Process) -> anyhow::Result<()> {
         if let Some((name, text)) =
             self.start.file().and_then(|name| Some((name, self.files.take_text(name)?)))
         {
@@ -87,7 +95,7 @@ impl What {
 
 /// The local files that a command names and needs: its program or script, and with `all` every other named file. Files that match `results`
 /// are outputs, and are left out.
-fn named<'a>(command: &'a [String], results: &[String], all: bool) -> Vec<&'a Path> {
+fn named_files<'a>(command: &'a [String], results: &[String], all: bool) -> Vec<&'a Path> {
     let is_here = |file: &&Path| {
         let is_below = file.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
         is_below && file.is_file()
@@ -96,6 +104,10 @@ fn named<'a>(command: &'a [String], results: &[String], all: bool) -> Vec<&'a Pa
     let program = command.first().filter(|program| program.contains('/')).map(Path::new);
     let script = script(command).filter(|script| Some(*script) != program);
     let own = program.into_iter().chain(script).filter(is_here);
+    if !all {
+        return own.collect();
+    }
+
     // A file may also be an option's value: `--config=a.toml`.
     let values = words.iter().map(|word| match word.split_once('=') {
         Some((option, value)) if option.starts_with('-') => Path::new(value),
@@ -105,7 +117,8 @@ fn named<'a>(command: &'a [String], results: &[String], all: bool) -> Vec<&'a Pa
         let name = file.strip_prefix(".").unwrap_or(file).to_string_lossy();
         results.iter().any(|result| is_wanted(result, &name))
     };
-    let others = values.filter(is_here).filter(|file| !is_result(file)).filter(|_| all);
+    let others = values.filter(is_here).filter(|file| !is_result(file));
+
     let mut room = NAMED_BYTES_MAX;
     let fitting = others.filter(move |file| {
         let length = file.metadata().map_or(0, |facts| facts.len());
@@ -135,7 +148,7 @@ mod tests {
         let (script, data, result) = (at("train.py"), at("data.csv"), at("out.txt"));
         let found = |words: &[&str], all| {
             let command: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-            named(&command, std::slice::from_ref(&result), all)
+            named_files(&command, std::slice::from_ref(&result), all)
                 .iter()
                 .map(|file| file.display().to_string())
                 .collect::<Vec<_>>()

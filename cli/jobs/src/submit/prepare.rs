@@ -1,9 +1,10 @@
 //! Fills the [`Submission`] of a command from its options, and finds where and as whom its tasks run.
 
-use super::output::Names;
+use super::output::PatternValues;
 use super::place::PlaceOptions;
-use super::what::What;
-use super::{Many, Submit, after, named, new_name, notify, pools, slurm};
+use super::task_command::TaskCommand;
+use super::{Submit, TaskSet, after, named, new_name, notify, pools, script_variables};
+use crate::files::Files;
 use crate::files::sent::Origin;
 use anyhow::{Context, ensure};
 use lote_api::submission::{Submission, Tasks};
@@ -16,7 +17,7 @@ use lote_terminal::output::cell;
 use serde_json::{Value, json};
 
 /// Where tasks run, and as whom.
-pub struct There {
+pub struct Destination {
     pub pool: String,
     /// The result of fetching the pool, which may not exist yet.
     pub found: anyhow::Result<Value>,
@@ -26,8 +27,8 @@ pub struct There {
     pub person: Option<Person>,
 }
 
-impl There {
-    pub async fn find(client: &Client, submit: &Submit) -> anyhow::Result<There> {
+impl Destination {
+    pub async fn find(client: &Client, submit: &Submit) -> anyhow::Result<Destination> {
         let known = submit.batch.as_ref().and_then(|batch| batch.pool_slots);
         let (pool, found) = match &submit.pool {
             Some(pool) if known.is_some() => (pool.clone(), Ok(json!({ "taskSlotsPerNode": known }))),
@@ -41,24 +42,46 @@ impl There {
             Err(error) if submit.batch.is_some() => return Err(error),
             found => found,
         };
+
         let place = match &found {
             Ok(pool) if submit.carried.is_nothing() && submit.image.is_none() => submit.place.on(pool),
             _ => submit.place.clone(),
         };
-        let person = match place.is_here() {
+
+        let person = if submit.image.is_some() {
             // A container runs as the user of its image.
-            _ if submit.image.is_some() => None,
-            true => Person::find(client).await?,
+            None
+        } else if place.is_here() {
+            Person::find(client).await?
+        } else if submit.carried.inputs.is_empty() {
+            Person::signed_in(client)
+        } else {
             // A voucher (a worker's proof of who submitted what) cannot cover files that are already in a storage container.
-            false if !submit.carried.inputs.is_empty() || submit.carried.earlier().is_some() => None,
-            false => Person::signed_in(client),
+            None
         };
-        Ok(There { pool, found, place, trees: None, person })
+        Ok(Destination { pool, found, place, trees: None, person })
+    }
+
+    /// The slots that each task takes.
+    fn slots(&self, submit: &Submit) -> Option<u16> {
+        match (&submit.batch, &self.found) {
+            (Some(batch), Ok(pool)) if batch.takes_node => pool["taskSlotsPerNode"].as_u64()?.try_into().ok(),
+            _ => Some(submit.slots),
+        }
+    }
+
+    /// Uploads a job's files, and returns the name of their container.
+    async fn upload(&self, client: &Client, mut files: Files) -> anyhow::Result<String> {
+        let tree = match &self.trees {
+            Some(trees) => files.send_tree(client, trees).await.context("sending --folder")?,
+            None => None,
+        };
+        files.send(client, tree).await.context("sending the files")
     }
 }
 
 /// A job that is ready to be submitted.
-pub struct Plan {
+pub struct PreparedJob {
     pub submission: Submission,
     /// The local paths of the files that were sent with the job.
     pub origin: Origin,
@@ -66,54 +89,51 @@ pub struct Plan {
     pub person: Option<Person>,
 }
 
-impl Plan {
+impl PreparedJob {
     /// Builds the submission and uploads its files.
     pub(super) async fn make(
         client: &Client,
         submit: &Submit,
-        many: Many,
-        there: &There,
-    ) -> anyhow::Result<Plan> {
-        let There { pool, found, place, trees, person } = there;
-        let Many { mut tasks, command } = many;
-        let slots = match (&submit.batch, found) {
-            (Some(batch), Ok(pool)) if batch.takes_node => {
-                pool["taskSlotsPerNode"].as_u64().and_then(|slots| u16::try_from(slots).ok())
-            }
-            _ => Some(submit.slots),
-        };
-        let mut what = What::of(submit, &command, place)?;
+        task_set: TaskSet,
+        destination: &Destination,
+    ) -> anyhow::Result<PreparedJob> {
+        let place = &destination.place;
+        let TaskSet { mut tasks, command } = task_set;
+        let mut program = TaskCommand::of(submit, &command, place)?;
         if let Tasks::List { entries, .. } = &mut tasks
-            && what.start.is_script()
+            && program.start.is_script()
         {
             // The values of an entry are the script's arguments.
-            entries.iter_mut().for_each(|entry| drop(entry.command.splice(..0, what.command.clone())));
-        }
-        let person = person.clone().filter(|_| place.is_here() || what.files.can_be_summed());
-        let mut process = Process { start: what.start, ..place.process()? };
-        if person.is_some() || submit.batch.is_some() {
-            what.bind(&mut process)?;
-        }
-        let name =
-            submit.batch.as_ref().map(|batch| batch.order.name.clone()).or_else(|| submit.asked.name.clone());
-        let id = submit.id.clone().unwrap_or_else(|| name.as_deref().map_or_else(new_name, named));
-        let names = Names { job: &id, name: submit.asked.name.as_deref(), is_many: tasks != Tasks::One };
-        process.output = submit.streams.files(client, place, person.as_ref(), &names).await?;
-        let mut environment = place.environment(&client.secret())?;
-        // A job from Slurm's commands gets Slurm's variables on its worker.
-        if submit.batch.is_none() {
-            for (name, value) in slurm::variables(submit, place, &id) {
-                environment.entry(name).or_insert(value);
+            for entry in entries {
+                entry.command.splice(..0, program.command.clone());
             }
         }
+
+        let can_be_vouched = || place.is_here() || program.files.can_be_summed();
+        let person =
+            if destination.person.is_some() && can_be_vouched() { destination.person.clone() } else { None };
+        let mut process = Process { start: program.start, ..place.process()? };
+        if person.is_some() || submit.batch.is_some() {
+            program.protect_inputs(&mut process)?;
+        }
+
+        let name = submit.job_name();
+        let id = submit.id.clone().unwrap_or_else(|| name.map_or_else(new_name, named));
+        let patterns = PatternValues { job: &id, name, is_many: tasks != Tasks::One };
+        process.output = submit.streams.files(client, place, person.as_ref(), &patterns).await?;
+
+        let mut environment = place.environment(&client.secret())?;
+        script_variables::add(&mut environment, submit, destination, &id)?;
         let settings = environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });
         let (functions, environment) =
             settings.partition(|setting| setting.name.starts_with(FUNCTION_PREFIX));
+
         let inputs = &submit.carried.inputs;
         ensure!(
             person.is_none() || inputs.is_empty(),
             "--input cannot be used with --here: others might change the files on their way"
         );
+
         let notification = submit.notify.as_ref().map(|notify| notify::of_job(notify, &id));
         let request = submit.wants.request();
         let has_end =
@@ -121,9 +141,9 @@ impl Plan {
         let mut submission = Submission {
             is_person_optional: !place.is_here() && process.output.is_none(),
             key: uuid::Uuid::new_v4().simple().to_string(),
-            name,
-            pool: pool.clone(),
-            command: what.command,
+            name: name.map(str::to_owned),
+            pool: destination.pool.clone(),
+            command: program.command,
             tasks,
             image: submit.image.clone(),
             process: Process { functions, ..process },
@@ -131,7 +151,7 @@ impl Plan {
             sent: submit.carried.earlier().cloned(),
             inputs: inputs.clone(),
             terminal: submit.terminal.clone(),
-            slots,
+            slots: destination.slots(submit),
             request,
             hosts: submit.wants.hosts(),
             priority: submit.priority,
@@ -153,16 +173,13 @@ impl Plan {
         if let Some(batch) = &submit.batch {
             batch.complete(&mut submission);
         }
-        let origin = Origin::of(&what.files);
-        if !what.files.is_empty() && !submission.dry_run {
-            let tree = match trees {
-                Some(trees) => what.files.send_tree(client, trees).await.context("sending --folder")?,
-                None => None,
-            };
-            let container = what.files.send(client, tree).await.context("sending the files")?;
+
+        let origin = Origin::of(&program.files);
+        if !program.files.is_empty() && !submission.dry_run {
+            let container = destination.upload(client, program.files).await?;
             submission.inputs.insert(0, container.clone());
             submission.sent = Some(container);
         }
-        Ok(Plan { submission, origin, person })
+        Ok(PreparedJob { submission, origin, person })
     }
 }

@@ -1,7 +1,7 @@
-//! `--constraint`, `--nodelist` and `--exclude`: hosts that a job may use. Pure.
+//! `--constraint`, `--nodelist` and `--exclude`: hosts that a job may use.
 
-use crate::hostlist;
 use lote_shared::model::HostChoice;
+use lote_shared::typed::hostlist;
 
 /// Converts `a&b`, `a|b` or `(a|b)&c` into label conditions, all of which a host must meet.
 fn labels(text: &str) -> Result<Vec<String>, String> {
@@ -10,7 +10,10 @@ fn labels(text: &str) -> Result<Vec<String>, String> {
             "Invalid feature specification: `{letter}` has no equal here; write labels of hosts as `a&b`, `a|b` or `(a|b)&c`"
         ));
     }
-    let (mut all, mut one, mut depth) = (Vec::new(), String::new(), 0_u32);
+
+    let mut all = Vec::new();
+    let mut one = String::new();
+    let mut depth = 0_u32;
     let mut has_open_choice = false;
     for letter in text.chars().filter(|letter| !letter.is_whitespace()) {
         match letter {
@@ -27,13 +30,14 @@ fn labels(text: &str) -> Result<Vec<String>, String> {
         }
     }
     all.push(one);
+
     if depth > 0 || (has_open_choice && all.len() > 1) {
         return Err("Invalid feature specification: write `a|b` in parentheses beside `&`".to_owned());
     }
-    match all.iter().flat_map(|one| one.split('|')).any(str::is_empty) {
-        true => Err("Invalid feature specification: a label is missing".to_owned()),
-        false => Ok(all),
+    if all.iter().flat_map(|one| one.split('|')).any(str::is_empty) {
+        return Err("Invalid feature specification: a label is missing".to_owned());
     }
+    Ok(all)
 }
 
 /// Parses the constraints on hosts; `None` if any host is allowed.

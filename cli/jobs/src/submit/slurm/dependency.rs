@@ -1,20 +1,44 @@
-//! `--dependency`: reads and shows the dependencies of a job in Slurm's words. Pure.
+//! `--dependency`: reads and shows the dependencies of a job in Slurm's words.
 
-use crate::squeue::number;
-use lote_jobs::submit::after::SLURM_KINDS as KINDS;
-use lote_shared::model::{JobKey, TaskId};
+use lote_shared::model::{JobId, JobKey, TaskId};
+use lote_shared::spec::slurm::job_of;
 use lote_shared::spec::{JobDependency, OtherJob, StartConditions, Until};
 use lote_shared::typed::numbers::Numbers;
 
+/// Slurm's names for the kinds of dependency.
+pub const KINDS: [(&str, Until); 5] = [
+    ("after", Until::Started),
+    ("afterany", Until::Ended),
+    ("afterok", Until::Succeeded),
+    ("afternotok", Until::Failed),
+    ("aftercorr", Until::Each),
+];
 /// Maximum number of tasks that one dependency may name.
 const TASKS_MAX: u64 = 1_000;
 
+/// How dependencies name other jobs: in the way that the submitting command prints them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobNaming {
+    /// `12`, or `12_3` for a task of an array.
+    Numbers,
+    /// `fit-1a2b3c4d`.
+    Ids,
+}
+
+/// Why a list of dependencies cannot be read.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidDependency(String);
+
 /// Parses a list of dependencies. The flag is `true` if the job may start once any dependency is met.
-pub fn parse(text: &str) -> Result<(Vec<JobDependency>, bool), String> {
+pub fn parse(text: &str, naming: JobNaming) -> Result<(Vec<JobDependency>, bool), InvalidDependency> {
     let any = text.contains('?');
     if any && text.contains(',') {
-        return Err("a list of dependencies has either `,` for all or `?` for any".to_owned());
+        return Err(InvalidDependency(
+            "a list of dependencies has either `,` for all or `?` for any".to_owned(),
+        ));
     }
+
     let mut all = Vec::new();
     // A bare job number has the same kind as the previous dependency.
     let mut until = Until::Ended;
@@ -32,30 +56,49 @@ pub fn parse(text: &str) -> Result<(Vec<JobDependency>, bool), String> {
             None if kind.starts_with(|letter: char| letter.is_ascii_digit()) => part,
             None => {
                 let known = KINDS.map(|(name, _)| name).join(", ");
-                return Err(format!("`{kind}` has no equal here; {known} and singleton have"));
+                return Err(InvalidDependency(format!(
+                    "`{kind}` has no equal here; {known} and singleton have"
+                )));
             }
         };
+
         for job in jobs.split(':') {
-            if job.contains('+') {
-                return Err(format!("the delay in `{job}` has no equal here; --begin sets a time"));
-            }
-            let wrong = || format!("`{job}` is no number of a job");
-            let (number, index) = number(job).ok_or_else(wrong)?;
-            let other =
-                JobDependency::new(OtherJob::Number(JobKey(number.try_into().map_err(|_| wrong())?)), until);
-            match index.filter(|index| index != "*") {
-                Some(index) => {
-                    all.extend(
-                        tasks(&index)?
-                            .into_iter()
-                            .map(|task| JobDependency { task: Some(task), ..other.clone() }),
-                    );
-                }
-                None => all.push(other),
-            }
+            all.extend(on_job(job, until, naming).map_err(InvalidDependency)?);
         }
     }
     Ok((all, any))
+}
+
+/// The dependency on one job, or those on some of its tasks.
+fn on_job(job: &str, until: Until, naming: JobNaming) -> Result<Vec<JobDependency>, String> {
+    if job.contains('+') {
+        return Err(format!("the delay in `{job}` has no equal here; --begin sets a time"));
+    }
+
+    let (other, index) = match naming {
+        JobNaming::Ids if job.is_empty() => return Ok(Vec::new()),
+        JobNaming::Ids => {
+            (OtherJob::Id(JobId::new(job).map_err(|_| format!("`{job}` is no id of a job"))?), None)
+        }
+        JobNaming::Numbers => {
+            let wrong = || format!("`{job}` is no number of a job");
+            let (number, index) = job_and_index(job).ok_or_else(wrong)?;
+            (OtherJob::Number(JobKey(number.try_into().map_err(|_| wrong())?)), index)
+        }
+    };
+
+    let whole = JobDependency::new(other, until);
+    let Some(index) = index.filter(|index| index != "*") else { return Ok(vec![whole]) };
+    Ok(tasks(&index)?.into_iter().map(|task| JobDependency { task: Some(task), ..whole.clone() }).collect())
+}
+
+/// Parses `12`, `12_3`, `12_[4-9]` and the long job numbers of array tasks. Only the cluster can resolve their short numbers.
+pub fn job_and_index(text: &str) -> Option<(u64, Option<String>)> {
+    let (number, index) = text.split_once(['_', '.']).map_or((text, None), |(job, rest)| (job, Some(rest)));
+    let (job, own) = job_of(number.parse().ok()?);
+    let index = index.filter(|_| text.contains('_')).and_then(|index| index.split('.').next());
+    let index = index.map(|index| index.trim_matches(['[', ']']).to_owned());
+    Some((job, own.map(|own| own.to_string()).or(index)))
 }
 
 /// The tasks that the index of a job's id names: `3`, `4-9`.
@@ -89,7 +132,8 @@ mod tests {
     #[test]
     fn dependencies_are_read_and_shown_in_slurms_words() {
         let again = |text: &str| {
-            let (mut after, after_any) = parse(text)?;
+            let (mut after, after_any) =
+                parse(text, JobNaming::Numbers).map_err(|error| error.to_string())?;
             for dependency in &mut after {
                 if let OtherJob::Number(number) = dependency.on {
                     dependency.found = Some(number);

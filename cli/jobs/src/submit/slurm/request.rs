@@ -1,0 +1,209 @@
+//! Reads a job's directives into typed values.
+
+use super::dependency::{self, JobNaming};
+use super::{Directive, Directives, JobSize, SizeRequest, export, hosts, moments, rare};
+use crate::submit::output::WarningSignal;
+use crate::submit::resources::ResourceOptions;
+use anyhow::{Context, Error, anyhow, bail};
+use lote_shared::model::{HostChoice, Timestamp};
+use lote_shared::spec::process::Limit;
+use lote_shared::spec::slurm::{Array, Order, RareOptions};
+use lote_shared::spec::{Hold, IfNever, StartConditions};
+use lote_shared::typed::duration::slurm_seconds;
+use lote_shared::typed::numbers::Numbers;
+
+/// The defaults in which the submitting commands differ.
+#[derive(Debug, Clone, Copy)]
+pub struct RequestDefaults<'a> {
+    /// The value of `--export`.
+    pub export: &'a str,
+    /// The value of `--mail-user`.
+    pub mail_user: &'a str,
+    /// The cores of a job that asks for none; `None` leaves them to the pool.
+    pub cores: Option<u32>,
+    pub job_naming: JobNaming,
+}
+
+/// Everything that a job's directives ask for.
+#[derive(Debug)]
+pub struct JobRequest {
+    pub name: Option<String>,
+    pub partitions: Vec<String>,
+    pub hosts: Option<HostChoice>,
+    pub size: SizeRequest,
+    pub is_exclusive: bool,
+    pub array: Option<ArrayRequest>,
+
+    pub start: StartConditions,
+    pub priority: i16,
+    pub time_limit_s: Option<u64>,
+    /// The seconds that are left until `--deadline`.
+    pub deadline_s: Option<u64>,
+    pub signal: Option<WarningSignal>,
+    pub no_requeue: bool,
+
+    /// The working directory, as it was written.
+    pub folder: Option<String>,
+    pub stdout: Option<String>,
+    pub stderr: Option<String>,
+    pub appends: bool,
+    /// The items of `--export`.
+    pub exports: Vec<String>,
+    /// The resource limits that the job takes from the submitting process.
+    pub limits: Vec<Limit>,
+
+    /// The faults that do not stop the job.
+    pub warnings: Vec<String>,
+    default_cores: Option<u32>,
+    /// The options that are only passed on, to the job's processes and to Slurm's other commands.
+    passed_on: Order,
+}
+
+/// The value of `--array`.
+#[derive(Debug, Clone)]
+pub struct ArrayRequest {
+    pub numbers: Numbers,
+    pub max_parallel: Option<u32>,
+}
+
+impl JobRequest {
+    /// Reads the directives at the time `now`.
+    pub fn read(
+        directives: &Directives,
+        defaults: RequestDefaults<'_>,
+        now: Timestamp,
+    ) -> anyhow::Result<JobRequest> {
+        let exports = export::parse(directives.value("export").unwrap_or(defaults.export));
+        let mut warnings = Vec::from_iter(export::warning(&exports));
+        let rare = rare::read(directives, defaults.mail_user, &mut warnings).map_err(Error::msg)?;
+
+        let [constraint, names, except] =
+            ["constraint", "nodelist", "exclude"].map(|option| directives.value(option));
+        let requeue = directives.last_of(&["requeue", "no-requeue"]);
+
+        Ok(JobRequest {
+            name: directives.text("job-name"),
+            partitions: directives.list("partition").map(str::to_owned).collect(),
+            hosts: hosts::read(constraint, names, except).map_err(Error::msg)?,
+            size: SizeRequest::read(directives)?,
+            is_exclusive: directives.has("exclusive"),
+            array: directives.last("array").map(ArrayRequest::read).transpose()?,
+
+            start: start_conditions(directives, defaults.job_naming, now)?,
+            priority: rare::priority(directives, rare.nice).map_err(Error::msg)?,
+            time_limit_s: directives.time_limit_s()?,
+            deadline_s: rare::deadline_s(directives, now.0).map_err(Error::msg)?,
+            signal: directives.parsed("signal")?,
+            no_requeue: requeue.is_some_and(|directive| directive.option == "no-requeue"),
+
+            folder: directives.text("chdir"),
+            stdout: directives.text("output"),
+            stderr: directives.text("error"),
+            appends: directives.value("open-mode").is_some_and(|mode| mode.starts_with(['a', 'A'])),
+            exports,
+            limits: propagated_limits(directives.value("propagate").unwrap_or_default())?,
+
+            warnings,
+            default_cores: defaults.cores,
+            passed_on: Order {
+                gpus_asked: directives.value("gpus").map(str::to_owned),
+                account: directives.text("account"),
+                qos: directives.text("qos"),
+                comment: directives.text("comment"),
+                wckey: directives.text("wckey"),
+                rare: (rare != RareOptions::default()).then(|| Box::new(rare)),
+                ..Order::default()
+            },
+        })
+    }
+
+    /// Sizes the job for `nodes` machines. The resources in `given` take precedence over the directives.
+    pub fn size_on(&self, nodes: u32, given: ResourceOptions) -> anyhow::Result<JobSize> {
+        let order = Order {
+            nodes,
+            time_limit_s: self.time_limit_s,
+            array: self.array.as_ref().map(ArrayRequest::summary),
+            ..self.passed_on.clone()
+        };
+
+        let mut size = self.size.resolve(order, given)?;
+        size.resources.cores = size.resources.cores.or(self.default_cores);
+        Ok(size)
+    }
+}
+
+impl ArrayRequest {
+    fn read(directive: &Directive) -> anyhow::Result<ArrayRequest> {
+        let value = directive.value.replace(['[', ']'], "");
+        let (numbers, limit) = value.split_once('%').unwrap_or((&value, ""));
+
+        Ok(ArrayRequest {
+            numbers: Numbers::of_overlapping(numbers).map_err(|why| anyhow!("{}: {why}", directive.at()))?,
+            max_parallel: if ["", "0"].contains(&limit) { None } else { Some(directive.parse(limit)?) },
+        })
+    }
+
+    /// The array as Slurm's variables and commands describe it.
+    pub fn summary(&self) -> Box<Array> {
+        let first = self.numbers.ranges().first();
+        Box::new(Array {
+            min: first.map_or(0, |range| range.first),
+            max: self.numbers.last(),
+            step: first.map_or(1, |range| range.step),
+            count: self.numbers.count(),
+            most: self.max_parallel,
+            first_number: 0,
+        })
+    }
+}
+
+impl Directives {
+    /// The value of `--time`; `None` if the job has no limit.
+    pub fn time_limit_s(&self) -> anyhow::Result<Option<u64>> {
+        let Some(directive) = self.last("time") else { return Ok(None) };
+        let seconds = slurm_seconds(&directive.value)
+            .with_context(|| format!("{} has no time that sbatch knows", directive.at()))?;
+        Ok((seconds > 0).then_some(seconds))
+    }
+}
+
+fn start_conditions(
+    directives: &Directives,
+    naming: JobNaming,
+    now: Timestamp,
+) -> anyhow::Result<StartConditions> {
+    let begin = directives.value("begin").map(|text| {
+        moments::read_coming(text, now.0).with_context(|| format!("Invalid --begin specification: {text}"))
+    });
+    let not_before = begin.transpose()?.map(Timestamp).filter(|at| *at > now);
+
+    let (after, after_any) = match directives.last("dependency") {
+        Some(directive) => dependency::parse(&directive.value, naming).with_context(|| directive.at())?,
+        None => (Vec::new(), false),
+    };
+    let if_never = match directives.value("kill-on-invalid-dep").map(str::to_lowercase).as_deref() {
+        None | Some("yes") => IfNever::Skip,
+        Some("no") => IfNever::Wait,
+        Some(other) => bail!("Invalid --kill-on-invalid-dep specification: {other}; write yes or no"),
+    };
+
+    let hold = Hold::of_job(directives.has("hold"));
+    Ok(StartConditions { hold, not_before, after, after_any, if_never, cluster_hold: None })
+}
+
+/// The resource limits that `--propagate` names. As in Slurm, the default is all of them.
+fn propagated_limits(list: &str) -> anyhow::Result<Vec<Limit>> {
+    let named = |name: &str| {
+        let found = Limit::ALL.iter().find(|(_, known)| *known == name.trim_start_matches("RLIMIT_"));
+        found.map(|(limit, _)| *limit).with_context(|| {
+            let known = Limit::ALL.map(|(_, name)| name).join(", ");
+            format!("--propagate: `{name}` is no limit; write ALL, NONE, or some of {known}")
+        })
+    };
+
+    match list.to_uppercase().as_str() {
+        "" | "ALL" => Ok(Limit::ALL.map(|(limit, _)| limit).into()),
+        "NONE" => Ok(Vec::new()),
+        list => list.split(',').map(named).collect(),
+    }
+}
