@@ -231,3 +231,14 @@ def time(text: str) -> datetime:
 
 def of_job(lab: Lab, job: str) -> dict:
     return json.loads(lab.operate(f"lote inspect job {job} --output json"))
+
+
+def test_a_persons_schedule_runs_as_that_person_with_a_gpu(lab):
+    (lab.machines[0].home / "nightly.sh").write_text("echo $(id -un) $CUDA_VISIBLE_DEVICES; exit 3\n")
+    code, _, complained = lab.person("anna", "lote schedule create nightly --every 1d --gpus 1 -- sh nightly.sh")
+    assert code == 0, complained
+
+    lab.person("anna", "lote job wait nightly:job-1")
+    assert lab.person("anna", "lote job cat nightly:job-1")[1] == "anna 0\n"
+    lab.person("anna", "lote job retry nightly:job-1 --wait")
+    assert lab.person("anna", "lote job cat nightly-job-1-retry-1")[1] == "anna 0\n"
