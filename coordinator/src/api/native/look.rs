@@ -97,11 +97,17 @@ impl Candidates {
             *most = node.slots.max(*most);
         }
 
+        // A new pool of machines, or a new machine, gets its nodes a moment later.
+        let coming = match pool {
+            Some(pool) if cluster.is_of_machines(pool.key) => cluster.hosts_for(pool.key),
+            _ => BTreeSet::new(),
+        };
+
         let mut found = Candidates::default();
         for host in cluster.present_hosts() {
             let sight = unanswered(cluster, host, look, slots.get(&host.key).copied());
             // A pool without nodes may later get nodes on any host.
-            let is_in_pool = slots.is_empty() || slots.contains_key(&host.key);
+            let is_in_pool = slots.is_empty() || slots.contains_key(&host.key) || coming.contains(&host.key);
             let is_admitted = look.hosts.admits(&host.name, &host.capacity);
             if host.state == HostState::Lost {
                 found.lost.extend(is_admitted.then_some(sight));
