@@ -159,7 +159,7 @@ def test_files_go_along_and_nobody_changes_them_on_the_way(cluster, folder, ann)
     with promise(RIGHTS_ARE_KEPT):
         assert ended["executionInfo"]["exitCode"] == 126
     said = RawBatch(cluster.endpoints).send("GET", "/jobs/changed/tasks/1/files/stderr.txt")
-    assert b"changed on their way" in said.body
+    assert b"changed on their way: sent.txt" in said.body
     cluster.lote("pool", "delete", "later")
     wait_for("its end", lambda: RawBatch(cluster.endpoints).send("GET", "/pools/later").status == 404)
 

@@ -1,7 +1,7 @@
 //! Makes the mount namespace in which an attempt sees its snapshot. The worker plans the mounts (its module `folders`).
 //!
 //! A keeper that is not root needs a user namespace, which a multi-threaded process cannot create. So a short-lived forked child mounts,
-//! and the keeper opens the child's namespaces. The child must not allocate or lock, so [`MountPlan::carry_out`] prepares every string
+//! and the keeper opens the child's namespaces. The child must not allocate or lock, so [`NamespacePlan::carry_out`] prepares every string
 //! beforehand.
 
 #![allow(unsafe_code)]
@@ -21,14 +21,14 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 #[doc(hidden)]
-pub use {MountPlan as Plan, MountStep as Step};
+pub use {MountStep as Step, NamespacePlan as Plan};
 
 /// The timeout for mounting, because a path may be on an unreachable file server.
 const MOUNT_WITHIN: Duration = Duration::from_secs(30);
 const HARMLESS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MountPlan {
+pub struct NamespacePlan {
     /// The directory against which the plan's relative paths are resolved.
     pub stage: CString,
     /// The options and the target of each overlay. These mounts have the keeper's rights.
@@ -75,7 +75,7 @@ fn check(result: libc::c_long) -> Result<()> {
     }
 }
 
-impl MountPlan {
+impl NamespacePlan {
     /// Performs the mounts in a new namespace, derived from `within`. `user` is the attempt's user with its supplementary groups.
     pub fn carry_out(
         &self,

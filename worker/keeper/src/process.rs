@@ -3,7 +3,7 @@
 //! To add a setting, add a field that is not serialised while it has its default, and raise [`LEVEL`]. A worker sets the field only for a
 //! keeper of that level. A keeper does not accept a field that it does not know, so it never starts a process in another way than asked.
 
-use super::mounts::MountPlan;
+use super::mounts::NamespacePlan;
 use super::users::Credentials;
 use lote_types::model::{OutputTo, TerminalSize};
 use lote_types::spec::process::Limit;
@@ -67,7 +67,7 @@ pub struct ProcessSpec {
     /// If set, the attempt gets its own `/tmp` and `/dev/shm`, and the listed paths stay visible.
     pub private_tmp: Option<Vec<PathBuf>>,
     /// The mounts of an attempt that runs in a snapshot of its folder.
-    pub snapshot_mounts: Option<Box<MountPlan>>,
+    pub snapshot_mounts: Option<Box<NamespacePlan>>,
     /// The command for extra processes ([guests](super::guests)) in the attempt; `None` if they are not allowed.
     pub guest_command: Option<Vec<String>>,
 

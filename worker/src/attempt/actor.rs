@@ -152,7 +152,7 @@ pub struct AttemptActor {
     transfer: Option<SpawnHandle>,
     tick: Option<SpawnHandle>,
     /// The mounts for the attempt's folder snapshot; set once the snapshot is unpacked.
-    mounts: Option<Box<crate::keeper::mounts::MountPlan>>,
+    mounts: Option<Box<crate::keeper::mounts::NamespacePlan>>,
     /// The result of comparing the sent files with their hashes, once that is done.
     sent_files_verdict: Option<Result<(), String>>,
     /// The background future that sends new output lines to the submitter's folder.

@@ -24,7 +24,7 @@ mod unsent;
 
 use crate::attempt::own::OwnStore;
 use crate::attempt::transfer::{Retries, retrying};
-use crate::keeper::mounts::Plan;
+use crate::keeper::mounts::NamespacePlan;
 use crate::removal::remove_tree;
 use crate::users::User;
 use changes::Base;
@@ -185,7 +185,7 @@ impl Folders {
         mut record: StageRecord,
         (user, needed): (Option<User>, Vec<PathBuf>),
         retries: Retries,
-    ) -> io::Result<Plan> {
+    ) -> io::Result<NamespacePlan> {
         record.snapshot.check().map_err(io::Error::other)?;
         let layouts = Layout::all_of(&record);
         let keys: Vec<String> = layouts.iter().map(|layout| layout.key.clone()).collect();

@@ -5,7 +5,7 @@
 //! machine's own folders never change. Relative paths are below the attempt's stage.
 
 use super::stage::HOME;
-use crate::keeper::mounts::Step;
+use crate::keeper::mounts::MountStep;
 use lote_shared::spec::folder::{Snapshot, may_travel};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CString, OsString};
@@ -43,7 +43,7 @@ pub struct MountPlan {
     pub writable: Vec<PathBuf>,
     /// The numbers of the trees to mount.
     pub overlays: Vec<usize>,
-    pub steps: Vec<Step>,
+    pub steps: Vec<MountStep>,
 }
 
 /// The kind of mount that the task sees at a path.
@@ -125,7 +125,7 @@ impl MountPlan {
             self.writable.push(source.to_owned());
         } else {
             // A file written here would be lost.
-            self.steps.push(Step::ReadOnly(c_path(source)?));
+            self.steps.push(MountStep::ReadOnly(c_path(source)?));
         }
         Ok(())
     }
@@ -160,7 +160,7 @@ impl MountPlan {
     }
 
     fn bind(&mut self, source: &Path, target: &Path, is_optional: bool) -> io::Result<()> {
-        self.steps.push(Step::Bind { source: c_path(source)?, target: c_path(target)?, is_optional });
+        self.steps.push(MountStep::Bind { source: c_path(source)?, target: c_path(target)?, is_optional });
         Ok(())
     }
 }
@@ -308,11 +308,11 @@ mod tests {
             home: Some("/home/a".to_owned()),
             ..Snapshot::default()
         };
-        let shown = |step: &Step| match step {
-            Step::Bind { source, target, .. } => {
+        let shown = |step: &MountStep| match step {
+            MountStep::Bind { source, target, .. } => {
                 format!("{} on {}", source.to_string_lossy(), target.to_string_lossy())
             }
-            Step::ReadOnly(path) => format!("close {}", path.to_string_lossy()),
+            MountStep::ReadOnly(path) => format!("close {}", path.to_string_lossy()),
         };
         match MountPlan::new(&Folders(machine), &snapshot, &["/home/a/p/.lote".into()]) {
             Ok(plan) => plan.steps.iter().map(shown).collect::<Vec<_>>().join(", "),

@@ -5,7 +5,7 @@ use super::mount_plan::{ENTRIES_MAX, MachineEntry, MachineFiles, MountPlan, c_pa
 use super::stage::{Stage, StageRecord, UPPER};
 use super::{LAYOUTS, make_folder};
 use crate::attempt::output::as_user;
-use crate::keeper::mounts::Plan;
+use crate::keeper::mounts::NamespacePlan;
 use crate::users::User;
 use crate::users::rights::{self, Owner};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub fn prepare(
     record: &StageRecord,
     user: Option<&User>,
     needed: &[PathBuf],
-) -> io::Result<Plan> {
+) -> io::Result<NamespacePlan> {
     let planned = as_user(user, || MountPlan::new(&ThisMachine, &record.snapshot, needed))?;
     for (point, entry) in &planned.points {
         let path = stage.0.join(point);
@@ -53,7 +53,7 @@ pub fn prepare(
             None => make_folder(&folder, 0o700)?,
         }
     }
-    Ok(Plan { stage: c_path(&stage.0)?, overlays, steps: planned.steps })
+    Ok(NamespacePlan { stage: c_path(&stage.0)?, overlays, steps: planned.steps })
 }
 
 /// Tests whether this machine can mount an overlay.
@@ -61,7 +61,7 @@ pub fn try_mount(stage: &Stage) -> io::Result<()> {
     stage.remove();
     fs::create_dir_all(stage.0.join("lower"))?;
 
-    let plan = Plan {
+    let plan = NamespacePlan {
         stage: c_path(&stage.0)?,
         overlays: vec![overlay(stage, 0, "lower", true)?],
         steps: Vec::new(),

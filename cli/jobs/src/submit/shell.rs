@@ -3,12 +3,13 @@
 use super::run::begin;
 use super::{Submit, lists, named};
 use crate::follow;
-use crate::shell::{Here, Leaving, TASK, stay};
+use crate::shell::{Leaving, TASK, stay};
 use anyhow::ensure;
 use lote_client::Client;
 use lote_client::interrupts::Interrupts;
 use lote_client::options::client;
 use lote_shared::model::{Terminal, TerminalSize};
+use lote_terminal::tty::LocalTerminal;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
@@ -29,7 +30,7 @@ pub struct Shell {
 pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
     let Shell { attach, mut submit } = shell;
     ensure!(submit.image.is_none(), "a container has no terminal; `lote run --image` runs a command in one");
-    Here::look()?;
+    LocalTerminal::look()?;
     let client = client(&submit.common)?;
     if let Some(job) = attach {
         follow::task::started(&client, &job, TASK).await?;
@@ -56,7 +57,7 @@ pub async fn open(
     submit: &mut Submit,
     begins: impl FnOnce(&Submit),
 ) -> anyhow::Result<ExitCode> {
-    let here = Here::look()?;
+    let here = LocalTerminal::look()?;
     let size = TerminalSize { rows: here.rows, columns: here.columns };
     submit.terminal = Some(Terminal { size, term: here.term });
     let name = submit.batch.as_ref().map_or("shell", |batch| batch.order.name.as_str());

@@ -1,6 +1,6 @@
 //! The requests of the releases up to 7732dae. **Frozen**, in the order and the names of all fields and variants.
 
-use crate::mounts::MountPlan;
+use crate::mounts::NamespacePlan;
 use crate::process::UserSetup;
 use crate::users::Credentials;
 use lote_types::model::TerminalSize;
@@ -84,5 +84,5 @@ pub struct Confinement {
     pub shares_cores: bool,
     pub denied_devices: Vec<(u32, u32)>,
     pub private_tmp: Option<Vec<PathBuf>>,
-    pub snapshot: Option<Box<MountPlan>>,
+    pub snapshot: Option<Box<NamespacePlan>>,
 }

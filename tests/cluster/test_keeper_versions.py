@@ -1,0 +1,60 @@
+"""A worker and a keeper of different builds start new tasks together."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+
+import pytest
+from fault_lab import PATIENCE, FaultLab
+from lote_cluster import binary, wait_for
+from test_fault_table import send
+from test_upgrade import unpack_release
+
+
+@pytest.fixture
+def lab(gate, network, folder):
+    return FaultLab(network, folder, gate, None, None)
+
+
+def keeper_is(lab: FaultLab, program: Path) -> bool:
+    return Path(f"/proc/{lab.keeper()}/exe").stat().st_size == program.stat().st_size
+
+
+def check_new_tasks(lab: FaultLab) -> None:
+    show = "'id -un; umask; ls $AZ_BATCH_TASK_WORKING_DIR; cat $AZ_BATCH_TASK_WORKING_DIR/sent'"
+    said = lab.anna(f"echo mine > sent; umask 027; lote run --host n2 --here --file sent -- sh -c {show}")
+    assert said.split() == ["anna", "0027", "sent", "mine"]
+
+    said = lab.anna("sbatch -Q --wait -w n2 -n 2 -o ranks --wrap 'srun printenv SLURM_PROCID' > /dev/null; sort ranks")
+    assert said.split() == ["0", "1"]
+
+
+@pytest.mark.parametrize("name", ["07d097f", "430dd06", "8974e15", "7732dae"])
+def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
+    release = unpack_release(name, folder)
+
+    # The worker starts its next keepers from the installed program.
+    lab.install(release)
+    send([lab.keeper()], signal.SIGKILL)
+    wait_for("the old keeper", lambda: "keeper on n2 is older" in lab.operate(f"{binary()} status || true"), PATIENCE)
+    lab.install(binary())
+
+    check_new_tasks(lab)
+    assert keeper_is(lab, release)
+
+
+def test_this_keeper_serves_a_downgraded_worker(lab, folder):
+    job = lab.anna("sbatch --parsable -w n2 --wrap '$WORK kept'").strip()
+    wait_for("the job", lambda: lab.marks_of("kept"), PATIENCE)
+
+    lab.install(unpack_release("7732dae", folder))
+    lab.worker.stop()
+    lab.start_again()
+
+    check_new_tasks(lab)
+    assert keeper_is(lab, binary())
+
+    lab.gate.open()
+    wait_for("its end", lambda: "COMPLETED" in lab.anna(f"sacct -XP -o State -j {job}"), PATIENCE)
+    assert lab.marks_of("kept") == ["start", "finish"]
