@@ -261,6 +261,7 @@ pub fn machine_name() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lote_client::tls::fingerprint_of;
 
     #[test]
     fn a_network_without_a_way_out_has_neighbours() {

@@ -212,7 +212,6 @@ fn is_of_service() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn a_folder_is_locked_versioned_and_keeps_its_account() {

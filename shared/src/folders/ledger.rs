@@ -41,7 +41,7 @@ pub enum DeliveredVersion {
 }
 
 impl DeliveryRecord {
-    /// Whether nobody has changed the path since Lote wrote it.
+    /// Whether the path is unchanged since Lote wrote it.
     pub fn describes(&self, present: &Present) -> bool {
         match (&self.version, &present.content) {
             (DeliveredVersion::Hashed(content), here) => content == here,

@@ -32,7 +32,7 @@ impl Writers {
     }
 }
 
-/// The kernel grants a read lease only if nobody writes. Returns `None` where leases tell nothing, as for another user's file.
+/// The kernel grants a read lease only if no process writes. Returns `None` where leases tell nothing, as for another user's file.
 fn ask_by_lease(file: &File) -> Option<bool> {
     if NETWORK_FILE_SYSTEMS.contains(&(rustix::fs::fstatfs(file).ok()?.f_type as u32)) {
         return None;

@@ -1,6 +1,6 @@
 //! Stores the files that `--sync` names while their attempt runs.
 //!
-//! Each *round* is a tree with all of these files, so the last round alone lets another machine go on. A round holds only versions that
+//! Each *round* is a tree with all of these files, so the last round alone lets another machine resume. A round holds only versions that
 //! no process was writing. The exception is a file that only grows: it is marked with `log_from`, and delivered for watching.
 
 use super::changes::{Base, Change, Changes, ContentSource, is_bytecode_folder};

@@ -72,7 +72,7 @@ impl Folders {
         let this = Arc::clone(self);
         Some(async move {
             let storing = tokio::spawn(this.store_unsent(Retries { patience: delay, ..Retries::default() }));
-            // The upload goes on after the delay.
+            // The upload continues after the delay.
             let _ = tokio::time::timeout(delay, storing).await;
         })
     }

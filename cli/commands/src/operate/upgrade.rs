@@ -80,6 +80,7 @@ fn waits(coordinator: &Awaited) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::Deserialize;
 
     #[test]
     fn the_version_in_a_sentence() {

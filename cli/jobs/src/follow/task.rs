@@ -1,6 +1,7 @@
 //! Follows one task: waits for its start or its end, and prints its output.
 
 use anyhow::{bail, ensure};
+use futures::future::LocalBoxFuture;
 use lote_api::events::EventPage;
 use lote_api::inspect::TaskDetails;
 use lote_client::jobs::why_it_waits;
@@ -8,7 +9,6 @@ use lote_client::{Client, code_of, is_passing, part};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use std::io::Write;
-use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -214,7 +214,7 @@ struct TaskEvents<'a> {
     client: &'a Client,
     job: String,
     after: Option<String>,
-    asked: Option<Pin<Box<dyn Future<Output = anyhow::Result<EventPage<IgnoredAny>>> + 'a>>>,
+    asked: Option<LocalBoxFuture<'a, anyhow::Result<EventPage<IgnoredAny>>>>,
 }
 
 impl<'a> TaskEvents<'a> {

@@ -83,7 +83,7 @@ impl Shelf {
     }
 
     fn open_job_folder(&self, root: &Root, top: &str) -> io::Result<File> {
-        // Whoever may write the project's folder may add a job's folder.
+        // Any user who may write the project's folder may add a job's folder.
         let project = root.enter(b"")?;
         let mode = ModeChange::Usual(project.metadata()?.mode() & 0o777);
         let (top, is_new) = open_or_create(&project, top.as_bytes(), 0o777)?;

@@ -19,7 +19,7 @@ pub(super) struct Group<'a> {
     lacking: SmallVec<[Width; 2]>,
     /// The lengths of tasks that fit only on reserved machines, and would not end in time.
     too_long: SmallVec<[Length; 1]>,
-    /// Where the search for a shorter job goes on.
+    /// Where the search for a shorter job resumes.
     shortest_from: Bound<LengthKey>,
 }
 
