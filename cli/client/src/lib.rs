@@ -33,7 +33,6 @@ pub use blobs::Listed;
 use coordinators::{Coordinators, PATIENCE, Repeat, Unanswered};
 use lote_api::credentials::sign;
 use refused::Refused;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::data_dir::CA_FILE;

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// Writes a file atomically and durably, readable only by its owner.
@@ -35,6 +35,7 @@ pub fn sync(folder: &Path) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn keys_are_written_for_their_owner_whatever_was_left_there() {

@@ -1,7 +1,6 @@
 //! `lote job signal`: sends a signal to the running tasks of a job.
 
 use anyhow::{Context, ensure};
-use futures::StreamExt;
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::running;
 use lote_client::jobs::signal::{parse, send};

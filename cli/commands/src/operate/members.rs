@@ -1,7 +1,6 @@
 //! `lote token` and `lote host`: join tokens, and listing, draining and removing members.
 
 use crate::times;
-use anyhow::Context;
 use lote_api::members::{
     ANY_SIZE, Clock, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members, Removal,
     TokenView, Tokens,

@@ -3,7 +3,6 @@
 use super::{failures, used};
 use crate::folder::pull;
 use anyhow::{Context, bail, ensure};
-use futures::StreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::inspect::JobDetails;
 use lote_api::jobs::{JobSummary, TaskCounts};
