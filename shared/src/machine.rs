@@ -28,6 +28,14 @@ pub fn with_name(hash: &str) -> String {
     hash_of(&format!("{hash} {}", std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default()))
 }
 
+/// The default name of this machine, derived from its hostname.
+pub fn name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let name: String = name.trim().chars().filter(|c| good(*c)).take(64).collect();
+    if name.is_empty() { "lote".to_owned() } else { name }
+}
+
 /// Identifies the running kernel, which all containers of a machine share. Shows whether workers without a machine id share a machine.
 pub fn kernel() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()

@@ -40,6 +40,10 @@ def test_a_pipeline(reader):
     follow("docs/examples/pipeline.md", reader)
 
 
+def test_files_and_rows(reader):
+    follow("docs/examples/inputs.md", reader)
+
+
 def test_where_output_goes(reader):
     follow("docs/examples/output.md", reader)
 

@@ -69,7 +69,7 @@ def person(tmp_path, gate):
 
 
 def test_the_first_screen(tmp_path):
-    """In two terminals of a user who has Rust and a clone, and has never had Lote."""
+    """In the terminal of a user who has Rust and a clone, and has never had Lote."""
     programs, clone = tmp_path / "home/.cargo/bin", tmp_path / "clone"
     programs.mkdir(parents=True)
     clone.mkdir()
@@ -79,29 +79,23 @@ def test_the_first_screen(tmp_path):
     path = f"{programs}:/usr/local/bin:/usr/bin:/bin"
     fresh = {"HOME": str(tmp_path / "home"), "PATH": path, "LANG": "C.UTF-8"}
     first = shell(clone, fresh)
-    install, up = lines_of("README.md", "cargo install")
+    install, demo, _ = lines_of("README.md", "cargo install")
+    up, submit, queue = lines_of("README.md", "lote up --detach")
     assert up.startswith(*lines_of("docs/getting-started.md", "lote up"))
-    demo, *_ = lines_of("README.md", "-- demo")
     assert "every count equals the local computation" in first(demo)
     first(install)
-    # Other tests have the usual ports.
-    ports = {"LOTE_BATCH_PORT": "0", "LOTE_BLOB_PORT": "0"}
-    with (tmp_path / "terminal").open("w") as terminal:
-        process = subprocess.Popen(
-            ["bash", "-c", up], cwd=clone, env=fresh | ports, stdout=terminal, stderr=terminal, start_new_session=True
-        )
     try:
-        wait_for("Lote", lambda: "lote is up" in (tmp_path / "terminal").read_text())
-        second = shell(clone, fresh)
-        follow("README.md", second)
-        follow("docs/getting-started.md", second)
-        _, planned, _, changed, _ = [second(line) for line in lines_of("docs/starting.md", "schedule create")]
+        # Other tests have the usual ports.
+        first(f"LOTE_BATCH_PORT=0 LOTE_BLOB_PORT=0 {up}")
+        (clone / "fit.py").write_text("print('fitted')")
+        first(submit)
+        wait_for("the job's end", lambda: "done" in first(queue))
+        follow("README.md", first)
+        follow("docs/getting-started.md", first)
+        _, planned, _, changed, _ = [first(line) for line in lines_of("docs/starting.md", "schedule create")]
         assert "nightly" in planned and "1d" in planned and "its next job in" in changed, planned + changed
-        os.killpg(process.pid, signal.SIGINT)
-        assert process.wait(30) == 0
     finally:
-        if process.poll() is None:
-            os.killpg(process.pid, signal.SIGKILL)
+        first("lote down --force")
 
 
 def test_from_the_shell(person):

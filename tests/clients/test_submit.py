@@ -261,8 +261,8 @@ def test_jobs_are_steered(lote, gate):
 
 def test_near_misses_are_understood_or_named(lote):
     assert lote("submit", "--wait", "--", "true")[0] == 0
-    assert "write `--` before the command" in lote("job", "submit", "echo", "hello")[2]
-    assert "sh -c 'wc -l *.txt | sort'" in lote("job", "submit", "--", "wc -l *.txt | sort")[2]
+    assert lote("run", "echo", "--wait", "-h")[1] == "--wait -h\n"
+    assert "--shell 'wc -l *.txt | sort'" in lote("job", "submit", "--", "wc -l *.txt | sort")[2]
     assert json.loads(lote("job", "list", "--output", "json")[1])
 
 

@@ -45,6 +45,9 @@ const SCHEDULE_OPTIONS: &str = "a schedule takes --cores, --memory and --stdout"
 const SCHEDULE_REFUSALS: (&str, &str) =
     ("test_schedule_command.py::test_what_is_refused_is_named", SCHEDULE_OPTIONS);
 
+const NEAR_MISSES: (&str, &str) =
+    ("test_submit.py::test_near_misses_are_understood_or_named", "a command needs no `--` before it");
+
 /// Further tests that are skipped for both releases 07d097f and 430dd06.
 const CORRECTED_IN_BOTH: [(&str, &str); 7] = [
     SECOND_RETRY,
@@ -82,6 +85,7 @@ const RELEASES: [Release; 4] = [
             ("test_cluster_health.py::test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards", TEXT),
             ("test_cluster_health.py::test_the_cluster_of_one_machine_takes_others_with_all_it_has", TEXT),
             ("test_resources.py::test_who_is_over_its_memory_ends_alone_and_says_so", TEXT),
+            NEAR_MISSES,
             ("test_console", "pages for people may change"),
             (
                 "test_hosts_as_they_are.py::test_a_full_disk_is_named_and_can_be_emptied",
@@ -111,6 +115,7 @@ const RELEASES: [Release; 4] = [
             ),
             ("test_console_actions.py::test_pools", "the console says `1 node`, not `1 nodes`"),
             SECOND_RETRY,
+            NEAR_MISSES,
             SCHEDULE_REFUSALS,
             (
                 "test_slurm_inside.py::test_a_file_that_cannot_be_opened_fails_the_task",
@@ -134,6 +139,7 @@ const RELEASES: [Release; 4] = [
                 "test_console_timeline.py::test_a_retry_waits_behind_an_estimate",
                 "no start time is shown behind a task of unknown length",
             ),
+            NEAR_MISSES,
             SCHEDULE_REFUSALS,
             (
                 "test_combinations.py::test_each_part_works_or_is_refused_with_its_reason[schedule-",

@@ -1,10 +1,14 @@
 //! Finds a cluster's data folder, and tells what kind of folder it is.
 
 use crate::env_file::ENV_FILE;
+use crate::{pass, personal};
 use anyhow::Context;
 use base64::Engine as _;
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::parser::ValueSource;
+use clap::{Arg, Command};
 use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,9 +20,46 @@ pub const ACCOUNT_FILE: &str = "account.json";
 /// Where commands look for the cluster if no folder is named.
 pub const NEAREST: &str = ".lote";
 
-/// The parser of `--data-dir`. For the default value, it also searches the parent folders.
+/// The parser of a client's `--data-dir`. Only the default value may lead to the personal queue.
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(find)
+    DataDirParser
+}
+
+#[derive(Clone)]
+struct DataDirParser;
+
+impl TypedValueParser for DataDirParser {
+    type Value = PathBuf;
+
+    fn parse_ref(&self, command: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<PathBuf, clap::Error> {
+        PathBufValueParser::new().parse_ref(command, arg, value).map(find)
+    }
+
+    fn parse_ref_(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+        source: ValueSource,
+    ) -> Result<PathBuf, clap::Error> {
+        if source == ValueSource::DefaultValue { Ok(unnamed()) } else { self.parse_ref(command, arg, value) }
+    }
+}
+
+/// The folder of a client that has no `--data-dir`.
+pub fn usual() -> PathBuf {
+    let named = std::env::var_os("LOTE_DATA_DIR").filter(|named| !named.is_empty());
+    named.map_or_else(unnamed, |named| find(named.into()))
+}
+
+/// The nearest `.lote`, or else the personal queue. Any other cluster of this user comes first even if it is down, because jobs must not
+/// go elsewhere during an outage.
+fn unnamed() -> PathBuf {
+    let nearest = find(NEAREST.into());
+    match personal::folder() {
+        Some(queue) if is_none(&nearest) && personal::is_own(&queue) && !pass::is_configured() => queue,
+        _ => nearest,
+    }
 }
 
 /// Returns `named`. For [`NEAREST`], searches the current folder and its parents.

@@ -1,8 +1,8 @@
 //! `lote.env`: the variables that tell clients where a cluster is, and its key.
 
-use crate::data_dir::{ACCOUNT_FILE, Account};
+use crate::data_dir::{ACCOUNT_FILE, Account, is_member};
 use crate::pass::is_loopback;
-use crate::text;
+use crate::{personal, text};
 use anyhow::Context;
 use lote_api::credentials::access_token::Claim;
 use lote_shared::pass::Interfaces;
@@ -124,6 +124,9 @@ fn unreadable(path: &Path, error: &std::io::Error) -> String {
     if error.kind() != std::io::ErrorKind::NotFound {
         return format!("cannot read {file}: {error}");
     }
+    if path.parent().is_some_and(|folder| personal::is_personal(folder) && !is_member(folder)) {
+        return format!("your queue is not running; `lote up --detach` starts it with the jobs in {folder}");
+    }
     // `lote init` creates the account file; the first start creates the other files.
     if path.with_file_name("coordinator").is_dir() || path.with_file_name(ACCOUNT_FILE).exists() {
         return format!(
@@ -137,7 +140,7 @@ fn unreadable(path: &Path, error: &std::io::Error) -> String {
         );
     }
     format!(
-        "no cluster seems to run here: there is no {file}; start one with `lote up`, or name its folder with --data-dir or LOTE_DATA_DIR"
+        "no cluster seems to run here: there is no {file}; start one with `lote up` or `lote up --detach`, or name its folder with --data-dir or LOTE_DATA_DIR"
     )
 }
 

@@ -17,6 +17,7 @@ pub mod options;
 pub mod outage;
 pub mod pass;
 pub mod person;
+pub mod personal;
 pub mod private_file;
 mod queue;
 pub mod refused;

@@ -95,11 +95,7 @@ impl ClientOptions {
     pub fn host_command(&self, verb: &str, host: &str) -> String {
         let mut words = vec!["lote", "host", verb, host];
         let folder = self.data_dir.to_string_lossy();
-        let is_usual = match std::env::var_os("LOTE_DATA_DIR") {
-            Some(usual) => usual == self.data_dir.as_os_str(),
-            None => folder == ".lote",
-        };
-        if !is_usual {
+        if self.data_dir != crate::data_dir::usual() {
             words.extend(["--data-dir", &folder]);
         }
         shell_words::join(words)

@@ -33,8 +33,6 @@ pub fn show(value: &Value) -> anyhow::Result<()> {
 impl ClientOptions {
     /// The default options, for Slurm's commands, which have no `--data-dir`.
     pub fn from_environment() -> ClientOptions {
-        let named = std::env::var_os("LOTE_DATA_DIR").filter(|named| !named.is_empty());
-        let data_dir = data_dir::find(named.map_or_else(|| data_dir::NEAREST.into(), PathBuf::from));
-        ClientOptions { data_dir, output: Output::default() }
+        ClientOptions { data_dir: data_dir::usual(), output: Output::default() }
     }
 }

@@ -118,18 +118,27 @@ pub fn find() -> anyhow::Result<Option<(Holder, Interfaces)>> {
         }
         ended = Some(anyhow!("the login of {} ended at {}; {ANOTHER}", pass.person, pass.expires));
     }
-    // Root and system users are expected to use the cluster's key.
-    if rustix::process::geteuid().as_raw() < Person::FIRST_USER {
-        return ended.map_or(Ok(None), Err);
-    }
     let mut why = ended;
-    for socket in sockets(Path::new(SOCKETS)) {
+    for socket in sockets_for_this_user() {
         match by_machine(&socket) {
             Ok(found) => return Ok(Some(found)),
             Err(error) => why = Some(why.unwrap_or(error)),
         }
     }
     why.map_or(Ok(None), Err)
+}
+
+/// Whether [`find`] has a cluster to ask, whether or not that cluster answers.
+pub fn is_configured() -> bool {
+    !matches!(login(), Ok(None)) || !sockets_for_this_user().is_empty()
+}
+
+fn sockets_for_this_user() -> Vec<PathBuf> {
+    // Root and system users are expected to use the cluster's key.
+    if rustix::process::geteuid().as_raw() < Person::FIRST_USER {
+        return Vec::new();
+    }
+    sockets(Path::new(SOCKETS))
 }
 
 /// Prepares a new login for use before it is saved.

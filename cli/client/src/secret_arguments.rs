@@ -11,11 +11,14 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 /// Re-executes this program with an option's value moved into the environment, because all users and tasks can read a process's arguments.
-pub fn hide_argument(option: &str, variable: &str) -> anyhow::Result<()> {
+/// The last `command_words` arguments are the task's command, which may have an option of the same name.
+pub fn hide_argument(option: &str, variable: &str, command_words: usize) -> anyhow::Result<()> {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    let Some((value, others)) = take_argument(&arguments, option) else { return Ok(()) };
+    let (own, command) = arguments.split_at(arguments.len().saturating_sub(command_words));
+    let Some((value, others)) = take_argument(own, option) else { return Ok(()) };
+
     let program = std::env::current_exe().context("looking for this program")?;
-    let error = Command::new(program).args(others.iter().skip(1)).env(variable, value).exec();
+    let error = Command::new(program).args(others.iter().skip(1)).args(command).env(variable, value).exec();
     Err(error).with_context(|| format!("starting anew without {option} among the arguments"))
 }
 

@@ -14,6 +14,10 @@ pub fn read(file: &Path) -> anyhow::Result<String> {
 
 /// Like [`read`], with another limit. The limit also stops endless input, such as `/dev/zero`.
 pub fn read_up_to(file: &Path, bytes_max: u64) -> anyhow::Result<String> {
+    decoded(&read_bytes(file, bytes_max)?).with_context(|| format!("reading {}", file.display()))
+}
+
+pub fn read_bytes(file: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let has_more = File::open(file).and_then(|mut opened| {
         (&mut opened).take(bytes_max).read_to_end(&mut bytes)?;
@@ -22,7 +26,7 @@ pub fn read_up_to(file: &Path, bytes_max: u64) -> anyhow::Result<String> {
     });
     let has_more = has_more.with_context(|| format!("reading {}", file.display()))?;
     ensure!(!has_more, "{} has more than {} MiB; split it", file.display(), bytes_max >> 20);
-    decoded(&bytes).with_context(|| format!("reading {}", file.display()))
+    Ok(bytes)
 }
 
 /// Decodes text and converts its line ends to `\n`.

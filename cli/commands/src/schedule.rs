@@ -2,17 +2,22 @@
 
 use crate::times::{self, Coming};
 use anyhow::{Context, ensure};
+use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
-use lote_client::options::{ClientOptions, client, show};
+use lote_api::views::JobStatus;
+use lote_client::options::{ClientOptions, client, reworded, show};
 use lote_client::{Client, part};
-use lote_jobs::files;
 use lote_jobs::submit::{self, Submit};
+use lote_jobs::{files, local_time};
 use lote_terminal::duration::Seconds;
 use lote_terminal::output::{self, Column, Output, cell};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 const JOBS_SHOWN: usize = 10;
+/// The ids are part of a URL, whose length is limited.
+const IDS_PER_QUERY: usize = 50;
 const COLUMNS: [Column<'_>; 6] = [
     Column::Name("SCHEDULE"),
     Column::Whole("STATE"),
@@ -65,7 +70,7 @@ pub struct Times {
     /// Interval between jobs, at least a minute, e.g. 10m, 1h, 1d [default: only one job]
     #[arg(long, value_name = "TIME")]
     every: Option<Seconds>,
-    /// When the first job is created: 2026-12-24T02:00Z, or 8h from now [default: now]
+    /// When the first job is created: 02:00 (local time), 2026-12-24T02:00Z, or 8h from now [default: now]
     #[arg(long, value_name = "TIME")]
     start_after: Option<Coming>,
     /// Create no more jobs after this time: 2026-12-31, or 30d from now
@@ -121,16 +126,7 @@ pub fn main(command: Schedule) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
             Schedule::Create(create) => self::create(*create).await?,
-            Schedule::List { common } => {
-                let schedules = client(&common)?.list("/jobschedules", usize::MAX).await;
-                output::list(
-                    common.output,
-                    "schedules",
-                    &schedules.context("listing schedules")?,
-                    &COLUMNS,
-                    row,
-                )?;
-            }
+            Schedule::List { common } => list(&common).await?,
             Schedule::Show(one) => self::show_one(&one).await?,
             Schedule::Change { schedule, times, common } => {
                 let client = client(&common)?;
@@ -186,6 +182,9 @@ async fn create(create: Create) -> anyhow::Result<()> {
     };
     let receipt = submit::schedule::send(&client, &mut submit, request).await?;
 
+    if let Some(Coming(at)) = times.start_after {
+        eprintln!("lote: the schedule starts at {}", local_time::shown(at));
+    }
     for warning in &receipt.warnings {
         eprintln!("lote: {}", output::plain(warning));
     }
@@ -208,6 +207,40 @@ async fn say(client: &Client, schedule: &str, output: Output) -> anyhow::Result<
         next => format!("creates its next job {}", times::when(next)),
     };
     output::say(output, &found, &format!("schedule {schedule} {next}{latest}"))
+}
+
+async fn list(common: &ClientOptions) -> anyhow::Result<()> {
+    let client = client(common)?;
+    let schedules = client.list("/jobschedules", usize::MAX).await.context("listing schedules")?;
+    output::list(common.output, "schedules", &schedules, &COLUMNS, row)?;
+
+    if common.output == Output::Text {
+        let latest: Vec<&Value> = schedules.iter().map(|one| &one["executionInfo"]["recentJob"]).collect();
+        tell_failures(&statuses(&client, &latest).await);
+    }
+    Ok(())
+}
+
+/// The status of each job by its id. Azure's answers call a job `completed` even if it has failed.
+async fn statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String, JobStatus> {
+    let ids: Vec<String> = jobs.iter().filter_map(|job| job["id"].as_str().map(str::to_owned)).collect();
+    let mut found = BTreeMap::new();
+    for ids in ids.chunks(IDS_PER_QUERY) {
+        let query = JobFilter { ids: ids.to_vec(), ..JobFilter::default() }.with(TaskDetail::Counts);
+        match client.jobs(query).await {
+            Ok(list) => found.extend(list.into_jobs().map(|job| (job.id, job.standing))),
+            Err(error) => eprintln!("lote: cannot tell whether jobs have failed: {error:#}"),
+        }
+    }
+    found
+}
+
+fn tell_failures(statuses: &BTreeMap<String, JobStatus>) {
+    for (job, status) in statuses {
+        if matches!(status, JobStatus::Failed | JobStatus::TimedOut) {
+            eprintln!("lote: {job} has failed; `lote job show {job}` says why");
+        }
+    }
 }
 
 fn row(schedule: &Value) -> Vec<String> {
@@ -244,13 +277,17 @@ async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
     if !command.is_null() {
         println!("runs: {}", cell(command));
     }
-    let latest = jobs.iter().rev().take(JOBS_SHOWN);
+
+    let latest: Vec<&Value> = jobs.iter().rev().take(JOBS_SHOWN).collect();
+    let statuses = statuses(&client, &latest).await;
     let rows: Vec<_> = latest
+        .iter()
         .map(|job| {
             let info = &job["executionInfo"];
+            let status = statuses.get(&cell(&job["id"])).map(|status| status.word().to_owned());
             vec![
                 cell(&job["id"]),
-                cell(&job["state"]),
+                reworded(status, None).unwrap_or_else(|| cell(&job["state"])),
                 times::ago(&job["creationTime"]),
                 times::took(&job["creationTime"], &info["endTime"]),
             ]
@@ -261,5 +298,6 @@ async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
             [Column::Name("JOB"), Column::Whole("STATE"), Column::Number("CREATED"), Column::Number("TOOK")];
         println!("\n{}", output::table(&columns, &rows));
     }
+    tell_failures(&statuses);
     Ok(())
 }

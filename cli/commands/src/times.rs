@@ -1,7 +1,7 @@
 //! Formats times and durations for people. Output for programs has absolute times in UTC.
 
+use lote_jobs::local_time;
 use lote_shared::model::{Span, Timestamp};
-use lote_shared::typed::moment;
 use lote_shared::{clock, words};
 use lote_terminal::duration::Seconds;
 use serde_json::Value;
@@ -68,7 +68,7 @@ impl FromStr for Coming {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Coming, String> {
-        moment::coming(text, clock::wall()).map(Coming)
+        local_time::coming(text).map(Coming)
     }
 }
 

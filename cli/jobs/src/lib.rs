@@ -10,6 +10,7 @@ pub mod files;
 pub mod folder;
 pub mod follow;
 pub mod local_pool;
+pub mod local_time;
 mod script;
 pub mod shell;
 pub mod submit;

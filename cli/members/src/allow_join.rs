@@ -112,6 +112,17 @@ pub fn root_notice(users: TaskUsers) -> &'static str {
     }
 }
 
+/// Prints how to add a machine.
+pub async fn print_invitation(env: &BTreeMap<String, String>) {
+    match line(env).await {
+        Ok(line) => println!(
+            "To add a machine, run this line there. It works once, within an hour; `lote token create` makes another token:\n  {line}"
+        ),
+        // Keep the cluster running without a new token, because machines that have already joined need none.
+        Err(error) => eprintln!("lote: could not make a join token: {error:#}; try `lote token create`"),
+    }
+}
+
 /// Makes a token for one worker, and returns the command that uses it.
 pub async fn line(env: &BTreeMap<String, String>) -> anyhow::Result<String> {
     let wanted = json!({ "role": MemberRole::Worker, "uses": 1, "expiresSeconds": TOKEN_SECONDS, "note": "lote up --allow-join" });

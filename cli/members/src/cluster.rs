@@ -17,6 +17,7 @@ use lote_coordinator::join::token::Token;
 use lote_coordinator::members;
 use lote_coordinator::state::ClusterSettings;
 use lote_shared::clock;
+pub use lote_shared::machine::name as machine_name;
 use lote_shared::protocol::members as protocol;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -248,14 +249,6 @@ pub fn address_towards(other: Ipv4Addr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((other, 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
-}
-
-/// The default name of this machine, derived from its hostname.
-pub fn machine_name() -> String {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let name: String = name.trim().chars().filter(|c| good(*c)).take(64).collect();
-    if name.is_empty() { "lote".to_owned() } else { name }
 }
 
 #[cfg(test)]

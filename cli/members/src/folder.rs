@@ -6,10 +6,14 @@
 //!            account.json    name and key of the account, made once
 //!            lote.env        endpoints and keys while it runs
 //!            joinable.json   id, authority and port, once started with --allow-join
+//!            personal.json   the settings of a cluster that `lote up --detach` has created
+//!            process.json    the process of the latest `lote up`, for `lote down`
+//!            lote.log        the log of `lote up --detach`; `lote.log.1` is that of the start before
 //!            coordinator/    identity, raft, state, chunks
 //!            workers/N/      identity, keeper, nodes
 //! ```
 
+use crate::up_process::UpProcess;
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use lote_client::data_dir::{ACCOUNT_FILE, Account, keep_out_of_git, state_home};
@@ -96,8 +100,9 @@ impl Folder {
             format!("the data folder {} is not writable; choose another with --data-dir", path.display())
         })?;
         if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
+            let how = if UpProcess::find(&path).is_some() { ". `lote down` stops it" } else { "" };
             bail!(
-                "another `lote` is running on {}; stop it or choose another folder with --data-dir",
+                "another `lote` is running on {}; stop it or choose another folder with --data-dir{how}",
                 path.display()
             );
         }

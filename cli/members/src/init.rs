@@ -3,6 +3,7 @@
 use crate::cluster::{self, SavedCoordinator};
 use crate::folder::Folder;
 use anyhow::{bail, ensure};
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use lote_client::data_dir;
 use lote_coordinator::join::authority::hex;
 use lote_coordinator::join::message::check_name;
@@ -15,7 +16,7 @@ use std::process::ExitCode;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Data folder of the coordinator: a new one, or that of a stopped `lote up`.
-    #[arg(long, env = "LOTE_DATA_DIR", default_value = data_dir::NEAREST, value_parser = data_dir::parser())]
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = data_dir::NEAREST, value_parser = PathBufValueParser::new().map(data_dir::find))]
     data_dir: PathBuf,
     /// How long a worker may be cut off before it ends tasks that have `--if-cut-off stop`; `lote host lease` changes it later.
     #[arg(long, default_value = "60s")]

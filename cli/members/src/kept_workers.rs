@@ -26,7 +26,7 @@ impl KeptWorkers {
         let homes = (0..).map(|number| (number, up::worker_home(data_dir, number)));
         let found = homes.take_while(|(_, home)| home.join("identity").exists()).map(|(number, home)| {
             let identity = Identity::load_or_create(&home.join("identity"))?;
-            Ok((home, up::admission(number, &identity)))
+            Ok((home, up::admission(up::worker_name(data_dir, number)?, &identity)))
         });
         Ok(KeptWorkers(found.collect::<anyhow::Result<_>>()?))
     }

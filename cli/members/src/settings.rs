@@ -2,6 +2,7 @@
 
 use crate::member_settings::{JOIN_PORT, P2P_BIND};
 use anyhow::Context;
+use lote_client::personal;
 use lote_coordinator::data::upkeep;
 use lote_shared::spec::slurm;
 use lote_worker::users::TaskUsers;
@@ -18,12 +19,24 @@ const DEFAULT_BLOB_PORT: u16 = 11_001;
 const DEFAULT_LEASE_SECONDS: u64 = 60;
 const DEFAULT_GRACE_SECONDS: u64 = 5;
 
-#[derive(Debug, Clone, Default, clap::Args)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub struct UpArguments {
+    /// Run in the background until `lote down`. A cluster that this creates is your personal queue (`lote docs workstation`)
+    #[arg(short, long, conflicts_with = "command")]
+    pub detach: bool,
+    /// Set for the process that --detach starts.
+    #[arg(long, hide = true, requires = "detach")]
+    pub background: bool,
+    /// With --detach: from now on, do not give all your variables to the jobs of your personal queue
+    #[arg(long, requires = "detach")]
+    pub no_export_all: bool,
+    /// With --detach: undo --no-export-all
+    #[arg(long, requires = "detach", conflicts_with = "no_export_all")]
+    pub export_all: bool,
     /// Settings file (TOML); the keys are the long flags with `_`.
     #[arg(long, env = "LOTE_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Data folder [default: ./.lote]
+    /// Data folder [default: ./.lote; with --detach the nearest .lote, or else ~/.local/state/lote/queue-MACHINE]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
     /// Let other machines join as workers, and print the line to run there. No new task runs as root, unless --task-users allows it
@@ -35,10 +48,10 @@ pub struct UpArguments {
     /// With --allow-join: TLS port for machines that join and for their tasks, 0 = any free [default: 11012]
     #[arg(long, env = "LOTE_JOIN_PORT")]
     pub join_port: Option<u16>,
-    /// Worker hosts in this process [default: 2]
+    /// Worker hosts in this process [default: 2; 1 in a personal queue]
     #[arg(long, env = "LOTE_WORKERS")]
     pub workers: Option<u32>,
-    /// Total cores that the workers offer to pools; may exceed the machine's, so that cloud node sizes fit [default: 64]
+    /// Total cores that the workers offer to pools; may exceed the machine's, so that cloud node sizes fit [default: 64; the machine's in a personal queue]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
     pub cores: Option<u32>,
     /// GPUs to offer [default: all GPUs found]
@@ -163,7 +176,28 @@ pub struct UpSettings {
 }
 
 impl UpArguments {
+    pub(crate) fn export_choice(&self) -> Option<bool> {
+        (self.export_all || self.no_export_all).then_some(self.export_all)
+    }
+
+    /// Whether any option is given that a running cluster cannot take.
+    pub(crate) fn has_start_options(&self) -> bool {
+        let others = UpArguments {
+            detach: false,
+            export_all: false,
+            no_export_all: false,
+            data_dir: None,
+            ..self.clone()
+        };
+        others != UpArguments::default()
+    }
+
     pub fn resolve(self) -> anyhow::Result<UpSettings> {
+        self.resolve_with_ports(|usual| usual)
+    }
+
+    /// `choose_port` gets the usual number of each port that the user has not set.
+    pub(crate) fn resolve_with_ports(self, choose_port: impl Fn(u16) -> u16) -> anyhow::Result<UpSettings> {
         let file: File = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
         let allows_join = self.allow_join || file.allow_join.unwrap_or(false);
         let (advertise, join_port) = (self.advertise.or(file.advertise), self.join_port.or(file.join_port));
@@ -171,23 +205,40 @@ impl UpArguments {
             allows_join || (advertise.is_none() && join_port.is_none()),
             "--advertise and --join-port are for other machines; add --allow-join"
         );
+
+        let data_dir = match self.data_dir.or(file.data_dir) {
+            Some(named) => named,
+            None if self.detach => crate::detach::default_folder()?,
+            None => DEFAULT_DATA_DIR.into(),
+        };
+        let (usual_workers, usual_cores) = if personal::is_personal(&data_dir) {
+            (1, std::thread::available_parallelism().map_or(1, usize::from).try_into()?)
+        } else {
+            (DEFAULT_WORKERS, DEFAULT_CORES)
+        };
+
         let settings = UpSettings {
-            join: allows_join.then_some(JoinSettings { advertise, port: join_port.unwrap_or(JOIN_PORT) }),
-            data_dir: self.data_dir.or(file.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into()),
-            workers: self.workers.or(file.workers).unwrap_or(DEFAULT_WORKERS),
-            cores: self.cores.or(file.cores).unwrap_or(DEFAULT_CORES),
+            join: allows_join.then(|| JoinSettings {
+                advertise,
+                port: join_port.unwrap_or_else(|| choose_port(JOIN_PORT)),
+            }),
+            data_dir,
+            workers: self.workers.or(file.workers).unwrap_or(usual_workers),
+            cores: self.cores.or(file.cores).unwrap_or(usual_cores),
             gpus: self.gpus.or(file.gpus),
-            batch_port: self.batch_port.or(file.batch_port).unwrap_or(DEFAULT_BATCH_PORT),
-            blob_port: self.blob_port.or(file.blob_port).unwrap_or(DEFAULT_BLOB_PORT),
+            batch_port: self
+                .batch_port
+                .or(file.batch_port)
+                .unwrap_or_else(|| choose_port(DEFAULT_BATCH_PORT)),
+            blob_port: self.blob_port.or(file.blob_port).unwrap_or_else(|| choose_port(DEFAULT_BLOB_PORT)),
             tls: self.tls || file.tls.unwrap_or(false),
             domain: self.domain.or(file.domain),
             origins: origins(self.allow_origin, file.allow_origin)?,
             certificate_names: certificate_names(self.certificate_name, file.certificate_name)?,
-            p2p_port: self.p2p_port.or(file.p2p_port).unwrap_or(if allows_join {
-                P2P_BIND.port()
-            } else {
-                0
-            }),
+            p2p_port: self
+                .p2p_port
+                .or(file.p2p_port)
+                .unwrap_or_else(|| if allows_join { choose_port(P2P_BIND.port()) } else { 0 }),
             lease_ms: self
                 .lease_seconds
                 .or(file.lease_seconds)

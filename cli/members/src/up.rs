@@ -3,11 +3,13 @@
 use crate::allow_join::{self, Opening};
 use crate::announce::announce;
 use crate::folder::Folder;
-use crate::https;
 use crate::settings::{UpArguments, UpSettings};
+use crate::up_process::UpProcess;
+use crate::{detach, https};
 use anyhow::{Context, bail, ensure};
 use lote_client::data_dir::{self, Account, CA_FILE, NEAREST};
 use lote_client::env_file::Endpoints;
+use lote_client::personal::{self, PersonalQueue};
 use lote_client::private_file::write_private;
 use lote_coordinator::join::{Front, base_url};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
@@ -20,14 +22,15 @@ use lote_worker::users::rights::let_through;
 use lote_worker::{Worker, WorkerConfig};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Timeout for stopping the cluster. A slower stop counts as a failure.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the workers to connect.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 /// Poll interval while waiting for the workers to connect.
@@ -37,15 +40,43 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
     if !arguments.command.is_empty() {
         return crate::fresh::main(arguments);
     }
-    let settings = arguments.resolve()?;
+    let is_in_background = arguments.background;
+    if arguments.detach && !is_in_background {
+        return detach::main(&arguments);
+    }
+
+    let settings =
+        if is_in_background { detach::enter_background(arguments)? } else { arguments.resolve()? };
+    detach::check_second_cluster(&settings)?;
+    if settings.join.is_some() && personal::exports_all(&settings.data_dir)? {
+        personal::warn_of_variables("--allow-join", "the machines that join");
+    }
+
     crate::block_on(async move {
         let mut cluster = Cluster::start(&settings).await?;
         // Listen for signals before announcing the start, because a script may send a signal at once.
         let mut signals = crate::stop::Signals::listen()?;
+        // Outlive a closed terminal. The signal is caught and not ignored, because child processes would inherit that.
+        let _hangups = signal(SignalKind::hangup())?;
+        if let Err(error) = UpProcess::record(&cluster.folder) {
+            eprintln!("lote: warning: `lote down` will not find this cluster: {error:#}");
+        }
+
         // Announce the cluster even if its workers cannot connect, because the operator needs `lote.env` to find the cause.
         let _ = tokio::time::timeout(CONNECT_WITHIN, cluster.workers_connected()).await;
         cluster.announce().await?;
-        cluster.print_banner(settings.join.is_some()).await;
+        let allows_join = settings.join.is_some();
+        if let Some(warning) =
+            cluster.coordinator.engine().read(|state| allow_join::warning(state, allows_join))
+        {
+            eprintln!("lote: {warning}");
+        }
+        if is_in_background {
+            say("ready");
+        } else {
+            cluster.print_banner(allows_join).await;
+        }
+
         let failure = loop {
             let known = cluster.account.key_bytes()?;
             let key = tokio::select! {
@@ -57,11 +88,16 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
             cluster.folder.keep_account(&cluster.account)?;
             cluster.announce().await?;
         };
-        println!("stopping ...");
+        say("stopping ...");
         cluster.stop().await?;
-        println!("stopped");
+        say("stopped");
         failure.map_or(Ok(ExitCode::SUCCESS), Err)
     })?
+}
+
+/// Prints a line that may have no reader any more, because the terminal is closed.
+fn say(line: &str) {
+    let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// A running embedded cluster.
@@ -96,14 +132,23 @@ impl Cluster {
         // Delete half-unpacked packages first: they may have filled the disk, and the coordinator cannot start on a full disk.
         lote_worker::reclaim::clear_unfinished(folder.path());
         // Tasks claim the machine's real cores, memory and GPUs, whatever capacity the workers offer to pools.
-        let machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
+        let mut machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
+        let is_personal = personal::is_personal(folder.path());
+        if is_personal {
+            ensure!(
+                settings.workers == 1,
+                "--workers: a personal queue has one worker; --cores sets its size"
+            );
+            machine = machine.offering(settings.cores, u64::MAX);
+        }
+
         let mut admit = Vec::new();
         let mut homes = Vec::new();
         for number in 0..settings.workers {
             let home = worker_home(folder.path(), number);
             std::fs::create_dir_all(&home).with_context(|| format!("making {}", home.display()))?;
             let identity = Identity::load_or_create(&home.join("identity"))?;
-            admit.push(admission(number, &identity));
+            admit.push(admission(worker_name(folder.path(), number)?, &identity));
             homes.push((home, identity));
         }
         let task_users = whom(settings, &folder)?;
@@ -160,12 +205,15 @@ impl Cluster {
         for (number, (home, identity)) in homes.into_iter().enumerate() {
             let share =
                 |cores: u32| cores / settings.workers + u32::from((number as u32) < cores % settings.workers);
-            let offered = capacity(share(settings.cores));
+            let mut offered = capacity(share(settings.cores));
+            if is_personal {
+                offered.memory_mib = machine.has().memory_mib;
+            }
             let real = share(machine.has().cores).clamp(1, offered.cores);
             let coordinator = (cluster.coordinator.peer(), cluster.coordinator.p2p_addresses());
             let mut config = WorkerConfig::new(
                 home,
-                format!("worker-{number}"),
+                worker_name(cluster.folder.path(), number as u32)?,
                 vec![coordinator],
                 offered.having(real),
                 keeper_command()?,
@@ -232,20 +280,7 @@ impl Cluster {
         println!("  settings  {}", self.folder.env_path().display());
         println!("Point a client at it with:  set -a; . {}; set +a", quoted(&self.folder.env_path()));
         if allows_join {
-            match allow_join::line(&self.env).await {
-                Ok(line) => println!(
-                    "To add a machine, run this line there. It works once, within an hour; `lote token create` makes another token:\n  {line}"
-                ),
-                // Keep the cluster running without a new token, because machines that have already joined need none.
-                Err(error) => {
-                    eprintln!("lote: could not make a join token: {error:#}; try `lote token create`")
-                }
-            }
-        }
-        if let Some(warning) =
-            self.coordinator.engine().read(|cluster| allow_join::warning(cluster, allows_join))
-        {
-            eprintln!("lote: {warning}");
+            allow_join::print_invitation(&self.env).await;
         }
         println!("Stop it with Ctrl-C.");
     }
@@ -314,11 +349,15 @@ pub fn worker_home(data_dir: &Path, number: u32) -> PathBuf {
     data_dir.join("workers").join(number.to_string())
 }
 
-pub(super) fn admission(number: u32, identity: &Identity) -> Admission {
+pub(super) fn worker_name(data_dir: &Path, number: u32) -> anyhow::Result<String> {
+    Ok(PersonalQueue::read(data_dir)?.map_or_else(|| format!("worker-{number}"), |queue| queue.machine))
+}
+
+pub(super) fn admission(name: String, identity: &Identity) -> Admission {
     Admission {
         peer: identity.peer().to_string(),
         role: MemberRole::Worker,
-        name: format!("worker-{number}"),
+        name,
         addresses: Vec::new(),
         machine: lote_shared::machine::hash(),
         endpoints: None,
@@ -329,6 +368,15 @@ pub(super) fn admission(number: u32, identity: &Identity) -> Admission {
 /// Chooses the users that tasks run as. A single-machine cluster must work in any folder, so this function only warns if tasks must run as
 /// root.
 fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
+    // Other users cannot enter the folder of a personal queue.
+    if personal::is_personal(folder.path()) && settings.task_users.is_none() {
+        ensure!(
+            settings.join.is_none() || !rustix::process::geteuid().is_root(),
+            "--allow-join: the tasks of root's personal queue run as root; if they may, add --task-users worker"
+        );
+        return Ok(TaskUsers::Worker);
+    }
+
     let workers = folder.path().join("workers");
     if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
         // Separate task users must be able to enter their nodes' folders, whatever the umask was when these folders were created.

@@ -24,7 +24,8 @@ use lote_commands::operate::{
 use lote_commands::{app, console, login, pool, schedule, storage};
 use lote_jobs::shell::forward;
 use lote_members::{
-    backup, coordinator, demo, disk, init, member_settings, recover, settings, sim, temporary, up, worker,
+    backup, coordinator, demo, disk, down, init, member_settings, recover, settings, sim, temporary, up,
+    worker,
 };
 use lote_shared::manual::Manual;
 use lote_shared::{open_files, software};
@@ -38,7 +39,7 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Run commands on your own machines: `lote up` starts a cluster, and `lote run -- COMMAND` runs a command on it.
+/// Run commands on your own machines: `lote up --detach` starts a queue, and `lote submit COMMAND` adds a job to it.
 #[derive(Debug, Parser)]
 #[command(name = "lote", version = software::name(), propagate_version = true)]
 struct Arguments {
@@ -50,8 +51,10 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a coordinator and workers on this machine until Ctrl-C.
+    /// Run a coordinator and workers on this machine until Ctrl-C, or with --detach until `lote down`.
     Up(settings::UpArguments),
+    /// Stop `lote up`, unless tasks are running. Its jobs are kept.
+    Down(down::Arguments),
     /// Run a whole workflow on a temporary cluster and check the result.
     Demo(demo::Arguments),
     /// Create the data folder of a cluster's first coordinator, or convert that of a `lote up`.
@@ -84,8 +87,7 @@ enum Command {
     Shell(submit::shell::Shell),
     /// Forward a local port to a running task.
     Forward(forward::Forward),
-    /// The same as `lote job submit`.
-    #[command(hide = true)]
+    /// Queue a command, once or for each input; the same as `lote job submit`.
     Submit(submit::Submit),
     /// Manage application packages for pools and tasks.
     #[command(subcommand)]
@@ -172,25 +174,14 @@ enum Command {
     },
 }
 
-/// Parses the arguments with clap, and adds a hint for users who forget the `--` before a command.
 fn parse() -> Arguments {
     let words: Vec<_> = std::env::args_os().collect();
     // Laying out the help of all commands is slow, and only help and errors need it.
     let parsed = help::parser()
         .try_get_matches_from(&words)
-        .or_else(|_| help::command().try_get_matches_from(&words))
+        .or_else(|_| help::for_words(&words).try_get_matches_from(&words))
         .and_then(|mut matches| Arguments::from_arg_matches_mut(&mut matches));
-    parsed.unwrap_or_else(|error| {
-        let takes_command =
-            words.iter().any(|word| ["run", "shell", "submit"].iter().any(|takes| word == takes));
-        let is_unknown = error.kind() == clap::error::ErrorKind::UnknownArgument;
-        if is_unknown && takes_command && !words.iter().any(|word| word == "--") {
-            let _ = error.print();
-            eprintln!("lote: write `--` before the command, as in `lote job submit -- echo hello`");
-            std::process::exit(2);
-        }
-        error.exit()
-    })
+    parsed.unwrap_or_else(|error| error.exit())
 }
 
 /// Runs a command of a crate that depends on this one. Returns `None` if the first word names no such command.
@@ -246,6 +237,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     }
     let outcome = match arguments.command {
         Command::Up(up) => up::main(up),
+        Command::Down(down) => down::main(down),
         Command::Demo(demo) => demo::main(demo),
         Command::Init(init) => init::main(init),
         Command::Coordinator(coordinator) => coordinator::main(coordinator),

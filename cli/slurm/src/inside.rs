@@ -4,11 +4,10 @@ use crate::order::variables::{self, Here};
 use crate::order::{self, Order};
 use anyhow::{Context, bail};
 use lote_shared::clock;
-use lote_steps::environment::variable;
-use lote_steps::{hosts, job, sys};
+use lote_steps::{hosts, sys};
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 /// `lote slurm inside PROGRAM ARGUMENT…`: replaces this process with a job's program, in the environment that Slurm would provide. For most
@@ -58,22 +57,7 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
             .replace("%N", &here.host);
         command.stdin(std::fs::File::open(&path).with_context(|| format!("--input {path}"))?);
     }
-    if order.nodes > 1 && is_script {
-        command.envs(path_with_srun()?.map(|path| ("PATH", path)));
-    }
 
     let error = command.exec();
     Err(error).with_context(|| format!("{} cannot run", program.display()))
-}
-
-/// Returns an extended `PATH` if the job's `PATH` lacks `srun`, which `mpirun` needs to reach other machines.
-fn path_with_srun() -> anyhow::Result<Option<String>> {
-    let path = variable("PATH").unwrap_or_default();
-    if std::env::split_paths(&path).any(|folder| folder.join("srun").is_file()) {
-        return Ok(None);
-    }
-    let links =
-        PathBuf::from(variable(job::DIRECTORY).context("the job has no directory")?).join("slurm-commands");
-    crate::install::place(&links, &std::env::current_exe()?)?;
-    Ok(Some(format!("{path}:{}", links.display())))
 }

@@ -1,18 +1,14 @@
 //! `lote slurm install FOLDER`: creates links to `lote` with the names of Slurm's commands.
 //!
-//! The links are never installed automatically, because some programs behave differently once they find `srun` or `sinfo`.
+//! The links are on the `PATH` automatically only inside jobs from these commands, because some programs behave differently once
+//! they find `srun` or `sinfo`.
 
 use anyhow::{Context, bail, ensure};
+pub use lote_shared::spec::slurm::COMMANDS as NAMES;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::ExitCode;
-
-/// `lote slurm install` makes a link for each of these commands.
-pub const NAMES: [&str; 13] = [
-    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "sprio", "squeue",
-    "srun", "sshare", "sstat",
-];
 
 pub fn main(words: &[String]) -> ExitCode {
     match link(words) {

@@ -39,7 +39,6 @@ pub enum UnfitOption {
     Preemptible,
     Store,
     Snapshot,
-    Notify,
     Wait,
     OfOtherCommands,
 }
@@ -56,7 +55,6 @@ impl UnfitOption {
             (job.request.as_ref().is_some_and(|demand| demand.is_preemptible), UnfitOption::Preemptible),
             (job.store.is_some(), UnfitOption::Store),
             (job.snapshot.is_some(), UnfitOption::Snapshot),
-            (job.notification.is_some(), UnfitOption::Notify),
             (is_of_slurm || job.terminal.is_some() || job.dry_run, UnfitOption::OfOtherCommands),
         ];
         options.into_iter().find_map(|(is_given, option)| is_given.then_some(option))
@@ -84,7 +82,6 @@ impl std::fmt::Display for UnfitOption {
             UnfitOption::Snapshot => {
                 ("--bring, --with and --sync", "its jobs take no snapshot; --folder sends files")
             }
-            UnfitOption::Notify => ("--notify", "its jobs end without a notice"),
             UnfitOption::Wait => (
                 "--wait and --collect",
                 "`lote job cat` shows what the jobs write, and `lote job collect` has their files",

@@ -1,6 +1,8 @@
 //! A job as a user submits it. Every command fills one [`Submission`] and posts it to [`PATH`].
 
-use lote_types::model::{Demand, EnvironmentSetting, HostChoice, IfCutOff, Terminal, WarnBefore};
+use lote_types::model::{
+    Demand, EnvironmentSetting, HostChoice, IfCutOff, NOTIFY_SUFFIX, Terminal, WarnBefore,
+};
 use lote_types::spec::StartConditions;
 use lote_types::spec::folder::Snapshot;
 use lote_types::spec::process::Process;
@@ -34,6 +36,9 @@ pub struct Submission {
     /// The words of the command, or a script's name and arguments. With [`Tasks::List`], each entry has its own command.
     pub command: Vec<String>,
     pub tasks: Tasks,
+    /// Whether the entries of a list have their own output files. An older coordinator refuses this field, but would ignore those files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_output_per_entry: bool,
     /// Whether this request only adds tasks to an existing job ([`Submission::into_requests`]).
     pub continues: bool,
     /// Whether a later request adds more tasks. If so, the job does not end when this request's tasks have ended.
@@ -160,7 +165,7 @@ pub struct Notification {
 impl Notification {
     /// The id of the job that reports on the job `other`.
     pub fn id(other: &str) -> String {
-        format!("{other}-notify")
+        format!("{other}{NOTIFY_SUFFIX}")
     }
 }
 
@@ -228,7 +233,9 @@ impl Submission {
 fn divide_list(mut first: u64, all: Vec<Entry>) -> Vec<Tasks> {
     let (mut parts, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
     for entry in all {
-        let size = entry.command.iter().chain([&entry.name]).map(|word| word.len() + 3).sum::<usize>() + 20;
+        let words = entry.command.iter().chain([&entry.name]).map(|word| word.len() + 3);
+        let paths = entry.output.iter().flat_map(|to| to.stdout.iter().chain(&to.stderr));
+        let size = words.chain(paths.map(|path| path.len() + 40)).sum::<usize>() + 20;
         let count = entries.len() as u64;
         if count == SINGLE_TASKS_MAX || (count > 0 && bytes + size > LIST_BYTES_MAX) {
             parts.push(Tasks::List { first, entries: std::mem::take(&mut entries) });
@@ -291,7 +298,8 @@ mod tests {
         );
         assert_ne!(padded[0].key, padded[1].key);
 
-        let entry = |number: u64| Entry { command: vec!["x".repeat(500)], name: number.to_string() };
+        let entry =
+            |number: u64| Entry { command: vec!["x".repeat(500)], name: number.to_string(), output: None };
         let mut next = 1;
         for request in requests(Tasks::List { first: 1, entries: (1..=1_000).map(entry).collect() }) {
             let Tasks::List { first, entries } = request.tasks else { panic!("no list") };

@@ -28,6 +28,7 @@ pub mod packages;
 mod process;
 mod reason;
 mod sent_files;
+mod slurm_commands;
 mod traces;
 pub mod transfer;
 mod unpack;

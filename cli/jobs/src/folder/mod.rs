@@ -204,6 +204,44 @@ pub async fn arrange(
     Ok(())
 }
 
+/// Keeps the jobs of a schedule on the machines that have its folder. They take no snapshot, and other machines may join later.
+pub async fn keep_schedule_in_place(
+    client: &Client,
+    person: Option<&Person>,
+    job: &mut Submission,
+) -> anyhow::Result<()> {
+    const WHY: &str = "a schedule takes no snapshot; `--folder .` sends its files";
+
+    let Some(folder) = job.process.folder.clone() else { return Ok(()) };
+    let needs = JobNeeds::of(job, Bring::Never);
+    let sights = look::ask_hosts(client, person, job, &folder, &needs).await?;
+    let hosts = &sights.hosts[..];
+    // The schedules of a cluster that is not upgraded cannot choose their machines.
+    if sights.container.is_none() {
+        return Ok(());
+    }
+
+    let sharing = || hosts.iter().filter(|host| shares(host));
+    if needs.has_enough(sharing()) && sharing().all(|host| host.is_own) {
+        if !hosts.iter().all(shares) {
+            eprintln!("lote: the jobs run only on {}, which has {}", names(hosts, shares), shown(&folder));
+        }
+        job.hosts.get_or_insert_default().names = sharing().map(|host| host.name.clone()).collect();
+        return Ok(());
+    }
+
+    match without_snapshot(hosts) {
+        Choice::WhereShared => keep_where_shared(&folder, hosts, WHY, job)?,
+        Choice::InCopies => eprintln!(
+            "lote: {} is another folder on {}, and jobs there run in that copy",
+            shown(&folder),
+            names(hosts, lacks)
+        ),
+        Choice::InPlace | Choice::Snapshot => job.process.same_folder = same_folder(&folder, hosts),
+    }
+    Ok(())
+}
+
 fn warn_of_copies(folder: &str, sights: &Sights) {
     let advice = match check_snapshot(folder, sights) {
         Ok(()) => "`--bring always` or LOTE_BRING=always sends yours".to_owned(),

@@ -6,7 +6,7 @@ use super::environments::{self, tidy};
 use super::snapshot::Listed;
 use super::{first_command, home, program, scan, shown, some_of};
 use crate::script::script;
-use lote_api::submission::Submission;
+use lote_api::submission::{Submission, Tasks};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -91,7 +91,9 @@ fn outside_output(submission: &Submission, listed: &Listed) -> Option<String> {
         !path.starts_with("/dev/") && (!Path::new(path).starts_with(listed.folder()) || path.contains("/../"))
     };
     let output = submission.process.output_of("0").unwrap_or_default();
-    let path = output.paths().find(is_outside)?;
+    let entries = if let Tasks::List { entries, .. } = &submission.tasks { &entries[..] } else { &[] };
+    let of_entries = entries.iter().filter_map(|entry| entry.output.as_deref()).flat_map(|own| own.paths());
+    let path = output.paths().chain(of_entries).find(is_outside)?;
     Some(format!(
         "{} is outside the folder, so the output does not come back there; name a file in the folder",
         shown(path)

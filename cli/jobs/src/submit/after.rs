@@ -2,10 +2,8 @@
 
 use anyhow::{anyhow, ensure};
 use lote_client::{code_of, refused};
-use lote_shared::clock;
 use lote_shared::model::{JobId, TaskId, Timestamp};
 use lote_shared::spec::{Hold, IfNever, JobDependency, OtherJob, StartConditions, Until};
-use lote_shared::typed::moment;
 use lote_terminal::output::cell;
 use std::convert::Infallible;
 use std::str::FromStr;
@@ -55,8 +53,8 @@ pub struct StartOptions {
     /// Start only after `lote job release`
     #[arg(long)]
     pub hold: bool,
-    /// Start no earlier than this: 2027-01-31T22:00Z (UTC), 2027-01-31T22:00+01:00, or 8h from now
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| moment::coming(text, clock::wall()))]
+    /// Start no earlier than this: 22:00 (local time), 2027-01-31T22:00 (UTC), 2027-01-31T22:00+01:00, or 8h from now
+    #[arg(long, value_name = "TIME", value_parser = crate::local_time::coming)]
     pub begin: Option<Timestamp>,
 }
 

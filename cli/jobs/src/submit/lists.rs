@@ -1,18 +1,22 @@
-//! The inputs of a list of tasks: the lines of `--each FILE`, or the arguments after `:::`, by the rules of GNU parallel.
+//! The inputs of a list of tasks: the lines of `--each`, the rows of `--table`, or the arguments after `:::`, by the rules of GNU parallel.
 
 use super::input;
-use super::table::{self, Header};
+use super::table::{self, Header, Sheet};
 use anyhow::{Context, ensure};
 use lote_api::sizes::{LIST_FILE_BYTES_MAX, LIST_TASKS_MAX};
 use lote_client::text;
 pub use lote_shared::typed::lists::List;
 use lote_terminal::output::one_line;
+use std::ffi::OsStr;
 use std::path::Path;
 
 /// Maximum total number of values in all tasks.
 const VALUES_MAX: usize = 20_000_000;
 /// GNU parallel has its own `:::` lists, so its command line is passed on unchanged.
 const PARALLEL: &str = "parallel";
+/// The file name that means standard input.
+pub(super) const STDIN: &str = "-";
+const WORKBOOKS: [&str; 3] = ["xlsx", "ods", "numbers"];
 
 /// The lines of a file; `-` is standard input. With a separator they have columns.
 pub fn of_lines(
@@ -30,11 +34,40 @@ pub fn of_lines(
     Ok(list)
 }
 
-fn text_of(file: &Path) -> anyhow::Result<String> {
-    match file == Path::new("-") {
-        true => text::decoded(&input::read()?).context("reading standard input"),
-        false => text::read_up_to(file, LIST_FILE_BYTES_MAX),
+/// Reads the file of `--table`. `templates` are the texts that may name its columns.
+pub(super) fn of_table(
+    file: &Path,
+    separator: Option<&str>,
+    header: Option<Header>,
+    templates: &[&str],
+) -> anyhow::Result<Sheet> {
+    let option = format!("--table {}", file.display());
+    let is_workbook = |ending: &OsStr| WORKBOOKS.iter().any(|known| ending.eq_ignore_ascii_case(known));
+    ensure!(
+        !file.extension().is_some_and(is_workbook),
+        "{option}: this is a workbook; save its sheet as CSV"
+    );
+
+    let text = text_of(file).context("--table")?;
+    let sheet = Sheet::read(&text, separator, header, templates).context(option.clone())?;
+    for warning in &sheet.warnings {
+        eprintln!("lote: {option}: {}", one_line(warning));
     }
+    Ok(sheet)
+}
+
+fn bytes_of(file: &Path) -> anyhow::Result<Vec<u8>> {
+    if file == Path::new(STDIN) { input::read() } else { text::read_bytes(file, LIST_FILE_BYTES_MAX) }
+}
+
+fn name_of(file: &Path) -> String {
+    if file == Path::new(STDIN) { "standard input".to_owned() } else { file.display().to_string() }
+}
+
+fn text_of(file: &Path) -> anyhow::Result<String> {
+    let bytes = bytes_of(file)?;
+    let hint = if bytes.ends_with(&[0]) { " (the output of `find -print0` needs -0)" } else { "" };
+    text::decoded(&bytes).with_context(|| format!("reading {}{hint}", name_of(file)))
 }
 
 fn lines(file: &Path) -> anyhow::Result<Vec<String>> {
@@ -44,27 +77,64 @@ fn lines(file: &Path) -> anyhow::Result<Vec<String>> {
     Ok(lines)
 }
 
+/// The values of a file for `-0`. They stay exactly as they are.
+pub(super) fn null_terminated(file: &Path) -> anyhow::Result<Vec<String>> {
+    let bytes = bytes_of(file)?;
+    ensure!(
+        bytes.contains(&0) || !bytes.ends_with(b"\n"),
+        "-0: {} has lines and no NUL; use `find -print0`, or --each without -0",
+        name_of(file)
+    );
+
+    let mut values = Vec::new();
+    for value in bytes.split(|byte| *byte == 0).filter(|value| !value.is_empty()) {
+        let text =
+            str::from_utf8(value).with_context(|| format!("-0: `{}` is not UTF-8", value.escape_ascii()))?;
+        values.push(text.to_owned());
+    }
+    ensure!(!values.is_empty(), "-0: {} has no values", name_of(file));
+    Ok(values)
+}
+
+pub(super) fn is_mark(word: &str) -> bool {
+    [":::", ":::+", "::::", "::::+"].contains(&word)
+}
+
+/// Splits a command from its lists; `None` if it has none.
+fn split_lists(words: &[String]) -> Option<(&[String], &[String])> {
+    let is_parallel = |word: &String| Path::new(word).file_name().is_some_and(|name| name == PARALLEL);
+    let (command, lists) = words.split_at(words.iter().position(|word| is_mark(word))?);
+    (!command.iter().any(is_parallel)).then_some((command, lists))
+}
+
+pub(super) fn has_lists(command: &[String]) -> bool {
+    split_lists(command).is_some()
+}
+
 /// Reads the lists after `:::` (words) and `::::` (files with one value per line). A list with a `+` is paired with the list just before
 /// it; all other lists are combined in every possible way. `None`: the command has no list.
 pub fn of_words(command: &[String]) -> anyhow::Result<Option<List>> {
-    let is_mark = |word: &String| [":::", ":::+", "::::", "::::+"].iter().any(|mark| word == mark);
-    let is_parallel = |word: &String| Path::new(word).file_name().is_some_and(|name| name == PARALLEL);
-    let Some(first) = command.iter().position(is_mark) else { return Ok(None) };
-    let (command, mut rest) = command.split_at(first);
-    if command.iter().any(is_parallel) {
-        return Ok(None);
-    }
+    of_words_with(command, lines)
+}
+
+/// Like [`of_words`], with another way to read the files after `::::`.
+pub(super) fn of_words_with(
+    command: &[String],
+    read: fn(&Path) -> anyhow::Result<Vec<String>>,
+) -> anyhow::Result<Option<List>> {
+    let Some((command, mut rest)) = split_lists(command) else { return Ok(None) };
+
     // A group is a list with the lists that are paired with it: one row of values for each position.
     let mut groups: Vec<Vec<Vec<String>>> = Vec::new();
     while let Some((mark, behind)) = rest.split_first() {
-        let end = behind.iter().position(is_mark).unwrap_or(behind.len());
+        let end = behind.iter().position(|word| is_mark(word)).unwrap_or(behind.len());
         let words = behind[..end].to_vec();
         ensure!(!words.is_empty(), "`{mark}` needs at least one argument after it");
         rest = &behind[end..];
         let sources = match mark.starts_with("::::") {
             true => words
                 .iter()
-                .map(|file| lines(Path::new(file)))
+                .map(|file| read(Path::new(file)))
                 .collect::<anyhow::Result<Vec<_>>>()
                 .context("::::")?,
             false => vec![words],
@@ -178,7 +248,8 @@ mod tests {
             first(&list(None)),
             Entry {
                 command: ["x", "0.1 42", "{.}", "{2}"].map(str::to_owned).into(),
-                name: "0.1 42".to_owned()
+                name: "0.1 42".to_owned(),
+                output: None
             }
         );
         assert_eq!(first(&list(Some(" "))).command, ["x", "0.1", "42", "0", "42", "42"]);

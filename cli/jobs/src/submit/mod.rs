@@ -2,6 +2,8 @@
 
 pub mod after;
 pub mod batch;
+mod column_names;
+mod dry_run;
 pub mod env_file;
 pub mod getopt;
 pub mod input;
@@ -21,15 +23,16 @@ mod script_variables;
 pub mod send;
 pub mod shell;
 pub mod slurm;
+mod sweep_checks;
 pub mod table;
 mod task_command;
+mod task_set;
 
 use crate::files::{FileOptions, collect, sent};
-use crate::{folder, follow};
+use crate::{folder, follow, local_time};
 use after::After;
 use anyhow::{bail, ensure};
 use batch::SlurmSettings;
-use lote_api::submission::Tasks;
 use lote_client::options::{ClientOptions, client, show};
 use lote_client::{Client, code_of, hints, secret_arguments};
 use lote_shared::clock;
@@ -47,7 +50,7 @@ use slurm::JobRequest;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use table::Header;
+use task_set::TaskSet;
 
 /// The paths that these items had in release 7732dae.
 #[doc(hidden)]
@@ -64,6 +67,15 @@ pub struct Submit {
     /// Pool that runs the job; it may be created later [default: the default pool, or else the oldest]
     #[arg(long)]
     pub pool: Option<String>,
+    /// Name that the queue shows; several jobs may have the same
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    name: Option<String>,
+    /// Run this line with bash, for pipes and redirections: 'sort {} > {.}.out'. Each value is quoted
+    #[arg(long, value_name = "LINE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    shell: Option<String>,
+    /// Print the command of each task, and submit nothing
+    #[arg(long)]
+    dry_run: bool,
     /// Id of the job [default: a generated one]
     #[arg(long)]
     id: Option<String>,
@@ -75,13 +87,19 @@ pub struct Submit {
     #[arg(long)]
     pub array: Option<Numbers>,
     /// One task for each line of this file, or of standard input (`-`). It replaces `{}` and is in LOTE_ENTRY
-    #[arg(long, value_name = "FILE", conflicts_with = "array")]
+    #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
     each: Option<PathBuf>,
-    /// Split the lines of --each at this text into columns `{1}`, `{2}`, …; cells may be quoted as in CSV, and '\t' is a tab
-    #[arg(long, value_name = "TEXT", requires = "each")]
+    /// One task for each row of this CSV or TSV file. `{sample}` is the column with that name, and `{2}` the second
+    #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
+    table: Option<PathBuf>,
+    /// One task for each NUL-terminated value, as from `find -print0`: in standard input, or in the files of --each and `::::`
+    #[arg(short = '0', long, conflicts_with_all = ["array", "table", "colsep", "header"])]
+    null: bool,
+    /// Split the lines of --each or --table at this text into columns `{1}`, `{2}`, …; cells may be quoted as in CSV, and '\t' is a tab
+    #[arg(long, value_name = "TEXT", requires = "rows")]
     colsep: Option<String>,
-    /// Skip the header line of --each and any title above it, or exactly N non-empty lines
-    #[arg(long, value_name = "N", requires = "each", require_equals = true)]
+    /// Skip the header line of --each or --table and any title above it, or exactly N non-empty lines
+    #[arg(long, value_name = "N", requires = "rows", require_equals = true)]
     header: Option<Option<usize>>,
     /// Run each task in a container of this image, with the worker's podman or docker; the task sees the files that are sent along
     #[arg(long, conflicts_with_all = ["here", "cwd", "stdout", "stderr"])]
@@ -166,9 +184,9 @@ pub struct Submit {
     wait: bool,
     #[command(flatten)]
     pub common: ClientOptions,
-    /// Command and arguments, run without a shell. Without a command, standard input is the script. Each argument after
-    /// `:::` becomes a task, as in GNU parallel: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`
-    #[arg(last = true)]
+    /// Command and arguments, run without a shell; Lote's options come before it. Without a command, standard input is the script.
+    /// Each argument after `:::` becomes a task, as in GNU parallel: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`
+    #[arg(trailing_var_arg = true)]
     command: Vec<String>,
 }
 
@@ -177,10 +195,10 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
         submit.wait || submit.collect.is_empty(),
         "--collect needs --wait; later, `lote job collect JOB PATTERN` brings files here"
     );
-    let is_given = |program: &String| {
-        !submit.stdin && !submit.no_stdin && input::is_unsent(program, submit.command.len())
-    };
-    if let Some(program) = submit.command.first().filter(|program| is_given(program)) {
+    if let Some(program) = submit.program()
+        && !(submit.stdin || submit.no_stdin || submit.reads_list_from_stdin())
+        && input::is_unsent(program, submit.command.len())
+    {
         eprintln!(
             "lote: standard input is not sent to `{program}`; --stdin sends it, and without a command it is the script itself"
         );
@@ -188,6 +206,9 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
 
     submit.take_input()?;
     script_options::follow(&mut submit)?;
+    if submit.dry_run {
+        return dry_run::print(&submit).await;
+    }
 
     let begun = clock::wall();
     let client = client(&submit.common)?;
@@ -220,7 +241,9 @@ pub fn new_name() -> String {
 fn named(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let name: String = name.chars().take(ID_BEGINS_MAX).map(|c| if is_plain(c) { c } else { '-' }).collect();
-    format!("{name}-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
+    // Commands would take an id with a leading `-` for an option.
+    let prefix = if name.starts_with('-') { "job" } else { "" };
+    format!("{prefix}{name}-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
 }
 
 impl Submit {
@@ -240,23 +263,59 @@ impl Submit {
         }
     }
 
-    /// The name that Slurm's options give the job.
+    fn is_many(&self) -> bool {
+        self.array.is_some() || self.list_file().is_some() || lists::has_lists(&self.command)
+    }
+
+    /// The file that has a line, row or value for each task.
+    fn list_file(&self) -> Option<&Path> {
+        let implies_stdin = self.null && !lists::has_lists(&self.command);
+        self.each.as_deref().or(self.table.as_deref()).or(implies_stdin.then(|| Path::new(lists::STDIN)))
+    }
+
+    fn reads_list_from_stdin(&self) -> bool {
+        self.list_file() == Some(Path::new(lists::STDIN))
+            || self.command.windows(2).any(|pair| pair[0].starts_with("::::") && pair[1] == lists::STDIN)
+    }
+
+    /// What the job runs, for messages; `None` for a script from standard input.
+    fn program(&self) -> Option<&String> {
+        self.shell.as_ref().or(self.command.first())
+    }
+
+    /// Puts the shell and the line of `--shell` before the command's lists.
+    fn add_shell(&mut self) -> anyhow::Result<()> {
+        let Some(line) = &self.shell else { return Ok(()) };
+        if let Some(word) = self.command.first().filter(|word| !lists::is_mark(word)) {
+            bail!(
+                "--shell takes the whole line as one argument, but `{word}` follows it; put the line in single quotes"
+            );
+        }
+
+        // Many images have no bash.
+        let shell = if self.image.is_some() { "/bin/sh" } else { "bash" };
+        self.command.splice(..0, [shell, "-c", line].map(str::to_owned));
+        Ok(())
+    }
+
     fn job_name(&self) -> Option<&str> {
         match &self.batch {
             Some(batch) => Some(&batch.order.name),
-            None => self.script.as_ref()?.job_name.as_deref(),
+            None => self.name.as_deref().or_else(|| self.script.as_ref()?.job_name.as_deref()),
         }
     }
 
     /// Reads standard input if it is the script or the command's input. First re-executes the program if the arguments contain a secret.
     fn take_input(&mut self) -> anyhow::Result<()> {
         if self.notify.as_deref().is_some_and(notify::is_url) {
-            secret_arguments::hide_argument("--notify", notify::VARIABLE)?;
+            secret_arguments::hide_argument("--notify", notify::VARIABLE, self.command.len())?;
         }
+        self.add_shell()?;
+
         if self.command.is_empty() {
             ensure!(
                 !std::io::stdin().is_terminal(),
-                "there is nothing to run: end with `-- COMMAND`, or give a script by standard input"
+                "there is nothing to run: end with a command, or give a script by standard input"
             );
             let script = input::read()?;
             ensure!(
@@ -328,41 +387,11 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     } else if submit.when.hold {
         eprintln!("lote: the job is held; `lote job release {run}` lets it start");
     }
+    if let Some(begin) = submit.when.begin {
+        eprintln!("lote: the job starts no earlier than {}", local_time::shown(begin));
+    }
     if destination.found.is_err_and(|error| code_of(&error) == "PoolNotFound") {
         eprintln!("lote: there is no pool `{}` yet; the job waits for it", destination.pool);
     }
     Ok((id, count))
-}
-
-/// The tasks of a job, and the command that they share.
-struct TaskSet {
-    tasks: Tasks,
-    /// The command without its `:::` lists.
-    command: Vec<String>,
-}
-
-impl TaskSet {
-    fn of(submit: &Submit) -> anyhow::Result<TaskSet> {
-        let command = submit.command.clone();
-        let list = match (&submit.array, &submit.each) {
-            (Some(numbers), _) => {
-                let tasks = Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() };
-                return Ok(TaskSet { tasks, command });
-            }
-            (None, Some(file)) => {
-                let header = submit
-                    .header
-                    .map_or(Header::Absent, |lines| lines.map_or(Header::Present, Header::Lines));
-                Some(lists::of_lines(file, submit.colsep.as_deref(), header, &command)?)
-            }
-            (None, None) => lists::of_words(&command)?,
-        };
-        Ok(match list {
-            Some(list) => TaskSet {
-                tasks: Tasks::List { first: 1, entries: list.entries().collect() },
-                command: list.command,
-            },
-            None => TaskSet { tasks: Tasks::One, command },
-        })
-    }
 }

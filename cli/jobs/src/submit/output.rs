@@ -2,11 +2,12 @@
 
 use super::place::PlaceOptions;
 use anyhow::{Context, bail, ensure};
+use lote_api::submission::Tasks;
 use lote_client::Client;
 use lote_client::person::Person;
 use lote_shared::model::{OutputTo, WarnBefore, signal_number};
 use lote_shared::typed::patterns;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 #[doc(hidden)]
@@ -17,7 +18,8 @@ const SECONDS: u32 = 60;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct OutputOptions {
-    /// Write standard output to this file; the tasks must run as your user. `{}` is the task's number, `%N` its machine
+    /// Write standard output to this file; the tasks must run as your user. `{}` is the task's number and `%N` its machine;
+    /// `{1}`, `{/.}` and `{sample}` are as in the command
     #[arg(long, value_name = "PATH")]
     stdout: Option<String>,
     /// Write standard error to this file, which may be the file of --stdout
@@ -162,21 +164,49 @@ impl OutputOptions {
                 ),
             }
         }
-        let folder: PathBuf = match place.folder()? {
-            Some(folder) => folder.into(),
-            None => std::env::current_dir().context("looking for the current folder")?,
-        };
-        let whole = |path: &String| {
-            let path = if self.line.is_some() { names.fill(path) } else { path.clone() };
-            let path = std::path::absolute(folder.join(path))?;
-            path.into_os_string()
-                .into_string()
-                .ok()
-                .context("the path of --stdout and --stderr has to be UTF-8")
-        };
-        let [stdout, stderr] = [&self.stdout, &self.stderr].map(|path| path.as_ref().map(whole).transpose());
-        Ok(Some(OutputTo { stdout: stdout?, stderr: stderr?, append: self.append }))
+
+        let files =
+            if self.line.is_some() { self.paths().map(|path| names.fill(&path)) } else { self.paths() };
+        absolute(files, &folder_of(place)?).map(Some)
     }
+
+    fn paths(&self) -> OutputTo {
+        OutputTo { stdout: self.stdout.clone(), stderr: self.stderr.clone(), append: self.append }
+    }
+
+    /// The paths from the command line, with their placeholders.
+    pub(super) fn templates(&self) -> OutputTo {
+        if self.line.is_some() { OutputTo::default() } else { self.paths() }
+    }
+}
+
+/// Makes the paths of the tasks' own output files absolute. Returns whether there are any.
+pub(super) fn resolve_entries(tasks: &mut Tasks, place: &PlaceOptions) -> anyhow::Result<bool> {
+    let Tasks::List { entries, .. } = tasks else { return Ok(false) };
+    if entries.iter().all(|entry| entry.output.is_none()) {
+        return Ok(false);
+    }
+
+    let folder = folder_of(place)?;
+    for files in entries.iter_mut().filter_map(|entry| entry.output.as_deref_mut()) {
+        *files = absolute(std::mem::take(files), &folder)?;
+    }
+    Ok(true)
+}
+
+fn folder_of(place: &PlaceOptions) -> anyhow::Result<PathBuf> {
+    match place.folder()? {
+        Some(folder) => Ok(folder.into()),
+        None => std::env::current_dir().context("looking for the current folder"),
+    }
+}
+
+fn absolute(mut files: OutputTo, folder: &Path) -> anyhow::Result<OutputTo> {
+    for path in files.stdout.iter_mut().chain(&mut files.stderr) {
+        let whole = std::path::absolute(folder.join(&*path))?.into_os_string();
+        *path = whole.into_string().ok().context("the path of --stdout and --stderr has to be UTF-8")?;
+    }
+    Ok(files)
 }
 
 #[cfg(test)]

@@ -29,6 +29,12 @@ pub struct PlaceOptions {
     /// Copy all variables from here, except those that give access to the cluster
     #[arg(long)]
     export_all: bool,
+    /// Do not copy all variables, although your personal queue does so by default
+    #[arg(long, conflicts_with = "export_all")]
+    no_export_all: bool,
+    /// Whether `export_all` is the default of a personal queue, and was not typed.
+    #[arg(skip)]
+    is_export_implied: bool,
     /// Set for `sbatch`, which prints no extra notes because programs parse its output.
     #[arg(skip)]
     is_batch: bool,
@@ -52,6 +58,17 @@ impl PlaceOptions {
         let is_here = |item: &Value| item["name"] == HERE;
         let runs_here = pool["metadata"].as_array().is_some_and(|items| items.iter().any(is_here));
         PlaceOptions { here: self.here || (runs_here && self.cwd.is_none()), ..self.clone() }
+    }
+
+    /// Turns `--export-all` on, unless the user or a script has chosen the variables. Returns whether it did.
+    pub(super) fn export_all_by_default(&mut self) -> bool {
+        self.is_export_implied = !(self.export_all || self.no_export_all || self.is_batch);
+        self.export_all |= self.is_export_implied;
+        self.is_export_implied
+    }
+
+    pub(super) fn export_nothing_by_default(&mut self) {
+        self.no_export_all = true;
     }
 
     /// Whether tasks run in the submitter's folder, and thus as the submitter.
@@ -86,7 +103,7 @@ impl PlaceOptions {
     pub fn export<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
         for name in names {
             match name.to_uppercase().as_str() {
-                "ALL" => self.export_all = true,
+                "ALL" => self.export_all = !self.no_export_all,
                 "" | "NONE" | "NIL" => {}
                 // As in Slurm, a variable that is not set here is no error.
                 _ if !name.contains('=') && std::env::var(name).is_err() => {}
@@ -118,7 +135,7 @@ impl PlaceOptions {
             let names = secret.into_iter().map(|(name, _)| name);
             // Lote's own variables are withheld without a note.
             let names: Vec<String> = names.filter(|name| !name.starts_with("LOTE_")).collect();
-            if !names.is_empty() && !self.is_batch {
+            if !names.is_empty() && !self.is_batch && !self.is_export_implied {
                 eprintln!(
                     "lote: --export-all leaves out what gives access to the cluster: {}",
                     names.join(", ")

@@ -6,7 +6,7 @@ use lote_api::azure_pool;
 use lote_api::pools::{PATH, PoolView};
 use lote_api::status::Host;
 use lote_client::person::Person;
-use lote_client::{Client, code_of, data_dir, members};
+use lote_client::{Client, code_of, data_dir, members, personal};
 use lote_shared::model::pool::FIRST_POOL as FIRST;
 use serde_json::Value;
 use std::path::Path;
@@ -22,7 +22,8 @@ pub async fn only(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
     match there.len() {
         1 => Ok(there.remove(0)),
         0 if data_dir::is_up(data_dir) => {
-            first(client, data_dir.join(data_dir::JOINABLE_FILE).try_exists()?).await
+            let is_joinable = data_dir.join(data_dir::JOINABLE_FILE).try_exists()?;
+            first(client, is_joinable || personal::is_personal(data_dir)).await
         }
         0 => bail!("there is no pool; `lote pool create main --machines --wait` makes one of all machines"),
         _ => {

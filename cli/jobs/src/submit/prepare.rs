@@ -1,6 +1,6 @@
 //! Fills the [`Submission`] of a command from its options, and finds where and as whom its tasks run.
 
-use super::output::PatternValues;
+use super::output::{self, PatternValues};
 use super::place::PlaceOptions;
 use super::task_command::TaskCommand;
 use super::{Submit, TaskSet, after, named, new_name, notify, pools, script_variables};
@@ -9,7 +9,7 @@ use crate::files::sent::Origin;
 use anyhow::{Context, ensure};
 use lote_api::submission::{Submission, Tasks};
 use lote_client::person::Person;
-use lote_client::{Client, part};
+use lote_client::{Client, part, personal};
 use lote_shared::model::EnvironmentSetting;
 use lote_shared::spec::process::{FUNCTION_PREFIX, Process};
 use lote_terminal::duration::Seconds;
@@ -43,10 +43,18 @@ impl Destination {
             found => found,
         };
 
-        let place = match &found {
+        let mut place = match &found {
             Ok(pool) if submit.carried.is_nothing() && submit.image.is_none() => submit.place.on(pool),
             _ => submit.place.clone(),
         };
+
+        // The variables of this machine would replace the `PATH` of an image.
+        if submit.image.is_none() && personal::exports_all(&submit.common.data_dir)? {
+            let is_implied = place.export_all_by_default();
+            if is_implied && submit.share {
+                personal::warn_of_variables("--share", "the other users of the cluster");
+            }
+        }
 
         let person = if submit.image.is_some() {
             // A container runs as the user of its image.
@@ -121,6 +129,7 @@ impl PreparedJob {
         let id = submit.id.clone().unwrap_or_else(|| name.map_or_else(new_name, named));
         let patterns = PatternValues { job: &id, name, is_many: tasks != Tasks::One };
         process.output = submit.streams.files(client, place, person.as_ref(), &patterns).await?;
+        let has_output_per_entry = output::resolve_entries(&mut tasks, place)?;
 
         let mut environment = place.environment(&client.secret())?;
         script_variables::add(&mut environment, submit, destination, &id)?;
@@ -145,6 +154,7 @@ impl PreparedJob {
             pool: destination.pool.clone(),
             command: program.command,
             tasks,
+            has_output_per_entry,
             image: submit.image.clone(),
             process: Process { functions, ..process },
             environment,

@@ -7,7 +7,7 @@ use lote_api::tasks::{TaskRow, TaskStatus};
 use lote_client::jobs::runs;
 use lote_client::{Client, code_of, part};
 use lote_shared::spec::process::SCRIPT_FILE;
-use lote_shared::typed::lists::Entry;
+use lote_shared::typed::lists::{Entry, fill_plain};
 use lote_shared::typed::numbers::Range;
 use lote_shared::typed::shell;
 use std::collections::{BTreeMap, VecDeque};
@@ -48,6 +48,11 @@ impl ResumedJob {
         Ok(Some(ResumedJob { run, resume: Resume { job: job.to_owned(), ids } }))
     }
 
+    /// The id of each remaining task of a list.
+    pub(super) fn task_ids(&self) -> &[u64] {
+        &self.resume.ids
+    }
+
     pub(super) fn apply(self, submission: &mut Submission) {
         (submission.id, submission.resumes) = (self.run.id, Some(self.resume));
     }
@@ -86,8 +91,7 @@ impl<'a> Earlier<'a> {
                 for range in std::mem::take(ranges) {
                     for number in range.numbers() {
                         let id = format!("{number:0width$}", width = *width);
-                        let command: Vec<String> =
-                            command.iter().map(|word| word.replace("{}", &id)).collect();
+                        let command: Vec<String> = command.iter().map(|word| fill_plain(word, &id)).collect();
                         if self.runs_as(&id, &command)? {
                             append(ranges, number);
                         }

@@ -1,7 +1,7 @@
 //! `lote run`: runs a command on a pool as if it were local. It forwards input, output and the exit code, and a signal that ends `lote`
 //! also ends the command.
 
-use super::{Submit, input, make, new_name, script_options};
+use super::{Submit, dry_run, input, make, named, new_name, script_options};
 use crate::files::collect;
 use crate::follow;
 use crate::follow::task::{code_of_task, end};
@@ -18,15 +18,16 @@ use std::pin::pin;
 use std::process::ExitCode;
 
 pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
-    ensure!(
-        submit.array.is_none() && submit.each.is_none() && super::lists::of_words(&submit.command)?.is_none(),
-        "`lote run` is for one task; `lote job submit --wait` follows many"
-    );
+    ensure!(!submit.is_many(), "`lote run` is for one task; `lote job submit --wait` follows many");
     if !submit.stdin && !submit.no_stdin {
-        submit.stdin = submit.command.first().is_some_and(|program| input::is_for(program));
+        submit.stdin = submit.program().is_some_and(|program| input::is_for(program));
     }
     submit.take_input()?;
     script_options::pass_over(&mut submit, "`lote run`");
+    if submit.dry_run {
+        return dry_run::print(&submit).await;
+    }
+
     let begun = clock::wall();
     let client = client(&submit.common)?;
     let task = match attend(&client, &mut submit, |_| {}).await? {
@@ -76,7 +77,7 @@ pub async fn begin(
     submit: &mut Submit,
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
     ensure!(!submit.resume, "--resume is an option of `lote job submit`");
-    let job = submit.id.get_or_insert_with(new_name).clone();
+    let job = submit.id.get_or_insert_with(|| submit.name.as_deref().map_or_else(new_name, named)).clone();
     submit.wait = true;
     // Catch signals from here on, because there may be a job to cancel.
     let mut ends = Interrupts::listen()?;

@@ -1,7 +1,8 @@
 //! Submits a command with the options of `lote job submit` as the job of a schedule.
 
 use super::prepare::{Destination, PreparedJob};
-use super::{Submit, TaskSet, lists, script_options};
+use super::{Submit, TaskSet, script_options};
+use crate::folder;
 use anyhow::{Context, bail};
 use lote_api::schedule::{PATH, ScheduleReceipt, ScheduleSubmission, UnfitOption};
 use lote_client::outage::repeating;
@@ -15,12 +16,8 @@ pub async fn send(
     submit: &mut Submit,
     mut request: ScheduleSubmission,
 ) -> anyhow::Result<ScheduleReceipt> {
-    if let Some(option) = unfit_option(submit)? {
+    if let Some(option) = unfit_option(submit) {
         bail!(option);
-    }
-    // Only a note, because the option may come from a variable that the user sets for all jobs.
-    if submit.notify.take().is_some() {
-        eprintln!("lote: --notify is for single jobs; jobs of a schedule end without a notice");
     }
 
     submit.take_input()?;
@@ -33,6 +30,9 @@ pub async fn send(
     }
     let prepared = PreparedJob::make(client, submit, TaskSet::of(submit)?, &destination).await?;
     request.job = prepared.submission;
+    if destination.place.is_here() {
+        folder::keep_schedule_in_place(client, prepared.person.as_ref(), &mut request.job).await?;
+    }
 
     let body = vouched_body(prepared.person.as_ref(), &request).await?;
     let answer = match repeating(|| client.make_repeatable(PATH, &body, &request.id)).await {
@@ -50,21 +50,20 @@ pub async fn send(
 }
 
 /// Finds an option that a schedule cannot take, before any file is read or sent.
-fn unfit_option(submit: &Submit) -> anyhow::Result<Option<UnfitOption>> {
+fn unfit_option(submit: &Submit) -> Option<UnfitOption> {
     let Submit { after, when, .. } = submit;
-    let is_many =
-        submit.array.is_some() || submit.each.is_some() || lists::of_words(&submit.command)?.is_some();
     let waits = !after.is_empty() || when.after_any || when.hold || when.begin.is_some();
 
     let options = [
         (submit.id.is_some(), UnfitOption::Id),
-        (is_many, UnfitOption::SeveralTasks),
+        (submit.is_many(), UnfitOption::SeveralTasks),
         (submit.max_parallel.is_some(), UnfitOption::MaxParallel),
         (waits, UnfitOption::StartConditions),
         (submit.wants.request().is_some_and(|demand| demand.is_preemptible), UnfitOption::Preemptible),
         (!submit.stored.is_nothing(), UnfitOption::Store),
         (submit.bringing.is_typed(), UnfitOption::Snapshot),
         (submit.wait || !submit.collect.is_empty(), UnfitOption::Wait),
+        (submit.dry_run, UnfitOption::OfOtherCommands),
     ];
-    Ok(options.into_iter().find_map(|(is_given, option)| is_given.then_some(option)))
+    options.into_iter().find_map(|(is_given, option)| is_given.then_some(option))
 }

@@ -3,10 +3,10 @@
 //! [`super::slurm`] reads them. This module says which directives the command passes to it, and with which defaults; released scripts rely
 //! on both. Options on the command line override the script's.
 
+use super::Submit;
 use super::after::After;
 use super::slurm::dependency::JobNaming;
 use super::slurm::{Directive, Directives, JobRequest, RequestDefaults, directives, foreign_directive};
-use super::{Submit, lists};
 use anyhow::bail;
 use lote_client::text;
 use lote_shared::clock;
@@ -142,6 +142,9 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
     submit.adopt(&request, size.resources);
     submit.wants.exclusive |= request.is_exclusive;
     submit.place.leave_out_slurm_job();
+    if followed.last("export").is_some() {
+        submit.place.export_nothing_by_default();
+    }
     adopt_start(submit, &request.start)?;
     if let Some(directive) = followed.last("output").or(followed.last("error")) {
         submit.streams.follow(directive.to_string(), request.stdout, request.stderr, request.appends);
@@ -175,7 +178,7 @@ fn select(mut all: Vec<Directive>, submit: &Submit) -> anyhow::Result<(Directive
 
     // The command line replaces these as a whole, so they may be a template's placeholders.
     let mut all = Directives(all);
-    if submit.array.is_some() || submit.each.is_some() || lists::of_words(&submit.command)?.is_some() {
+    if submit.is_many() {
         all.take("array");
     }
     if !submit.after.is_empty() {

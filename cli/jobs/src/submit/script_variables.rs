@@ -74,7 +74,7 @@ fn values(
     id: &str,
 ) -> anyhow::Result<Vec<(&'static str, String)>> {
     let order = Order {
-        name: script.job_name.as_deref().unwrap_or(id).to_owned(),
+        name: submit.job_name().unwrap_or(id).to_owned(),
         partition: destination.pool.clone(),
         submit_dir: destination.place.folder()?.unwrap_or_else(|| "$AZ_BATCH_TASK_WORKING_DIR".to_owned()),
         array: submit
@@ -84,7 +84,7 @@ fn values(
         ..script.order.clone()
     };
 
-    let is_array = submit.array.is_some() || submit.each.is_some();
+    let is_array = submit.array.is_some() || submit.list_file().is_some();
     // Scripts name files after the job id, so each task of an array needs its own.
     let job_id = if is_array { "${AZ_BATCH_JOB_ID}_${AZ_BATCH_TASK_ID}" } else { "$AZ_BATCH_JOB_ID" };
     let facts = JobFacts {

@@ -1,7 +1,7 @@
 //! `lote shell`: submits a task that is attached to the local terminal.
 
 use super::run::begin;
-use super::{Submit, lists, named};
+use super::{Submit, named};
 use crate::follow;
 use crate::shell::{Leaving, TASK, stay};
 use anyhow::ensure;
@@ -36,11 +36,9 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
         follow::task::started(&client, &job, TASK).await?;
         return stay(&client, &job, false, Leaving::KeepsJob, &mut Interrupts::listen()?).await;
     }
-    ensure!(
-        submit.array.is_none() && submit.each.is_none() && lists::of_words(&submit.command)?.is_none(),
-        "`lote shell` is for one task; `lote job submit` makes many"
-    );
-    if submit.command.is_empty() {
+    ensure!(!submit.is_many(), "`lote shell` is for one task; `lote job submit` makes many");
+    ensure!(!submit.dry_run, "--dry-run is an option of `lote job submit` and `lote run`");
+    if submit.program().is_none() {
         let folder = match submit.place.is_shared() {
             true => ".".to_owned(),
             false => std::env::current_dir().unwrap_or_default().to_string_lossy().into_owned(),

@@ -1,5 +1,9 @@
 //! Reads the text of `--each` as lines, or with `--colsep` as a table, and checks it against the command's placeholders. Pure.
 
+mod sheet;
+
+pub(super) use sheet::Sheet;
+
 use anyhow::{Context, bail, ensure};
 use lote_shared::typed::lists::{List, placeholders};
 
@@ -25,6 +29,8 @@ pub enum Header {
 struct Row {
     line: u64,
     cells: Vec<String>,
+    /// The columns and texts of cells like `"Hi" she said`, which lose their quotes when they are read as CSV.
+    half_quoted: Vec<(usize, String)>,
 }
 
 impl Row {
@@ -45,12 +51,13 @@ pub fn read(
     header: Header,
     command: &[String],
 ) -> anyhow::Result<(List, Vec<String>)> {
-    let separator = separator.map(|typed| if typed == r"\t" && text.contains('\t') { "\t" } else { typed });
+    let separator = separator.map(|typed| typed_separator(typed, text));
     let mut rows = match separator {
         Some(separator) => split(text, separator)?,
-        None => {
-            (1..).zip(text.lines()).map(|(line, text)| Row { line, cells: vec![text.to_owned()] }).collect()
-        }
+        None => (1..)
+            .zip(text.lines())
+            .map(|(line, text)| Row { line, cells: vec![text.to_owned()], half_quoted: Vec::new() })
+            .collect(),
     };
     rows.retain(|row| row.filled() > 0);
     ensure!(!rows.is_empty(), "the file has no lines");
@@ -64,22 +71,13 @@ pub fn read(
     Ok((List { command: command.to_vec(), entries, is_plain: separator.is_none() }, warnings))
 }
 
+/// The separator that `--colsep` means.
+fn typed_separator<'a>(typed: &'a str, text: &str) -> &'a str {
+    if typed == r"\t" && text.contains('\t') { "\t" } else { typed }
+}
+
 fn split(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
-    ensure!(!separator.is_empty(), "--colsep is empty; give a separator, as in --colsep ,");
-    // Replace the separator with NUL, because the parser needs a single byte. Append a sentinel row to detect an unclosed quote, which the
-    // parser accepts and which swallows that row.
-    let text = text.replace(separator, "\0") + "\n\0";
-    let mut reader =
-        csv::ReaderBuilder::new().delimiter(0).has_headers(false).flexible(true).from_reader(text.as_bytes());
-    let mut rows = Vec::new();
-    for record in reader.records() {
-        let record = record?;
-        let start = record.position().context("a row has no position")?;
-        let empty_lines =
-            text.as_bytes()[start.byte() as usize..].iter().take_while(|byte| **byte == b'\n').count();
-        let cells = record.iter().map(|cell| cell.replace('\0', separator)).collect();
-        rows.push(Row { line: start.line() + empty_lines as u64, cells });
-    }
+    let mut rows = split_with_sentinel(text, separator)?;
     match rows.pop().filter(|last| last.cells != ["", ""]) {
         Some(Row { line, .. }) => {
             bail!("line {line} has a quote that is not closed; inside a quoted cell, write a quote as \"\"")
@@ -88,12 +86,46 @@ fn split(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
     }
 }
 
+/// Splits the text, and appends a row of two empty cells. The parser accepts an unclosed quote, which then swallows that row.
+fn split_with_sentinel(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
+    ensure!(!separator.is_empty(), "--colsep is empty; give a separator, as in --colsep ,");
+    // Replace the separator with NUL, because the parser needs a single byte.
+    let text = text.replace(separator, "\0") + "\n\0";
+    let mut reader =
+        csv::ReaderBuilder::new().delimiter(0).has_headers(false).flexible(true).from_reader(text.as_bytes());
+
+    let mut rows = Vec::new();
+    for record in reader.records() {
+        let record = record?;
+        let start = record.position().context("a row has no position")?;
+        let rest = &text[start.byte() as usize..];
+        let empty_lines = rest.bytes().take_while(|byte| *byte == b'\n').count();
+
+        let cells: Vec<String> = record.iter().map(|cell| cell.replace('\0', separator)).collect();
+        let half_quoted = half_quoted(rest[empty_lines..].lines().next().unwrap_or_default(), cells.len());
+        rows.push(Row { line: start.line() + empty_lines as u64, cells, half_quoted });
+    }
+    Ok(rows)
+}
+
+/// See [`Row::half_quoted`]. A line with separators inside its cells is real CSV, and has none.
+fn half_quoted(line: &str, width: usize) -> Vec<(usize, String)> {
+    if line.split('\0').count() != width {
+        return Vec::new();
+    }
+
+    let continues_after_quote = |cell: &str| {
+        let inside = cell.strip_prefix('"').unwrap_or_default().replace("\"\"", "");
+        inside.split_once('"').is_some_and(|(_, rest)| !rest.trim().is_empty())
+    };
+    let cells = line.split('\0').enumerate().filter(|(_, cell)| continues_after_quote(cell));
+    cells.map(|(column, cell)| (column, cell.to_owned())).collect()
+}
+
 /// Removes the header, and returns a note if the user may have meant other lines.
 fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<String>> {
     let sample = &rows[..rows.len().min(SAMPLE)];
-    // Leading rows with a single cell are titles, if all later rows have more cells.
-    let titles = sample.iter().position(|row| row.filled() > 1).unwrap_or(0);
-    let titles = if sample[titles..].iter().all(|row| row.filled() > 1) { titles } else { 0 };
+    let titles = count_titles(sample);
     let has_names = starts_with_names(&sample[titles..]);
     let (first, names) = (rows[0].shown(), rows[titles].shown());
     let (skipped, note) = match header {
@@ -124,6 +156,12 @@ fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<Str
     ensure!(skipped < rows.len(), "the file has no lines below its header");
     rows.drain(..skipped);
     Ok(note)
+}
+
+/// Leading rows with a single cell are titles, if all later rows have more cells.
+fn count_titles(rows: &[Row]) -> usize {
+    let titles = rows.iter().position(|row| row.filled() > 1).unwrap_or(0);
+    if rows[titles..].iter().all(|row| row.filled() > 1) { titles } else { 0 }
 }
 
 /// Whether the first row looks like a header: it has a common column name, or a plain word above numbers or paths.
@@ -184,6 +222,10 @@ fn check_values(rows: &[Row]) -> impl Iterator<Item = String> {
     let found = [
         (has(|cell| cell.contains('\n')), "has a quoted cell that continues on the next line"),
         (has(|cell| cell.trim() != cell), "has spaces around a value, and the task gets them too"),
+        (
+            rows.iter().find(|row| !row.half_quoted.is_empty()),
+            "has quotes that the task does not get; --table keeps them",
+        ),
         (rows.last().filter(is_total), "looks like a row of totals, but runs as a task"),
     ];
     found.into_iter().filter_map(|(row, remark)| Some(format!("{} {remark}", row?.shown())))
@@ -194,7 +236,7 @@ fn check_plain(command: &[String]) -> Vec<String> {
     // Skip `${1}`, which is shell syntax and not a placeholder.
     let mut all = command.iter().flat_map(|word| word.split("${")).flat_map(placeholders);
     let literal = all.find(|(placeholder, _)| *placeholder != "{}").map(|(placeholder, _)| {
-        format!("`{placeholder}` is not replaced, only `{{}}` is; for the placeholders of GNU parallel, add --colsep or write `-- COMMAND :::: FILE`")
+        format!("`{placeholder}` is not replaced, only `{{}}` is; for the placeholders of GNU parallel, use --shell or write `COMMAND :::: FILE`")
     });
     let is_used =
         command.is_empty() || command.iter().any(|word| word.contains("{}") || word.contains("LOTE_ENTRY"));

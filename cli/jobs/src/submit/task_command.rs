@@ -7,6 +7,7 @@ use crate::files::collect::is_wanted;
 use crate::script::script;
 use lote_client::text;
 use lote_shared::spec::process::{INPUT_FILE, Process, SCRIPT_FILE, Start};
+use lote_shared::typed::shell;
 use std::path::{Component, Path};
 
 /// Maximum total size of the files that are sent just because the command line names them. Larger files need `--file`.
@@ -29,7 +30,8 @@ impl TaskCommand {
 
         if command.len() == 1 && program.contains(char::is_whitespace) && !Path::new(program).exists() {
             eprintln!(
-                "lote: `{program}` is taken for the name of a program; for a line of shell write: -- sh -c '{program}'"
+                "lote: `{program}` is taken for the name of a program; for a line of shell write: --shell {}",
+                shell::pasted(command)
             );
         }
         let is_here = program.starts_with("./") && Path::new(program).is_file();

@@ -93,7 +93,7 @@ fn the_manual_has_all_commands() {
     let mut lote = crate::help::command();
     lote.build();
     let mut page = "# Commands\n\nWritten by `cargo xtask docs` from the program's own help. Each takes `--help`; most take `--data-dir FOLDER`, \
-                    where the cluster's settings are (`LOTE_DATA_DIR`, or `./.lote`), and `--output json` for programs. \
+                    where the cluster's settings are ([the default](../workstation.md#which-cluster-a-command-uses)), and `--output json` for programs. \
                     Settings of `lote up`, \
                     `coordinator` and `worker` can also stand in a file (`--config FILE`, TOML): an option overrides its variable, which overrides \
                     the file.\n"

@@ -6,9 +6,11 @@ mod manual;
 pub mod names;
 #[cfg(test)]
 mod released;
+mod short;
 
 use clap::builder::{StyledStr, Styles};
 use clap::{Arg, ArgAction, Command, CommandFactory};
+use std::ffi::OsString;
 use std::fmt::Write;
 
 const GENERAL: &str = "General options";
@@ -19,9 +21,12 @@ const LAST: usize = 1_000;
 const COMMANDS: [(&str, &[&str]); 7] = [
     (
         "Run commands",
-        &["run", "job", "queue", "logs", "cancel", "shell", "forward", "schedule", "storage", "slurm"],
+        &[
+            "submit", "run", "job", "queue", "logs", "cancel", "shell", "forward", "schedule", "storage",
+            "slurm",
+        ],
     ),
-    ("Start on this machine", &["up", "demo"]),
+    ("Start on this machine", &["up", "down", "demo"]),
     ("Look", &["status", "usage", "events", "inspect", "console"]),
     ("Sign in", &["login", "logout", "whoami"]),
     ("Share the machines", &["pool", "fairshare", "limit", "person", "app"]),
@@ -47,12 +52,23 @@ const COMMANDS: [(&str, &[&str]); 7] = [
 
 /// Options of `lote run` and `lote job submit`, by their ids.
 const OPTIONS: [(&str, &[&str]); 9] = [
-    ("The job", &["id", "resume", "wait", "notify", "share", "keep"]),
-    ("Many tasks", &["array", "each", "colsep", "header", "max_parallel"]),
+    ("The job", &["name", "id", "shell", "dry_run", "resume", "wait", "notify", "share", "keep"]),
+    ("Many tasks", &["array", "each", "table", "null", "colsep", "header", "max_parallel"]),
     ("Resources of each task", &["cores", "memory", "gpus", "time_limit", "exclusive", "slots", "needs"]),
     (
         "Folder and environment",
-        &["here", "bring", "with", "sync", "cwd", "image", "variables", "env_file", "export_all"],
+        &[
+            "here",
+            "bring",
+            "with",
+            "sync",
+            "cwd",
+            "image",
+            "variables",
+            "env_file",
+            "export_all",
+            "no_export_all",
+        ],
     ),
     ("Input", &["files", "folder", "inputs", "stdin", "no_stdin"]),
     ("Output and results", &["collect", "patterns", "store_in", "stdout", "stderr", "append", "keep_output"]),
@@ -62,7 +78,7 @@ const OPTIONS: [(&str, &[&str]); 9] = [
 ];
 
 /// Options that `lote schedule create` does not support.
-const NOT_OF_SCHEDULE: [&str; 21] = [
+const NOT_OF_SCHEDULE: [&str; 23] = [
     "after_any",
     "hold",
     "begin",
@@ -77,7 +93,9 @@ const NOT_OF_SCHEDULE: [&str; 21] = [
     "each",
     "colsep",
     "after",
-    "notify",
+    "table",
+    "null",
+    "dry_run",
     "max_parallel",
     "patterns",
     "store_in",
@@ -87,10 +105,11 @@ const NOT_OF_SCHEDULE: [&str; 21] = [
 ];
 
 /// Options that `lote run` refuses or implies.
-const NOT_OF_RUN: [&str; 7] = ["resume", "array", "each", "colsep", "header", "max_parallel", "wait"];
+const NOT_OF_RUN: [&str; 9] =
+    ["resume", "array", "each", "table", "null", "colsep", "header", "max_parallel", "wait"];
 
 /// Options that make no sense for `lote shell`.
-const NOT_OF_SHELL: [&str; 5] = ["image", "collect", "stdin", "no_stdin", "retries"];
+const NOT_OF_SHELL: [&str; 6] = ["dry_run", "image", "collect", "stdin", "no_stdin", "retries"];
 
 const COMMAND_OF_SHELL: &str = "Command and arguments [default: the shell of the user whom the task runs as]";
 const COMMAND_OF_RUN: &str =
@@ -113,7 +132,8 @@ lote shell -- python3",
         "job submit",
         "lote job submit --wait -- ./render {} ::: *.blend
 lote job submit --array 1-100 --cores 2 --memory 4G -- ./simulate {}
-lote job submit --id fit --resume --each samples.csv --colsep , --header -- ./fit {1} {3}
+lote job submit --id fit --resume --table samples.csv --stdout 'logs/{sample}.log' ./fit {reads}
+lote job submit --shell 'sort {} > {.}.sorted' ::: *.txt
 lote job submit --time-limit 2h --after prepare < fit.sh",
     ),
     (
@@ -136,6 +156,7 @@ lote pool create numpy --nodes 2 --start 'cd $AZ_BATCH_NODE_SHARED_DIR && python
     (
         "up",
         "lote up
+lote up --detach
 lote up --allow-join
 lote up -- pytest",
     ),
@@ -179,6 +200,12 @@ pub fn command() -> Command {
     root.help_template(template)
 }
 
+/// Like [`command`], with the short help if the words ask for it.
+pub fn for_words(words: &[OsString]) -> Command {
+    let asked = words.iter().find(|word| *word == "-h" || *word == "--help");
+    if asked.is_some_and(|word| word == "-h") { short::apply(command()) } else { command() }
+}
+
 /// Adds the help layout to a command. `path` is the command's name without `lote`.
 fn with_help(command: Command, path: &str) -> Command {
     let takes_command = ["run", "shell", "submit", "job submit", "schedule create"].contains(&path);
@@ -207,7 +234,9 @@ fn with_help(command: Command, path: &str) -> Command {
             command = command.mut_arg(id, |arg| arg.display_order(place));
         }
     }
-    if let Some((_, examples)) = EXAMPLES.iter().find(|(of, _)| *of == path) {
+    if let Some((_, examples)) =
+        EXAMPLES.iter().find(|(of, _)| *of == path || (*of, path) == ("job submit", "submit"))
+    {
         let mut text = heading(command.get_styles(), "Examples");
         examples.lines().for_each(|line| write!(text, "\n  {line}").expect("text grows"));
         command = command.after_help(StyledStr::from(text));

@@ -11,7 +11,7 @@
 
 use super::access::{AccessChange, Rights};
 use super::cluster::Cluster;
-use super::command::{Action, NodeChange, PackageChange, TaskAdd};
+use super::command::{Action, NodeChange, PackageChange, ScheduleChange, TaskAdd};
 use super::keys;
 use super::reply::{MembershipCode as Code, Outcome, Refusal, RefusalCode, Reply};
 use super::step::{ROW_VERSION, Step};
@@ -256,6 +256,12 @@ impl Action {
             Action::PoolRulesSet { patch, .. } if patch.keep_cores_per_gpu.is_some() => ClusterVersion::V12,
             Action::JobAdd { spec } if spec.is_interactive => ClusterVersion::V12,
             Action::JobsMake { jobs } if jobs.iter().any(|job| job.spec.is_interactive) => {
+                ClusterVersion::V12
+            }
+            Action::ScheduleAdd { spec } if spec.job.notification.is_some() => ClusterVersion::V12,
+            Action::ScheduleChange { change: ScheduleChange::Patch(patch), .. }
+                if patch.job.as_ref().is_some_and(|job| job.notification.is_some()) =>
+            {
                 ClusterVersion::V12
             }
             Action::JobStart { .. } | Action::JobBegin { .. } => ClusterVersion::V11,

@@ -70,6 +70,8 @@ pub const FILES_METADATA: &str = "lote-files";
 /// Job metadata key that marks a job which sends a notification when another job ends. Its value names that other job. The URLs in a
 /// notification job are secrets.
 pub const NOTIFY_METADATA: &str = "lote-notify";
+/// The id of a notification job is that of the job that it reports on, with this suffix.
+pub const NOTIFY_SUFFIX: &str = "-notify";
 
 /// A job dependency: a job that must end before the dependent job starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

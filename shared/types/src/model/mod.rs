@@ -54,7 +54,7 @@ pub use host_condition::{GpuTrouble, HostCondition};
 pub use ids::*;
 pub use job::{
     AFTER_VARIABLE, AllTasksAction, AwaitedJob, DisableTasks, FILES_METADATA, JobConstraints, JobEnd,
-    JobState, NOTIFY_METADATA, TaskFailureAction,
+    JobState, NOTIFY_METADATA, NOTIFY_SUFFIX, TaskFailureAction,
 };
 pub use load::{MachineLoad, Part};
 pub use member::{MemberRole, TokenId};

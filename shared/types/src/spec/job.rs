@@ -44,6 +44,9 @@ pub struct JobSpec {
     pub preparation: Option<Box<PreparationTask>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub release: Option<Box<ReleaseTask>>,
+    /// Only in the template of a schedule: the template of the job that reports each job's end. Since cluster version 12.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub notification: Option<Box<JobSpec>>,
     /// Environment variables for all tasks of the job (`commonEnvironmentSettings`).
     #[serde(default, skip_serializing_if = "is_default")]
     pub environment: Vec<EnvironmentSetting>,
@@ -117,6 +120,7 @@ impl JobSpec {
             manager: None,
             preparation: None,
             release: None,
+            notification: None,
             environment: Vec::new(),
             metadata: Vec::new(),
             start: None,

@@ -13,6 +13,12 @@ use std::sync::LazyLock;
 /// The environment variable that holds a task's [`Order`] as JSON.
 pub const VARIABLE: &str = "LOTE_SLURM";
 
+/// Slurm's commands. `lote` acts as one of them if a link with that name starts it.
+pub const COMMANDS: [&str; 13] = [
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "sprio", "squeue",
+    "srun", "sshare", "sstat",
+];
+
 /// The Slurm options of a job, as given to `sbatch`. Options that were not given are absent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -6,6 +6,7 @@ use crate::model::{
     Assignment, Container, EnvironmentSetting, Others, OutputFile, OutputTo, PackageReference, ResourceFile,
     TaskId, UserIdentity,
 };
+use crate::typed::lists::fill_plain;
 use serde::{Deserialize, Serialize};
 
 /// A task's command and everything needed to run it. Coordinators store it on disk only, and load it for API responses and for hosts.
@@ -94,7 +95,7 @@ impl TaskSpec {
 
     /// Replaces `{}` by the task's id in the output and upload paths. Slurm's jobs have other patterns.
     pub fn fill_outputs(&mut self) {
-        let fill = |path: String| path.replace("{}", self.id.as_str());
+        let fill = |path: String| fill_plain(&path, self.id.as_str());
         for file in &mut self.output_files {
             file.destination.path = fill(std::mem::take(&mut file.destination.path));
         }

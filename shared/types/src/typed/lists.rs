@@ -1,5 +1,8 @@
 //! Expands a command template for each element of a list, by the rules of GNU parallel.
+//!
+//! Every placeholder is filled here: in commands, in lines of shell and in paths.
 
+use crate::model::OutputTo;
 use serde::{Deserialize, Serialize};
 
 /// A command template, and the list of values to run it with.
@@ -17,6 +20,9 @@ pub struct List {
 pub struct Entry {
     pub command: Vec<String>,
     pub name: String,
+    /// The task's own output files, in place of the job's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Box<OutputTo>>,
 }
 
 impl List {
@@ -31,12 +37,12 @@ impl List {
             let name = values.join(" ");
             let words = self.command.iter();
             let command = if self.is_plain {
-                words.map(|word| word.replace("{}", &name)).collect()
+                words.map(|word| fill_plain(word, &name)).collect()
             } else {
                 let appended: &[String] = if is_named { &[] } else { values };
-                words.flat_map(|word| filled(word, values, number)).chain(appended.iter().cloned()).collect()
+                words.flat_map(|word| fill(word, values, number)).chain(appended.iter().cloned()).collect()
             };
-            Entry { command, name }
+            Entry { command, name, output: None }
         })
     }
 }
@@ -119,8 +125,19 @@ fn part_of(value: &str, part: &str) -> String {
     }
 }
 
+/// Fills a text whose only placeholder is `{}`.
+pub fn fill_plain(text: &str, value: &str) -> String {
+    text.replace("{}", value)
+}
+
+/// Fills the path of an output file. Its `{}` stays, because there it means the task's id, which the cluster fills in.
+pub fn fill_path(path: &str, values: &[String], number: usize) -> String {
+    let parts: Vec<String> = path.split("{}").map(|part| fill(part, values, number).join(" ")).collect();
+    parts.join("{}")
+}
+
 /// Expands the placeholders in a word. Returns several words only if the word is a lone placeholder for several values.
-fn filled(word: &str, values: &[String], number: usize) -> Vec<String> {
+pub fn fill(word: &str, values: &[String], number: usize) -> Vec<String> {
     let parts = |part: &str| values.iter().map(|value| part_of(value, part)).collect::<Vec<String>>();
     let all: Vec<Piece<'_>> = pieces(word).collect();
     if let [Piece::Value(None, part)] = all[..] {

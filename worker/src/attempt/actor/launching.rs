@@ -5,7 +5,7 @@ use crate::attempt::container::{self, Trust};
 use crate::attempt::machine::{Input, ProcessEnd};
 use crate::attempt::versions::{SavedAttempt, task_for_keeper};
 use crate::attempt::words::words;
-use crate::attempt::{coordination, output, process, sent_files};
+use crate::attempt::{coordination, output, process, sent_files, slurm_commands};
 use crate::users::rights::{acting_as, is_nosuid};
 use crate::users::{TaskUsers, group_of};
 use actix::{AsyncContext, Context};
@@ -16,7 +16,7 @@ use lote_shared::model::{
     Assignment, Container, EnvironmentSetting, FailureInfo, Terminal, TerminalSize, UserIdentity,
 };
 use lote_shared::protocol::host::Part;
-use lote_shared::spec::TaskSpec;
+use lote_shared::spec::{TaskSpec, slurm};
 use std::fs::File;
 use std::mem::take;
 use std::path::PathBuf;
@@ -151,6 +151,12 @@ impl AttemptActor {
         spec.guest_command = self.guest_command();
 
         let mut environment = self.environment_of(Some(task));
+        if environment.contains_key(slurm::VARIABLE)
+            && !self.is_in_container()
+            && let Some(path) = environment.get_mut("PATH")
+        {
+            slurm_commands::add_to_path(path, &self.host.data_dir, self.host.program.as_ref());
+        }
         if let Some(wanted) = &task.process {
             let local = process::LocalValues {
                 working: &self.directories.working(),

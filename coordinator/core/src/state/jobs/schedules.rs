@@ -16,9 +16,12 @@ use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::rows;
 use crate::state::step::Step;
 use lote_types::model::{
-    AccountId, JobId, JobKey, JobState, ScheduleId, ScheduleKey, ScheduleState, Timestamp,
+    AccountId, JobId, JobKey, JobState, MetadataItem, NOTIFY_METADATA, NOTIFY_SUFFIX, ScheduleId,
+    ScheduleKey, ScheduleState, Timestamp,
 };
-use lote_types::spec::{SchedulePatch, ScheduleSpec};
+use lote_types::spec::{
+    JobDependency, JobSpec, OtherJob, SchedulePatch, ScheduleSpec, StartConditions, Until,
+};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -301,7 +304,12 @@ impl Cluster {
         let number = record.jobs_made.saturating_add(1);
         spec.id = JobId::of_schedule(&record.id, number);
         let (account, id) = (record.account, spec.id.clone());
+        let notification = spec.notification.take();
         let (job, _) = self.insert_job(step, account, spec, Some(key));
+        if let Some(template) = notification {
+            self.make_notification(step, job, *template);
+        }
+
         // The first run time (`slot`) may be earlier than the schedule's creation. Record the creation time then, so that a recurrence that
         // is changed later counts from there.
         self.change_schedule(step, key, |record| {
@@ -309,6 +317,25 @@ impl Cluster {
             record.served = Some(slot.max(record.created));
             record.latest = Some((job, id));
         });
+    }
+
+    /// Creates the job that reports the end of the schedule's job `about`. It is deleted with the schedule, and never delays the next job.
+    fn make_notification(&mut self, step: &mut Step, about: JobKey, template: JobSpec) {
+        let Some(job) = self.job(about) else { return };
+        // The API has checked that the schedule's id leaves room for the suffix.
+        let Ok(id) = JobId::new(&format!("{}{NOTIFY_SUFFIX}", job.id)) else { return };
+
+        let end = JobDependency::new(OtherJob::Id(job.id.clone()), Until::Ended);
+        let after = vec![JobDependency { found: Some(about), ..end }];
+        let mut spec = JobSpec {
+            id,
+            pool: job.spec.pool.clone(),
+            start: StartConditions { after, ..StartConditions::default() }.for_spec(),
+            metadata: vec![MetadataItem { name: NOTIFY_METADATA.to_owned(), value: job.id.to_string() }],
+            ..template
+        };
+        spec.set_owner(job.spec.owner().as_ref());
+        self.insert_job(step, job.account, spec, None);
     }
 
     fn complete_schedule(&mut self, step: &mut Step, key: ScheduleKey) {

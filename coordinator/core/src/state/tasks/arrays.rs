@@ -19,6 +19,7 @@ use lote_types::model::{
     TaskKey, TaskTies,
 };
 use lote_types::spec::TaskSpec;
+use lote_types::typed::lists::fill_plain;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -63,7 +64,7 @@ impl TaskArray {
         let id = TaskId::of_number(self.numbers.at(place));
         let fill = |text: &mut String| {
             if text.contains(PLACEHOLDER) {
-                *text = text.replace(PLACEHOLDER, id.as_str());
+                *text = fill_plain(text, id.as_str());
             }
         };
         let mut spec = self.task.spec.clone();
@@ -83,7 +84,7 @@ impl TaskArray {
         if spec.others.as_str().contains(PLACEHOLDER)
             && let Some(to) = OutputTo::of(&spec.others)
         {
-            let to = to.map(|path| path.replace(PLACEHOLDER, id.as_str()));
+            let to = to.map(|path| fill_plain(&path, id.as_str()));
             spec.others.set(OutputTo::MEMBER, json!(to));
         }
         spec.environment.retain(|setting| setting.name != INDEX);

@@ -350,3 +350,23 @@ fn a_month_of_jobs_of_which_some_take_too_long() {
     assert_eq!(s.state(), ScheduleState::Active);
     assert_eq!(s.next_run(), Some(30 * 24 * 60));
 }
+
+#[test]
+fn each_job_is_followed_by_its_notification() {
+    let mut spec = spec(Some(10), None);
+    let notification = JobSpec { manager: Some(Box::new(manager())), ..job_spec("any", "p") };
+    spec.job.notification = Some(Box::new(notification));
+    let mut s = Scheduled::new(spec);
+    s.until(1);
+    assert_eq!(s.w.job_record("s:job-1-notify").state, JobState::Disabled);
+
+    s.finish(1);
+    s.until(11);
+    let first = s.w.job_record("s:job-1-notify");
+    assert_eq!(first.state, JobState::Active);
+    assert_eq!(first.spec.environment[0].value, "s:job-1: 0 succeeded, 0 failed");
+    assert_eq!(s.made_at(), [0, 0, 10, 10], "a notification that has not run delays no job");
+
+    s.change(ScheduleChange::Delete).unwrap();
+    assert!(s.w.cluster.job_by_id(ACCOUNT, &job_id("s:job-2-notify")).is_none());
+}

@@ -51,6 +51,7 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
         snapshot: None,
         is_resumed: false,
         is_interactive: false,
+        notification: None,
         manager,
         preparation,
         release,

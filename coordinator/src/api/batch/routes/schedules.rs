@@ -136,6 +136,7 @@ fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error
     if is_same_command && new.spec.user_identity == old.spec.user_identity {
         new.spec.process.clone_from(&old.spec.process);
         job.request.clone_from(&stored.request);
+        job.notification.clone_from(&stored.notification);
         job.faults = stored.faults;
         job.worker_protocol = stored.worker_protocol;
     }

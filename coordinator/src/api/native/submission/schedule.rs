@@ -17,7 +17,7 @@ use crate::state::command::ScheduleChange;
 use crate::state::{Action, Cluster, ClusterVersion, Condition, ScheduleRecord};
 use actix_web::{HttpResponse, web};
 use lote_api::schedule::{ScheduleReceipt, ScheduleSubmission, ScheduleTimes, UnfitOption};
-use lote_api::submission::Submission;
+use lote_api::submission::{Notification, Submission};
 use lote_shared::model::{AccountId, IfCutOff, Person, Recurrence, ScheduleId, Timestamp};
 use lote_shared::spec::{JobSpec, ManagerTask, SchedulePatch, ScheduleSpec};
 use serde_json::Value;
@@ -54,6 +54,18 @@ pub async fn submit(
     let version = api.engine.version();
     let person = effective_person(&request.job, person, version);
     let mut job = job_spec(&request.job, &who, person)?;
+    job.faults.tries_other_hosts = version >= ClusterVersion::V12;
+
+    let mut receipt = ScheduleReceipt::default();
+    match &request.job.notification {
+        // Only a warning, because the option may come from a variable that the user sets for all jobs.
+        Some(_) if version < ClusterVersion::V12 => {
+            let why = "--notify is ignored, because the cluster is not upgraded yet (`lote upgrade status`)";
+            receipt.warnings.push(why.to_owned());
+        }
+        Some(wanted) => job.notification = Some(Box::new(notification(request, wanted, &who, person)?)),
+        None => {}
+    }
     if version < ClusterVersion::V11 {
         versions::convert_scheduled_job(&request.job, &mut job, version)?;
     }
@@ -80,13 +92,12 @@ pub async fn submit(
     let key = format!("schedule {id} {:?} {who:?} {}", caller.account, request.job.key);
     propose_once(api, caller.account, key, action).await?;
 
-    let mut receipt = ScheduleReceipt::default();
     if let Some(old) = replaced {
         receipt.replaced_files = files_in(&old.spec.job.metadata).map(str::to_owned);
     } else if let Some((first, _)) =
         api.engine.read(|cluster| find(cluster, caller.account, &id)?.latest.clone())
     {
-        receipt.warnings = api.engine.read(|cluster| warnings(cluster, first));
+        receipt.warnings.extend(api.engine.read(|cluster| warnings(cluster, first)));
     }
     Ok(receipt)
 }
@@ -130,6 +141,28 @@ fn job_spec(submission: &Submission, who: &Who, person: Option<&Person>) -> Resu
         run_exclusive: false,
         allow_low_priority_node: true,
     }));
+    Ok(job)
+}
+
+/// Builds the template of the jobs that report the end of the schedule's jobs.
+fn notification(
+    request: &ScheduleSubmission,
+    wanted: &Notification,
+    who: &Who,
+    person: Option<&Person>,
+) -> Result<JobSpec, Error> {
+    if ScheduleId::new(&Notification::id(&request.id)).is_err() {
+        return Err(Error::property("id", &request.id, "it is too long for a schedule with --notify"));
+    }
+
+    let mut own = specs::notification_submission(&request.job, wanted);
+    own.environment.extend(wanted.environment.iter().cloned());
+    if own.process.folder.is_some() {
+        own.hosts.clone_from(&request.job.hosts);
+    }
+
+    let mut job = job_spec(&own, who, person)?;
+    job.faults.tries_other_hosts = true;
     Ok(job)
 }
 

@@ -1,6 +1,5 @@
 //! Turns a [`Submission`] into the specs of its job and its tasks. Pure.
 
-use super::files::PLACEHOLDER;
 use super::template;
 use crate::api::batch::access;
 use crate::api::batch::errors::Error;
@@ -10,7 +9,7 @@ use crate::state::command::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJ
 use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, Tasks};
 use lote_shared::model::{
     AccountId, AllTasksAction, EnvironmentSetting, FaultRules, IfCutOff, JobEnd, JobId, MetadataItem,
-    NOTIFY_METADATA, Person, ResourceSource, TaskId,
+    NOTIFY_METADATA, OutputTo, Person, ResourceSource, TaskId,
 };
 use lote_shared::protocol::folder::FOLDER_PROTOCOL;
 use lote_shared::protocol::results::RESULTS_PROTOCOL;
@@ -18,6 +17,7 @@ use lote_shared::spec::folder::{Awaited, Snapshot};
 use lote_shared::spec::process::Process;
 use lote_shared::spec::slurm::mail::Event;
 use lote_shared::spec::{JobSpec, TaskSpec};
+use lote_shared::typed::lists::{Entry, fill_plain};
 use lote_shared::typed::numbers::Range;
 use lote_shared::typed::shell;
 use lote_shared::versions::process::to_shell_line;
@@ -152,11 +152,16 @@ impl<'a> Specs<'a> {
     pub(super) fn singles_and(&self, with_arrays: bool) -> Box<dyn Iterator<Item = TaskAdd> + '_> {
         let command = &self.submission.command;
         match &self.submission.tasks {
-            Tasks::One => Box::new(std::iter::once(self.one("1", command, None))),
+            Tasks::One => Box::new(std::iter::once(self.one("1", command, None, None))),
             Tasks::List { first, entries } => Box::new(entries.iter().enumerate().map(move |(at, entry)| {
                 let chosen = self.submission.resumes.as_ref().and_then(|resume| resume.ids.get(at));
                 let number = chosen.copied().unwrap_or(first + at as u64);
-                let mut task = self.one(&number.to_string(), &entry.command, Some((ENTRY, &entry.name)));
+                let mut task = self.one(
+                    &number.to_string(),
+                    &entry.command,
+                    Some((ENTRY, &entry.name)),
+                    entry.output.as_deref(),
+                );
                 task.spec.display_name = Some(entry.name.chars().take(NAME_MAX).collect());
                 task
             })),
@@ -168,27 +173,36 @@ impl<'a> Specs<'a> {
                     // Leave a Slurm script's arguments unchanged: the script reads its task number from a variable.
                     let words = match self.task.spec.is_of_slurm() {
                         true => command.clone(),
-                        false => command.iter().map(|word| word.replace(PLACEHOLDER, &id)).collect(),
+                        false => command.iter().map(|word| fill_plain(word, &id)).collect(),
                     };
-                    self.one(&id, &words, Some((INDEX, &id)))
+                    self.one(&id, &words, Some((INDEX, &id)), None)
                 }))
             }
         }
     }
 
     /// Builds one task. `own` is the variable that holds the task's own number or input line.
-    fn one(&self, id: &str, command: &[String], own: Option<(&str, &str)>) -> TaskAdd {
+    fn one(
+        &self,
+        id: &str,
+        command: &[String],
+        own: Option<(&str, &str)>,
+        output: Option<&OutputTo>,
+    ) -> TaskAdd {
         let mut task = self.task.clone();
         let spec = &mut task.spec;
         // `check_tasks` has made sure that the id is a number of at most 64 digits.
         spec.id = TaskId::new(id).unwrap_or_else(|_| spec.id.clone());
         spec.command_line = shell::join(command);
+        if let Some(output) = output {
+            spec.process.get_or_insert_default().output = Some(output.clone());
+        }
         spec.fill_outputs();
         if let Some((name, value)) = own {
             spec.environment.push(EnvironmentSetting { name: name.to_owned(), value: value.to_owned() });
             for file in &mut spec.resource_files {
                 if let ResourceSource::AutoStorage { prefix, .. } = &mut file.source {
-                    *prefix = prefix.replace(PLACEHOLDER, value);
+                    *prefix = fill_plain(prefix, value);
                 }
             }
         }
@@ -224,6 +238,7 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
             if submission.resumes.as_ref().is_some_and(|resume| !fit(&resume.ids)) {
                 return refuse("each entry of a resumed list needs an id of at most 2147483647");
             }
+            check_outputs(submission, entries)?;
             entries.len() as u64
         }
     };
@@ -234,6 +249,22 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
         }
         _ => Ok(()),
     }
+}
+
+/// Checks the entries' own output files. They only replace files of the job, so the job's other checks cover them.
+fn check_outputs(submission: &Submission, entries: &[Entry]) -> Result<(), Error> {
+    for output in entries.iter().filter_map(|entry| entry.output.as_deref()) {
+        if !submission.has_output_per_entry || submission.process.output.is_none() {
+            return Err(Error::property(
+                "tasks",
+                "",
+                "an entry's output needs hasOutputPerEntry and process.output",
+            ));
+        }
+        let process = Process { output: Some(output.clone()), ..Process::default() };
+        process.check().map_err(|why| Error::property("tasks", "", why))?;
+    }
+    Ok(())
 }
 
 /// Builds a job that belongs to the caller, and the template of its tasks.
@@ -255,13 +286,25 @@ fn notification_job(
     who: &Who,
     person: Option<&Person>,
 ) -> Result<WholeJob, Error> {
-    let Process { folder, umask, functions, checks_tmpdir, slurm, .. } = submission.process.clone();
-    let mails_about = if wanted.is_mail { slurm } else { None };
-    let mail = mails_about.as_ref().and_then(|order| order.rare().mail.as_ref());
+    let own = notification_submission(submission, wanted);
+    let mail = own.process.mails_about.as_ref().and_then(|order| order.rare().mail.as_ref());
     let is_for_failures = mail.is_some_and(|mail| !mail.is_for_any(&[Event::End]));
     let end = if is_for_failures { JobEnd::Failed } else { JobEnd::Any };
 
-    let own = Submission {
+    let (mut spec, mut task) = owned_job(&own, who, person)?;
+
+    spec.on_all_tasks_complete = AllTasksAction::TerminateJob;
+    spec.metadata.push(MetadataItem { name: NOTIFY_METADATA.to_owned(), value: submission.id.clone() });
+    task.spec.environment.extend(wanted.environment.iter().cloned());
+    Ok(WholeJob { spec, after: vec![(about.clone(), end)], tasks: FirstTasks::Few(vec![task]) })
+}
+
+/// The submission of a notification: it runs where and as whom the submitted job runs.
+pub(super) fn notification_submission(submission: &Submission, wanted: &Notification) -> Submission {
+    let Process { folder, umask, functions, checks_tmpdir, slurm, .. } = submission.process.clone();
+    let mails_about = if wanted.is_mail { slurm } else { None };
+
+    Submission {
         name: wanted.is_mail.then(|| "mail".to_owned()),
         id: Notification::id(&submission.id),
         pool: submission.pool.clone(),
@@ -272,13 +315,7 @@ fn notification_job(
         retries: NOTIFICATION_RETRIES,
         is_person_optional: submission.is_person_optional,
         ..Submission::default()
-    };
-    let (mut spec, mut task) = owned_job(&own, who, person)?;
-
-    spec.on_all_tasks_complete = AllTasksAction::TerminateJob;
-    spec.metadata.push(MetadataItem { name: NOTIFY_METADATA.to_owned(), value: submission.id.clone() });
-    task.spec.environment.extend(wanted.environment.iter().cloned());
-    Ok(WholeJob { spec, after: vec![(about.clone(), end)], tasks: FirstTasks::Few(vec![task]) })
+    }
 }
 
 /// Returns the function that gives a finished task its stored form.

@@ -1,0 +1,35 @@
+//! Reads and shows the moments of Lote's own options in the user's time zone.
+
+use chrono::{DateTime, Local, NaiveTime};
+use lote_shared::clock;
+use lote_shared::model::Timestamp;
+use lote_shared::typed::moment;
+
+/// Like [`moment::coming`], but `22:00` is the next time that the local clock shows this.
+pub fn coming(text: &str) -> Result<Timestamp, String> {
+    let now = clock::wall();
+    moment::coming(text, now).or_else(|why| {
+        next_time_of_day(text, now).ok_or_else(|| format!("{why}; a time of day like 22:00 is local"))
+    })
+}
+
+fn next_time_of_day(text: &str, now: Timestamp) -> Option<Timestamp> {
+    let time = NaiveTime::parse_from_str(text, "%H:%M").ok()?;
+    let now = local(now)?;
+
+    // Tomorrow may lack this time, if daylight saving begins.
+    let days = now.date_naive().iter_days().take(3);
+    let next = days
+        .filter_map(|day| day.and_time(time).and_local_timezone(Local).earliest())
+        .find(|at| *at >= now)?;
+    next.timestamp_millis().try_into().ok().map(Timestamp)
+}
+
+/// Formats a moment as `2027-01-31 22:00 +01:00`.
+pub fn shown(at: Timestamp) -> String {
+    local(at).map_or_else(|| at.to_string(), |at| at.format("%Y-%m-%d %H:%M %:z").to_string())
+}
+
+fn local(at: Timestamp) -> Option<DateTime<Local>> {
+    DateTime::from_timestamp_millis(at.0.try_into().ok()?).map(DateTime::from)
+}

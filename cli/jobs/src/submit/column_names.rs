@@ -1,0 +1,89 @@
+//! Placeholders that name a column, such as `{sample}` and `{reads/.}`. They become numbered ones before any value is filled in. Pure.
+
+use anyhow::ensure;
+use lote_shared::typed::lists::placeholders;
+
+/// The endings that select a part of a path. The empty one is first, because a name may itself end in a dot.
+const MODIFIERS: [&str; 5] = ["", "/.", "//", "/", "."];
+
+/// The texts in braces, including the braces, with their positions. `${name}` belongs to a shell.
+pub fn braced(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    text.match_indices('{').filter(|(at, _)| !text[..*at].ends_with('$')).filter_map(|(at, _)| {
+        let end = at + 1 + text[at + 1..].find(['{', '}'])?;
+        text[end..].starts_with('}').then(|| (at, &text[at..=end]))
+    })
+}
+
+/// Whether a text in braces is a placeholder that needs no header.
+pub fn is_built_in(braced: &str) -> bool {
+    placeholders(braced).next().is_some()
+}
+
+/// Whether a text in braces is likely meant as a column's name, and not as code or JSON.
+pub fn looks_like_name(braced: &str) -> bool {
+    let name = braced.trim_matches(['{', '}']).trim_end_matches(['/', '.']);
+    name.starts_with(char::is_alphabetic)
+        && !name.starts_with("print")
+        && name.chars().all(|letter| letter.is_alphanumeric() || "_- ".contains(letter))
+}
+
+/// The columns that a text in braces names, and its modifier. Case counts only if it tells columns apart.
+fn find(braced: &str, names: &[String]) -> Option<(Vec<usize>, &'static str)> {
+    if is_built_in(braced) {
+        return None;
+    }
+
+    MODIFIERS.into_iter().find_map(|modifier| {
+        let wanted = braced.trim_matches(['{', '}']).strip_suffix(modifier)?;
+        let mut columns: Vec<usize> =
+            (0..names.len()).filter(|at| names[*at].trim().to_lowercase() == wanted.to_lowercase()).collect();
+        if columns.iter().any(|at| names[*at] == wanted) {
+            columns.retain(|at| names[*at] == wanted);
+        }
+        (!columns.is_empty()).then_some((columns, modifier))
+    })
+}
+
+pub fn count_known(template: &str, names: &[String]) -> usize {
+    braced(template).filter(|(_, text)| find(text, names).is_some()).count()
+}
+
+/// The placeholders that select one of `width` columns, each with its index, or with `None` if there is no such column.
+pub fn used_columns<'a>(
+    template: &'a str,
+    names: &[String],
+    width: usize,
+) -> anyhow::Result<Vec<(&'a str, Option<usize>)>> {
+    let mut used = Vec::new();
+    for (_, text) in braced(template) {
+        if let Some((columns, _)) = find(text, names) {
+            ensure!(
+                columns.len() == 1,
+                "several columns are called `{text}`; use a number, such as `{{{}}}`",
+                columns[0] + 1
+            );
+            used.push((text, Some(columns[0])));
+        } else if let Some((_, Some(number))) = placeholders(text).next() {
+            let index = if number < 0 {
+                width.checked_add_signed(number)
+            } else {
+                number.unsigned_abs().checked_sub(1)
+            };
+            used.push((text, index.filter(|index| *index < width)));
+        }
+    }
+    Ok(used)
+}
+
+/// Replaces each name by the number of its column.
+pub fn numbered(template: &str, names: &[String]) -> String {
+    let mut result = String::new();
+    let mut copied = 0;
+    for (at, text) in braced(template) {
+        if let Some((columns, modifier)) = find(text, names) {
+            result += &format!("{}{{{}{modifier}}}", &template[copied..at], columns[0] + 1);
+            copied = at + text.len();
+        }
+    }
+    result + &template[copied..]
+}

@@ -1,0 +1,170 @@
+//! Reads the text of `--table`: finds its separator and its header. Pure.
+//!
+//! The best evidence is a row with the names that the command uses. Without it, the shape of the rows decides, or the user is asked.
+
+use super::{
+    Header, Row, SAMPLE, check_values, count_titles, split, split_with_sentinel, starts_with_names,
+    suggestion, typed_separator,
+};
+use crate::submit::column_names;
+use anyhow::{bail, ensure};
+
+/// No text has this separator, so it yields one column.
+const ONE_COLUMN: &str = "\0";
+/// Of the separators that fit equally well, the last wins. Commas are the likeliest to be part of a value.
+const CANDIDATES: [&str; 5] = [ONE_COLUMN, "|", ",", ";", "\t"];
+
+#[derive(Debug)]
+pub struct Sheet {
+    /// The names of the columns; empty without a header.
+    pub names: Vec<String>,
+    /// The rows, which all have the same width.
+    pub rows: Vec<Vec<String>>,
+    pub warnings: Vec<String>,
+}
+
+impl Sheet {
+    /// `separator` and `header` are the user's choices, if any. `templates` are the texts that may name columns.
+    pub fn read(
+        text: &str,
+        separator: Option<&str>,
+        header: Option<Header>,
+        templates: &[&str],
+    ) -> anyhow::Result<Sheet> {
+        let (declared, text) = take_declared_separator(text);
+        let separator = match separator.or(declared) {
+            Some(typed) => typed_separator(typed, text),
+            None => find_separator(text, templates),
+        };
+
+        let mut rows = split(text, separator)?;
+        rows.retain(|row| row.filled() > 0);
+        ensure!(!rows.is_empty(), "the file has no lines");
+        for row in &mut rows {
+            for (column, cell) in row.half_quoted.drain(..) {
+                row.cells[column] = cell;
+            }
+        }
+
+        let mut warnings = Vec::new();
+        let header_rows =
+            count_header_rows(&rows[..rows.len().min(SAMPLE)], header, templates, &mut warnings)?;
+        ensure!(header_rows < rows.len(), "the file has no lines below its header");
+        let header = rows.drain(..header_rows).next_back();
+        let names: Vec<String> =
+            header.iter().flat_map(|row| &row.cells).map(|name| name.trim().to_owned()).collect();
+
+        let first = header.as_ref().filter(|row| row.cells.len() > 1).unwrap_or(&rows[0]);
+        if let Some(row) = rows.iter().find(|row| row.filled() > first.cells.len()) {
+            bail!(
+                "{} has {} columns, but line {} has {}; quote a cell that contains {separator:?}, or give --colsep",
+                row.shown(),
+                row.filled(),
+                first.line,
+                first.cells.len()
+            );
+        }
+
+        let width = rows.iter().chain(&header).map(Row::filled).max().unwrap_or(0);
+        for row in &mut rows {
+            row.cells.resize(width, String::new());
+        }
+        for template in templates {
+            for (placeholder, column) in column_names::used_columns(template, &names, width)? {
+                let Some(column) = column else {
+                    bail!(
+                        "there is no column `{placeholder}`: the table has {width}{}",
+                        suggestion(text, separator)
+                    )
+                };
+                let empty = rows.iter().find(|row| row.cells[column].is_empty());
+                warnings.extend(empty.map(|row| format!("{} has no value for `{placeholder}`", row.shown())));
+            }
+        }
+
+        let repeated = rows.iter().find(|row| names.starts_with(&row.cells));
+        warnings
+            .extend(repeated.map(|row| format!("{} repeats the header, but runs as a task", row.shown())));
+        warnings.extend(check_values(&rows));
+        warnings.dedup();
+        Ok(Sheet { names, rows: rows.into_iter().map(|row| row.cells).collect(), warnings })
+    }
+}
+
+/// Splits off Excel's first line `sep=;`. Its line end stays, so that the other lines keep their numbers.
+fn take_declared_separator(text: &str) -> (Option<&str>, &str) {
+    match text.strip_prefix("sep=").and_then(|rest| rest.split_at_checked(1)) {
+        Some((separator, rest)) if rest.starts_with('\n') => (Some(separator), rest),
+        _ => (None, text),
+    }
+}
+
+fn find_separator(text: &str, templates: &[&str]) -> &'static str {
+    let sample: String = text.split_inclusive('\n').take(SAMPLE).collect();
+    let fit = |separator: &&str| {
+        let mut rows = split_with_sentinel(&sample, separator).unwrap_or_default();
+        rows.retain(|row| row.filled() > 0);
+        let as_wide_as = |one: &Row| rows.iter().filter(|row| row.cells.len() == one.cells.len()).count();
+
+        match find_named_row(&rows, templates) {
+            Some(at) => (count_names(&rows[at], templates), as_wide_as(&rows[at])),
+            None => (0, rows.iter().filter(|row| row.cells.len() > 1).map(as_wide_as).max().unwrap_or(0)),
+        }
+    };
+
+    let present =
+        CANDIDATES.into_iter().filter(|separator| *separator == ONE_COLUMN || sample.contains(separator));
+    present.max_by_key(fit).unwrap_or(ONE_COLUMN)
+}
+
+fn count_names(row: &Row, templates: &[&str]) -> usize {
+    templates.iter().map(|template| column_names::count_known(template, &row.cells)).sum()
+}
+
+/// The first of the rows that have the most names from the templates.
+fn find_named_row(rows: &[Row], templates: &[&str]) -> Option<usize> {
+    let counts = rows.iter().map(|row| count_names(row, templates)).enumerate();
+    counts.filter(|(_, count)| *count > 0).rev().max_by_key(|(_, count)| *count).map(|(at, _)| at)
+}
+
+/// The number of rows above the data. A guess adds a warning, because a wrong one would lose or add a task.
+fn count_header_rows(
+    rows: &[Row],
+    header: Option<Header>,
+    templates: &[&str],
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<usize> {
+    match header {
+        Some(Header::Lines(lines)) => return Ok(lines),
+        Some(Header::Absent) => return Ok(0),
+        Some(Header::Present) | None => {}
+    }
+    if let Some(at) = find_named_row(rows, templates) {
+        if at > 0 {
+            warnings.push(format!("{} is the header; the lines above it are skipped", rows[at].shown()));
+        }
+        return Ok(at + 1);
+    }
+
+    let titles = count_titles(rows);
+    let first = &rows[titles];
+    if header.is_some() || starts_with_names(&rows[titles..]) {
+        if header.is_none() || titles > 0 {
+            warnings.push(format!(
+                "{} is taken as the header; --header={titles} runs it as a task",
+                first.shown()
+            ));
+        }
+        return Ok(titles + 1);
+    }
+
+    let has_number = first.cells.iter().any(|cell| cell.parse::<f64>().is_ok());
+    ensure!(
+        has_number && titles == 0,
+        "{} has no name that the command uses; give --header={titles} if it is data, or --header={} if it is the header",
+        first.shown(),
+        titles + 1
+    );
+    warnings.push(format!("{} is taken as data; --header skips it", first.shown()));
+    Ok(0)
+}

@@ -1,0 +1,180 @@
+//! `lote up --detach`: starts `lote up` in the background, and returns once it answers.
+//!
+//! The command prepares the data folder, and runs itself again with `--background`. That process logs into the folder, and prints one
+//! line when it is ready.
+
+use crate::folder::Folder;
+use crate::settings::{UpArguments, UpSettings};
+use crate::up_process::UpProcess;
+use crate::{allow_join, neighbours};
+use anyhow::{Context, ensure};
+use lote_client::data_dir::{self, ACCOUNT_FILE, NEAREST};
+use lote_client::env_file::{ENV_FILE, read_env};
+use lote_client::personal::{self, PersonalQueue};
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, BufRead, BufReader};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+
+const LOG_FILE: &str = "lote.log";
+const EARLIER_LOG_FILE: &str = "lote.log.1";
+
+/// The nearest `.lote`, or else the folder of the personal queue.
+pub fn default_folder() -> anyhow::Result<PathBuf> {
+    let nearest = data_dir::find(NEAREST.into());
+    if !data_dir::is_none(&nearest) {
+        return Ok(nearest);
+    }
+
+    let folder = personal::folder().context("HOME is not set; name a folder with --data-dir")?;
+    let owner = folder.ancestors().find_map(|above| fs::metadata(above).ok()).map(|facts| facts.uid());
+    ensure!(
+        owner.is_none_or(|owner| [0, rustix::process::geteuid().as_raw()].contains(&owner)),
+        "{} is in another user's folder; set HOME, or name a folder with --data-dir",
+        folder.display()
+    );
+    Ok(folder)
+}
+
+pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
+    let settings = arguments.clone().resolve()?;
+    let data_dir = &std::path::absolute(&settings.data_dir)?;
+
+    if UpProcess::find(data_dir).is_some() {
+        ensure!(
+            !arguments.has_start_options(),
+            "lote is already up on {}, so these options have no effect; run `lote down` first",
+            data_dir.display()
+        );
+        println!("lote is already up on {}", data_dir.display());
+        set_export(data_dir, arguments.export_choice())?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let folder = Folder::open(data_dir)?;
+    let is_new = !data_dir.join(ACCOUNT_FILE).exists() && !data_dir::is_member(data_dir);
+    if is_new {
+        fs::set_permissions(data_dir, Permissions::from_mode(0o700))
+            .with_context(|| format!("making {} private", data_dir.display()))?;
+        PersonalQueue { machine: lote_shared::machine::name(), exports_all: true }.write(data_dir)?;
+    }
+    set_export(data_dir, arguments.export_choice().or(is_new.then_some(true)))?;
+    let log = open_log(data_dir).with_context(|| format!("opening {LOG_FILE} in {}", data_dir.display()))?;
+    drop(folder);
+
+    let is_ready = start_background(log).context("starting `lote up` in the background")?;
+    // So far the log has only the notes or the error of this start.
+    io::copy(&mut File::open(data_dir.join(LOG_FILE))?, &mut io::stderr())?;
+    ensure!(is_ready, "the cluster in {} did not start", data_dir.display());
+
+    print_banner(data_dir, &settings)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Saves whether jobs get all of their owner's variables, and says so.
+fn set_export(data_dir: &Path, choice: Option<bool>) -> anyhow::Result<()> {
+    let Some(exports_all) = choice else { return Ok(()) };
+    let queue = PersonalQueue::read(data_dir)?.with_context(|| {
+        format!(
+            "--detach did not create the cluster in {}, so only jobs with --export-all get your variables",
+            data_dir.display()
+        )
+    })?;
+    PersonalQueue { exports_all, ..queue }.write(data_dir)?;
+
+    if exports_all {
+        println!(
+            "Jobs get all variables of the shell that submits them; `lote up --detach --no-export-all` turns that off."
+        );
+    } else {
+        println!("Jobs get only your PATH and HOME, unless you submit them with --env or --export-all.");
+    }
+    Ok(())
+}
+
+fn open_log(data_dir: &Path) -> io::Result<File> {
+    let log = data_dir.join(LOG_FILE);
+    if log.exists() {
+        fs::rename(&log, data_dir.join(EARLIER_LOG_FILE))?;
+    }
+    OpenOptions::new().create(true).append(true).mode(0o600).open(log)
+}
+
+/// Returns whether the cluster is ready. Otherwise its process has ended.
+fn start_background(log: File) -> anyhow::Result<bool> {
+    // An inherited pipe or lock would keep the caller, such as `ssh` or `flock`, waiting for as long as the cluster runs.
+    lote_worker::keeper::sys::keep_files();
+
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(std::env::args_os().skip(1).filter(|word| word != "--")).arg("--background");
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()?;
+
+    let mut output = BufReader::new(child.stdout.take().context("it has no output")?);
+    let is_ready = output.skip_until(b'\n')? > 0;
+    if !is_ready {
+        child.wait()?;
+    }
+    Ok(is_ready)
+}
+
+fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
+    println!("lote is up, and stays up when you log out. Its data and its log are in {}", data_dir.display());
+    if data_dir::usual().canonicalize().ok() != Some(data_dir.canonicalize()?) {
+        let folder = data_dir.to_string_lossy();
+        println!(
+            "Commands use this cluster only after:  export LOTE_DATA_DIR={}",
+            shell_words::quote(&folder)
+        );
+    }
+
+    println!(
+        "  lote submit COMMAND   queues a command for one core; --cores, --gpus and --exclusive give it more"
+    );
+    println!("  lote queue            lists the jobs");
+    println!("  lote down             stops Lote");
+    if settings.join.is_some() {
+        let env = read_env(&data_dir.join(ENV_FILE))?;
+        lote_client::runtime::block_on(allow_join::print_invitation(&env))?;
+    }
+    Ok(())
+}
+
+/// Separates the background process from its terminal and its working directory, and returns its settings.
+pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
+    rustix::process::setsid().context("leaving the terminal")?;
+
+    let data_dir = arguments.clone().resolve()?.data_dir.canonicalize()?;
+    let has_neighbour = neighbours::has_other_worker(&data_dir);
+    // Machines that have joined know the earlier port, which 0 selects.
+    let has_saved_port = allow_join::saved(&data_dir)?.is_some();
+    let is_usable = |port| {
+        let is_replaced = has_saved_port && port == crate::member_settings::P2P_BIND.port();
+        !has_neighbour && !is_replaced && neighbours::is_port_free(port)
+    };
+    let mut settings = arguments.resolve_with_ports(|port| if is_usable(port) { port } else { 0 })?;
+
+    if has_neighbour {
+        eprintln!(
+            "lote: another Lote runs on this machine, and neither knows of the other's tasks. This one takes free ports, and GPUs only \
+             with --gpus"
+        );
+        settings.gpus.get_or_insert(0);
+    }
+
+    settings.data_dir = data_dir;
+    settings.ready_file = settings.ready_file.map(std::path::absolute).transpose()?;
+    std::env::set_current_dir("/")?;
+    Ok(settings)
+}
+
+/// Refuses a new `./.lote` on the port of the running personal queue. It could not start, and its folder would hide that queue.
+pub fn check_second_cluster(settings: &UpSettings) -> anyhow::Result<()> {
+    let is_queue_up = personal::folder().is_some_and(|folder| UpProcess::find(&folder).is_some());
+    ensure!(
+        !(is_queue_up && data_dir::is_none(&settings.data_dir))
+            || neighbours::is_port_free(settings.batch_port),
+        "your queue is already up, and `lote submit` works from any folder; `lote down` stops it"
+    );
+    Ok(())
+}

@@ -1,0 +1,67 @@
+//! `lote down`: stops a `lote up` that runs on this machine.
+
+use crate::folder::Folder;
+use crate::up_process::UpProcess;
+use crate::{detach, up};
+use anyhow::{Context, ensure};
+use lote_api::filter::{JobFilter, TaskDetail};
+use lote_client::Client;
+use lote_client::data_dir::ACCOUNT_FILE;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+const EXIT_WITHIN: Duration = up::STOP_TIMEOUT.saturating_add(Duration::from_secs(10));
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// End the running tasks; they start again from the beginning with the next `lote up`
+    #[arg(long)]
+    force: bool,
+    /// Data folder [default: the nearest .lote, or else that of your queue]
+    #[arg(long, env = "LOTE_DATA_DIR")]
+    data_dir: Option<PathBuf>,
+}
+
+pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
+    let data_dir = arguments.data_dir.map_or_else(detach::default_folder, Ok)?;
+    let Some(process) = UpProcess::find(&data_dir) else {
+        if data_dir.join(ACCOUNT_FILE).exists() {
+            Folder::open(&data_dir).context("`lote down` stops only your own `lote up` on this machine")?;
+        }
+        println!("lote is not running on {}", data_dir.display());
+        return Ok(ExitCode::SUCCESS);
+    };
+
+    lote_client::runtime::block_on(async {
+        if !arguments.force {
+            let running = running_tasks(&data_dir).await;
+            let running =
+                running.context("cannot tell whether tasks run (`lote down --force` stops anyway)")?;
+            ensure!(
+                running == 0,
+                "{running} task(s) still run; `lote queue` lists their jobs. `lote down --force` ends them, and they start again with \
+                 the next `lote up`"
+            );
+        }
+
+        process.terminate()?;
+        let exit = async {
+            while process.is_running() {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        let ended = tokio::time::timeout(EXIT_WITHIN, exit).await;
+        ended.with_context(|| format!("`lote up` did not stop within {} s", EXIT_WITHIN.as_secs()))?;
+
+        println!("lote is down. Its jobs stay in {}", data_dir.display());
+        Ok(ExitCode::SUCCESS)
+    })?
+}
+
+async fn running_tasks(data_dir: &Path) -> anyhow::Result<u64> {
+    let query = JobFilter { open: true, ..JobFilter::default() }.with(TaskDetail::Counts);
+    let jobs = Client::of(data_dir)?.jobs(query).await?;
+    Ok(jobs.into_jobs().map(|job| job.running).sum())
+}

@@ -1,0 +1,37 @@
+//! Finds other Lotes on this machine, so that two schedulers do not hand out the same GPUs.
+
+use lote_client::{local_worker, pass};
+use lote_shared::voucher::SOCKETS;
+use std::fs;
+use std::io::Read;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+
+const ARGUMENTS_BYTES_MAX: u64 = 16 * 1024;
+
+/// Whether a worker runs here that does not belong to `data_dir`, which is a canonical path.
+pub fn has_other_worker(data_dir: &Path) -> bool {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let mut keepers = processes.filter_map(|process| keeper_folder(&process.path()));
+
+    // Some machines hide other users' processes, but everybody sees the socket of a lab's worker.
+    keepers.any(|folder| !folder.starts_with(data_dir))
+        || pass::sockets(Path::new(SOCKETS)).iter().any(|socket| local_worker::is_listening(socket))
+}
+
+/// The folder of a process that runs as `lote keeper --dir FOLDER`. The workers of all releases have one.
+fn keeper_folder(process: &Path) -> Option<PathBuf> {
+    let mut arguments = String::new();
+    fs::File::open(process.join("cmdline"))
+        .ok()?
+        .take(ARGUMENTS_BYTES_MAX)
+        .read_to_string(&mut arguments)
+        .ok()?;
+
+    let (_program, rest) = arguments.split_once('\0')?;
+    Some(rest.strip_prefix("keeper\0--dir\0")?.trim_end_matches('\0').into())
+}
+
+pub fn is_port_free(port: u16) -> bool {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+}

@@ -1,0 +1,75 @@
+//! Records which process runs a `lote up`, so that other commands can find and stop it.
+
+use crate::cluster;
+use crate::folder::Folder;
+use anyhow::Context;
+use rustix::process::{Pid, Signal, getpid, kill_process};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+const FILE: &str = "process.json";
+
+/// A process id alone could mean another process: after a crash, after a reboot, or on another machine that shares the folder.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpProcess {
+    id: i32,
+    boot: String,
+    start_ticks: u64,
+}
+
+impl UpProcess {
+    pub fn record(folder: &Folder) -> anyhow::Result<()> {
+        let own = UpProcess::with_id(getpid().as_raw_nonzero().get())
+            .context("/proc does not list this process")?;
+        cluster::write(folder, FILE, &own)
+    }
+
+    /// The `lote up` that runs on this folder and on this machine.
+    pub fn find(data_dir: &Path) -> Option<UpProcess> {
+        cluster::read(data_dir, FILE).ok()?.filter(UpProcess::is_running)
+    }
+
+    pub fn is_running(&self) -> bool {
+        UpProcess::with_id(self.id).as_ref() == Some(self)
+    }
+
+    pub fn terminate(&self) -> anyhow::Result<()> {
+        let id = Pid::from_raw(self.id).context("0 is no process id")?;
+        kill_process(id, Signal::TERM).with_context(|| format!("stopping process {}", self.id))
+    }
+
+    fn with_id(id: i32) -> Option<UpProcess> {
+        // Positions after the program's name, which may contain spaces and brackets.
+        const STATE: usize = 0;
+        const THREADS: usize = 17;
+        const START: usize = 19;
+
+        let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let start_ticks = fields.get(START)?.parse().ok()?;
+
+        // The folder stays locked until the last thread has ended.
+        let has_ended = fields[STATE] == "Z" && fields[THREADS] == "1";
+        (!has_ended).then(|| UpProcess { id, boot: lote_shared::machine::kernel(), start_ticks })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_process_with_the_same_id_is_not_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::open(dir.path()).unwrap();
+        UpProcess::record(&folder).unwrap();
+        let own = || UpProcess::find(dir.path()).unwrap();
+
+        let earlier = UpProcess { start_ticks: own().start_ticks - 1, ..own() };
+        let elsewhere = UpProcess { boot: "another".to_owned(), ..own() };
+        for other in [earlier, elsewhere] {
+            cluster::write(&folder, FILE, &other).unwrap();
+            assert_eq!(UpProcess::find(dir.path()), None);
+        }
+    }
+}

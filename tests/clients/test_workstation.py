@@ -1,0 +1,173 @@
+"""A personal queue, as an ordinary user has it on a machine of her own."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import subprocess
+import tempfile
+from pathlib import Path
+
+import pytest
+from harness.unix_users import new_user_id
+from lote_cluster import binary, wait_for
+from transcript import follow
+
+pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine out of namespaces")]
+
+QUEUE = ".local/state/lote/queue-desk"
+
+
+class Desk:
+    """A machine that sees no process, port or socket of other tests. All its processes end with it."""
+
+    def __init__(self, home: Path):
+        self.home = home
+        self.user = new_user_id()
+        os.chown(home, self.user, self.user)
+        boot = f"""
+            hostname desk; ip link set lo up
+            mount -t tmpfs -o mode=755 none /run; mkdir -m 755 /run/bin
+            touch /run/bin/lote; mount --bind {binary()} /run/bin/lote
+            echo ann:x:{self.user}:{self.user}::{home}:/bin/sh | cat /etc/passwd - >/run/passwd
+            chmod 644 /run/passwd; mount --bind /run/passwd /etc/passwd
+            echo booted; cat; exit
+        """
+        apart = ["unshare", "--kill-child", "--pid", "--mount-proc", "--net", "--uts"]
+        self.init = subprocess.Popen([*apart, "sh", "-ec", boot], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert self.init.stdout.readline() == b"booted\n"
+
+    def as_root(self, line: str, code: int = 0) -> str:
+        enter = ["nsenter", f"-t{self.init.pid}", "-m", "-n", "-u", f"--pid=/proc/{self.init.pid}/ns/pid_for_children"]
+        command = [*enter, "sh", "-ec", f"exec 2>&1; {line}"]
+        done = subprocess.run(command, input="", capture_output=True, text=True, timeout=100, check=False)
+        assert done.returncode == code, f"{line}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+    def as_ann(self, line: str) -> str:
+        """The command with which root runs `line` as Ann, in her project."""
+        become = f"setpriv --reuid {self.user} --regid {self.user} --clear-groups"
+        script = shlex.quote(f"mkdir -p ~/project; cd ~/project; {line}")
+        return f"{become} env -i HOME={self.home} PATH=/run/bin:/usr/bin:/bin bash -ec {script}"
+
+    def __call__(self, line: str, code: int = 0) -> str:
+        return self.as_root(self.as_ann(line), code)
+
+    def add_machine(self) -> None:
+        """Lets the machine `spare` join, on which Ann's home is empty."""
+        worker = self.as_ann(f"cd; rmdir project; exec lote worker --join {self('lote token create 2>&-').strip()}")
+        boot = f"hostname spare; mount -t tmpfs -o uid={self.user} none {self.home}; {worker}"
+        self.as_root(f"unshare --mount --uts sh -ec {shlex.quote(boot)} >/run/spare.log 2>&1 &")
+        self("lote run --cwd / --host spare true")
+
+
+@pytest.fixture
+def ann():
+    with tempfile.TemporaryDirectory(prefix="lote-desk-") as home:
+        desk = Desk(Path(home))
+        with desk.init:
+            yield desk
+
+
+def test_the_page_of_the_manual(ann):
+    follow("docs/workstation.md", ann)
+
+
+def test_a_queue_from_up_to_down(ann, gate):
+    said = ann("flock ~/lock lote up --detach; flock -n ~/lock true")
+    assert "all variables" in said and "another Lote" not in said and "LOTE_DATA_DIR" not in said, said
+    assert (ann.home / QUEUE).stat().st_mode & 0o777 == 0o700
+    (host,) = json.loads(ann("cd /; lote status --output json"))["hosts"]
+    assert host["name"] == "desk" and host["cores"] <= os.cpu_count()
+
+    assert "already up" in ann("lote up --detach")
+    assert "`lote down` first" in ann("lote up --detach --gpus 1", 1)
+    assert "already up" in ann("lote up", 1) and ann("ls -A") == ""
+
+    ann(f"lote submit --id long --host desk --shell 'echo run >>runs; {gate.wait}'")
+    wait_for("the task", gate.waiting)
+    assert "1 task(s) still run" in ann("lote down", 1) and gate.waiting()
+    ann("lote down --force")
+    assert not gate.waiting()
+    assert "your queue is not running" in ann("lote queue", 1)
+    assert "not running" in ann("lote down")
+
+    gate.open()
+    assert "variables" not in ann("lote up --detach")
+    ann("lote job wait long; lote down")
+    assert ann("cat runs") == "run\nrun\n"
+    assert "names only 1" in ann("CUDA_VISIBLE_DEVICES=0 lote up --detach --gpus 2", 1)
+
+
+def test_variables_come_along_unless_they_are_turned_off(ann):
+    def seed(options: str = "") -> str:
+        return ann(f"SEED=7 lote run {options} --shell 'echo $SEED' 2>/dev/null").strip()
+
+    assert "With --allow-join" in ann("lote up --detach --allow-join --advertise 127.0.0.1")
+    assert [seed(), seed("--no-export-all")] == ["7", ""]
+    assert "With --share" in ann("lote run --share true")
+    ann(r"printf '#SBATCH --export=NONE\ntest -z $SEED' | SEED=7 lote submit --wait")
+
+    ann("lote up --detach --no-export-all; lote down; lote up --detach")
+    assert [seed(), seed("--export-all")] == ["", "7"]
+
+
+def test_the_queue_never_stands_in_for_another_cluster(ann):
+    ann("lote up --detach; lote queue")
+    assert "no cluster seems to run" in ann("lote queue --data-dir .lote", 1)
+    assert "no cluster seems to run" in ann("LOTE_DATA_DIR=gone lote slurm squeue", 1)
+    assert "no coordinator answers" in ann("mkdir -p own/below; cd own; lote init; cd below; lote queue", 1)
+
+    # A lab whose worker has crashed.
+    lab = "/run/bin/lote up --data-dir /run/lab --workers 1 --batch-port 0 --blob-port 0"
+    ann.as_root(f"{lab} >/dev/null 2>&1 & echo $! >/run/lab.pid")
+    wait_for("the lab", lambda: "lote.env" in ann.as_root("ls -R /run || true"))
+    ann.as_root("kill -KILL $(cat /run/lab.pid)")
+    assert "the worker of this machine" in ann("lote queue", 1)
+    assert f"export LOTE_DATA_DIR={ann.home / QUEUE}" in ann("lote down; lote up --detach")
+
+
+def test_beside_another_lote_it_takes_gpus_only_when_told(ann):
+    card = "/proc/driver/nvidia/gpus/0"
+    ann.as_root(f"umask 022; mount -t tmpfs none /proc/driver; mkdir -p {card}; echo Model: T4 >{card}/information")
+
+    def gpus(options: str = "") -> str:
+        return ann(f"lote up --detach {options}; lote run true; lote slurm sinfo -h -o %G; lote down")
+
+    assert "gpu:" in gpus()
+    ann("lote up --detach --data-dir ~/other")
+    said = gpus()
+    assert "another Lote runs" in said and "gpu:" not in said, said
+    assert "gpu:" in gpus("--gpus 1")
+
+
+def test_a_cluster_outlives_its_terminal(ann, gate):
+    terminal = ann("script -qfc 'lote up' ~/screen >/dev/null 2>&1 & echo $!")
+    wait_for("the cluster", lambda: "Stop it" in ann("cat ~/screen || true"))
+    ann(f"lote submit --id long {gate.wait}")
+    task = wait_for("the task", gate.waiting)
+
+    ann(f"kill -KILL {terminal}")
+    ann("lote status --check; lote queue")
+    assert gate.waiting() == task
+    gate.open()
+    assert "lote is down" in ann("lote job wait long; lote down; test ! -e .lote/lote.env")
+
+
+def test_a_second_machine_only_adds(ann):
+    ann("lote up --detach; lote slurm install ~/slurm")
+    notify = """--notify 'echo "$LOTE_AFTER" >>notices'"""
+    ann(f"lote schedule create nightly --start-after 1d {notify} --shell 'hostname >>ran; exit 3'")
+    ann("lote down; lote up --detach --allow-join --advertise 127.0.0.1")
+    ann.add_machine()
+
+    ann("lote host drain desk; lote schedule change nightly --start-after 2020-01-01")
+    ann("PATH=~/slurm:$PATH sbatch --wait -o step --wrap 'PATH=${PATH#*:/bin:} srun /bin/hostname'")
+    ann("lote submit --wait --stdout 'logs/{1}' echo ::: a 'b c'")
+    assert ann("cat step logs/a 'logs/b c'") == "spare\na\nb c\n"
+
+    ann("lote host resume desk; lote job wait nightly:job-1-notify; lote status --check")
+    assert ann("cat ran notices") == "desk\nnightly:job-1: 0 succeeded, 1 failed\n"
+    for command in ("list", "show nightly"):
+        assert "nightly:job-1 has failed" in ann(f"lote schedule {command}")
