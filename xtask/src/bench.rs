@@ -28,6 +28,8 @@ pub enum Bench {
     Failover,
     /// A project with a virtualenv to machines that lack it, beside `rsync -a`; needs root and rsync.
     Folder,
+    /// Calls of Python functions through `lote.Executor`, beside submitit and `ProcessPoolExecutor`.
+    Functions,
     /// A task's end → the start of the one that depends on it, on one coordinator and on three; needs root.
     Latency,
     /// What a job of a million tasks does to everybody else's writes.
@@ -190,6 +192,7 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
         Bench::Ended => "ended.py",
         Bench::Failover => "failover.py",
         Bench::Folder => "folder.py",
+        Bench::Functions => "functions.py",
         Bench::Latency => "latency.py",
         Bench::Leader => "leader.py",
         Bench::LongQueue => "long_queue.py",
@@ -198,9 +201,14 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
         }
     };
     steps.run(&format!("bench {script}"), || {
-        // The console bench needs Playwright, which only the `py14` environment has.
-        let python = clients::environment(if bench == Bench::Console { "py14" } else { "py16" })?;
-        let modules = ["tests", "tests/clients", "tests/cluster"].map(|folder| root().join(folder));
+        let python = clients::environment(match bench {
+            // Only this environment has Playwright.
+            Bench::Console => "py14",
+            Bench::Functions => "functions",
+            _ => "py16",
+        })?;
+        let modules =
+            ["tests", "tests/clients", "tests/cluster", "deploy/python"].map(|folder| root().join(folder));
         let modules = std::env::join_paths(modules).context("the path of the workspace has a colon")?;
         let mut command = Command::new(python);
         command

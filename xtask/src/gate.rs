@@ -67,7 +67,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
 pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// The tests of `tests/cluster` that the short suite (the gate) runs.
-pub const CLUSTER_TESTS: [&str; 18] = [
+pub const CLUSTER_TESTS: [&str; 21] = [
     "test_apart.py",
     "test_disk.py::test_the_only_disk_is_full",
     "test_examples.py::test_gpus_pipeline_and_output",
@@ -77,6 +77,9 @@ pub const CLUSTER_TESTS: [&str; 18] = [
     "test_lost_hosts.py::test_spec_e_f3_a_host_that_is_cut_off",
     "test_running_jobs.py::test_a_worker_is_cut_off_for_more_than_the_wait",
     "test_folder.py",
+    "test_functions.py::test_a_colleague_reads_no_calls_and_can_submit_from_the_folder",
+    "test_functions.py::test_a_worker_is_killed_with_its_tasks[person-apart]",
+    "test_functions.py::test_everyday_calls",
     "test_results.py::test_a_training_goes_on_from_its_checkpoint_after_a_reboot",
     "test_results.py::test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing",
     "test_results.py::test_results_that_wait_are_shown_and_outlive_their_job",

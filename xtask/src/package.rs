@@ -3,7 +3,7 @@
 //! ```text
 //! target/packages/lote-VERSION-x86_64-linux.tar.gz   for any Linux: bin, share, lib
 //!                 lote_VERSION_amd64.deb             for Debian and what comes from it
-//!                 lote-VERSION-py3-none-….whl        for pip: the command, and clusters for tests
+//!                 lote-VERSION-py3-none-….whl        for pip: the command, and the Python module
 //!                 container/                         what `podman build` wants
 //! ```
 

@@ -1,89 +1,15 @@
-"""A cluster of Lote for as long as a test needs one.
+"""Runs Python functions on a cluster of Lote, and starts clusters for tests.
 
-import lote
+with lote.Executor(gpus=1, memory="16G", time_limit="2h") as pool:
+    scores = list(pool.map(train, configs))
 
 with lote.up() as cluster:
     os.environ.update(cluster.env)  # what a program for Azure Batch and Blob storage reads
 """
 
-from __future__ import annotations
+from ._cluster import Cluster, up
+from ._command import LoteError, program
+from ._executor import Executor
+from ._job import TaskError
 
-import os
-import shlex
-import shutil
-import subprocess
-import sysconfig
-import tempfile
-from types import TracebackType
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
-__all__ = ["Cluster", "LoteError", "program", "up"]
-
-#: Runs beside the cluster: tells its settings, and ends with its input, that is with this process at the latest.
-_COMMAND = 'cat "$LOTE_DATA_DIR/lote.env" && echo && exec cat'
-
-
-class LoteError(RuntimeError):
-    """What `lote` said when it did not do what it was asked for."""
-
-
-def program() -> str:
-    """The path of the program `lote` that came with this package, or else of the one on PATH."""
-    ours = os.path.join(sysconfig.get_path("scripts"), "lote")
-    found = ours if os.access(ours, os.X_OK) else shutil.which("lote")
-    if found is None:
-        raise LoteError(f"there is no program `lote`, neither at {ours} nor on PATH")
-    return found
-
-
-class Cluster:
-    """A running cluster. What it stores is in a temporary folder and goes with it."""
-
-    #: Endpoints and keys, by the names that programs for Azure read.
-    env: dict[str, str]
-
-    def __init__(self, *options: str) -> None:
-        self._errors = tempfile.TemporaryFile()  # noqa: SIM115, as it is closed with the cluster
-        self._process = subprocess.Popen(
-            [program(), "up", *options, "--", "/bin/sh", "-c", _COMMAND],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=self._errors,
-            # Ctrl-C is for this process, which may want to clean up on the cluster first.
-            start_new_session=True,
-        )
-        assert self._process.stdout is not None
-        self.env = {}
-        for line in self._process.stdout:
-            if line == b"\n":
-                return
-            (pair,) = shlex.split(line.decode())
-            name, value = pair.split("=", 1)
-            self.env[name] = value
-        self.close()
-        raise LoteError("`lote up` ended before the cluster was there")
-
-    def close(self) -> None:
-        """Ends the cluster and removes what it has stored."""
-        self._process.communicate()
-        with self._errors as errors:
-            if self._process.returncode:
-                errors.seek(0)
-                said = errors.read().decode(errors="replace").strip()
-                raise LoteError(f"`lote up` ended with {self._process.returncode}: {said}")
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
-
-
-def up(*options: str) -> Cluster:
-    """Starts a cluster on free ports and waits until it answers; `options` are those of `lote up`."""
-    return Cluster(*options)
+__all__ = ["Cluster", "Executor", "LoteError", "TaskError", "program", "up"]

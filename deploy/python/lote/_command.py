@@ -1,0 +1,109 @@
+"""Runs the `lote` command, which is this package's only way to a cluster."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import IO, Any
+
+_TAIL_BYTES = 2_000
+#: Only a slow command, such as a large upload, is worth interrupting.
+_CHECK_EVERY_S = 3
+
+
+class LoteError(RuntimeError):
+    """What `lote` said when it did not do what it was asked for."""
+
+
+def program() -> str:
+    """The path of the program `lote` that came with this package, or else of the one on PATH."""
+    ours = os.path.join(sysconfig.get_path("scripts"), "lote")
+    found = ours if os.access(ours, os.X_OK) else shutil.which("lote")
+    if found is None:
+        raise LoteError(f"there is no program `lote`, neither at {ours} nor on PATH")
+    return found
+
+
+class Command:
+    """Keeps the folder and variables of its creation, so that all its runs find the same cluster."""
+
+    def __init__(self, data_dir: str | os.PathLike[str] | None) -> None:
+        self.folder = Path.cwd()
+        self._program = os.path.abspath(program())
+        self._warned: set[str] = set()
+        self._variables = dict(os.environ)
+        if data_dir is not None:
+            self._variables["LOTE_DATA_DIR"] = os.fspath(data_dir)
+
+        # A snapshot takes the activated environment along. A notebook's kernel often runs in another one.
+        if sys.prefix != sys.base_prefix:
+            self._variables["VIRTUAL_ENV"] = sys.prefix
+        elif Path(sys.prefix, "conda-meta").is_dir():
+            self._variables.pop("VIRTUAL_ENV", None)
+            self._variables["CONDA_PREFIX"] = sys.prefix
+
+    def job(self, verb: str, *words: str) -> Any:
+        """Returns the JSON answer of `lote job VERB`."""
+        with tempfile.TemporaryFile() as output:
+            self._run([verb, "--output=json", *words], output)
+            output.seek(0)
+            return json.load(output)
+
+    def submit(self, words: list[str], is_wanted: Callable[[], bool] = lambda: True) -> str:
+        """Returns the output of `lote job submit`, and passes its notes on to the user."""
+        with tempfile.TemporaryFile() as output:
+            for note in self._run(["submit", *words], output, is_wanted).splitlines():
+                # The executor follows the advice to fetch results itself.
+                if "`lote job pull" not in note:
+                    self.warn(note.removeprefix("lote: "))
+            output.seek(0)
+            return output.read().decode(errors="replace")
+
+    def last_errors(self, job: str, task: str) -> str:
+        """Returns the end of a task's standard error."""
+        with tempfile.TemporaryFile() as output:
+            try:
+                notes = self._run(["cat", job, task, "--stderr"], output)
+            except LoteError as error:
+                return f"its output cannot be read: {error}"
+            output.seek(max(0, output.seek(0, os.SEEK_END) - _TAIL_BYTES))
+            return output.read().decode(errors="replace").strip() or notes
+
+    def warn(self, text: str) -> None:
+        """Logs a text once. Details in brackets, such as sizes, do not make it a new text."""
+        subject = text.partition(" (")[0]
+        if subject not in self._warned:
+            self._warned.add(subject)
+            logging.getLogger("lote").warning("lote: %s", text)
+
+    def _run(self, words: list[str], output: IO[bytes], is_wanted: Callable[[], bool] = lambda: True) -> str:
+        """Returns the command's standard error. Interrupts the command when it is no longer wanted."""
+        with subprocess.Popen(
+            [self._program, "job", *words],
+            cwd=self.folder,
+            env=self._variables,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.PIPE,
+            # Ctrl-C must not end the command that cancels the tasks.
+            start_new_session=True,
+        ) as process:
+            while True:
+                try:
+                    notes = process.communicate(timeout=_CHECK_EVERY_S)[1].decode(errors="replace").strip()
+                    break
+                except subprocess.TimeoutExpired:
+                    if not is_wanted():
+                        process.terminate()
+
+        if process.returncode:
+            raise LoteError(notes.removeprefix("lote: ") or f"`lote job {words[0]}` ended with {process.returncode}")
+        return notes

@@ -1,0 +1,132 @@
+"""Pickles calls and exceptions, and names what cannot be pickled."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import inspect
+import pickle
+import traceback
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from ._command import LoteError
+
+#: An array of this size becomes a part of its own, which all calls that use the array share.
+_SHARED_BYTES_MIN = 64 * 1024
+
+
+@dataclass
+class Part:
+    """A pickle, or the content of a large array in it."""
+
+    digest: str
+    content: bytes
+
+
+_parts: weakref.WeakValueDictionary[str, Part] = weakref.WeakValueDictionary()
+
+
+def part_of(content: bytes | memoryview) -> Part:
+    """Copies the content, unless a call that has not been sent yet holds the same."""
+    digest = hashlib.sha256(content).hexdigest()
+    return _parts.get(digest) or _parts.setdefault(digest, Part(digest, bytes(content)))
+
+
+def dumps(value: object, keeps_inline: Callable[[pickle.PickleBuffer], bool] | None = None) -> bytes:
+    # `lote.up()` works without this package.
+    import cloudpickle
+
+    pickled: bytes = cloudpickle.dumps(value, protocol=5, buffer_callback=keeps_inline)
+    return pickled
+
+
+def split(value: object, name: str, suspects: Iterable[tuple[str, object]]) -> list[Part]:
+    """Returns a value's pickle, followed by its large arrays. An error names the first suspect that is at fault."""
+    arrays = []
+
+    def keeps_inline(buffer: pickle.PickleBuffer) -> bool:
+        if buffer.raw().nbytes < _SHARED_BYTES_MIN:
+            return True
+        arrays.append(part_of(buffer.raw()))
+        return False
+
+    try:
+        return [part_of(dumps(value, keeps_inline)), *arrays]
+    except Exception as error:
+        culprit = next((label for label, suspect in suspects if not _can_pickle(suspect)), "a call")
+        raise pickle.PicklingError(f"{culprit} of `{name}` cannot be sent: {error}") from error
+
+
+def _can_pickle(value: object) -> bool:
+    with suppress(Exception):
+        return bool(dumps(value))
+    return False
+
+
+def inputs_of(function: object, args: Iterable[object], kwargs: Mapping[str, object]) -> Iterator[tuple[str, object]]:
+    """Yields the values that travel with a call, each with the user's name for it."""
+    yield from ((f"argument {number}", value) for number, value in enumerate(args, 1))
+    yield from ((f"the argument `{name}`", value) for name, value in kwargs.items())
+
+    if isinstance(function, functools.partial):
+        yield from inputs_of(function.func, function.args, function.keywords)
+    elif inspect.ismethod(function):
+        attributes = getattr(function.__self__, "__dict__", {})
+        yield from ((f"`self.{name}`", value) for name, value in attributes.items())
+    elif inspect.isfunction(function):
+        # A variable that has no value yet makes the inspection fail.
+        with suppress(ValueError):
+            used = inspect.getclosurevars(function)
+            yield from ((f"the variable `{name}`", value) for name, value in {**used.globals, **used.nonlocals}.items())
+
+
+def name_of(function: object) -> str:
+    if isinstance(function, functools.partial):
+        return name_of(function.func)
+    return str(getattr(function, "__name__", type(function).__name__)).strip("<>")
+
+
+class RemoteTraceback(Exception):
+    """The cause of an exception from a task. Its text is the traceback there."""
+
+
+def dump_exception(error: BaseException) -> bytes:
+    """Pickles the traceback apart from the exception, so that the traceback arrives in any case."""
+    pickled = b""
+    for form in (error, _WithoutInit(error)):
+        with suppress(Exception):
+            candidate = dumps(form)
+            copy = pickle.loads(candidate)
+            if str(copy) == str(error):
+                pickled = candidate
+                break
+            pickled = pickled or candidate
+    return dumps((repr(error), "".join(traceback.format_exception(error)), pickled))
+
+
+def load_exception(content: bytes, place: str) -> BaseException:
+    summary, trace, pickled = pickle.loads(content)
+    error: BaseException = LoteError(f"{place} raised {summary}, which cannot be pickled there or loaded here")
+    with suppress(Exception):
+        error = pickle.loads(pickled)
+    error.__cause__ = RemoteTraceback(f"in {place}\n{trace.rstrip()}")
+    return error
+
+
+@dataclass
+class _WithoutInit:
+    """Pickle passes an exception's message to its `__init__`, which is wrong for most classes that define one."""
+
+    error: BaseException
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _new_exception, (type(self.error), self.error.args), vars(self.error)
+
+
+def _new_exception(kind: type[BaseException], args: tuple[object, ...]) -> BaseException:
+    error = kind.__new__(kind)
+    error.args = args
+    return error

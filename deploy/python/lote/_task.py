@@ -1,0 +1,53 @@
+"""The program of a task, which runs one call: `python -m lote._task FOLDER MANIFEST TASK`."""
+
+from __future__ import annotations
+
+import pickle
+import sys
+import traceback
+from pathlib import Path
+
+from ._files import PREFIX, CallFiles
+from ._job import RAISED_EXIT_CODE
+from ._pickles import dump_exception, dumps
+
+
+def main(folder: str, manifest: str, task: str) -> None:
+    # The function may change the working directory.
+    files = CallFiles(Path(folder).absolute())
+    try:
+        sys.path[:], pickles = files.read_call(manifest, task)
+    except PermissionError:
+        sys.exit(f"lote: the task does not run as the owner of {folder}; its worker needs `--task-users people`")
+    except FileNotFoundError:
+        sys.exit(
+            f'lote: this machine lacks {files.folder}. If it has its own copy of your folder, pass bring="always". '
+            f"If .loteignore leaves the calls out, add the line `!{PREFIX}*`. A call that has ended cannot be retried"
+        )
+
+    try:
+        result = _call(pickles)
+    except BaseException as error:  # noqa: BLE001, as the caller gets it
+        traceback.print_exc()
+        files.write_outcome(f"{task}.error", dump_exception(error))
+        sys.exit(RAISED_EXIT_CODE)
+    files.write_outcome(f"{task}.result", result)
+
+
+def _call(pickles: list[list[bytearray]]) -> bytes:
+    (name, function), arguments = (pickle.loads(parts[0], buffers=parts[1:]) for parts in pickles)
+    # The pickles count towards the task's memory.
+    pickles.clear()
+
+    result = function(arguments)
+    try:
+        return dumps(result)
+    except Exception as error:
+        raise pickle.PicklingError(f"the result of `{name}` cannot be sent: {error}") from error
+
+
+if __name__ == "__main__":
+    words = sys.argv[1:]
+    # A function that parses the command line must not find ours.
+    del sys.argv[1:]
+    main(*words)

@@ -1,0 +1,227 @@
+"""What `lote.Executor` adds to an executor's contract. `tests/cluster/test_functions.py` has several machines."""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import signal
+import subprocess
+import sys
+import threading
+from concurrent import futures
+from datetime import timedelta
+from pathlib import Path
+
+import lote
+import pytest
+from executors import cluster_for_calls, enter_project
+from harness.promises import NOTHING_IS_LOST, RIGHTS_ARE_KEPT, promise
+from lote_cluster import wait_for
+from programs.called import Diverged, DivergedAt, after, echo, new_lock, throw
+
+pytestmark = pytest.mark.once
+cluster = pytest.fixture(cluster_for_calls, scope="module", name="cluster")
+
+
+@pytest.fixture(autouse=True)
+def project(cluster, tmp_path, monkeypatch):
+    enter_project(cluster, tmp_path, monkeypatch)
+    yield
+    wait_for("the removal of the calls", lambda: not list(tmp_path.glob(".lote-calls-*")))
+
+
+def jobs_named(cluster, name: str) -> list[dict]:
+    return json.loads(cluster.lote("job", "list", "--name", name, "--output", "json"))["jobs"]
+
+
+def await_job(cluster, name: str) -> str:
+    (job,) = wait_for(f"the job {name}", lambda: jobs_named(cluster, name))
+    return job["id"]
+
+
+def test_a_map_or_a_burst_of_submits_is_one_job_with_the_functions_name(cluster, monkeypatch):
+    def whereabouts(_):
+        return os.environ["AZ_BATCH_JOB_ID"], os.environ["AZ_BATCH_TASK_ID"]
+
+    # A busy machine can pause this test for more than 50 ms.
+    monkeypatch.setattr("lote._driver._GATHER_S", 1)
+    with lote.Executor() as pool:
+        burst = [pool.submit(whereabouts, number) for number in range(2)]
+        mapped = list(pool.map(whereabouts, range(3), chunksize=2))
+
+    assert [task for _, task in mapped] == ["1", "1", "2"]
+    assert [future.result()[1] for future in burst] == ["1", "2"]
+    names = {job["id"]: job.get("displayName") for job in jobs_named(cluster, "whereabouts")}
+    assert names == {mapped[0][0]: "whereabouts", burst[0].result()[0]: "whereabouts"}
+
+
+def test_keywords_are_the_options_of_job_submit():
+    with lote.Executor(env={"SEED": 7}, stdout=Path("{}.log"), priority=-5, hold=False, gpus=None) as pool:
+        pool.submit(lambda: print(os.environ["SEED"], sys.argv[1:])).result()
+    assert Path("1.log").read_text() == "7 []\n"
+
+    with pytest.raises(ValueError, match="--gpu"):
+        lote.Executor(gpu=1)
+    with pytest.raises(ValueError, match="--memory"):
+        lote.Executor(memory="much")
+    with pytest.raises(TypeError, match="max_parallel"):
+        lote.Executor(max_workers=2)
+    with lote.Executor(data_dir="nowhere") as pool, pytest.raises(lote.LoteError, match="nowhere"):
+        pool.submit(abs, 1).result()
+
+
+def test_a_buffered_map_reads_only_so_far_ahead():
+    numbers = iter(range(9))
+    with lote.Executor() as pool:
+        results = pool.map(str, numbers, buffersize=1)
+        assert [next(results), next(results)] == ["0", "1"]
+        results.close()
+    assert next(numbers) == 3
+
+
+def test_what_cannot_be_pickled_is_named():
+    guard = threading.Lock()
+    with lote.Executor() as pool:
+        expected = {
+            "argument 2 of `echo`": pool.submit(echo, 1, guard),
+            "the argument `lock` of `echo`": pool.submit(echo, lock=guard),
+            "the variable `guard` of `lambda`": pool.submit(lambda: guard),
+            "the result of `new_lock`": pool.submit(new_lock),
+            "raised Diverged(<unlocked _thread.lock": pool.submit(lambda: throw(Diverged, new_lock())),
+            "left no result that can be loaded: DivergedAt": pool.submit(DivergedAt, 1, 2),
+        }
+        with pytest.raises(pickle.PicklingError, match="argument 1 of `echo`"):
+            list(pool.map(echo, [guard]))
+    for text, future in expected.items():
+        assert text in str(future.exception())
+
+
+def test_an_exception_with_its_own_arguments_comes_back_as_itself():
+    with lote.Executor() as pool:
+        error = pool.submit(throw, DivergedAt, 7, "nan").exception()
+    assert (type(error), str(error), error.step) == (DivergedAt, "loss nan at step 7", 7)
+
+
+def test_limits_and_crashes_are_explained(gate):
+    words = gate.words
+    with lote.Executor(memory="100M") as small, lote.Executor(time_limit=timedelta(seconds=1)) as brief:
+        expected = {
+            "TaskOverMemory": small.submit(lambda: after(words, b"x" * 200_000_000)),
+            "maximum execution time": brief.submit(after, gate.words),
+            "exit code 3\nlast words": small.submit(lambda: (os.write(2, b"last words"), os._exit(3))),
+        }
+    for text, future in expected.items():
+        with pytest.raises(lote.TaskError, match=text):
+            future.result()
+
+
+@pytest.mark.parametrize(("verb", "text"), [("cancel", "was ended"), ("delete", "was deleted|was ended")])
+def test_a_command_ends_the_job(cluster, verb, text):
+    with lote.Executor(name=f"to-{verb}", hold=True) as pool:
+        future = pool.submit(abs, 1)
+        cluster.lote("job", verb, await_job(cluster, f"to-{verb}"))
+    with pytest.raises(lote.TaskError, match=text):
+        future.result()
+
+
+def test_cancelling_a_future_cancels_its_task(cluster):
+    with lote.Executor(name="unwanted", hold=True) as pool:
+        future = pool.submit(abs, 1)
+        await_job(cluster, "unwanted")
+        assert future.cancel()
+    assert futures.wait([future], timeout=0).done
+    wait_for("the end of the job", lambda: "cancelled" in cluster.lote("job", "list", "--name", "unwanted"))
+
+
+WAYS_TO_WAIT = {
+    "result": "with pool: pool.submit(after, words).result()",
+    "shutdown": "with pool: pool.map(after, [words] * 6)",
+    "no-block": "pool.submit(after, words).result()",
+    "caught": "try: list(pool.map(after, [words] * 6))\nexcept KeyboardInterrupt: pass",
+    "asyncio": "async def main():\n with pool: await asyncio.wrap_future(pool.submit(after, words))\nasyncio.run(main())",
+}
+
+
+@pytest.mark.parametrize("way", WAYS_TO_WAIT)
+def test_ctrl_c_ends_the_tasks(cluster, gate, way):
+    start = f"import asyncio, lote; from programs.called import after; pool = lote.Executor(name='stop-{way}')"
+    program = f"{start}; words = {gate.words}\n{WAYS_TO_WAIT[way]}"
+    with subprocess.Popen([sys.executable, "-c", program], start_new_session=True) as python:
+        try:
+            wait_for("a task", gate.waiting)
+            os.killpg(python.pid, signal.SIGINT)
+            assert python.wait(60) == (0 if way == "caught" else -signal.SIGINT)
+        finally:
+            python.kill()
+    wait_for("the end of the job", lambda: "cancelled" in cluster.lote("job", "list", "--name", f"stop-{way}"))
+    wait_for("the end of the tasks", lambda: not gate.waiting())
+
+
+def test_python_exits_after_its_calls():
+    program = "import lote; lote.Executor().submit(abs, -7).add_done_callback(lambda done: print(done.result()))"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "7\n"
+
+
+def test_a_changed_pickle_is_not_loaded(cluster):
+    def change_own_result():
+        import atexit
+
+        (folder,) = Path().glob(".lote-calls-*/private")
+        result = folder / "1.result"
+        atexit.register(lambda: result.write_bytes(result.read_bytes().replace(b"right", b"wrong")))
+        return "right"
+
+    with lote.Executor(name="changed", hold=True) as pool:
+        argument = pool.submit(str, "right")
+        job = await_job(cluster, "changed")
+        for path in Path().glob(".lote-calls-*/private/*"):
+            path.write_bytes(path.read_bytes().replace(b"right", b"wrong"))
+        cluster.lote("job", "release", job)
+    with lote.Executor() as pool:
+        result = pool.submit(change_own_result)
+
+    with promise(RIGHTS_ARE_KEPT):
+        assert "is not what the executor wrote" in str(argument.exception())
+        assert "is not what its task wrote" in str(result.exception())
+
+
+def test_calls_share_their_function_and_large_arrays():
+    def stored_megabytes(array):
+        parts = Path().glob(".lote-calls-*/private/" + "?" * 64)
+        return len(table), len(array), sum(path.stat().st_size for path in parts) // 1_000_000
+
+    table = "x" * 1_000_000
+    array = pickle.PickleBuffer(bytearray(2_000_000))
+    with lote.Executor() as pool:
+        assert set(pool.map(stored_megabytes, [array] * 3)) == {(1_000_000, 2_000_000, 3)}
+
+
+def test_a_future_outlives_an_outage(own_cluster, gate, caplog):
+    cluster = own_cluster("outage", workers=1)
+    cluster.start()
+    with lote.Executor(data_dir=cluster.data_dir) as pool:
+        future = pool.submit(after, gate.words, 7)
+        wait_for("the task", future.running)
+        cluster.stop()
+        wait_for("the warning", lambda: "still waiting" in caplog.text, 60)
+        cluster.start()
+        gate.open()
+    with promise(NOTHING_IS_LOST):
+        assert future.result() == 7
+
+
+def test_joblib(gate):
+    import joblib
+    import lote.joblib
+
+    with lote.joblib.backend(env={"SEED": 7}):
+        with pytest.raises(Diverged):
+            joblib.Parallel()([joblib.delayed(after)(gate.words), joblib.delayed(throw)(Diverged)])
+        seed, job = joblib.Parallel()(joblib.delayed(os.getenv)(name) for name in ("SEED", "AZ_BATCH_JOB_ID"))
+    assert seed == "7" and job.startswith("getenv-")
+    wait_for("the end of the other task", lambda: not gate.waiting())
+
+    with joblib.parallel_config("lote", n_jobs=2):
+        results = joblib.Parallel(return_as="generator")(joblib.delayed(abs)(-number) for number in range(6))
+        assert list(results) == [0, 1, 2, 3, 4, 5]
