@@ -116,12 +116,26 @@ def test_limits_and_crashes_are_explained(gate):
             future.result()
 
 
-@pytest.mark.parametrize(("verb", "text"), [("cancel", "was ended"), ("delete", "was deleted|was ended")])
-def test_a_command_ends_the_job(cluster, verb, text):
-    with lote.Executor(name=f"to-{verb}", hold=True) as pool:
+def test_a_command_cancels_the_job(cluster):
+    with lote.Executor(name="to-cancel", hold=True) as pool:
         future = pool.submit(abs, 1)
-        cluster.lote("job", verb, await_job(cluster, f"to-{verb}"))
-    with pytest.raises(lote.TaskError, match=text):
+        cluster.lote("job", "cancel", await_job(cluster, "to-cancel"))
+    with pytest.raises(lote.TaskError, match="was ended"):
+        future.result()
+
+
+def test_the_job_is_deleted_between_two_looks(cluster, gate, second_gate):
+    def delete(_):
+        cluster.lote("job", "delete", job)
+        wait_for("the deletion", lambda: not jobs_named(cluster, job))
+
+    with lote.Executor(name="to-delete") as pool:
+        future = pool.submit(after, gate.words)
+        job = await_job(cluster, "to-delete")
+        # The executor takes no look during a callback.
+        pool.submit(after, second_gate.words).add_done_callback(delete)
+        second_gate.open()
+    with pytest.raises(lote.TaskError, match="was deleted"):
         future.result()
 
 

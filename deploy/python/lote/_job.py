@@ -116,7 +116,7 @@ class Job:
         try:
             self._look()
         except LoteError as error:
-            if "JobNotFound" in str(error):
+            if "there is no job" in str(error):
                 self._fail_all(TaskError(f"job {self._id} was deleted"))
             elif self._is_wanted():
                 self._command.warn(f"still waiting for job {self._id}: {error}")
